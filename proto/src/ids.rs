@@ -5,6 +5,8 @@
 //! a valid id, because an unset field decodes as zero.
 
 use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
 
 use crate::metapb;
 
@@ -13,6 +15,7 @@ macro_rules! id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[cfg_attr(feature = "grpc", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
         pub struct $name(u64);
 
         impl $name {
@@ -44,6 +47,14 @@ macro_rules! id {
         impl From<$name> for u64 {
             fn from(id: $name) -> Self {
                 id.0
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = ParseIntError;
+
+            fn from_str(text: &str) -> Result<Self, ParseIntError> {
+                text.parse().map(Self)
             }
         }
 

@@ -1,5 +1,6 @@
 //! The scheduler advances the safe point of a real cluster.
 
+use proto::StoreId;
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
@@ -129,7 +130,8 @@ async fn a_round_sends_no_read_to_a_region_without_locks() {
     put(&client, "k", "v").await;
     let first = collect_garbage(&client).await;
     let store = client.scheduler().region(b"").await.unwrap().unwrap().region.peers[0].store_id;
-    let reads = async || client.admin().store_load(store).await.unwrap().regions[0].snapshots;
+    let reads =
+        async || client.admin().store_load(StoreId::new(store)).await.unwrap().regions[0].snapshots;
     let before = reads().await;
     assert!(collect_garbage(&client).await > first);
     assert_eq!(reads().await, before);

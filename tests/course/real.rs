@@ -11,7 +11,7 @@ use std::time::Duration;
 use engine::{Engines, OpenMode};
 use parking_lot::Mutex;
 use proto::raft_serverpb::RaftMessage;
-use proto::{RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId};
 use raftstore::snapshot::{self, SnapManager};
 use raftstore::{
     Command, CommandResult, Config, Header, LocalRead, Node, Router, Setup, SnapshotAccepted,
@@ -251,7 +251,12 @@ impl Runner for SnapshotSender {
         let peer = message.to_peer.unwrap_or_default().id;
         // Dropping the reply reports a failure.
         let reply = Reply::from_fn(move |SnapshotAccepted(is_accepted)| {
-            from.router.snapshot_sent(RegionId::new(key.region), peer, key, is_accepted);
+            from.router.snapshot_sent(
+                RegionId::new(key.region.get()),
+                PeerId::new(peer),
+                key,
+                is_accepted,
+            );
         });
         if is_copied {
             to.router.snapshot_arrived(Box::new(message), reply);

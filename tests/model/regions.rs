@@ -3,6 +3,7 @@
 use proto::metapb::Region;
 use proto::raft_serverpb::PeerState;
 use proto::tinykvext::Role;
+use proto::{RegionId, StoreId};
 use tinykv_client::error::Cause;
 
 use crate::ctl::{Attempt, until};
@@ -140,7 +141,7 @@ impl Fixture<'_> {
         for found in found {
             let leader = found.leader.filter(|leader| running.contains(&leader.store_id));
             let leader = leader.ok_or_else(|| format!("the leader is missing: {found:?}"))?;
-            let state = admin.raft_state(leader.store_id, found.region.id).await?;
+            let state = admin.raft_state(leader.on_store(), RegionId::new(found.region.id)).await?;
             if state.role() != Role::Leader {
                 return Err(format!("the leader does not lead: {found:?}").into());
             }
@@ -160,7 +161,13 @@ impl Fixture<'_> {
 
     /// Returns the region and the applied index of a replica with data.
     async fn replica(&self, store: u64, region: u64) -> Attempt<Option<(Region, u64)>> {
-        let state = match self.main.client.admin().region_state(store, region).await {
+        let state = match self
+            .main
+            .client
+            .admin()
+            .region_state(StoreId::new(store), RegionId::new(region))
+            .await
+        {
             Err(error) if matches!(error.cause(), Cause::NotFound(_)) => return Ok(None),
             state => state?,
         };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proto::metapb::Region;
 use proto::tinykvext::Role;
+use proto::{RegionId, StoreId};
 
 use crate::ctl::until;
 use crate::fixture::Fixture;
@@ -76,7 +77,7 @@ impl Fixture<'_> {
     pub(crate) async fn forget_lost_stores(&mut self) {
         for store in self.stores_in(State::Lost) {
             until("the scheduler to forget a store", async || {
-                let status = self.main.client.scheduler().store_status(store).await?;
+                let status = self.main.client.scheduler().store_status(StoreId::new(store)).await?;
                 status.filter(|status| status.silent_seconds > 0).ok_or("it is not down")?;
                 Ok(self.ctl(&format!("store forget {store}")).finish().await.ok_or("rejected")?)
             })
@@ -182,7 +183,13 @@ impl Fixture<'_> {
     /// Sends a write to a leader without followers. Returns its last index before that, if it still leads.
     async fn propose(&self, store: u64, region: &Region, name: &str) -> Option<u64> {
         let last_index = async || {
-            let state = self.main.client.admin().raft_state(store, region.id).await.ok()?;
+            let state = self
+                .main
+                .client
+                .admin()
+                .raft_state(StoreId::new(store), RegionId::new(region.id))
+                .await
+                .ok()?;
             (state.role() == Role::Leader).then_some(state.last_index)
         };
         let before = last_index().await?;

@@ -27,7 +27,7 @@ pub fn bootstrap_store(engines: &Engines, cluster: u64, store: StoreId) -> Resul
         if !is_empty(&**engine)? {
             return Err(Error::corrupt(
                 "store ident",
-                0,
+                RegionId::new(0),
                 "it is missing, but the engine is not empty; was a file of the directory removed?",
             ));
         }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proto::metapb::{Peer, Region};
+use proto::{RegionId, StoreId};
 
 /// The result of most functions of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -16,7 +17,7 @@ pub enum RegionError {
     #[error("region {region} is not led by this store")]
     NotLeader {
         /// The region.
-        region: u64,
+        region: RegionId,
         /// The leader, if it is known.
         leader: Option<Peer>,
     },
@@ -25,7 +26,7 @@ pub enum RegionError {
     #[error("region {region} is not on this store")]
     NotFound {
         /// The region.
-        region: u64,
+        region: RegionId,
     },
 
     /// A key of the request is outside the region.
@@ -34,7 +35,7 @@ pub enum RegionError {
         /// The key, in the encoding by which regions are split.
         key: Bytes,
         /// The region.
-        region: u64,
+        region: RegionId,
         /// The first key of the region.
         start: Bytes,
         /// The first key after the region; empty for infinity.
@@ -56,9 +57,9 @@ pub enum RegionError {
     #[error("the request is for store {asked}, this is store {actual}")]
     StoreNotMatch {
         /// The store that the client has named.
-        asked: u64,
+        asked: StoreId,
         /// This store.
-        actual: u64,
+        actual: StoreId,
     },
 
     /// The command cannot be executed now. The client may try again a little later.
@@ -89,7 +90,7 @@ impl RegionError {
     pub fn key_not_in_region(key: &[u8], region: &Region) -> Self {
         RegionError::KeyNotInRegion {
             key: Bytes::copy_from_slice(key),
-            region: region.id,
+            region: RegionId::new(region.id),
             start: region.start_key.clone(),
             end: region.end_key.clone(),
         }
@@ -108,7 +109,7 @@ pub enum Error {
     #[error("region {region}: {source}")]
     Raft {
         /// The region.
-        region: u64,
+        region: RegionId,
         /// The error of the crate `raft`.
         source: raft::Error,
     },
@@ -119,7 +120,7 @@ pub enum Error {
         /// The name of the record, for example "apply state".
         record: &'static str,
         /// The region; zero for a record of the whole store.
-        region: u64,
+        region: RegionId,
         /// What is wrong with the record.
         reason: String,
     },
@@ -148,7 +149,7 @@ pub enum Error {
     )]
     LostEntries {
         /// The region.
-        region: u64,
+        region: RegionId,
         /// The last entry of the log.
         last_index: u64,
         /// An entry that the leader knows to be on this store.
@@ -172,9 +173,9 @@ pub enum Error {
     )]
     Overlap {
         /// The region that begins first.
-        first: u64,
+        first: RegionId,
         /// The other region.
-        second: u64,
+        second: RegionId,
     },
 
     /// The scheduler rejected a request that the store needs for its start.
@@ -195,7 +196,11 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn corrupt(record: &'static str, region: u64, reason: impl Into<String>) -> Self {
+    pub(crate) fn corrupt(
+        record: &'static str,
+        region: RegionId,
+        reason: impl Into<String>,
+    ) -> Self {
         Error::Corrupt { record, region, reason: reason.into() }
     }
 }

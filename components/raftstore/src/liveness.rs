@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto::StoreId;
+
 use crate::config::Config;
 
 /// The failure detector of a store. Its time is the number of ticks since the start.
@@ -12,9 +14,9 @@ use crate::config::Config;
 pub(crate) struct Liveness {
     now: u64,
     /// The time of the last message from each watched store.
-    last_message_at: BTreeMap<u64, u64>,
+    last_message_at: BTreeMap<StoreId, u64>,
     /// The stores that have become unresponsive, or have returned.
-    changed: BTreeSet<u64>,
+    changed: BTreeSet<StoreId>,
     ping_ticks: u64,
     timeout_ticks: u64,
 }
@@ -35,17 +37,17 @@ impl Liveness {
     }
 
     /// Watches a store. A new one counts as live for an election timeout.
-    pub(crate) fn watch(&mut self, store: u64) {
+    pub(crate) fn watch(&mut self, store: StoreId) {
         self.last_message_at.entry(store).or_insert(self.now);
     }
 
     /// Stops watching all other stores.
-    pub(crate) fn watch_only(&mut self, stores: &BTreeSet<u64>) {
+    pub(crate) fn watch_only(&mut self, stores: &BTreeSet<StoreId>) {
         self.last_message_at.retain(|store, _| stores.contains(store));
     }
 
     /// Records a message from a store.
-    pub(crate) fn on_message(&mut self, store: u64) {
+    pub(crate) fn on_message(&mut self, store: StoreId) {
         let Some(last_message_at) = self.last_message_at.get_mut(&store) else { return };
         if self.now - std::mem::replace(last_message_at, self.now) >= self.timeout_ticks {
             util::mark!("an unresponsive store returns");
@@ -54,17 +56,17 @@ impl Liveness {
     }
 
     /// Returns the ticks since the last message from a store, or zero if the store is not watched.
-    pub(crate) fn idle_ticks(&self, store: u64) -> u64 {
+    pub(crate) fn idle_ticks(&self, store: StoreId) -> u64 {
         self.last_message_at.get(&store).map_or(0, |last_message_at| self.now - last_message_at)
     }
 
     /// Whether a store has sent a message within the last election timeout.
-    pub(crate) fn is_live(&self, store: u64) -> bool {
+    pub(crate) fn is_live(&self, store: StoreId) -> bool {
         self.idle_ticks(store) < self.timeout_ticks
     }
 
     /// Counts a tick, and returns the stores that need a ping.
-    pub(crate) fn tick(&mut self) -> Vec<u64> {
+    pub(crate) fn tick(&mut self) -> Vec<StoreId> {
         self.now += 1;
         let mut quiet = Vec::new();
         for (store, last_message_at) in &self.last_message_at {
@@ -81,7 +83,7 @@ impl Liveness {
     }
 
     /// Returns the stores that have become unresponsive or have returned since the last call.
-    pub(crate) fn take_changed(&mut self) -> BTreeSet<u64> {
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<StoreId> {
         std::mem::take(&mut self.changed)
     }
 }

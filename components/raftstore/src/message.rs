@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Snapshot, WriteBatch};
-use proto::RegionId;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::MergeRequest;
 use proto::raft_serverpb::{RaftMessage, RaftTruncatedState};
+use proto::{PeerId, RegionId};
 use util::reply::{Abandoned, Reply};
 
 use crate::error::RegionError;
@@ -74,7 +74,7 @@ pub enum Admin {
         /// The id of the right part.
         new_region: RegionId,
         /// The ids of the right part's peers, in the order of the region's peers.
-        new_peers: Vec<u64>,
+        new_peers: Vec<PeerId>,
     },
     /// Freezes the region. The stores then merge it into its left neighbour, or roll back.
     PrepareMerge {
@@ -206,17 +206,17 @@ pub enum PeerMsg {
     /// The transport could not reach another peer.
     Unreachable {
         /// The id of that peer.
-        peer: u64,
+        peer: PeerId,
     },
     /// The transport has sent a further part of a snapshot.
     SnapshotProgress {
         /// The id of the receiving peer.
-        to: u64,
+        to: PeerId,
     },
     /// The transport has sent a snapshot, or has given up.
     SnapshotSent {
         /// The id of the receiving peer.
-        to: u64,
+        to: PeerId,
         /// The snapshot.
         key: SnapKey,
         /// Whether the receiver has accepted the complete snapshot.
@@ -396,7 +396,7 @@ pub enum Completion {
         /// The split key.
         key: Bytes,
         /// The ids of the new region and of its peers.
-        ids: Option<(RegionId, Vec<u64>)>,
+        ids: Option<(RegionId, Vec<PeerId>)>,
     },
     /// The scheduler has responded to a peer without a leader.
     Membership {

@@ -5,10 +5,10 @@
 
 use std::fmt;
 
-use proto::RegionId;
 use proto::metapb::{Peer, Region, Store};
 use proto::raft_serverpb::RaftMessage;
 use proto::schedulerpb::{PeerStats, StoreStats};
+use proto::{PeerId, RegionId};
 
 /// The connections to other stores.
 ///
@@ -80,7 +80,7 @@ pub trait SchedulerClient: Send + Sync {
     fn region_heartbeat(&self, heartbeat: RegionHeartbeat) -> Result<(), SchedulerError>;
 
     /// Returns an id for the right part of a split, and one for each of its peers.
-    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError>;
+    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>), SchedulerError>;
 
     /// Returns the region that contains a key, as the scheduler knows it.
     fn region_at(&self, key: &[u8]) -> Result<Option<Region>, SchedulerError>;

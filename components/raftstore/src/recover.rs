@@ -380,7 +380,10 @@ impl<'a> Survivors<'a> {
             let is_merged = self.sources.contains(&region.region_id())
                 || first.epoch().generation() == region.epoch().generation();
             if first.id != region.id && !is_merged {
-                return Err(Error::Overlap { first: first.id, second: region.id });
+                return Err(Error::Overlap {
+                    first: RegionId::new(first.id),
+                    second: RegionId::new(region.id),
+                });
             }
         }
         // Each range reaches to the next chosen replica, so it includes the gap between them.
@@ -550,7 +553,9 @@ impl<'a> Survivors<'a> {
 
 fn own_peer(region: &Region, store: StoreId) -> Result<Peer> {
     let own = region.peer_on_store(store).copied();
-    own.ok_or_else(|| Error::corrupt("region state", region.id, "it has no peer on its store"))
+    own.ok_or_else(|| {
+        Error::corrupt("region state", RegionId::new(region.id), "it has no peer on its store")
+    })
 }
 
 fn newest(replicas: &[Replica]) -> &Region {
@@ -638,5 +643,5 @@ fn last_commit(storage: &PeerStorage) -> Option<Bytes> {
 
 fn unreadable(region: &Region) -> impl Fn(StorageError) -> Error {
     let region = region.id;
-    move |error| Error::Raft { region, source: error.into() }
+    move |error| Error::Raft { region: RegionId::new(region), source: error.into() }
 }

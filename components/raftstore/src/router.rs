@@ -29,7 +29,7 @@ use engine::Engine;
 use parking_lot::RwLock;
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::RaftMessage;
-use proto::{RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId};
 use util::clock::{Clock, Instant};
 use util::reply::Reply;
 use util::worker::Tasks;
@@ -151,7 +151,9 @@ impl Router {
         }
         let Some(slot) = self.slot(header.region) else {
             let region = header.region.get();
-            return reply.respond(CommandResult(Err(RegionError::NotFound { region })));
+            return reply.respond(CommandResult(Err(RegionError::NotFound {
+                region: RegionId::new(region),
+            })));
         };
         slot.traffic.count(&header, &command);
         let region = header.region;
@@ -180,7 +182,7 @@ impl Router {
         }
         let Some(slot) = self.slot(header.region) else {
             let region = header.region.get();
-            return LocalRead::Served(Err(RegionError::NotFound { region }));
+            return LocalRead::Served(Err(RegionError::NotFound { region: RegionId::new(region) }));
         };
         let before = slot.delegate();
         if !before.has_lease(self.0.clock.now()) {
@@ -234,19 +236,19 @@ impl Router {
     }
 
     /// Reports that the transport could not reach a peer.
-    pub fn unreachable(&self, region: RegionId, peer: u64) {
+    pub fn unreachable(&self, region: RegionId, peer: PeerId) {
         drop(self.0.inbox.try_send(Inbound::Peer(region, PeerMsg::Unreachable { peer })));
     }
 
     /// Reports that a further part of a snapshot was sent, so that the leader does not give it up.
-    pub fn snapshot_progress(&self, region: RegionId, to: u64) {
+    pub fn snapshot_progress(&self, region: RegionId, to: PeerId) {
         let message = PeerMsg::SnapshotProgress { to };
         drop(self.0.inbox.try_send(Inbound::Peer(region, message)));
     }
 
     /// Reports whether the receiver has accepted a snapshot. If this report is lost, the leader contacts the
     /// follower again after a while.
-    pub fn snapshot_sent(&self, region: RegionId, to: u64, key: SnapKey, delivered: bool) {
+    pub fn snapshot_sent(&self, region: RegionId, to: PeerId, key: SnapKey, delivered: bool) {
         let message = PeerMsg::SnapshotSent { to, key, delivered };
         drop(self.0.inbox.try_send(Inbound::Peer(region, message)));
     }
@@ -369,9 +371,10 @@ impl Router {
     fn check_store(&self, header: &Header) -> Result<(), RegionError> {
         let actual = self.0.store.get();
         match header.peer {
-            Some(peer) if peer.store_id != actual => {
-                Err(RegionError::StoreNotMatch { asked: peer.store_id, actual })
-            }
+            Some(peer) if peer.store_id != actual => Err(RegionError::StoreNotMatch {
+                asked: peer.on_store(),
+                actual: StoreId::new(actual),
+            }),
             Some(_) | None => Ok(()),
         }
     }

@@ -62,7 +62,7 @@ pub(crate) fn load<M: Message + Default>(
     let Some(bytes) = engine.get(Cf::Local, key)? else { return Ok(None) };
     match M::decode(bytes) {
         Ok(message) => Ok(Some(message)),
-        Err(error) => Err(Error::corrupt(record, region.get(), error.to_string())),
+        Err(error) => Err(Error::corrupt(record, region, error.to_string())),
     }
 }
 
@@ -93,14 +93,14 @@ pub fn save_store_epoch(raft: &dyn Engine, epoch: StoreEpoch) -> Result<()> {
 pub fn safe_point(kv: &dyn Engine) -> Result<u64> {
     let Some(bytes) = kv.get(Cf::Local, keys::SAFE_POINT)? else { return Ok(0) };
     let safe_point = crate::safe_point::parse(keys::SAFE_POINT, &bytes);
-    safe_point.ok_or_else(|| Error::corrupt("safe point", 0, "it is not a number"))
+    safe_point.ok_or_else(|| Error::corrupt("safe point", RegionId::new(0), "it is not a number"))
 }
 
 /// Returns the [vote guard](keys::VOTE_GUARD); zero on a new disk.
 pub(crate) fn vote_guard(raft: &dyn Engine) -> Result<Duration> {
     let Some(bytes) = raft.get(Cf::Local, keys::VOTE_GUARD)? else { return Ok(Duration::ZERO) };
     let micros = <[u8; 8]>::try_from(&bytes[..]).map(u64::from_be_bytes);
-    let corrupt = |_| Error::corrupt("vote guard", 0, "it is not a number");
+    let corrupt = |_| Error::corrupt("vote guard", RegionId::new(0), "it is not a number");
     micros.map(Duration::from_micros).map_err(corrupt)
 }
 
@@ -141,7 +141,7 @@ pub fn region_states(kv: &dyn Engine) -> Result<Vec<(RegionId, RegionLocalState)
     while is_valid {
         if let Some(region) = keys::region_of_state(cursor.key()) {
             let state = RegionLocalState::decode(cursor.value())
-                .map_err(|error| Error::corrupt("region state", region.get(), error.to_string()))?;
+                .map_err(|error| Error::corrupt("region state", region, error.to_string()))?;
             states.push((region, state));
         }
         is_valid = cursor.next()?;
@@ -260,7 +260,7 @@ pub(crate) fn tombstone_region(
         region.learners.clear();
         region.replacement = None;
     }
-    if region.peer_on_store(StoreId::new(peer.store_id)).is_none() {
+    if region.peer_on_store(peer.on_store()).is_none() {
         region.peers.push(peer);
     }
     region
@@ -286,9 +286,8 @@ pub fn applying_states(kv: &dyn Engine) -> Result<BTreeMap<RegionId, ApplyingSta
     let mut is_valid = cursor.seek_to_first()?;
     while is_valid {
         if let Some(region) = keys::region_of_install(cursor.key()) {
-            let applying = ApplyingState::decode(cursor.value()).map_err(|error| {
-                Error::corrupt("applying state", region.get(), error.to_string())
-            })?;
+            let applying = ApplyingState::decode(cursor.value())
+                .map_err(|error| Error::corrupt("applying state", region, error.to_string()))?;
             applying_states.insert(region, applying);
         }
         is_valid = cursor.next()?;

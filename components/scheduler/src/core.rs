@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use proto::metapb::{self, Peer, Region};
 use proto::schedulerpb::StoreStats;
+use proto::{PeerId, RegionId, StoreId};
 use util::Rng;
 use util::clock::Instant;
 
@@ -111,9 +112,13 @@ impl Core {
     pub fn store_heartbeat(&mut self, stats: StoreStats, now: Instant) -> Result<()> {
         self.cluster.meta()?;
         let id = stats.store_id;
-        let store = self.cluster.stores.get_mut(id).ok_or(Error::StoreNotFound(id))?;
+        let store = self
+            .cluster
+            .stores
+            .get_mut(StoreId::new(id))
+            .ok_or(Error::StoreNotFound(StoreId::new(id)))?;
         if store.is_tombstone() {
-            return Err(Error::StoreTombstone(id));
+            return Err(Error::StoreTombstone(StoreId::new(id)));
         }
         store.stats = Some(stats);
         store.last_heartbeat = Some(now);
@@ -154,7 +159,7 @@ impl Core {
     /// can describe a region that is not known yet.
     pub fn scatter(
         &mut self,
-        id: u64,
+        id: RegionId,
         described: Option<(Region, Option<Peer>)>,
         now: Instant,
     ) -> Result<Option<Command>> {
@@ -170,8 +175,8 @@ impl Core {
     /// Starts an operator that moves the peer of a region from one store to another.
     pub fn move_peer(
         &mut self,
-        id: u64,
-        (from, to): (u64, u64),
+        id: RegionId,
+        (from, to): (StoreId, StoreId),
         now: Instant,
     ) -> Result<Option<Command>> {
         let region = self.cluster.regions.get(id).ok_or(Error::RegionNotFound(Some(id)))?;
@@ -203,7 +208,8 @@ impl Core {
                 "store {to} shares its zone or host with another replica of region {id}; choose another store"
             )));
         }
-        let peer = self.ids.take().ok_or_else(|| Error::Metadata("no ids are left".into()))?;
+        let peer =
+            self.ids.take_peer_id().ok_or_else(|| Error::Metadata("no ids are left".into()))?;
         let view = ClusterView { cluster: &self.cluster, now };
         let operator = view.move_peer("move-peer", &region, from, (to, peer), Kind::ADMIN);
         let leaderless = || Error::invalid(format!("region {id} has no other peer that can lead"));
@@ -212,7 +218,7 @@ impl Core {
     }
 
     /// Starts an operator that merges a region into its left neighbour, regardless of their sizes.
-    pub fn merge(&mut self, id: u64, now: Instant) -> Result<Option<Command>> {
+    pub fn merge(&mut self, id: RegionId, now: Instant) -> Result<Option<Command>> {
         let source = self.cluster.regions.get(id).ok_or(Error::RegionNotFound(Some(id)))?;
         let source = Arc::clone(source);
         let rejected = |why: &str| Error::invalid(format!("region {id} cannot be merged: {why}"));
@@ -251,7 +257,7 @@ fn note_ids(ids: &mut Ids, region: &Region) {
 fn check(region: &RegionInfo) -> Result<()> {
     let id = region.id();
     let reject = |problem: &str| Err(Error::invalid(format!("invalid region {id}: {problem}")));
-    if id == 0 {
+    if id == RegionId::new(0) {
         return reject("zero region id");
     }
     if region.meta.peers.is_empty() {
@@ -263,7 +269,7 @@ fn check(region: &RegionInfo) -> Result<()> {
         return reject("it ends before it starts");
     }
     let Some(leader) = region.leader else { return reject("the leader is missing") };
-    if region.peer_on(leader.store_id).is_none_or(|peer| peer.id != leader.id) {
+    if region.peer_on(leader.on_store()).is_none_or(|peer| peer.id != leader.id) {
         return reject("the leader is none of its peers");
     }
     Ok(())

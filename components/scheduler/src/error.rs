@@ -3,6 +3,7 @@
 use std::io;
 
 use proto::metapb::RegionEpoch;
+use proto::{RegionId, StoreId};
 use security::CredentialsError;
 use server_common::ListenError;
 use util::worker::Panicked;
@@ -21,27 +22,27 @@ pub enum Error {
     AlreadyBootstrapped,
     /// No store has this id.
     #[error("invalid store ID {0}, not found")]
-    StoreNotFound(u64),
+    StoreNotFound(StoreId),
     /// The store has been removed. Its id cannot be used again.
     #[error(
         "store {0} is tombstone and cannot come back; start a store with an empty directory instead"
     )]
-    StoreTombstone(u64),
+    StoreTombstone(StoreId),
     /// The store has already run on a newer state of its data directory.
     #[error(
         "the data directory is an older copy of that of store {0}, and lacks votes and writes that the store has \
          acknowledged; start the store on its current directory, or if that is lost, run `tinykv-ctl store forget {0}` and \
          start on an empty directory (see docs/operations/recover.md)"
     )]
-    StoreOutdated(u64),
+    StoreOutdated(StoreId),
     /// There is no region with this id, or at this key.
     #[error("region not found{}", .0.map_or_else(String::new, |id| format!(": {id}")))]
-    RegionNotFound(Option<u64>),
+    RegionNotFound(Option<RegionId>),
     /// The epoch in the heartbeat or request is older than the known epoch.
     #[error("region {region} is stale: {reported:?} was reported, {known:?} is known")]
     Stale {
         /// The region's id.
-        region: u64,
+        region: RegionId,
         /// The epoch in the heartbeat or request.
         reported: RegionEpoch,
         /// The known epoch.

@@ -7,6 +7,8 @@
 //! that stores and regions report.
 
 /// Number of ids that are reserved at a time.
+use proto::PeerId;
+
 pub const BATCH: u64 = 1000;
 
 /// Maximum number of ids that a report can skip. A wrong report must not use up all ids.
@@ -43,6 +45,11 @@ impl Ids {
             self.next += 1;
             self.next - 1
         })
+    }
+
+    /// Returns an id for a new peer.
+    pub fn take_peer_id(&mut self) -> Option<PeerId> {
+        self.take().map(PeerId::new)
     }
 
     /// Returns `count` ids, or `None` if the batch has fewer.

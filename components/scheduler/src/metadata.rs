@@ -25,6 +25,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use engine::{Cf, Durability, Engine, KeyRange, WriteBatch};
 use prost::Message;
+use proto::RegionId;
 use proto::metapb::{Cluster, Region, Store};
 use proto::tinykvext::Token;
 
@@ -197,14 +198,14 @@ impl EngineMetadataStore {
     pub fn save_regions(
         &self,
         regions: &[Arc<Region>],
-        gone: impl IntoIterator<Item = u64>,
+        gone: impl IntoIterator<Item = RegionId>,
     ) -> Result<()> {
         let mut batch = WriteBatch::new();
         for id in gone {
             batch.delete(CF, region_key(id));
         }
         for region in regions {
-            batch.put(CF, region_key(region.id), region.encode_to_vec());
+            batch.put(CF, region_key(RegionId::new(region.id)), region.encode_to_vec());
         }
         Ok(self.engine.write(&batch, Durability::Unsynced)?)
     }
@@ -244,8 +245,8 @@ fn key(name: &str) -> Vec<u8> {
     [PREFIX, name.as_bytes()].concat()
 }
 
-fn region_key(id: u64) -> Vec<u8> {
-    [REGIONS, &id.to_be_bytes()].concat()
+fn region_key(id: RegionId) -> Vec<u8> {
+    [REGIONS, &id.get().to_be_bytes()].concat()
 }
 
 impl MetadataStore for EngineMetadataStore {

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use proto::StoreId;
 use proto::metapb::{Cluster, Store};
 use proto::tinykvext::{Hold, StoreChange, Token};
 use server_common::Failure;
@@ -41,7 +42,7 @@ pub enum Task {
     /// Registers a store.
     PutStore(Store, Reply<Done<()>>),
     /// Changes the lifecycle state of a store.
-    ChangeStore(u64, StoreChange, Reply<Done<()>>),
+    ChangeStore(StoreId, StoreChange, Reply<Done<()>>),
     /// Adds a token, or changes its expiry time.
     PutToken(Token, Reply<Done<()>>),
     /// Changes the settings of the cluster.
@@ -188,7 +189,7 @@ impl MetadataWriter {
         let is_renewal = core
             .cluster
             .stores
-            .get(store.id)
+            .get(StoreId::new(store.id))
             .is_some_and(|known| store == Store { epoch: store.epoch, ..known.meta.clone() });
         if !is_renewal {
             info!(self.logger, "a store is registered"; "store" => store.id, "addr" => &store.address,

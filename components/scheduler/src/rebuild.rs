@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use proto::StoreId;
 use proto::metapb::{Region, Store, StoreState};
 use proto::tinykvext::{Hold, Inventory, RecordsCopy};
 use slog::info;
@@ -50,7 +51,7 @@ pub async fn run(config: &Config, environment: &Environment) -> std::result::Res
     let inventories = files.collect::<Result<Vec<_>>>()?;
     let parse =
         |id: &String| id.parse().map_err(|_| Error::invalid(format!("{id} is no id of a store")));
-    let lost = config.lost.iter().map(parse).collect::<Result<Vec<u64>>>()?;
+    let lost = config.lost.iter().map(parse).collect::<Result<Vec<StoreId>>>()?;
     check_schedulers_are_stopped(&inventories).await?;
     let wall = environment.clock.wall();
     let (cluster_id, records) = plan(&inventories, &lost, wall)?;
@@ -96,7 +97,7 @@ async fn check_schedulers_are_stopped(inventories: &[Inventory]) -> Result<()> {
 /// Returns the cluster id and the records. The last record is that of the cluster, without which no store joins.
 pub(crate) fn plan(
     inventories: &[Inventory],
-    lost: &[u64],
+    lost: &[StoreId],
     wall: Duration,
 ) -> Result<(u64, Vec<Record>)> {
     let copies = inventories.iter().filter_map(|it| it.records.as_ref());
@@ -106,7 +107,7 @@ pub(crate) fn plan(
     };
     let mut present = BTreeSet::new();
     for ident in inventories.iter().filter_map(|it| it.ident) {
-        let id = ident.store_id;
+        let id = StoreId::new(ident.store_id);
         if ident.cluster_id != cluster.id {
             return Err(Error::invalid("the inventories belong to different clusters"));
         }
@@ -118,7 +119,7 @@ pub(crate) fn plan(
     let stores = stores(copy, &replicas, &present, lost)?;
     // A region has a lower id than its peers, unless `recover` has taken the id from a range of its own.
     let peers = replicas.iter().flat_map(|region| &region.peers).map(|peer| peer.id);
-    let last_id = peers.chain(stores.keys().chain(&present).copied()).fold(0, u64::max);
+    let last_id = peers.chain(stores.keys().chain(&present).map(|id| id.get())).fold(0, u64::max);
     if !lost.is_empty() {
         check_majorities(replicas, &present)?;
     }
@@ -153,15 +154,15 @@ fn first_ms(inventories: &[Inventory], wall: Duration) -> u64 {
 fn stores(
     copy: &RecordsCopy,
     replicas: &[&Region],
-    present: &BTreeSet<u64>,
-    lost: &[u64],
-) -> Result<BTreeMap<u64, Store>> {
-    let mut stores: BTreeMap<u64, Store> =
-        copy.stores.iter().map(|store| (store.id, store.clone())).collect();
+    present: &BTreeSet<StoreId>,
+    lost: &[StoreId],
+) -> Result<BTreeMap<StoreId, Store>> {
+    let mut stores: BTreeMap<StoreId, Store> =
+        copy.stores.iter().map(|store| (store.store_id(), store.clone())).collect();
     // A store may have joined after the copy. If it is present, it registers again at its start.
-    let members = replicas.iter().flat_map(|region| &region.peers).map(|peer| peer.store_id);
+    let members = replicas.iter().flat_map(|region| &region.peers).map(|peer| peer.on_store());
     for id in members.filter(|id| !present.contains(id)) {
-        stores.entry(id).or_insert_with(|| Store { id, ..Store::default() });
+        stores.entry(id).or_insert_with(|| Store { id: id.get(), ..Store::default() });
     }
     for id in lost {
         let store = stores.get_mut(id).ok_or(Error::StoreNotFound(*id))?;
@@ -182,7 +183,7 @@ fn stores(
 }
 
 /// Checks that no key needs a lost store, because such a store can never come back.
-fn check_majorities(mut replicas: Vec<&Region>, present: &BTreeSet<u64>) -> Result<()> {
+fn check_majorities(mut replicas: Vec<&Region>, present: &BTreeSet<StoreId>) -> Result<()> {
     // Each replica replaces the older ones that it overlaps.
     replicas.sort_by_key(|region| (region.epoch().version, region.epoch().conf_ver));
     let mut regions = Regions::default();
@@ -190,7 +191,7 @@ fn check_majorities(mut replicas: Vec<&Region>, present: &BTreeSet<u64>) -> Resu
         regions.put(Arc::new(RegionInfo::new(region.clone(), None)));
     }
     let has_majority =
-        |region: &Region| region.has_majority(|peer| present.contains(&peer.store_id));
+        |region: &Region| region.has_majority(|peer| present.contains(&peer.on_store()));
     if regions.covers_all_keys() && regions.iter().all(|region| has_majority(&region.meta)) {
         return Ok(());
     }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use proto::schedulerpb::{RegionHeartbeatResponse, ResponseHeader, Timestamp};
 use proto::tinykvext::Token;
+use proto::{RegionId, StoreId};
 use security::Security;
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
@@ -58,7 +59,7 @@ pub struct State {
 /// The streams for commands. Each store uses the stream of its last heartbeat.
 #[derive(Default)]
 struct Streams {
-    of_store: BTreeMap<u64, (u64, Sender<Message<RegionHeartbeatResponse>>)>,
+    of_store: BTreeMap<StoreId, (u64, Sender<Message<RegionHeartbeatResponse>>)>,
     next: u64,
 }
 
@@ -66,9 +67,9 @@ struct Streams {
 #[derive(Debug, Default)]
 pub struct UnsavedRegions {
     /// New and changed regions.
-    pub regions: BTreeMap<u64, Arc<Region>>,
+    pub regions: BTreeMap<RegionId, Arc<Region>>,
     /// The ids of removed regions.
-    pub removed: BTreeSet<u64>,
+    pub removed: BTreeSet<RegionId>,
 }
 
 impl State {
@@ -169,7 +170,7 @@ impl State {
     }
 
     /// Makes a stream the one for commands to a store. Returns a number that identifies the stream.
-    pub fn bind(&self, store: u64, sender: Sender<Message<RegionHeartbeatResponse>>) -> u64 {
+    pub fn bind(&self, store: StoreId, sender: Sender<Message<RegionHeartbeatResponse>>) -> u64 {
         let mut streams = self.streams();
         streams.next += 1;
         let number = streams.next;
@@ -178,7 +179,7 @@ impl State {
     }
 
     /// Removes a stream that has ended, unless the store has a newer one.
-    pub fn unbind(&self, store: u64, number: u64) {
+    pub fn unbind(&self, store: StoreId, number: u64) {
         let mut streams = self.streams();
         if streams.of_store.get(&store).is_some_and(|(newest, _)| *newest == number) {
             streams.of_store.remove(&store);

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::tinykvext::WaitFor;
 use util::clock::Instant;
 
@@ -16,11 +17,16 @@ const WAITS_MAX: usize = 1024;
 
 /// The latest report of each store.
 #[derive(Debug, Default)]
-pub struct Waits(BTreeMap<u64, (Instant, Vec<WaitFor>)>);
+pub struct Waits(BTreeMap<StoreId, (Instant, Vec<WaitFor>)>);
 
 impl Waits {
     /// Replaces the waits of a store, and returns those of all other stores.
-    pub fn exchange(&mut self, store: u64, mut waits: Vec<WaitFor>, now: Instant) -> Vec<WaitFor> {
+    pub fn exchange(
+        &mut self,
+        store: StoreId,
+        mut waits: Vec<WaitFor>,
+        now: Instant,
+    ) -> Vec<WaitFor> {
         self.0.retain(|id, (reported, _)| *id != store && now.since(*reported) < REPORT_LIFE_TIME);
         let others = self.0.values().flat_map(|(_, waits)| waits).copied().collect();
         waits.truncate(WAITS_MAX);
@@ -39,10 +45,10 @@ mod tests {
         let mut waits = Waits::default();
         let start = Instant::from_start(Duration::ZERO);
         let wait = |waiter| WaitFor { waiter, holder: 9 };
-        waits.exchange(1, vec![wait(1); 5000], start);
-        assert_eq!(waits.exchange(2, vec![wait(2)], start).len(), WAITS_MAX);
-        assert_eq!(waits.exchange(1, vec![wait(3)], start), [wait(2)]);
-        assert_eq!(waits.exchange(3, Vec::new(), start), [wait(3), wait(2)]);
-        assert!(waits.exchange(3, Vec::new(), start + REPORT_LIFE_TIME).is_empty());
+        waits.exchange(StoreId::new(1), vec![wait(1); 5000], start);
+        assert_eq!(waits.exchange(StoreId::new(2), vec![wait(2)], start).len(), WAITS_MAX);
+        assert_eq!(waits.exchange(StoreId::new(1), vec![wait(3)], start), [wait(2)]);
+        assert_eq!(waits.exchange(StoreId::new(3), Vec::new(), start), [wait(3), wait(2)]);
+        assert!(waits.exchange(StoreId::new(3), Vec::new(), start + REPORT_LIFE_TIME).is_empty());
     }
 }

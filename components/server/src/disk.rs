@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use engine::Engine;
 use parking_lot::{Mutex, MutexGuard};
+use proto::StoreId;
 use proto::eraftpb::Message;
 use proto::metapb::Region;
 use proto::raft_serverpb::{DiskUsage, RaftMessage};
@@ -57,7 +58,7 @@ pub(crate) struct Disk {
     /// The copy of `is_almost_full` that the raft thread reads.
     shared: OnceLock<Arc<AtomicBool>>,
     /// The other stores that lack space, each with the number of checks until it is forgotten.
-    others: Mutex<BTreeMap<u64, (DiskUsage, u32)>>,
+    others: Mutex<BTreeMap<StoreId, (DiskUsage, u32)>>,
 }
 
 impl Disk {
@@ -94,7 +95,7 @@ impl Disk {
         self.shared.get_or_init(|| Arc::clone(flag));
     }
 
-    fn others(&self) -> MutexGuard<'_, BTreeMap<u64, (DiskUsage, u32)>> {
+    fn others(&self) -> MutexGuard<'_, BTreeMap<StoreId, (DiskUsage, u32)>> {
         self.others.lock()
     }
 
@@ -103,22 +104,22 @@ impl Disk {
         let usage = message.disk_usage();
         if usage != DiskUsage::Enough {
             let store = message.from_peer.unwrap_or_default().store_id;
-            self.others().insert(store, (usage, REPORT_CHECKS));
+            self.others().insert(StoreId::new(store), (usage, REPORT_CHECKS));
         }
     }
 
     /// Returns a store whose disk is at least as full as `usage`, if a region has no majority without such stores.
     fn indispensable(&self, own: u64, region: &Region, usage: DiskUsage) -> Option<u64> {
         let others = self.others();
-        let lacks_space = |store: u64| {
+        let lacks_space = |store: StoreId| {
             let reported = others.get(&store).map(|(reported, _)| *reported);
-            let found = if store == own { Some(self.usage()) } else { reported };
+            let found = if store == StoreId::new(own) { Some(self.usage()) } else { reported };
             found.is_some_and(|found| found >= usage)
         };
-        if region.has_majority(|peer| !lacks_space(peer.store_id)) {
+        if region.has_majority(|peer| !lacks_space(peer.on_store())) {
             return None;
         }
-        region.voters().map(|peer| peer.store_id).find(|store| lacks_space(*store))
+        region.voters().map(|peer| peer.store_id).find(|store| lacks_space(StoreId::new(*store)))
     }
 
     /// Checks that new data has space. `own` is `None` on a standalone node; `region` returns the region of the data.

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use proto::StoreId;
 use security::CredentialsError;
 use server_common::ListenError;
 use util::worker::Panicked;
@@ -17,7 +18,7 @@ pub enum NodeError {
     )]
     IncompatibleStore {
         /// The id of the other store.
-        store: u64,
+        store: StoreId,
         /// Its format.
         format: u32,
     },
@@ -28,7 +29,7 @@ pub enum NodeError {
     )]
     Cloned {
         /// The id of the store.
-        store: u64,
+        store: StoreId,
         /// The address of the running store.
         original: String,
     },

@@ -90,7 +90,7 @@ impl Watcher {
         let region = delegate.region.region_id();
         let epoch = delegate.region.epoch();
         let header = Header { region, peer: Some(delegate.peer), epoch, term: 0 };
-        let split = Admin::Split { key: key.into(), new_region: RegionId::new(id), new_peers };
+        let split = Admin::Split { key: key.into(), new_region: id, new_peers };
         self.router.command(header, Command::Admin(split), Reply::from_fn(|_: CommandResult| ()));
     }
 }
@@ -98,13 +98,13 @@ impl Watcher {
 /// Returns the regions with at least a quarter of the split threshold. The scheduler merges only other regions, so a
 /// merge never leads to a split.
 fn hot_regions(sample: &Sample, calls: u64, split_calls: u64) -> Vec<HotRegion> {
-    let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<RegionId, usize> = BTreeMap::new();
     for (region, _) in &sample.keys {
         *counts.entry(*region).or_default() += 1;
     }
     counts.retain(|_, count| *count >= KEYS_MIN);
     let regions = counts.into_iter().map(|(region_id, count)| HotRegion {
-        region_id,
+        region_id: region_id.get(),
         calls: calls * count as u64 / sample.keys.len() as u64,
     });
     regions.filter(|region| split_calls > 0 && region.calls >= split_calls / 4).collect()
@@ -156,7 +156,10 @@ mod tests {
     use super::*;
 
     fn sample(key: impl Fn(u8) -> Vec<u8>) -> Sample {
-        Sample { calls: 100, keys: (0..100).map(|number| (1, key(number))).collect() }
+        Sample {
+            calls: 100,
+            keys: (0..100).map(|number| (RegionId::new(1), key(number))).collect(),
+        }
     }
 
     #[test]

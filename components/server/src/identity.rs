@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::Engine;
+use proto::StoreId;
 use proto::metapb::{Store, StoreEpoch};
 use raftstore::state;
 use tinykv_client::error::Cause;
@@ -38,15 +39,16 @@ pub(crate) fn reject_clone(
 ) -> Result<(), NodeError> {
     let Some(ident) = state::store_ident(kv)? else { return Ok(()) };
     let find_original = async {
-        let registered = scheduler.client.store(ident.store_id).await.ok()??;
+        let registered = scheduler.client.store(StoreId::new(ident.store_id)).await.ok()??;
         if registered.address == address {
             return None;
         }
-        let response = scheduler.stores.admin().store_load(ident.store_id).await.ok()?;
+        let response =
+            scheduler.stores.admin().store_load(StoreId::new(ident.store_id)).await.ok()?;
         (response.ident == Some(ident)).then_some(registered.address)
     };
     match scheduler.run_until_closed(find_original).flatten() {
-        Some(original) => Err(NodeError::Cloned { store: ident.store_id, original }),
+        Some(original) => Err(NodeError::Cloned { store: StoreId::new(ident.store_id), original }),
         None => Ok(()),
     }
 }

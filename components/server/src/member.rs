@@ -316,14 +316,17 @@ fn reject_incompatible_stores(
     let find_running = async {
         let stores = scheduler.client.stores(false).await.ok()?;
         for store in stores.iter().filter(|it| is_incompatible(it) && it.address != address) {
-            if !scheduler.stores.admin().responds(store.id).await {
+            if !scheduler.stores.admin().responds(StoreId::new(store.id)).await {
                 continue;
             }
             // The store may have been upgraded meanwhile, so its record is read again.
-            let current = scheduler.client.store(store.id).await;
+            let current = scheduler.client.store(StoreId::new(store.id)).await;
             if current.ok().flatten().is_none_or(|store| is_incompatible(&store)) {
                 let format = store.format;
-                return Some(NodeError::IncompatibleStore { store: store.id, format });
+                return Some(NodeError::IncompatibleStore {
+                    store: StoreId::new(store.id),
+                    format,
+                });
             }
         }
         None

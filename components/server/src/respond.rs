@@ -19,6 +19,7 @@ use proto::kvrpcpb::{
     AlreadyExist, Deadlock, KeyError, LockInfo, LockType, PrimaryMismatch, TxnNotFound,
     WriteConflict,
 };
+use proto::{RegionId, StoreId};
 use proto::{coprocessor as wire, errorpb, kvrpcpb, tikvpb};
 use storage::{Locked, PessimisticallyLocked, RegionError};
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
@@ -37,15 +38,15 @@ pub fn region_error(error: &RegionError) -> errorpb::Error {
     let mut out = errorpb::Error { message: error.to_string(), ..errorpb::Error::default() };
     match error.clone() {
         RegionError::NotLeader { region, leader } => {
-            out.not_leader = Some(errorpb::NotLeader { region_id: region, leader });
+            out.not_leader = Some(errorpb::NotLeader { region_id: region.get(), leader });
         }
         RegionError::NotFound { region } => {
-            out.region_not_found = Some(errorpb::RegionNotFound { region_id: region });
+            out.region_not_found = Some(errorpb::RegionNotFound { region_id: region.get() });
         }
         RegionError::KeyNotInRegion { key, region, start, end } => {
             out.key_not_in_region = Some(errorpb::KeyNotInRegion {
                 key,
-                region_id: region,
+                region_id: region.get(),
                 start_key: start,
                 end_key: end,
             });
@@ -61,8 +62,10 @@ pub fn region_error(error: &RegionError) -> errorpb::Error {
         }
         RegionError::StaleCommand => out.stale_command = Some(errorpb::StaleCommand {}),
         RegionError::StoreNotMatch { asked, actual } => {
-            out.store_not_match =
-                Some(errorpb::StoreNotMatch { request_store_id: asked, actual_store_id: actual });
+            out.store_not_match = Some(errorpb::StoreNotMatch {
+                request_store_id: asked.get(),
+                actual_store_id: actual.get(),
+            });
         }
         // These have only a message. Clients wait a little, and try again.
         RegionError::Busy(_) | RegionError::Rejected(_) => {}
@@ -288,21 +291,26 @@ mod tests {
         let empty = errorpb::Error::default();
         let cases = [
             (
-                RegionError::NotLeader { region: 3, leader: Some(peer) },
+                RegionError::NotLeader { region: RegionId::new(3), leader: Some(peer) },
                 errorpb::Error {
                     not_leader: Some(errorpb::NotLeader { region_id: 3, leader: Some(peer) }),
                     ..empty.clone()
                 },
             ),
             (
-                RegionError::NotFound { region: 3 },
+                RegionError::NotFound { region: RegionId::new(3) },
                 errorpb::Error {
                     region_not_found: Some(errorpb::RegionNotFound { region_id: 3 }),
                     ..empty.clone()
                 },
             ),
             (
-                RegionError::KeyNotInRegion { key: key(), region: 3, start: key(), end: key() },
+                RegionError::KeyNotInRegion {
+                    key: key(),
+                    region: RegionId::new(3),
+                    start: key(),
+                    end: key(),
+                },
                 errorpb::Error {
                     key_not_in_region: Some(errorpb::KeyNotInRegion {
                         key: key(),
@@ -325,7 +333,7 @@ mod tests {
                 errorpb::Error { stale_command: Some(errorpb::StaleCommand {}), ..empty.clone() },
             ),
             (
-                RegionError::StoreNotMatch { asked: 1, actual: 2 },
+                RegionError::StoreNotMatch { asked: StoreId::new(1), actual: StoreId::new(2) },
                 errorpb::Error {
                     store_not_match: Some(errorpb::StoreNotMatch {
                         request_store_id: 1,

@@ -13,7 +13,7 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::{HotRegion, RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
 use proto::tinykvext::{GcStats, RecordsCopy, WaitFor};
-use proto::{RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
 };
@@ -53,7 +53,7 @@ pub(crate) struct SchedulerAdapter {
     started: u32,
     labels: Labels,
     /// The last known addresses of the stores.
-    addresses: Mutex<BTreeMap<u64, String>>,
+    addresses: Mutex<BTreeMap<StoreId, String>>,
     /// The QPS of the store, and its hot regions.
     heat: Mutex<(u64, Vec<HotRegion>)>,
     cut_off: CutOff,
@@ -180,7 +180,7 @@ impl SchedulerAdapter {
         for store in &mut stores {
             store.epoch = None;
         }
-        let addresses = stores.iter().map(|store| (store.id, store.address.clone()));
+        let addresses = stores.iter().map(|store| (store.store_id(), store.address.clone()));
         self.addresses.lock().extend(addresses);
         let cluster = Some(self.client.cluster_config().await.ok()?);
         Some(RecordsCopy { cluster, stores, timestamp, schedulers: Vec::new() })
@@ -218,7 +218,7 @@ impl SchedulerAdapter {
         }
         let client = self.client.clone();
         let others = self.runtime.spawn(async move {
-            let exchange = client.exchange_waits(store.get(), &waits);
+            let exchange = client.exchange_waits(store, &waits);
             tokio::time::timeout(WAITS_TIMEOUT, exchange).await.ok()?.ok()
         });
         others.await.ok()?
@@ -357,9 +357,9 @@ impl SchedulerClient for SchedulerAdapter {
         queued.map_err(|error| SchedulerError(error.to_string()))
     }
 
-    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError> {
+    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>), SchedulerError> {
         let (region, peers) = self.call(self.client.ask_split(region))?;
-        Ok((RegionId::new(region), peers))
+        Ok((region, peers))
     }
 
     fn region_at(&self, key: &[u8]) -> Result<Option<Region>, SchedulerError> {
@@ -367,7 +367,7 @@ impl SchedulerClient for SchedulerAdapter {
     }
 
     fn region(&self, id: RegionId) -> Result<Option<Region>, SchedulerError> {
-        let found = self.call(self.client.region_by_id(id.get()))?;
+        let found = self.call(self.client.region_by_id(id))?;
         Ok(found.map(|found| found.region))
     }
 }
@@ -376,10 +376,12 @@ impl Resolver for SchedulerAdapter {
     fn resolve(&self, store: StoreId) -> AddressFuture<'_> {
         let client = self.client.clone();
         let id = store.get();
-        let known = self.addresses.lock().get(&id).cloned();
+        let known = self.addresses.lock().get(&StoreId::new(id)).cloned();
         // The connections of the client belong to the runtime of this adapter.
         let found = self.runtime.spawn(async move {
-            let asked = async { client.store(id).await.map(|store| store.map(|it| it.address)) };
+            let asked = async {
+                client.store(StoreId::new(id)).await.map(|store| store.map(|it| it.address))
+            };
             if known.is_none() {
                 return asked.await;
             }
@@ -389,7 +391,7 @@ impl Resolver for SchedulerAdapter {
         Box::pin(async move {
             let found = found.await?.map_err(|error| TransportError::Scheduler(Box::new(error)))?;
             let address = found.ok_or(TransportError::UnknownStore)?;
-            self.addresses.lock().insert(id, address.clone());
+            self.addresses.lock().insert(StoreId::new(id), address.clone());
             Ok(address)
         })
     }

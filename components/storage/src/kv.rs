@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::WriteBatch;
+use proto::RegionId;
 use proto::kvrpcpb::Context;
 
 use crate::budget::{Budget, RequestContext, Unlimited};
@@ -97,7 +98,8 @@ impl Kv {
         context: &Context,
         (keys, version): (Keys<'_>, u64),
     ) -> Result<()> {
-        if let Some(commits) = self.latches.commits(context.region_id, keys, version) {
+        if let Some(commits) = self.latches.commits(RegionId::new(context.region_id), keys, version)
+        {
             util::mark!("a read waits for a one-phase commit");
             // A partitioned former leader never learns the outcome of its writes, so return its region error first.
             self.storage.snapshot(context).await?;
@@ -159,7 +161,7 @@ impl Kv {
         let outcome = {
             let region = context.region.region_id;
             let committer = Committer {
-                region,
+                region: RegionId::new(region),
                 latches: &self.latches,
                 timestamps: self.timestamps.as_deref(),
             };

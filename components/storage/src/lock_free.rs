@@ -10,8 +10,8 @@ const PAGE_REGIONS: usize = 1024;
 
 /// Returns a page of the replicas that have applied their whole log, and have no lock. A replica that cannot be read is
 /// left out; the round then asks its leader.
-pub fn list_lock_free(router: &Router, start_id: u64) -> ListLockFreeResponse {
-    let delegates = router.delegates_from(RegionId::new(start_id), PAGE_REGIONS + 1);
+pub fn list_lock_free(router: &Router, start_id: RegionId) -> ListLockFreeResponse {
+    let delegates = router.delegates_from(start_id, PAGE_REGIONS + 1);
     let replicas =
         delegates.iter().take(PAGE_REGIONS).filter_map(|delegate| lock_free(router, delegate));
     let next_id = delegates.get(PAGE_REGIONS).map_or(0, |delegate| delegate.region.id);

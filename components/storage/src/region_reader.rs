@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
+use proto::RegionId;
 use raftstore::RegionSnapshot;
 
 use crate::error::{Error, RegionError, Result};
@@ -57,7 +58,7 @@ impl Reader for RegionReader {
     fn check(&self, region_key: &[u8]) -> Result<()> {
         if self.0.region.contains(region_key) {
             if let Some(probe) = &self.1 {
-                probe.record(self.0.region.id, region_key);
+                probe.record(RegionId::new(self.0.region.id), region_key);
             }
             return Ok(());
         }

@@ -118,7 +118,7 @@ impl Storage for Replicated {
         if let Some(probe) = self.sampler.count()
             && let Some(Op::Put { key, .. } | Op::Delete { key, .. }) = batch.ops().first()
         {
-            probe.record(context.region_id, key);
+            probe.record(RegionId::new(context.region_id), key);
         }
         // A replica that applies the deletes of garbage collection must reject older reads.
         if batch.ops().iter().any(|op| matches!(op, Op::Delete { cf: Cf::Write, .. })) {

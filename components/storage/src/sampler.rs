@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use proto::RegionId;
 use util::Rng;
 
 /// One request in this many may get into the sample. It is a prime, because clients repeat short series of requests.
@@ -21,7 +22,7 @@ pub struct Sample {
     /// The approximate number of all requests.
     pub calls: u64,
     /// The region and the first key of some requests. The keys have the form of boundaries.
-    pub keys: Vec<(u64, Vec<u8>)>,
+    pub keys: Vec<(RegionId, Vec<u8>)>,
 }
 
 /// Collects a [`Sample`].
@@ -56,7 +57,7 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(crate) fn record(&self, region: u64, key: &[u8]) {
+    pub(crate) fn record(&self, region: RegionId, key: &[u8]) {
         if self.is_used.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -80,13 +81,13 @@ mod tests {
         let sampler = Arc::new(Sampler::default());
         for call in 0..310_000 {
             if let Some(probe) = sampler.count() {
-                probe.record(call / 155_000, b"first");
-                probe.record(9, b"second");
+                probe.record(RegionId::new(call / 155_000), b"first");
+                probe.record(RegionId::new(9), b"second");
             }
         }
         let Sample { calls, keys } = sampler.take();
         assert_eq!((calls, keys.len(), sampler.take().calls), (310_000, KEYS_MAX, 0));
-        let early = keys.iter().filter(|(region, _)| *region == 0).count();
+        let early = keys.iter().filter(|(region, _)| *region == RegionId::new(0)).count();
         assert!((450..574).contains(&early), "{early}");
     }
 }

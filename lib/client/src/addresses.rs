@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::StoreId;
 use proto::metapb::{Region, StoreState};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ const REFRESH_WAIT: Duration = Duration::from_millis(250);
 #[derive(Clone)]
 pub(crate) struct Addresses {
     scheduler: SchedulerClient,
-    known: Arc<Mutex<BTreeMap<u64, Entry>>>,
+    known: Arc<Mutex<BTreeMap<StoreId, Entry>>>,
 }
 
 #[derive(Default)]
@@ -37,7 +38,7 @@ impl Addresses {
     }
 
     /// Returns the address of a store: the current one, or else the last known one.
-    pub(crate) async fn get(&self, id: u64) -> Result<String, Failure> {
+    pub(crate) async fn get(&self, id: StoreId) -> Result<String, Failure> {
         if self.cached(id).is_some()
             && let Some(refresh) = self.refresh(id)
         {
@@ -51,17 +52,17 @@ impl Addresses {
 
     /// Starts to fetch the missing addresses of a region's stores.
     pub(crate) fn prefetch(&self, region: &Region) {
-        for peer in region.peers.iter().filter(|peer| self.cached(peer.store_id).is_none()) {
-            self.refresh(peer.store_id);
+        for peer in region.peers.iter().filter(|peer| self.cached(peer.on_store()).is_none()) {
+            self.refresh(peer.on_store());
         }
     }
 
-    fn cached(&self, id: u64) -> Option<String> {
+    fn cached(&self, id: StoreId) -> Option<String> {
         self.known.lock().get(&id)?.address.clone()
     }
 
     /// Asks for an address in the background, unless that is in progress.
-    fn refresh(&self, id: u64) -> Option<JoinHandle<()>> {
+    fn refresh(&self, id: StoreId) -> Option<JoinHandle<()>> {
         if std::mem::replace(&mut self.known.lock().entry(id).or_default().is_refreshing, true) {
             return None;
         }
@@ -73,7 +74,7 @@ impl Addresses {
         }))
     }
 
-    async fn ask(&self, id: u64) -> Result<String, Failure> {
+    async fn ask(&self, id: StoreId) -> Result<String, Failure> {
         // The failure says nothing about the region, whose other stores may be known.
         let found = Box::pin(self.scheduler.store(id)).await;
         let store = found.map_err(|error| Failure::Unreachable(error.to_string()))?;

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region};
 use tokio::runtime::Handle;
@@ -59,7 +60,7 @@ pub trait Environment: Send + Sync + 'static {
     ) -> impl Future<Output = Result<R::Response, Failure>> + Send;
 
     /// Forgets the connection to a store that has moved or does not respond.
-    fn forget_store(&self, store: u64);
+    fn forget_store(&self, store: StoreId);
 }
 
 /// The connections to a real cluster.
@@ -78,7 +79,7 @@ impl Network {
     /// Sends a store-level request (one without a region) once.
     pub(crate) async fn call_store<T, F>(
         &self,
-        store: u64,
+        store: StoreId,
         call: impl FnOnce(Stub) -> F,
     ) -> Result<T, Failure>
     where
@@ -141,12 +142,12 @@ impl Environment for Network {
     ) -> Result<R::Response, Failure> {
         context.max_execution_duration_ms =
             u64::try_from(self.store_attempt.as_millis()).unwrap_or(u64::MAX);
-        let stub = self.stores.get(context.peer.unwrap_or_default().store_id).await?;
+        let stub = self.stores.get(StoreId::new(context.peer.unwrap_or_default().store_id)).await?;
         let exchanged = timeout(self.store_attempt, exchange(&stub, request, &context)).await;
         exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(self.store_attempt)))
     }
 
-    fn forget_store(&self, store: u64) {
+    fn forget_store(&self, store: StoreId) {
         self.stores.forget(store);
     }
 }

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use proto::metapb::{Peer, Region};
+use proto::{RegionId, StoreId};
 
 /// Maximum number of cached regions. If it is reached, the cache is cleared.
 const REGIONS_MAX: usize = 100_000;
@@ -49,7 +50,7 @@ struct Known {
     /// By start key.
     entries: BTreeMap<Bytes, Entry>,
     /// The start key of each region in `entries`.
-    starts: BTreeMap<u64, Bytes>,
+    starts: BTreeMap<RegionId, Bytes>,
 }
 
 #[derive(Debug)]
@@ -60,7 +61,7 @@ struct Entry {
     /// The index of the target peer.
     peer_index: usize,
     /// The stores of the peers that have failed to respond since the region was cached.
-    unresponsive: BTreeSet<u64>,
+    unresponsive: BTreeSet<StoreId>,
     is_suspect: bool,
 }
 
@@ -101,7 +102,7 @@ impl RegionCache {
     pub(crate) fn update(&self, route: &Route, regions: Vec<Region>) {
         let mut known = self.known();
         if !regions.iter().any(|region| is_older(region, &route.region)) {
-            known.forget(route.region.id);
+            known.forget(RegionId::new(route.region.id));
         }
         for region in regions.into_iter().filter(|region| !region.peers.is_empty()) {
             let on_store = |peer: &Peer| peer.store_id == route.peer.store_id;
@@ -143,7 +144,7 @@ impl RegionCache {
     pub(crate) fn mark_unresponsive(&self, route: &Route) {
         let mut known = self.known();
         let Some(entry) = known.entry(route) else { return };
-        entry.unresponsive.insert(route.peer.store_id);
+        entry.unresponsive.insert(StoreId::new(route.peer.store_id));
         if entry.unresponsive.len() >= entry.peers.len() {
             entry.is_suspect = true;
         }
@@ -171,14 +172,14 @@ impl Known {
 
     /// Returns the entry of a route, unless the region has changed since.
     fn entry(&mut self, route: &Route) -> Option<&mut Entry> {
-        let start = self.starts.get(&route.region.id)?;
+        let start = self.starts.get(&RegionId::new(route.region.id))?;
         let entry = self.entries.get_mut(start).expect("every start key must have an entry");
         (entry.region.region_epoch == route.region.region_epoch).then_some(entry)
     }
 
     fn put(&mut self, entry: Entry) {
         let region = &entry.region;
-        if let Some(start) = self.starts.get(&region.id)
+        if let Some(start) = self.starts.get(&RegionId::new(region.id))
             && !self.entries[start].is_suspect
             && is_older(region, &self.entries[start].region)
         {
@@ -187,15 +188,15 @@ impl Known {
         if self.entries.len() >= REGIONS_MAX {
             (self.entries, self.starts) = Default::default();
         }
-        self.forget(region.id);
+        self.forget(RegionId::new(region.id));
         for id in self.overlapping(region) {
             self.forget(id);
         }
-        self.starts.insert(region.id, region.start_key.clone());
+        self.starts.insert(RegionId::new(region.id), region.start_key.clone());
         self.entries.insert(region.start_key.clone(), entry);
     }
 
-    fn overlapping(&self, region: &Region) -> Vec<u64> {
+    fn overlapping(&self, region: &Region) -> Vec<RegionId> {
         let start = region.start_key.as_ref();
         let before = (Bound::Unbounded, Bound::Excluded(start));
         let before = self.entries.range::<[u8], _>(before).next_back();
@@ -205,10 +206,10 @@ impl Known {
         let after = self.entries.range::<[u8], _>(from).map(|(_, entry)| entry);
         let inside = after.take_while(is_before_end);
         let before = before.map(|(_, entry)| entry).filter(|entry| entry.region.contains(start));
-        before.into_iter().chain(inside).map(|entry| entry.region.id).collect()
+        before.into_iter().chain(inside).map(|entry| entry.region.region_id()).collect()
     }
 
-    fn forget(&mut self, id: u64) {
+    fn forget(&mut self, id: RegionId) {
         if let Some(start) = self.starts.remove(&id) {
             self.entries.remove(&start);
         }

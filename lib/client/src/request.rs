@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use parking_lot::Mutex;
+use proto::StoreId;
 use proto::calls::Effect;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region};
@@ -377,9 +378,11 @@ impl<E: Environment> Requests<E> {
             CacheUpdate::NextPeer => self.regions.next_peer(route),
             CacheUpdate::ForgetRegion => self.regions.suspect(route),
             CacheUpdate::Regions(regions) => self.regions.update(route, regions),
-            CacheUpdate::ForgetStore => self.environment.forget_store(route.peer.store_id),
+            CacheUpdate::ForgetStore => {
+                self.environment.forget_store(StoreId::new(route.peer.store_id))
+            }
             CacheUpdate::ForgetStoreAndNextPeer => {
-                self.environment.forget_store(route.peer.store_id);
+                self.environment.forget_store(StoreId::new(route.peer.store_id));
                 self.regions.mark_unresponsive(route);
                 self.regions.next_peer(route);
             }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use proto::StoreId;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use tokio::sync::OnceCell;
@@ -45,7 +46,7 @@ impl Stub {
 pub(crate) struct Stores {
     pub(crate) addresses: Addresses,
     config: Config,
-    known: Mutex<BTreeMap<u64, Arc<OnceCell<Arc<Stub>>>>>,
+    known: Mutex<BTreeMap<StoreId, Arc<OnceCell<Arc<Stub>>>>>,
 }
 
 impl Stores {
@@ -55,7 +56,7 @@ impl Stores {
 
     /// Returns the stubs of a store, and connects if necessary. Concurrent callers share one attempt to
     /// connect.
-    pub(crate) async fn get(&self, id: u64) -> Result<Arc<Stub>, Failure> {
+    pub(crate) async fn get(&self, id: StoreId) -> Result<Arc<Stub>, Failure> {
         let cell = {
             let mut known = self.known.lock();
             Arc::clone(known.entry(id).or_default())
@@ -64,11 +65,11 @@ impl Stores {
     }
 
     /// Removes the connection to a store that has moved or does not respond.
-    pub(crate) fn forget(&self, id: u64) {
+    pub(crate) fn forget(&self, id: StoreId) {
         self.known.lock().remove(&id);
     }
 
-    async fn connect(&self, id: u64) -> Result<Arc<Stub>, Failure> {
+    async fn connect(&self, id: StoreId) -> Result<Arc<Stub>, Failure> {
         let url = url(&self.addresses.get(id).await?)?;
         let channel = dial(&url, &self.config).await?;
         let tikv = TikvClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);

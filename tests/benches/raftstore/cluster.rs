@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use proto::metapb::{Peer, Region, Store};
 use proto::raft_serverpb::RaftMessage;
 use proto::schedulerpb::StoreStats;
-use proto::{RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId};
 use raftstore::snapshot::{self, Limits, SnapKey, SnapManager};
 use raftstore::{
     Config, Node, RegionHeartbeat, Router, SchedulerClient, SchedulerError, Setup,
@@ -48,12 +48,12 @@ impl Transport for Direct {
         };
         let (own, own_files) = self.0.find(from.store_id).ok_or(unknown)?;
         let body = move || {
-            let key = SnapKey::of(&carried, message.region_id);
+            let key = SnapKey::of(&carried, RegionId::new(message.region_id));
             let data = prost::Message::decode(carried.data.clone()).expect("our own snapshot");
             let moved = snapshot::transfer(&own_files, &target_files, key, &data);
             let region = RegionId::new(message.region_id);
             let taken = Reply::from_fn(move |SnapshotAccepted(taken)| {
-                own.snapshot_sent(region, to.id, key, taken);
+                own.snapshot_sent(region, PeerId::new(to.id), key, taken);
             });
             if moved.is_ok() {
                 target.snapshot_arrived(Box::new(message), taken);
@@ -87,9 +87,13 @@ impl SchedulerClient for Numbers {
     fn region_heartbeat(&self, _heartbeat: RegionHeartbeat) -> Result<(), SchedulerError> {
         Ok(())
     }
-    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError> {
+    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>), SchedulerError> {
         let id = RegionId::new(self.alloc_id()?);
-        let peers = region.peers.iter().map(|_| self.alloc_id()).collect::<Result<_, _>>()?;
+        let peers = region
+            .peers
+            .iter()
+            .map(|_| self.alloc_id().map(PeerId::new))
+            .collect::<Result<_, _>>()?;
         Ok((id, peers))
     }
     fn region_at(&self, _key: &[u8]) -> Result<Option<Region>, SchedulerError> {

@@ -12,6 +12,7 @@ use bench::system::System;
 use bench::system::tinykv::TinyKv;
 use bench::{status, usage};
 use proto::metapb::Region;
+use proto::{RegionId, StoreId};
 use security::Security;
 
 use super::context::{Result, ScenarioError};
@@ -59,7 +60,11 @@ impl Cluster<'_> {
         let find = async || {
             let region = self.client.scheduler().region(key).await.ok()??.region;
             for store in self.running() {
-                let state = self.client.admin().region_state(store.id, region.id).await;
+                let state = self
+                    .client
+                    .admin()
+                    .region_state(StoreId::new(store.id), RegionId::new(region.id))
+                    .await;
                 let Ok(state) = state else { continue };
                 if state.leader.is_some_and(|leader| leader.store_id == store.id) {
                     return state.region.map(|region| (store.id, region));
@@ -73,11 +78,12 @@ impl Cluster<'_> {
     /// Waits until every store has applied the log entries of a key's region that are committed now.
     pub(super) async fn wait_until_applied(&self, key: &[u8]) -> Result<()> {
         let (leader, region) = self.leader(key).await?;
-        let state = async |store| self.client.admin().region_state(store, region.id).await;
-        let committed = state(leader).await?.committed_index;
+        let state =
+            async |store| self.client.admin().region_state(store, RegionId::new(region.id)).await;
+        let committed = state(StoreId::new(leader)).await?.committed_index;
         let is_applied = async || {
             for store in self.running() {
-                if state(store.id).await.ok()?.applied_index < committed {
+                if state(StoreId::new(store.id)).await.ok()?.applied_index < committed {
                     return None;
                 }
             }

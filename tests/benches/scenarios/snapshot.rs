@@ -17,6 +17,7 @@ use bench::keys::key;
 use bench::number::{float, spread};
 use bench::wait::Timeout;
 use proto::metapb::Region;
+use proto::{RegionId, StoreId};
 use tinykv_client::Admin;
 use util::clock::Instant;
 
@@ -126,19 +127,24 @@ async fn follow(
     (leader, region): &(u64, Region),
     mark: impl Fn() -> Mark,
 ) -> Result<(Mark, Mark)> {
-    let state = async |store| admin.region_state(store, region.id).await.ok();
+    let state = async |store| admin.region_state(store, RegionId::new(region.id)).await.ok();
     let joined = async || {
-        let peers = state(*leader).await?.region?.peers;
+        let peers = state(StoreId::new(*leader)).await?.region?.peers;
         peers.into_iter().find(|peer| !region.peers.contains(peer))
     };
     let new_store = context.wait_for(INTERVAL, "a fourth replica", joined).await?.store_id;
     let begin = mark();
-    let arrived = async || state(new_store).await.filter(|state| state.applied_index > 0);
+    let arrived =
+        async || state(StoreId::new(new_store)).await.filter(|state| state.applied_index > 0);
     context.wait_for(INTERVAL, "a snapshot to arrive", arrived).await?;
     // The peer applies later log entries only after it has installed the snapshot.
-    let led = context.wait_for(INTERVAL, "a leader", async || state(*leader).await).await?;
-    let is_installed =
-        async || state(new_store).await.filter(|state| state.applied_index >= led.committed_index);
+    let led =
+        context.wait_for(INTERVAL, "a leader", async || state(StoreId::new(*leader)).await).await?;
+    let is_installed = async || {
+        state(StoreId::new(new_store))
+            .await
+            .filter(|state| state.applied_index >= led.committed_index)
+    };
     context.wait_for(INTERVAL, "a snapshot to be installed", is_installed).await?;
     Ok((begin, mark()))
 }

@@ -44,7 +44,7 @@ fn data_is_saved_verified_and_restored() {
         let (status, output, error) = run(old.address(), dir, "ctl backup all --keep 1");
         assert_eq!(status, 0, "{error}");
         assert!(output.ends_with(&format!("deleted    {deleted}\n")), "{output}");
-        let kept = output.lines().next().unwrap().replace("directory     ", "ctl restore --check ");
+        let kept = output.lines().next().unwrap().replace("directory  ", "ctl restore --check ");
         assert_eq!(run("127.0.0.1:1", dir, &kept).0, 0, "{kept}");
     }
     assert_eq!(fs::read_dir(dir.join("all")).unwrap().count(), 2, "a backup and the lock");

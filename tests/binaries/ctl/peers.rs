@@ -1,5 +1,6 @@
 //! Changes of peers that would stop a region.
 
+use proto::StoreId;
 use proto::metapb::{Peer, StoreState};
 use proto::tinykvext::StoreChange;
 use test_support::cluster::{Cluster, Settings, eventually};
@@ -15,7 +16,7 @@ async fn add_peer_rejects_unavailable_stores() {
     client.raw().put("a", "1").await.unwrap();
     let scheduler = client.scheduler();
     let region = scheduler.region(b"a").await.unwrap().unwrap().region;
-    let mut store = scheduler.store(region.peers[0].store_id).await.unwrap().unwrap();
+    let mut store = scheduler.store(StoreId::new(region.peers[0].store_id)).await.unwrap().unwrap();
     let id = scheduler.alloc_id().await.unwrap();
     store.id = id;
     store.address = "127.0.0.1:1".to_owned();
@@ -25,8 +26,12 @@ async fn add_peer_rejects_unavailable_stores() {
     assert!(rejected.to_string().contains("does not respond"), "{rejected}");
 
     eventually("the removal of the store", async || {
-        scheduler.change_store(id, StoreChange::Remove).await.ok()?;
-        scheduler.store(id).await.ok()?.filter(|store| store.state() != StoreState::Up)
+        scheduler.change_store(StoreId::new(id), StoreChange::Remove).await.ok()?;
+        scheduler
+            .store(StoreId::new(id))
+            .await
+            .ok()?
+            .filter(|store| store.state() != StoreState::Up)
     })
     .await;
     let rejected = client.admin().add_peer(&region, peer).await.unwrap_err();
@@ -36,7 +41,8 @@ async fn add_peer_rejects_unavailable_stores() {
     store.id = lost;
     store.address = "127.0.0.1:2".to_owned();
     scheduler.put_store(&store).await.unwrap();
-    let forget = async || scheduler.change_store(lost, StoreChange::Forget).await.ok();
+    let forget =
+        async || scheduler.change_store(StoreId::new(lost), StoreChange::Forget).await.ok();
     eventually("the store to count as down", forget).await;
     let peer = Peer { store_id: lost, ..peer };
     let rejected = client.admin().add_peer(&region, peer).await.unwrap_err();

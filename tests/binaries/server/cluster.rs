@@ -24,7 +24,7 @@ impl Client {
     /// Returns a stub for the leader of a key's region, and the context for requests.
     async fn leader(&self, key: &str) -> Option<(TinyKvClient, Context)> {
         let (region, peer) = self.region(key).await?;
-        let address = self.scheduler.store(peer.store_id).await.ok()??.address;
+        let address = self.scheduler.store(peer.on_store()).await.ok()??.address;
         let stub = TinyKvClient::connect_to(&address).await?;
         let context = Context {
             region_id: region.id,
@@ -105,7 +105,7 @@ async fn cluster_survives_a_leader_crash_and_a_full_restart() {
 
     // The test kills the leader. Another store takes over.
     let (_, leader) = client.region("k1").await.unwrap();
-    let lost = client.scheduler.store(leader.store_id).await.unwrap().unwrap().address;
+    let lost = client.scheduler.store(leader.on_store()).await.unwrap().unwrap().address;
     let lost = cluster.index_of(&lost);
     cluster.kill_store(lost);
     client.put("k3", "v3").await;
@@ -145,7 +145,7 @@ async fn a_region_counts_its_reads_and_writes() {
     let client = Client { scheduler: connecting.await.unwrap() };
     client.put("k", "v0").await;
     let (region, leader) = client.region("k").await.unwrap();
-    let address = client.scheduler.store(leader.store_id).await.unwrap().unwrap().address;
+    let address = client.scheduler.store(leader.on_store()).await.unwrap().unwrap().address;
     let endpoint = tonic::transport::Endpoint::try_from(format!("http://{address}")).unwrap();
     let mut store = TinyKvExtClient::new(endpoint.connect().await.unwrap());
     let mut load = async || {

@@ -1,5 +1,6 @@
 //! How clients and `status` behave when servers are down.
 
+use proto::StoreId;
 use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::Client;
 
@@ -22,7 +23,7 @@ async fn raw_puts_survive_the_loss_of_scheduler_and_leader() {
     let client = Client::connect(cluster.address()).await.unwrap();
     client.raw().put("apple", "red").await.unwrap();
     let leader = observer.scheduler().region(b"apple").await.unwrap().unwrap().leader.unwrap();
-    let leader = observer.scheduler().store(leader.store_id).await.unwrap().unwrap();
+    let leader = observer.scheduler().store(leader.on_store()).await.unwrap().unwrap();
     cluster.kill_scheduler();
     cluster.kill_store(cluster.index_of(&leader.address));
     // Unlike a put, a read is retried if it meets the broken connection.
@@ -37,11 +38,11 @@ async fn status_detects_a_down_store_without_heartbeats() {
     let (mut cluster, client) = healthy().await;
     let stores = client.scheduler().stores(false).await.unwrap();
     let index = cluster.index_of(&stores[0].address);
-    assert_eq!(gateway::obstacle_to_stop(client.clone(), stores[1].id).await, None);
+    assert_eq!(gateway::obstacle_to_stop(client.clone(), StoreId::new(stores[1].id)).await, None);
     cluster.kill_store(index);
     assert!(!survives(&client).await);
-    assert!(gateway::obstacle_to_stop(client.clone(), stores[1].id).await.is_some());
-    assert!(gateway::obstacle_to_serve(client.clone(), stores[0].id).await.is_some());
+    assert!(gateway::obstacle_to_stop(client.clone(), StoreId::new(stores[1].id)).await.is_some());
+    assert!(gateway::obstacle_to_serve(client.clone(), StoreId::new(stores[0].id)).await.is_some());
     cluster.start_store(index);
     eventually("health", async || survives(&client).await.then_some(())).await;
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use proto::eraftpb::{ConfChange, ConfChangeType};
 use proto::metapb::{self, Peer, Region, RegionEpoch};
 use proto::schedulerpb::StoreStats;
+use proto::{RegionId, StoreId};
 use scheduler::cluster::region::RegionInfo;
 use scheduler::core::Core;
 use scheduler::schedule::config::Config;
@@ -143,7 +144,11 @@ impl Simulation {
     /// Runs until the scheduler is quiet, or has clearly failed to come to an end.
     fn settle(&mut self) -> Phase {
         let loads = |simulation: &Simulation| -> Vec<_> {
-            simulation.alive.keys().map(|&id| simulation.core.cluster.regions.load(id)).collect()
+            simulation
+                .alive
+                .keys()
+                .map(|&id| simulation.core.cluster.regions.load(StoreId::new(id)))
+                .collect()
         };
         let before = loads(self);
         let began = self.tick;
@@ -170,8 +175,8 @@ impl Simulation {
     }
 
     fn is_placed(&self, region: &RegionInfo) -> bool {
-        let living = region.stores().filter(|store| self.alive.contains_key(store));
-        let zones = living.fold(0_u8, |zones, store| zones | (1 << (store % ZONES)));
+        let living = region.stores().filter(|store| self.alive.contains_key(&store.get()));
+        let zones = living.fold(0_u8, |zones, store| zones | (1 << (store.get() % ZONES)));
         zones.count_ones() == 3 && region.meta.peers.len() == 3
     }
 
@@ -223,7 +228,7 @@ impl Simulation {
                     replaces,
                     ..ConfChange::new(change.change_type(), peer.id)
                 });
-                self.send_snapshot(&region, *store, peer.store_id);
+                self.send_snapshot(&region, store.get(), peer.store_id);
             }
         }
         self.report(region);
@@ -238,13 +243,13 @@ impl Simulation {
             *until = self.tick.max(*until) + ticks;
             end = end.max(*until);
         }
-        self.snapshots.entry(end).or_default().push(region.id());
+        self.snapshots.entry(end).or_default().push(region.id().get());
         self.phase.moves += 1;
     }
 
     /// No report is lost, so the scheduler knows each region as it is.
     fn region(&self, id: u64) -> RegionInfo {
-        RegionInfo::clone(self.core.cluster.regions.get(id).expect("no region ends"))
+        RegionInfo::clone(self.core.cluster.regions.get(RegionId::new(id)).expect("no region ends"))
     }
 
     fn report(&mut self, region: RegionInfo) {

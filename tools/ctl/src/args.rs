@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
+use proto::{RegionId, StoreId};
 use security::{CredentialsError, Security};
 use slog::Logger;
 use tinykv_client::Timestamp;
@@ -161,7 +162,7 @@ pub enum Command {
     /// Show the scheduler's current or latest operator for each region.
     Operators {
         /// Id of a region; without it, all regions.
-        region: Option<u64>,
+        region: Option<RegionId>,
     },
     /// Split a region at a key.
     Split {
@@ -184,7 +185,7 @@ pub enum Command {
     /// Merge a region into its left neighbour, and wait until they are one region.
     Merge {
         /// Id of the right one of the two regions.
-        region: u64,
+        region: RegionId,
     },
     /// Compare the replicas of every region at the same log entry, and report differences.
     Check,
@@ -213,7 +214,7 @@ pub enum Command {
         /// Data directory of the store (its setting `path`).
         dir: PathBuf,
         /// Id of a region to show in detail; without it, all regions are listed.
-        region: Option<u64>,
+        region: Option<RegionId>,
     },
     /// Write what a stopped store knows of its cluster into a file, after the scheduler's metadata was lost.
     ///
@@ -364,20 +365,20 @@ pub struct Region {
 #[derive(Clone, Copy, Debug, PartialEq, Args)]
 pub struct PeerLocation {
     /// Id of the region.
-    pub region: u64,
+    pub region: RegionId,
     /// Id of the store.
-    pub store: u64,
+    pub store: StoreId,
 }
 
 /// The arguments of `move-peer`.
 #[derive(Clone, Copy, Debug, PartialEq, Args)]
 pub struct Move {
     /// Id of the region.
-    pub region: u64,
+    pub region: RegionId,
     /// Id of the store that gives up its peer.
-    pub from: u64,
+    pub from: StoreId,
     /// Id of the store that gets a peer.
-    pub to: u64,
+    pub to: StoreId,
 }
 
 /// The arguments of `gc`.
@@ -455,7 +456,7 @@ mod tests {
     #[test]
     fn commands_on_the_cluster_are_parsed() {
         let text = str::to_owned;
-        let location = PeerLocation { region: 2, store: 3 };
+        let location = PeerLocation { region: RegionId::new(2), store: StoreId::new(3) };
         let gc = |keep: Option<u64>, safe_point| {
             Command::Gc(Gc { keep: keep.map(Period::secs), safe_point })
         };
@@ -476,7 +477,7 @@ mod tests {
                     expires: Period::secs(3600),
                 }),
             ),
-            ("store drain 3", Command::Store(StoreCommand::Drain { id: 3 })),
+            ("store drain 3", Command::Store(StoreCommand::Drain { id: StoreId::new(3) })),
             ("status", Command::Status),
             (
                 "rolling-restart reboot",
@@ -485,15 +486,25 @@ mod tests {
             ("--scheduler a:1 members", Command::Members),
             ("operators", Command::Operators { region: None }),
             ("split m --raw", Command::Split { key: text("m"), raw: true }),
-            ("merge 7", Command::Merge { region: 7 }),
+            ("merge 7", Command::Merge { region: RegionId::new(7) }),
             ("transfer-leader 2 3", Command::TransferLeader(location)),
             ("add-peer 2 3", Command::AddPeer(location)),
             ("remove-peer 2 3 --timeout 1m", Command::RemovePeer(location)),
-            ("move-peer 2 3 4", Command::MovePeer(Move { region: 2, from: 3, to: 4 })),
+            (
+                "move-peer 2 3 4",
+                Command::MovePeer(Move {
+                    region: RegionId::new(2),
+                    from: StoreId::new(3),
+                    to: StoreId::new(4),
+                }),
+            ),
             ("gc", gc(None, None)),
             ("gc --keep 1h", gc(Some(3600), None)),
             ("gc --safe-point 9", gc(None, Some(9))),
-            ("offline data 2", Command::Offline { dir: "data".into(), region: Some(2) }),
+            (
+                "offline data 2",
+                Command::Offline { dir: "data".into(), region: Some(RegionId::new(2)) },
+            ),
             (
                 "recover a b --yes --lost 4,5",
                 Command::Recover {

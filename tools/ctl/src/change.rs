@@ -8,6 +8,7 @@ use std::time::Duration;
 use codec::boundary::first_key;
 use proto::metapb::{Peer, Region};
 use proto::schedulerpb::OperatorStatus;
+use proto::{RegionId, StoreId};
 use tinykv_client::scheduler::RegionAndLeader;
 use tokio::time::sleep;
 
@@ -42,7 +43,7 @@ pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<
 }
 
 /// Splits a region at the key in its middle.
-pub(crate) async fn halve(session: &Session, id: u64) -> Result<()> {
+pub(crate) async fn halve(session: &Session, id: RegionId) -> Result<()> {
     let region = find(session, id).await?;
     let client = &session.client;
     let start = &region.start_key;
@@ -64,14 +65,14 @@ pub(crate) async fn halve(session: &Session, id: u64) -> Result<()> {
 }
 
 /// Merges a region into its left neighbour.
-pub(crate) async fn merge(session: &Session, id: u64) -> Result<Output> {
+pub(crate) async fn merge(session: &Session, id: RegionId) -> Result<Output> {
     let scheduler = session.client.scheduler();
     let start = find(session, id).await?.start_key;
     scheduler.merge_region(id).await?;
     loop {
         let operator = scheduler.operator(id).await?;
         let found = scheduler.region(&start).await?;
-        if let Some(merged) = found.filter(|found| found.region.id != id) {
+        if let Some(merged) = found.filter(|found| found.region.region_id() != id) {
             return Ok(table_of(session, merged.region));
         }
         if operator.is_none_or(|operator| operator.status() != OperatorStatus::Running) {
@@ -106,7 +107,7 @@ pub(crate) async fn add_peer(session: &Session, location: PeerLocation) -> Resul
         let what = format!("there is no store {}", location.store);
         return Err(CtlError::not_found(what).hint("`stores` lists them"));
     }
-    let peer = Peer { id: scheduler.alloc_id().await?, store_id: location.store };
+    let peer = Peer { id: scheduler.alloc_id().await?, store_id: location.store.get() };
     let region = session.client.admin().add_peer(&region, peer).await?;
     Ok(table_of(session, region))
 }
@@ -123,7 +124,12 @@ pub(crate) async fn remove_peer(session: &Session, location: PeerLocation) -> Re
     }
     let mut left = 0;
     for other in &others {
-        let responds = session.client.admin().raft_state(other.store_id, region.id).await.is_ok();
+        let responds = session
+            .client
+            .admin()
+            .raft_state(other.on_store(), RegionId::new(region.id))
+            .await
+            .is_ok();
         left += usize::from(responds);
     }
     if left <= others.len() / 2 {
@@ -153,15 +159,15 @@ pub(crate) async fn move_peer(session: &Session, args: Move) -> Result<Output> {
     }
 }
 
-async fn find(session: &Session, id: u64) -> Result<Region> {
+async fn find(session: &Session, id: RegionId) -> Result<Region> {
     let found = session.client.scheduler().region_by_id(id).await?;
     let not_found =
         || CtlError::not_found(format!("there is no region {id}")).hint("`regions` lists them");
     Ok(found.ok_or_else(not_found)?.region)
 }
 
-fn peer_on(region: &Region, store: u64) -> Result<Peer> {
-    let peer = region.peers.iter().find(|peer| peer.store_id == store);
+fn peer_on(region: &Region, store: StoreId) -> Result<Peer> {
+    let peer = region.peer_on_store(store);
     peer.copied().ok_or_else(|| {
         let what = format!("region {} has no peer on store {store}", region.id);
         let stores: Vec<String> =

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
+use proto::StoreId;
 use proto::metapb::{Store, StoreState};
 use tokio::time::{Instant, sleep};
 
@@ -67,24 +68,24 @@ async fn restart(
     report: Progress<'_>,
 ) -> Result<()> {
     let id = store.id;
-    drain(session, id, report).await?;
-    let before = started(session, id).await?;
+    drain(session, StoreId::new(id), report).await?;
+    let before = started(session, StoreId::new(id)).await?;
     execute(command, store)?;
     let deadline = Instant::now() + START_MAX;
-    while started(session, id).await? == before {
+    while started(session, StoreId::new(id)).await? == before {
         if Instant::now() > deadline {
             let what = format!("store {id} has not started again {START_MAX:?} after the command");
             return Err(CtlError::failed(what).hint("check the command and the log of the store"));
         }
         sleep(PAUSE).await;
     }
-    store::run(session, StoreCommand::Wait { id }, report).await?;
-    store::run(session, StoreCommand::Resume { id }, report).await?;
+    store::run(session, StoreCommand::Wait { id: StoreId::new(id) }, report).await?;
+    store::run(session, StoreCommand::Resume { id: StoreId::new(id) }, report).await?;
     Ok(())
 }
 
 /// Drains a store. The scheduler may reject that for a while, until it knows that the previous store is back.
-async fn drain(session: &Session, id: u64, report: Progress<'_>) -> Result<()> {
+async fn drain(session: &Session, id: StoreId, report: Progress<'_>) -> Result<()> {
     let deadline = Instant::now() + START_MAX;
     let mut reason = String::new();
     while let Err(error) = store::run(session, StoreCommand::Drain { id }, report).await {
@@ -101,7 +102,7 @@ async fn drain(session: &Session, id: u64, report: Progress<'_>) -> Result<()> {
 }
 
 /// Returns when the process of a store started, as its heartbeats say.
-async fn started(session: &Session, id: u64) -> Result<Option<u32>> {
+async fn started(session: &Session, id: StoreId) -> Result<Option<u32>> {
     let status = store::status(session, id).await?;
     Ok(status.stats.map(|stats| stats.start_time))
 }

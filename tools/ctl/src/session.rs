@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
+use proto::{RegionId, StoreId};
 use slog::{Discard, Logger, o};
 use tinykv_client::{Client, Config};
 
@@ -118,18 +119,18 @@ impl Session {
     }
 
     /// Returns the id and the address of each store.
-    pub fn store_addresses(&self) -> BoxedFuture<'_, Vec<(u64, String)>> {
+    pub fn store_addresses(&self) -> BoxedFuture<'_, Vec<(StoreId, String)>> {
         Box::pin(async {
             let stores = self.client.scheduler().stores(false).await?;
-            Ok(stores.into_iter().map(|store| (store.id, store.address)).collect())
+            Ok(stores.into_iter().map(|store| (store.store_id(), store.address)).collect())
         })
     }
 
     /// Returns the ids of all regions, in key order.
-    pub fn region_ids(&self) -> BoxedFuture<'_, Vec<u64>> {
+    pub fn region_ids(&self) -> BoxedFuture<'_, Vec<RegionId>> {
         Box::pin(async {
             let regions = show::scan(self, b"", u32::MAX).await?;
-            Ok(regions.into_iter().map(|found| found.region.id).collect())
+            Ok(regions.into_iter().map(|found| found.region.region_id()).collect())
         })
     }
 
@@ -142,7 +143,7 @@ impl Session {
     }
 
     /// Splits a region in the middle.
-    pub fn halve(&self, region: u64) -> BoxedFuture<'_, ()> {
+    pub fn halve(&self, region: RegionId) -> BoxedFuture<'_, ()> {
         Box::pin(change::halve(self, region))
     }
 

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use clap::Subcommand;
+use proto::StoreId;
 use tinykv_client::error::Cause;
 
 use crate::error::CtlError;
@@ -37,7 +38,7 @@ pub enum Servers {
     /// All stores.
     Stores,
     /// The store with this id.
-    Store(u64),
+    Store(StoreId),
 }
 
 impl FromStr for Servers {
@@ -129,8 +130,9 @@ async fn find(session: &Session, servers: Servers) -> Result<Vec<Server>> {
         return Ok(members.into_iter().filter_map(server).collect());
     }
     let stores = scheduler.stores(false).await?.into_iter();
-    let wanted =
-        stores.filter(|store| servers == Servers::Stores || servers == Servers::Store(store.id));
+    let wanted = stores.filter(|store| {
+        servers == Servers::Stores || servers == Servers::Store(StoreId::new(store.id))
+    });
     let found: Vec<_> = wanted
         .map(|store| Server { name: format!("store {}", store.id), address: store.address })
         .collect();
@@ -149,7 +151,7 @@ mod tests {
         let cases = [
             ("schedulers", Some(Servers::Schedulers)),
             ("stores", Some(Servers::Stores)),
-            ("3", Some(Servers::Store(3))),
+            ("3", Some(Servers::Store(StoreId::new(3)))),
             ("store 3", None),
         ];
         for (text, servers) in cases {

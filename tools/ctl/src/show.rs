@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use gateway::{Level, Problem};
+use proto::RegionId;
 use proto::metapb::{Peer, Region as RegionRecord, StoreState};
 use proto::schedulerpb::{GetOperatorResponse, OperatorStatus, StoreStats};
 use proto::tinykvext::{ProgressState, RaftStateResponse, Role};
@@ -97,9 +98,9 @@ pub(crate) async fn region(session: &Session, args: &Region) -> Result<Output> {
     let mut rows = Vec::new();
     let mut size = 0;
     for peer in &region.peers {
-        let state = admin.raft_state(peer.store_id, region.id).await;
+        let state = admin.raft_state(peer.on_store(), RegionId::new(region.id)).await;
         if leader.is_some_and(|leader| leader.store_id == peer.store_id)
-            && let Ok(state) = admin.region_state(peer.store_id, region.id).await
+            && let Ok(state) = admin.region_state(peer.on_store(), RegionId::new(region.id)).await
         {
             size = state.approximate_size;
         }
@@ -292,13 +293,13 @@ pub(crate) async fn members(session: &Session) -> Result<Output> {
 }
 
 /// Lists the scheduler's latest operator for one region or for all regions.
-pub(crate) async fn operators(session: &Session, region: Option<u64>) -> Result<Output> {
+pub(crate) async fn operators(session: &Session, region: Option<RegionId>) -> Result<Output> {
     let scheduler = session.client.scheduler();
     let ids = if let Some(id) = region {
         vec![id]
     } else {
         let all = scan(session, b"", u32::MAX).await?;
-        all.iter().map(|found| found.region.id).collect()
+        all.iter().map(|found| found.region.region_id()).collect()
     };
     let mut rows = Vec::new();
     for id in ids {

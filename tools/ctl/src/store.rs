@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use proto::StoreId;
 use proto::metapb::StoreState;
 use proto::tinykvext::{StoreChange, StoreStatus};
 use tokio::time::sleep;
@@ -27,7 +28,7 @@ pub enum StoreCommand {
     /// The command waits until the store is removed. It can be interrupted and repeated: the scheduler continues.
     Remove {
         /// Id of the store.
-        id: u64,
+        id: StoreId,
     },
     /// Remove a store whose machine is gone permanently. The store must be down.
     ///
@@ -35,24 +36,24 @@ pub enum StoreCommand {
     /// address.
     Forget {
         /// Id of the store.
-        id: u64,
+        id: StoreId,
     },
     /// Move the leaders away from a store and keep them away, so that the store can be stopped for maintenance.
     ///
     /// The command waits until the store may be stopped without an interruption of the service.
     Drain {
         /// Id of the store.
-        id: u64,
+        id: StoreId,
     },
     /// Undo `remove` or `drain`: the store gets replicas and leaders again.
     Resume {
         /// Id of the store.
-        id: u64,
+        id: StoreId,
     },
     /// Wait until a store runs and has caught up, for example after a restart.
     Wait {
         /// Id of the store.
-        id: u64,
+        id: StoreId,
     },
 }
 
@@ -101,7 +102,7 @@ impl StatusLine<'_> {
 }
 
 /// Waits until a store is removed.
-async fn remove(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Result<Output> {
+async fn remove(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) -> Result<Output> {
     loop {
         let status = status(session, id).await?;
         match state(&status) {
@@ -117,7 +118,7 @@ async fn remove(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Re
 }
 
 /// Waits until a store leads no region, and can stop without a loss of a majority.
-async fn drain(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Result<Output> {
+async fn drain(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) -> Result<Output> {
     loop {
         let status = status(session, id).await?;
         if !status.store.as_ref().is_some_and(|store| store.is_drained) {
@@ -139,7 +140,7 @@ async fn drain(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Res
 }
 
 /// Waits until a store makes progress, and all its replicas have caught up.
-async fn wait(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Result<Output> {
+async fn wait(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) -> Result<Output> {
     loop {
         let obstacle = gateway::obstacle_to_serve(session.client.clone(), id).await;
         let status = status(session, id).await?;
@@ -152,13 +153,13 @@ async fn wait(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Resu
     }
 }
 
-pub(crate) async fn status(session: &Session, id: u64) -> Result<StoreStatus> {
+pub(crate) async fn status(session: &Session, id: StoreId) -> Result<StoreStatus> {
     let found = session.client.scheduler().store_status(id).await?;
     let not_found = || CtlError::not_found(format!("there is no store {id}"));
     found.ok_or_else(|| not_found().hint("`stores` lists them"))
 }
 
-fn interfered(id: u64) -> CtlError {
+fn interfered(id: StoreId) -> CtlError {
     CtlError::failed(format!("another administrator has resumed store {id}"))
 }
 

@@ -9,6 +9,7 @@ use ctl::args::{Files, Options};
 use ctl::output::Style;
 use gateway::Fault;
 use launcher::{Process, REPORTS, Server};
+use proto::StoreId;
 use server_common::port_owner::{PortOwner, by};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -89,13 +90,13 @@ pub(crate) struct Ended {
     status: String,
     log: PathBuf,
     /// The id, if the server is a store.
-    pub(crate) store: Option<u64>,
+    pub(crate) store: Option<StoreId>,
 }
 
 /// A store, whether or not its process runs.
 struct Store {
     /// The id that the scheduler has given to the store; zero until it is known.
-    id: u64,
+    id: StoreId,
     server: Server,
 }
 
@@ -160,12 +161,15 @@ impl Cluster {
         let mut server = Server::store(&self.dir, data, self.scheduler_address(), &settings)?;
         server.address = format!("127.0.0.1:{}", self.line.port_of_store(number));
         start(&mut server, self.line.stores).await?;
-        self.stores.push(Store { id: 0, server });
+        self.stores.push(Store { id: StoreId::new(0), server });
         Ok(())
     }
 
     /// Starts one more store. Returns its id.
-    pub(crate) async fn add_store(&mut self, session: &Session) -> Result<u64, PlaygroundError> {
+    pub(crate) async fn add_store(
+        &mut self,
+        session: &Session,
+    ) -> Result<StoreId, PlaygroundError> {
         let number = u16::try_from(self.stores.len() + 1).unwrap_or(u16::MAX);
         if number > STORES_MAX {
             let text = format!("a playground has at most {STORES_MAX} stores");
@@ -174,7 +178,7 @@ impl Cluster {
         check_is_free(self.line.port_of_store(number))?;
         self.start_store(number).await?;
         self.name_stores(session).await?;
-        Ok(self.stores.last().map_or(0, |store| store.id))
+        Ok(self.stores.last().map_or(StoreId::new(0), |store| store.id))
     }
 
     /// Returns the options of a connection to this cluster.
@@ -203,7 +207,7 @@ impl Cluster {
     }
 
     /// Kills the process of a store.
-    pub(crate) fn kill(&mut self, id: u64) -> Result<(), PlaygroundError> {
+    pub(crate) fn kill(&mut self, id: StoreId) -> Result<(), PlaygroundError> {
         if self.store(id)?.server.process.take().is_none() {
             return Err(not_running(id));
         }
@@ -212,13 +216,13 @@ impl Cluster {
     }
 
     /// Pauses the process of a store, so that the store does not respond.
-    pub(crate) fn pause(&mut self, id: u64) -> Result<(), PlaygroundError> {
+    pub(crate) fn pause(&mut self, id: StoreId) -> Result<(), PlaygroundError> {
         self.speed_up(id);
         self.process(id).map(Process::pause)
     }
 
     /// Throttles a store. Returns `true` if it was not throttled yet: then the caller has to call [`Self::stall`].
-    pub(crate) fn slow_down(&mut self, id: u64) -> Result<bool, PlaygroundError> {
+    pub(crate) fn slow_down(&mut self, id: StoreId) -> Result<bool, PlaygroundError> {
         self.process(id)?;
         let is_new = !self.faults.has(id, Fault::Slow);
         self.faults.begin(id, Fault::Slow);
@@ -226,14 +230,14 @@ impl Cluster {
     }
 
     /// Stops throttling a store.
-    pub(crate) fn speed_up(&mut self, id: u64) {
+    pub(crate) fn speed_up(&mut self, id: StoreId) {
         if self.faults.has(id, Fault::Slow) {
             self.faults.end(id);
         }
     }
 
     /// Pauses a slow store for a moment. Returns how long it may run then, or `None` if it is not slow any more.
-    pub(crate) async fn stall(&mut self, id: u64) -> Option<Duration> {
+    pub(crate) async fn stall(&mut self, id: StoreId) -> Option<Duration> {
         if !self.faults.has(id, Fault::Slow) {
             return None;
         }
@@ -245,24 +249,24 @@ impl Cluster {
     }
 
     /// Returns the address of a store that runs.
-    pub(crate) fn address_of(&mut self, id: u64) -> Result<String, PlaygroundError> {
+    pub(crate) fn address_of(&mut self, id: StoreId) -> Result<String, PlaygroundError> {
         self.process(id)?;
         Ok(self.store(id)?.server.address.clone())
     }
 
     /// Lets a paused store continue.
-    pub(crate) fn resume(&mut self, id: u64) -> Result<(), PlaygroundError> {
+    pub(crate) fn resume(&mut self, id: StoreId) -> Result<(), PlaygroundError> {
         self.speed_up(id);
         self.process(id).map(Process::resume)
     }
 
-    fn process(&mut self, id: u64) -> Result<&Process, PlaygroundError> {
+    fn process(&mut self, id: StoreId) -> Result<&Process, PlaygroundError> {
         let process = self.store(id)?.server.process.as_ref();
         process.ok_or_else(|| not_running(id))
     }
 
     /// Restarts a store that was killed, with its data and its address.
-    pub(crate) async fn restart(&mut self, id: u64) -> Result<(), PlaygroundError> {
+    pub(crate) async fn restart(&mut self, id: StoreId) -> Result<(), PlaygroundError> {
         let server = &mut self.store(id)?.server;
         if server.process.is_some() {
             return Err(PlaygroundError::Store(format!("store {id} runs; `kill {id}` stops it")));
@@ -274,11 +278,11 @@ impl Cluster {
     }
 
     /// Fails if there is no such store.
-    pub(crate) fn check_exists(&mut self, id: u64) -> Result<(), PlaygroundError> {
+    pub(crate) fn check_exists(&mut self, id: StoreId) -> Result<(), PlaygroundError> {
         self.store(id).map(drop)
     }
 
-    fn store(&mut self, id: u64) -> Result<&mut Store, PlaygroundError> {
+    fn store(&mut self, id: StoreId) -> Result<&mut Store, PlaygroundError> {
         let known: Vec<String> = self.stores.iter().map(|store| store.id.to_string()).collect();
         let found = self.stores.iter_mut().find(|store| store.id == id);
         found.ok_or_else(|| {
@@ -336,7 +340,7 @@ impl Cluster {
     }
 }
 
-fn not_running(id: u64) -> PlaygroundError {
+fn not_running(id: StoreId) -> PlaygroundError {
     PlaygroundError::Store(format!("store {id} does not run; `restart {id}` starts it"))
 }
 

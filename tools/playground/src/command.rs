@@ -1,8 +1,11 @@
 //! The commands of the prompt. Most of them are commands of `tinykv-ctl`, with fewer arguments.
 
+use std::str::FromStr;
+
 use ctl::args::{Data, Move, PeerLocation, Region, Regions};
 use ctl::output::{Output, Style};
 use ctl::{Command, Session};
+use proto::{RegionId, StoreId};
 
 use crate::output::print;
 
@@ -34,9 +37,9 @@ pub(crate) enum Input {
     /// List the leader of each region.
     Leaders,
     /// Kill the process of a store.
-    Kill(u64),
+    Kill(StoreId),
     /// Restart a store.
-    Restart(u64),
+    Restart(StoreId),
     /// Start one more store.
     AddStore,
     /// List the commands.
@@ -105,7 +108,7 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
     Ok(input)
 }
 
-fn number(word: &str) -> Result<u64, UsageError> {
+fn number<I: FromStr>(word: &str) -> Result<I, UsageError> {
     word.parse().map_err(|_| {
         UsageError(format!("{word:?} is not a number; `regions` and `stores` show them"))
     })
@@ -188,11 +191,21 @@ mod tests {
             ("split m", Input::Ctl(Command::Split { key: "m".into(), raw: false })),
             (
                 "move-leader 2 3",
-                Input::Ctl(Command::TransferLeader(PeerLocation { region: 2, store: 3 })),
+                Input::Ctl(Command::TransferLeader(PeerLocation {
+                    region: RegionId::new(2),
+                    store: StoreId::new(3),
+                })),
             ),
-            ("kill 1", Input::Kill(1)),
-            ("move 2 3 4", Input::Ctl(Command::MovePeer(Move { region: 2, from: 3, to: 4 }))),
-            ("restart 1", Input::Restart(1)),
+            ("kill 1", Input::Kill(StoreId::new(1))),
+            (
+                "move 2 3 4",
+                Input::Ctl(Command::MovePeer(Move {
+                    region: RegionId::new(2),
+                    from: StoreId::new(3),
+                    to: StoreId::new(4),
+                })),
+            ),
+            ("restart 1", Input::Restart(StoreId::new(1))),
             ("add-store", Input::AddStore),
             ("leaders", Input::Leaders),
             ("quit", Input::Quit),

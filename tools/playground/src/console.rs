@@ -9,6 +9,7 @@ use std::time::Duration;
 use ctl::args::{Move, PeerLocation};
 use ctl::{Command, Session};
 use gateway::{Action, ActionError, ActionFuture, Actions, Config, Fault};
+use proto::{RegionId, StoreId};
 use server_common::port_owner::{PortOwner, by};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -84,7 +85,7 @@ pub(crate) async fn serve(
 }
 
 /// Throttles a store by pausing it periodically.
-async fn stall(cluster: Arc<Mutex<Cluster>>, store: u64) {
+async fn stall(cluster: Arc<Mutex<Cluster>>, store: StoreId) {
     loop {
         let Some(run) = cluster.lock().await.stall(store).await else { return };
         sleep(run).await;
@@ -108,7 +109,7 @@ impl Buttons {
     /// Changes a region, unless another change is in progress.
     async fn change<T>(
         &self,
-        region: u64,
+        region: RegionId,
         change: impl Future<Output = ctl::Result<T>>,
     ) -> Result<(), ActionError> {
         let Ok(_changing) = self.changing.try_lock() else {
@@ -128,7 +129,7 @@ impl Buttons {
     /// Partitions a store from the scheduler and from the other stores, or heals the partition.
     async fn cut_off(
         &self,
-        store: u64,
+        store: StoreId,
         address: &str,
         is_cut_off: bool,
     ) -> Result<(), ActionError> {
@@ -143,7 +144,7 @@ impl Buttons {
         Ok(())
     }
 
-    async fn lead(&self, region: u64, store: u64) -> Result<(), ActionError> {
+    async fn lead(&self, region: RegionId, store: StoreId) -> Result<(), ActionError> {
         let exists = self.cluster.lock().await.check_exists(store);
         exists.map_err(ActionError::new)?;
         let responds = timeout(RESPONSE_MAX, self.session.client().admin().responds(store)).await;
@@ -158,7 +159,7 @@ impl Buttons {
 }
 
 impl Actions for Buttons {
-    fn run(&self, store: u64, action: Action) -> ActionFuture<'_> {
+    fn run(&self, store: StoreId, action: Action) -> ActionFuture<'_> {
         Box::pin(async move {
             let mut cluster = self.cluster.lock().await;
             let result = match action {
@@ -189,7 +190,7 @@ impl Actions for Buttons {
         })
     }
 
-    fn faults(&self) -> BTreeMap<u64, Fault> {
+    fn faults(&self) -> BTreeMap<StoreId, Fault> {
         self.faults.all()
     }
 
@@ -200,15 +201,15 @@ impl Actions for Buttons {
         })
     }
 
-    fn split(&self, region: u64) -> ActionFuture<'_> {
+    fn split(&self, region: RegionId) -> ActionFuture<'_> {
         Box::pin(self.change(region, self.session.halve(region)))
     }
 
-    fn transfer_leader(&self, region: u64, store: u64) -> ActionFuture<'_> {
+    fn transfer_leader(&self, region: RegionId, store: StoreId) -> ActionFuture<'_> {
         Box::pin(self.lead(region, store))
     }
 
-    fn move_replica(&self, region: u64, from: u64, to: u64) -> ActionFuture<'_> {
+    fn move_replica(&self, region: RegionId, from: StoreId, to: StoreId) -> ActionFuture<'_> {
         Box::pin(async move {
             let command = Command::MovePeer(Move { region, from, to });
             self.change(region, self.session.run(&command, &mut |_| ())).await

@@ -5,29 +5,30 @@ use std::sync::Arc;
 
 use gateway::Fault;
 use parking_lot::{Mutex, MutexGuard};
+use proto::StoreId;
 
 /// The faults of running stores. Clones share them, so that the console can read them while a store starts.
 #[derive(Clone, Default)]
-pub(crate) struct Faults(Arc<Mutex<BTreeMap<u64, Fault>>>);
+pub(crate) struct Faults(Arc<Mutex<BTreeMap<StoreId, Fault>>>);
 
 impl Faults {
-    pub(crate) fn all(&self) -> BTreeMap<u64, Fault> {
+    pub(crate) fn all(&self) -> BTreeMap<StoreId, Fault> {
         self.lock().clone()
     }
 
-    pub(crate) fn begin(&self, store: u64, fault: Fault) {
+    pub(crate) fn begin(&self, store: StoreId, fault: Fault) {
         self.lock().insert(store, fault);
     }
 
-    pub(crate) fn end(&self, store: u64) {
+    pub(crate) fn end(&self, store: StoreId) {
         self.lock().remove(&store);
     }
 
-    pub(crate) fn has(&self, store: u64, fault: Fault) -> bool {
+    pub(crate) fn has(&self, store: StoreId, fault: Fault) -> bool {
         self.lock().get(&store) == Some(&fault)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Fault>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Fault>> {
         // Each change is a single step, so the map is consistent even after a panic.
         self.0.lock()
     }

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser as _};
 use ctl::Session;
+use proto::StoreId;
 use server_common::Signals;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::Mutex;
@@ -220,11 +221,11 @@ async fn execute(
         Input::Ctl(command) => command::run(session, &command).await?,
         Input::Leaders => command::leaders(session).await?,
         Input::Kill(store) => {
-            cluster.lock().await.kill(store)?;
+            cluster.lock().await.kill(StoreId::new(store.get()))?;
             format!("killed store {store}")
         }
         Input::Restart(store) => {
-            cluster.lock().await.restart(store).await?;
+            cluster.lock().await.restart(StoreId::new(store.get())).await?;
             format!("store {store} serves again")
         }
         Input::AddStore => {

@@ -215,11 +215,11 @@ struct Completions {
 
 impl Completions {
     /// Requests ids from the cluster. An error means that there is nothing to complete.
-    fn request(&self, ids: impl Future<Output = ctl::Result<Vec<u64>>>) -> Vec<String> {
+    fn request<I: ToString>(&self, ids: impl Future<Output = ctl::Result<Vec<I>>>) -> Vec<String> {
         // The timer must be created inside the runtime.
         let found = self.runtime.block_on(async { timeout(COMPLETION_MAX, ids).await });
         let ids = found.ok().and_then(Result::ok).unwrap_or_default();
-        ids.iter().map(u64::to_string).collect()
+        ids.iter().map(I::to_string).collect()
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use engine::{Cf, Cursor};
 use prost::Message as _;
+use proto::RegionId;
 use proto::coprocessor::Request;
 use proto::kvrpcpb::Context;
 use proto::tipb::{
@@ -217,7 +218,7 @@ impl Reader for Part {
         let key = Bytes::copy_from_slice(key);
         let start = self.start.clone().into();
         let end = self.end.clone().into();
-        Err(RegionError::KeyNotInRegion { key, region: 1, start, end }.into())
+        Err(RegionError::KeyNotInRegion { key, region: RegionId::new(1), start, end }.into())
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> storage::Result<Option<Bytes>> {

@@ -66,7 +66,7 @@ pub(crate) fn encode_admin(header: &Header, peer: Peer, admin: &Admin) -> Option
                 // All versions of a user key stay in one region.
                 split_key: key.slice_ref(codec::boundary::shorten(key)),
                 new_region_id: new_region.get(),
-                new_peer_ids: new_peers.clone(),
+                new_peer_ids: new_peers.iter().map(|id| id.get()).collect(),
             });
         }
         Admin::PrepareMerge { target } => {

@@ -63,7 +63,7 @@ fn was_removed(kv: &dyn Engine, right: &Region) -> Result<bool> {
         Some(state) if state::is_tombstone(&state) => Ok(true),
         Some(_) => {
             let why = "the store already has the region that a split creates";
-            Err(Error::corrupt("region state", right.id, why))
+            Err(Error::corrupt("region state", RegionId::new(right.id), why))
         }
     }
 }

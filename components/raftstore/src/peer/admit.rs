@@ -5,6 +5,7 @@
 //! earlier in the log.
 
 use engine::{Cf, Op, WriteBatch};
+use proto::RegionId;
 use proto::eraftpb::{ConfChange, ConfChangeType};
 use proto::metapb::{Peer as PeerRecord, Region, RegionEpoch};
 use raft::Storage as _;
@@ -37,10 +38,13 @@ impl Peer {
     fn admit_leader(&self, header: &Header) -> Result<(), RegionError> {
         let region = self.region().id;
         if header.peer.is_some_and(|peer| peer.id != 0 && peer.id != self.own.id) {
-            return Err(RegionError::NotFound { region });
+            return Err(RegionError::NotFound { region: RegionId::new(region) });
         }
         if !self.is_leader() {
-            return Err(RegionError::NotLeader { region, leader: self.leader() });
+            return Err(RegionError::NotLeader {
+                region: RegionId::new(region),
+                leader: self.leader(),
+            });
         }
         if header.term != 0 && header.term != self.term() {
             util::mark!("a write that was computed in another term");

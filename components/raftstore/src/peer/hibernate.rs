@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use proto::eraftpb::{Message, MessageType};
 use proto::metapb::Peer as PeerRecord;
 use proto::raft_serverpb::{RaftMessage, Signal};
+use raft::NodeId;
 use raft::{Body, FollowerStatus, Role};
 
 use super::propose::is_responsive;
@@ -25,7 +26,7 @@ pub(crate) struct HibernationState {
     /// The last index of the log at which this leader offers to hibernate, or this follower has agreed.
     index: Option<u64>,
     /// The followers that have agreed.
-    agreed: BTreeSet<u64>,
+    agreed: BTreeSet<NodeId>,
     /// The time of the last command.
     used_at: u64,
     /// The time of the last tick or message. The peer has missed all later ticks.
@@ -96,11 +97,11 @@ impl Peer {
         if self.hibernation.index.is_none() || self.hibernation.index != self.idle_index(context) {
             return false;
         }
-        let is_live = |peer: PeerRecord| context.liveness.is_live(peer.store_id);
+        let is_live = |peer: PeerRecord| context.liveness.is_live(peer.on_store());
         if !self.is_leader() {
             return self.leader().is_some_and(is_live);
         }
-        let is_present = |id: u64| self.find(id).is_some_and(is_live);
+        let is_present = |id: NodeId| self.find(id).is_some_and(is_live);
         let needs_nothing = |follower: &FollowerStatus| {
             if is_present(follower.id) {
                 self.hibernation.agreed.contains(&follower.id)
@@ -143,7 +144,7 @@ impl Peer {
         }
         // A follower on an unresponsive store must agree again when the store returns.
         for peer in &self.node.storage().region().peers {
-            if !context.liveness.is_live(peer.store_id) {
+            if !context.liveness.is_live(peer.on_store()) {
                 self.hibernation.agreed.remove(&peer.id);
             }
         }
@@ -177,7 +178,7 @@ impl Peer {
     }
 
     /// Handles the signal of a peer that hears no leader.
-    pub(crate) fn on_wake_up(&mut self, context: &Context, from: u64) -> Result<()> {
+    pub(crate) fn on_wake_up(&mut self, context: &Context, from: NodeId) -> Result<()> {
         self.make_up_ticks(context, Some(from))?;
         self.wake();
         Ok(())
@@ -211,7 +212,7 @@ impl Peer {
 
     /// Gives a follower the ticks that it has missed since its leader was last known to be alive, so that hibernation
     /// does not delay an election. `leaderless` is a peer that has just shown that it does not lead.
-    fn make_up_ticks(&mut self, context: &Context, leaderless: Option<u64>) -> Result<()> {
+    fn make_up_ticks(&mut self, context: &Context, leaderless: Option<NodeId>) -> Result<()> {
         // These ticks have really passed since this peer last supported a lease.
         let missed = self.hibernated_ticks(context).min(context.config.election_ticks.into());
         self.hibernation.active_at = context.liveness.now();
@@ -219,7 +220,7 @@ impl Peer {
             return Ok(());
         }
         let leader = self.leader().filter(|leader| Some(leader.id) != leaderless);
-        let idle = leader.map_or(missed, |leader| context.liveness.idle_ticks(leader.store_id));
+        let idle = leader.map_or(missed, |leader| context.liveness.idle_ticks(leader.on_store()));
         for _ in 0..missed.min(idle) {
             util::mark!("a follower makes up a tick after its hibernation");
             self.node.tick().map_err(at(self.region_id()))?;

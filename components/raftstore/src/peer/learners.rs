@@ -4,6 +4,7 @@
 //! response to the next heartbeat, which shows whether the snapshot is installed. A learner that reaches a goal
 //! within an election timeout is promoted. Otherwise it gets a new goal (thesis, section 4.2.1).
 
+use raft::NodeId;
 use raft::RawNode;
 
 use crate::storage::PeerStorage;
@@ -11,7 +12,7 @@ use crate::storage::PeerStorage;
 /// What a learner must reach.
 #[derive(Clone, Copy, Debug)]
 struct Goal {
-    learner: u64,
+    learner: NodeId,
     term: u64,
     index: u64,
     round: u64,
@@ -26,7 +27,7 @@ pub(super) struct Learners {
 
 impl Learners {
     /// Counts a tick, and returns the learners that have reached their goals.
-    pub(super) fn tick(&mut self, node: &RawNode<PeerStorage>, election_ticks: u32) -> Vec<u64> {
+    pub(super) fn tick(&mut self, node: &RawNode<PeerStorage>, election_ticks: u32) -> Vec<NodeId> {
         let goals = std::mem::take(&mut self.goals);
         let status = node.status();
         let mut caught_up = Vec::new();

@@ -3,6 +3,7 @@
 //! The scheduler rejects such a directory at the start, unless the copy is only seconds old. This check covers the rest.
 //! The peer could not go on: its leader never sends an acknowledged entry again.
 
+use proto::RegionId;
 use proto::eraftpb::{Message, MessageType};
 use proto::raft_serverpb::RaftMessage;
 
@@ -20,7 +21,11 @@ pub(crate) fn check(peer: &Peer, envelope: &RaftMessage, message: &Message) -> R
         && is_from_member(peer, envelope);
     if has_lost_entries {
         let region = peer.region_id().get();
-        return Err(Error::LostEntries { region, last_index, acknowledged: message.commit });
+        return Err(Error::LostEntries {
+            region: RegionId::new(region),
+            last_index,
+            acknowledged: message.commit,
+        });
     }
     Ok(())
 }

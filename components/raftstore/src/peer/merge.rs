@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use proto::metapb::{Peer as PeerRecord, Region};
 use proto::raft_cmdpb::MergeStep;
 use proto::raft_serverpb::RaftMessage;
+use raft::NodeId;
 
 use super::Peer;
 use super::propose::is_responsive;
@@ -22,7 +23,7 @@ pub(crate) struct MergeProgress {
     /// Ticks since the last step.
     ticks: u32,
     /// The peers whose stores are ready, each with the version of the source, which identifies the attempt.
-    ready: BTreeMap<u64, u64>,
+    ready: BTreeMap<NodeId, u64>,
 }
 
 impl MergeProgress {

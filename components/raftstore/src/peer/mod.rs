@@ -60,6 +60,7 @@ use proto::eraftpb::MessageType;
 use proto::metapb::{Peer as PeerRecord, Region};
 use proto::raft_serverpb::RaftMessage;
 use proto::{PeerId, RegionId};
+use raft::NodeId;
 use raft::{RawNode, Role, Storage as _};
 use slog::{Logger, o};
 
@@ -102,7 +103,7 @@ pub(crate) struct Peer {
     /// The region in the message that created this peer, until the peer has data.
     created_at: Region,
     /// Peers on other stores that have sent a message but are not known as members.
-    sender_cache: BTreeMap<u64, PeerRecord>,
+    sender_cache: BTreeMap<NodeId, PeerRecord>,
     /// The index of a split that this leader has proposed, until the split is applied.
     pending_split: Option<u64>,
     /// The last hash of the data, for comparing the replicas.
@@ -222,7 +223,7 @@ impl Peer {
         }
     }
 
-    fn find(&self, id: u64) -> Option<PeerRecord> {
+    fn find(&self, id: NodeId) -> Option<PeerRecord> {
         let member = self.region().peer(PeerId::new(id));
         member.or_else(|| self.sender_cache.get(&id)).copied()
     }
@@ -354,7 +355,7 @@ const PEER_CACHE_MAX: usize = 16;
 
 /// Adds the region to an error of its Raft node.
 pub(crate) fn at(region: RegionId) -> impl Fn(raft::Error) -> Error {
-    move |source| Error::Raft { region: region.get(), source }
+    move |source| Error::Raft { region: region, source }
 }
 
 /// Whether a message may create its receiver: a vote request, or a heartbeat that expects no entries.

@@ -6,6 +6,7 @@
 
 use proto::metapb::Region;
 use proto::tinykvext::ReplicaProgress;
+use raft::NodeId;
 
 use super::Peer;
 use crate::context::Context;
@@ -24,14 +25,13 @@ pub(crate) fn replica_progress(peer: &Peer, context: &Context) -> Option<Replica
     }
     let region = peer.region();
     let followers = peer.node.status().followers;
-    let is_unresponsive = |id: u64| {
+    let is_unresponsive = |id: NodeId| {
         let follower = followers.iter().find(|follower| follower.id == id);
         follower.is_some_and(|it| it.idle_ticks >= context.config.election_ticks)
     };
-    let unreachable = region
-        .peers
-        .iter()
-        .filter(|member| !context.liveness.is_live(member.store_id) || is_unresponsive(member.id));
+    let unreachable = region.peers.iter().filter(|member| {
+        !context.liveness.is_live(member.on_store()) || is_unresponsive(member.id)
+    });
     let mut progress = ReplicaProgress {
         region_id: region.id,
         peer_id: peer.own.id,

@@ -213,7 +213,7 @@ impl Peer {
         let status = self.node.status();
         let transferee = status.followers.iter().find(|follower| follower.id == to.id);
         // A leader that has hibernated knows less than its store.
-        if !context.liveness.is_live(to.store_id)
+        if !context.liveness.is_live(to.on_store())
             || transferee.is_some_and(|transferee| !is_responsive(context, transferee))
         {
             util::mark!("a transferee that does not respond");
@@ -237,9 +237,10 @@ impl Peer {
     /// Returns the reason why Raft rejected a command. The command was certainly not executed.
     pub(crate) fn rejection(&self, error: &raft::Error) -> RegionError {
         match error {
-            raft::Error::NotLeader { .. } => {
-                RegionError::NotLeader { region: self.region().id, leader: self.leader() }
-            }
+            raft::Error::NotLeader { .. } => RegionError::NotLeader {
+                region: RegionId::new(self.region().id),
+                leader: self.leader(),
+            },
             raft::Error::Transferring { .. } => {
                 RegionError::Busy("a leader transfer is in progress")
             }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::RegionId;
 use util::clock::Instant;
 use util::reply::Reply;
 
@@ -143,7 +144,8 @@ impl Peer {
         let is_leader = self.is_leader();
         if !is_leader || self.reads.waiting.iter().any(|batch| batch.term != term) {
             let region = self.region().id;
-            let error = RegionError::NotLeader { region, leader: self.leader() };
+            let error =
+                RegionError::NotLeader { region: RegionId::new(region), leader: self.leader() };
             self.reads.reject_all(&error);
             return Ok(());
         }

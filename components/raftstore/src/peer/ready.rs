@@ -10,6 +10,7 @@
 //! 7. serve confirmed reads              after the earlier entries are applied
 //! ```
 
+use proto::RegionId;
 use raft::{Ready, Role, StateRole};
 use slog::info;
 
@@ -134,7 +135,8 @@ impl Peer {
             }
             StateRole::Follower | StateRole::Candidate => {
                 self.pending_split = None;
-                let error = RegionError::NotLeader { region, leader: self.leader() };
+                let error =
+                    RegionError::NotLeader { region: RegionId::new(region), leader: self.leader() };
                 self.reject_reads(&error);
             }
         }

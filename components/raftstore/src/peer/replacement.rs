@@ -5,6 +5,7 @@
 
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::Peer as PeerRecord;
+use raft::NodeId;
 
 use super::Peer;
 use super::learners::Learners;
@@ -40,7 +41,7 @@ impl Peer {
     }
 
     /// Returns the voter with which a promotion enters a joint configuration, or zero.
-    pub(super) fn voter_replaced_by(&self, change: ConfChangeType, peer: PeerRecord) -> u64 {
+    pub(super) fn voter_replaced_by(&self, change: ConfChangeType, peer: PeerRecord) -> NodeId {
         if change == ConfChangeType::AddNode { self.region().replaced_by(peer.id) } else { 0 }
     }
 

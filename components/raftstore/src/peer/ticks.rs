@@ -1,8 +1,9 @@
 //! The periodic work of a peer: compacting the log, checking the size, reporting to the scheduler.
 
-use proto::RegionId;
 use proto::metapb::Peer as PeerRecord;
 use proto::schedulerpb::PeerStats;
+use proto::{PeerId, RegionId};
+use raft::NodeId;
 use raft::progress::ProgressState;
 use slog::warn;
 use util::reply::Reply;
@@ -277,7 +278,7 @@ impl Peer {
     }
 
     /// Handles the report that a snapshot is still on its way.
-    pub(crate) fn on_snapshot_progress(&mut self, context: &Context, to: u64) {
+    pub(crate) fn on_snapshot_progress(&mut self, context: &Context, to: NodeId) {
         self.node.report_snapshot_progress(to);
         self.log_gc.keep_log_longer(context.ticks.snapshot_max);
     }
@@ -293,7 +294,7 @@ impl Peer {
         context: &Context,
         epoch: proto::metapb::RegionEpoch,
         key: bytes::Bytes,
-        ids: Option<(RegionId, Vec<u64>)>,
+        ids: Option<(RegionId, Vec<PeerId>)>,
     ) {
         // If the split fails, the next period checks the size again.
         self.periodic.check_failed();
@@ -334,7 +335,8 @@ impl Peer {
         let down = followers.filter_map(|follower| {
             let peer = self.find(follower.id)?;
             // A hibernated leader counts no ticks, but its store does.
-            let ticks = context.liveness.idle_ticks(peer.store_id).max(follower.idle_ticks.into());
+            let ticks =
+                context.liveness.idle_ticks(peer.on_store()).max(follower.idle_ticks.into());
             let down_seconds = (tick * u32::try_from(ticks).unwrap_or(u32::MAX)).as_secs();
             (ticks >= context.ticks.leader_missing)
                 .then_some(PeerStats { peer: Some(peer), down_seconds })

@@ -1,6 +1,7 @@
 //! Writing the data of a region to files.
 
 use engine::{Cf, Engine, KeyRange, Snapshot};
+use proto::RegionId;
 use proto::metapb::Region;
 use proto::raft_serverpb::RaftSnapshotData;
 
@@ -24,7 +25,11 @@ pub fn build(
     key: SnapKey,
     manager: &SnapManager,
 ) -> Result<RaftSnapshotData> {
-    assert_eq!(key.region, range.id, "a snapshot is built of the region that it is named after");
+    assert_eq!(
+        key.region,
+        RegionId::new(range.id),
+        "a snapshot is built of the region that it is named after"
+    );
     let id = SnapId { key, side: Side::Built };
     if let Some(manifest) = built_already(manager, id)? {
         return Ok(manifest.announce(range));

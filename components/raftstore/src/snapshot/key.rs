@@ -15,13 +15,14 @@
 use std::fmt;
 
 use engine::Cf;
+use proto::RegionId;
 use proto::eraftpb::Snapshot;
 
 /// The state of a region at one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapKey {
     /// The region.
-    pub region: u64,
+    pub region: RegionId,
     /// The term of the entry.
     pub term: u64,
     /// The index of the entry.
@@ -30,7 +31,7 @@ pub struct SnapKey {
 
 impl SnapKey {
     /// Returns the state in Raft's snapshot of a region.
-    pub fn of(snapshot: &Snapshot, region: u64) -> Self {
+    pub fn of(snapshot: &Snapshot, region: RegionId) -> Self {
         SnapKey { region, term: snapshot.term(), index: snapshot.index() }
     }
 }
@@ -151,7 +152,7 @@ impl FileName {
         let (head, endings) = text.split_once('.')?;
         let mut words = head.split('_').skip(1);
         let mut number = || words.next()?.parse().ok();
-        let key = SnapKey { region: number()?, term: number()?, index: number()? };
+        let key = SnapKey { region: number()?, term: number()?.get(), index: number()?.get() };
         let part = match words.next() {
             None => Part::Meta,
             Some(cf) => Part::Data(Cf::from_name(cf)?),
@@ -178,7 +179,10 @@ mod tests {
 
     #[test]
     fn names_are_those_of_the_original_and_read_back() {
-        let id = |side| SnapId { key: SnapKey { region: 1, term: u64::MAX, index: 3 }, side };
+        let id = |side| SnapId {
+            key: SnapKey { region: RegionId::new(1), term: u64::MAX, index: 3 },
+            side,
+        };
         let names: Vec<_> =
             Side::ALL.into_iter().flat_map(|side| FileName::all_of(id(side))).collect();
         assert_eq!(names.len(), 30);
@@ -232,9 +236,17 @@ mod tests {
     #[test]
     fn states_are_ordered_by_region_then_term_then_index() {
         let key = |region, term, index| SnapKey { region, term, index };
-        assert!([key(1, 2, 3), key(1, 2, 4), key(1, 3, 1), key(2, 0, 0)].is_sorted());
+        assert!(
+            [
+                key(RegionId::new(1), 2, 3),
+                key(RegionId::new(1), 2, 4),
+                key(RegionId::new(1), 3, 1),
+                key(RegionId::new(2), 0, 0)
+            ]
+            .is_sorted()
+        );
         let snapshot = Snapshot::new(6, 120, proto::eraftpb::ConfState::default(), "");
-        assert_eq!(SnapKey::of(&snapshot, 7), key(7, 6, 120));
-        assert_eq!(SnapKey::of(&snapshot, 7).to_string(), "7_6_120");
+        assert_eq!(SnapKey::of(&snapshot, RegionId::new(7)), key(RegionId::new(7), 6, 120));
+        assert_eq!(SnapKey::of(&snapshot, RegionId::new(7)).to_string(), "7_6_120");
     }
 }

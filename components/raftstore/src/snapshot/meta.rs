@@ -78,7 +78,7 @@ impl Manifest {
     pub fn announced(key: SnapKey, data: &RaftSnapshotData) -> Result<Self> {
         match &data.region {
             None => return Err(invalid("no region")),
-            Some(region) if region.id != key.region => {
+            Some(region) if region.region_id() != key.region => {
                 return Err(invalid(format!("region {} instead of {}", region.id, key.region)));
             }
             Some(_) => {}

@@ -63,12 +63,12 @@ impl PeerStorage {
             let raft_state = saved.unwrap_or_default();
             if raft_state.last_index != 0 {
                 let why = "there is a log, but nothing is known of the region";
-                return Err(Error::corrupt("raft state", id.get(), why));
+                return Err(Error::corrupt("raft state", id, why));
             }
             return Ok(Self::with(engines, region, raft_state, RaftApplyState::default(), 0));
         }
         let Some(apply_state) = state::apply_state(&*engines.kv, id)? else {
-            return Err(Error::corrupt("apply state", id.get(), "it is missing"));
+            return Err(Error::corrupt("apply state", id, "it is missing"));
         };
         Self::of_records(engines, region, saved, apply_state)
     }
@@ -90,7 +90,7 @@ impl PeerStorage {
                     "the log ends at {} but was cut at {}: the raft engine has lost its newest part",
                     raft_state.last_index, truncated.index
                 );
-                return Err(Error::corrupt("raft state", id.get(), why));
+                return Err(Error::corrupt("raft state", id, why));
             }
             raft_state.last_index = truncated.index;
             raft_state.last_term = truncated.term;
@@ -101,7 +101,7 @@ impl PeerStorage {
                 "the log ends at {} but the data holds {}: the raft engine has lost its newest part",
                 raft_state.last_index, apply_state.applied_index
             );
-            return Err(Error::corrupt("raft state", id.get(), why));
+            return Err(Error::corrupt("raft state", id, why));
         }
         // The commit index is not written by itself, but all applied entries are committed.
         hard_state.commit = hard_state.commit.max(apply_state.applied_index);
@@ -109,7 +109,7 @@ impl PeerStorage {
         let mut storage = Self::with(engines, region, raft_state, apply_state, 0);
         storage.applied_term = storage
             .term(apply_state.applied_index)
-            .map_err(|error| Error::corrupt("log", id.get(), error.to_string()))?;
+            .map_err(|error| Error::corrupt("log", id, error.to_string()))?;
         Ok(storage)
     }
 

@@ -20,6 +20,7 @@
 
 use engine::{Cf, Durability, WriteBatch};
 use prost::Message;
+use proto::RegionId;
 use proto::eraftpb::{HardState, Snapshot};
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftLocalState, RaftSnapshotData, RaftTruncatedState};
@@ -184,7 +185,11 @@ impl PeerStorage {
     /// done yet. The caller continues with step 5.
     pub(crate) fn recover(engines: engine::Engines, applying: &ApplyingState) -> Result<Self> {
         let (Some(region), Some(snapshot)) = (&applying.region, &applying.snapshot) else {
-            return Err(Error::corrupt("applying state", 0, "it has no region or no snapshot"));
+            return Err(Error::corrupt(
+                "applying state",
+                RegionId::new(0),
+                "it has no region or no snapshot",
+            ));
         };
         let id = region.region_id();
         let base: Option<RaftTruncatedState> =

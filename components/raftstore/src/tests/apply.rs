@@ -165,7 +165,7 @@ impl Fixture {
 
 fn split_at(key: &str) -> Admin {
     let new_region = RegionId::new(2);
-    let new_peers = vec![21, 22];
+    let new_peers = [21, 22].map(PeerId::new).to_vec();
     Admin::Split { key: key.to_owned().into(), new_region, new_peers }
 }
 
@@ -292,8 +292,11 @@ fn split_key_is_truncated_to_user_key() {
     let mut fixture = Fixture::new();
     let boundary = codec::boundary::at(b"k");
     let key = [boundary.as_slice(), &[0xff; 3]].concat().into();
-    let entry =
-        fixture.admin(&Admin::Split { key, new_region: RegionId::new(2), new_peers: vec![21, 22] });
+    let entry = fixture.admin(&Admin::Split {
+        key,
+        new_region: RegionId::new(2),
+        new_peers: vec![PeerId::new(21), PeerId::new(22)],
+    });
     fixture.apply_one(entry).unwrap();
     let left = state::region_state(&*fixture.kv, REGION).unwrap().unwrap();
     assert_eq!(state::region_of(&left).end_key, boundary);
@@ -315,7 +318,7 @@ fn invalid_split_is_rejected_deterministically() {
     let split = |key: &str, new_region: u64, new_peers: &[u64]| Admin::Split {
         key: key.to_owned().into(),
         new_region: RegionId::new(new_region),
-        new_peers: new_peers.to_vec(),
+        new_peers: new_peers.iter().copied().map(PeerId::new).collect(),
     };
     for key in ["", "m", "z"] {
         let error = rejected(split(key, 2, &[21, 22]));

@@ -1,8 +1,8 @@
 //! Writes that arrive in the same iteration share an entry, and each client gets its own response.
 
-use proto::RegionId;
 use proto::eraftpb::{Message, MessageType};
 use proto::raft_serverpb::RaftMessage;
+use proto::{PeerId, RegionId};
 use util::mark;
 use util::units::ByteSize;
 
@@ -52,8 +52,11 @@ fn writes_of_one_iteration_share_an_entry() {
 #[test]
 fn writes_are_not_batched_across_a_split() {
     let (mut cluster, header) = three(quiet());
-    let split =
-        Admin::Split { key: "m".into(), new_region: RegionId::new(2), new_peers: vec![21, 22, 23] };
+    let split = Admin::Split {
+        key: "m".into(),
+        new_region: RegionId::new(2),
+        new_peers: vec![PeerId::new(21), PeerId::new(22), PeerId::new(23)],
+    };
     let mut before = [write("a"), write("x")].map(|command| cluster.send(1, header, command));
     let mut admin = cluster.send(1, header, Command::Admin(split));
     let mut after = [write("b"), write("c")].map(|command| cluster.send(1, header, command));

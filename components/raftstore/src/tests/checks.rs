@@ -45,7 +45,7 @@ fn header_is_checked_before_proposing() {
     }
     assert_eq!(mark::hits("a write that was computed in another term"), 2);
     let follower = Header { peer: on(2, 2), ..good };
-    let Some(Err(RegionError::NotLeader { region: 1, leader })) =
+    let Some(Err(RegionError::NotLeader { region: FIRST, leader })) =
         cluster.ask(2, follower, write("a"))
     else {
         panic!("expected NotLeader from a follower")
@@ -89,8 +89,11 @@ fn a_write_that_a_split_overtakes_is_rejected_when_it_is_applied() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     let header = cluster.header(1, FIRST);
-    let split =
-        Admin::Split { key: "m".into(), new_region: RegionId::new(2), new_peers: vec![21, 22, 23] };
+    let split = Admin::Split {
+        key: "m".into(),
+        new_region: RegionId::new(2),
+        new_peers: vec![PeerId::new(21), PeerId::new(22), PeerId::new(23)],
+    };
     // The log contains both entries before either is applied.
     let mut first = cluster.send(1, header, Command::Admin(split));
     let mut second = cluster.send(1, header, write("x"));
@@ -115,8 +118,11 @@ fn a_read_that_a_split_overtakes_is_rejected() {
         super::net::kind(message) == Some(proto::eraftpb::MessageType::MsgHeartbeat)
     });
     let mut read = cluster.send(1, header, Command::Read);
-    let split =
-        Admin::Split { key: "m".into(), new_region: RegionId::new(2), new_peers: vec![21, 22, 23] };
+    let split = Admin::Split {
+        key: "m".into(),
+        new_region: RegionId::new(2),
+        new_peers: vec![PeerId::new(21), PeerId::new(22), PeerId::new(23)],
+    };
     assert!(cluster.admin(1, FIRST, split).unwrap().is_ok());
     cluster.net.heal();
     cluster.tick(3);
@@ -138,7 +144,7 @@ fn key_not_in_region_names_the_key() {
         ("x", Command::LogRead { keys: vec!["a".into(), "x".into()] }),
     ] {
         let error = rejected(cluster.ask(1, header, command));
-        let RegionError::KeyNotInRegion { key: named, region: 1, start, end } = error else {
+        let RegionError::KeyNotInRegion { key: named, region: FIRST, start, end } = error else {
             panic!("{error}")
         };
         assert_eq!((&named[..], &start[..], &end[..]), (key.as_bytes(), &b""[..], &b"m"[..]));
@@ -189,7 +195,7 @@ fn invalid_commands_are_rejected() {
         let admin = Admin::Split {
             key: key.to_owned().into(),
             new_region: RegionId::new(2),
-            new_peers: vec![21, 22, 23],
+            new_peers: vec![PeerId::new(21), PeerId::new(22), PeerId::new(23)],
         };
         let error = rejected(cluster.admin(1, FIRST, admin));
         assert!(matches!(error, RegionError::KeyNotInRegion { .. } | RegionError::Rejected(_)));
@@ -207,8 +213,11 @@ fn a_change_of_the_region_needs_the_whole_epoch() {
     cluster.lead(FIRST, 1);
     let old = cluster.header(1, FIRST);
     cluster.change(FIRST, RemoveNode, peer(3));
-    let split =
-        Admin::Split { key: "m".into(), new_region: RegionId::new(2), new_peers: vec![21, 22, 23] };
+    let split = Admin::Split {
+        key: "m".into(),
+        new_region: RegionId::new(2),
+        new_peers: vec![PeerId::new(21), PeerId::new(22), PeerId::new(23)],
+    };
     for admin in [
         split,
         Admin::ChangePeer { change: RemoveNode, peer: peer(2) },
@@ -231,7 +240,7 @@ fn a_full_inbox_rejects_commands_as_busy_and_drops_messages() {
     let busy: Vec<_> = busy.map(|response| response.0.unwrap_err()).collect();
     assert_eq!(busy.len(), 4);
     assert!(busy.iter().all(|error| matches!(error, RegionError::Busy(_))), "{busy:?}");
-    cluster.process(1).unwrap().router.unreachable(FIRST, 2);
+    cluster.process(1).unwrap().router.unreachable(FIRST, PeerId::new(2));
     assert_eq!(cluster.process(1).unwrap().router.waiting(), 16, "dropped");
     cluster.settle();
     let done = waiters.iter_mut().filter_map(Waiter::try_take).count();

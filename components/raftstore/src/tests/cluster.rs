@@ -189,7 +189,7 @@ impl Cluster {
             }
             return;
         };
-        let key = SnapKey::of(&carried, message.region_id);
+        let key = SnapKey::of(&carried, RegionId::new(message.region_id));
         let from = message.from_peer.unwrap_or_default();
         let data = RaftSnapshotData::decode(carried.data.clone()).unwrap();
         let Some(sender) = self.process(from.store_id) else { return };
@@ -197,7 +197,7 @@ impl Cluster {
         let region = RegionId::new(message.region_id);
         let to = message.to_peer.unwrap_or_default().id;
         let taken = Reply::from_fn(move |SnapshotAccepted(taken)| {
-            sender.snapshot_sent(region, to, key, taken);
+            sender.snapshot_sent(region, PeerId::new(to), key, taken);
         });
         if self.move_files(from.store_id, to_store(&message), key, &data)
             && let Some(receiver) = receiver
@@ -378,7 +378,8 @@ impl Cluster {
                 if !known.contains_inside(key.as_bytes()) {
                     return;
                 }
-                let new_peers = known.peers.iter().map(|p| new_region * 10 + p.store_id).collect();
+                let new_peers =
+                    known.peers.iter().map(|p| PeerId::new(new_region * 10 + p.store_id)).collect();
                 let key = Bytes::copy_from_slice(key.as_bytes());
                 let new_region = RegionId::new(new_region);
                 drop(self.admin(leader, region, Admin::Split { key, new_region, new_peers }));

@@ -1,8 +1,8 @@
 //! The course's tests of checks on regions and messages (`kv/raftstore/util/util_test.go`).
 
-use proto::RegionId;
 use proto::eraftpb::{ConfChangeType, Message, MessageType};
 use proto::metapb::{Peer, Region, RegionEpoch};
+use proto::{PeerId, RegionId};
 
 use super::cluster::{Cluster, FIRST, put};
 use crate::error::RegionError;
@@ -63,8 +63,11 @@ type Case = (Command, bool, bool);
 fn cases(region: &Region) -> Vec<Case> {
     // None of these commands changes the region if the epoch matches.
     let change = ConfChangeType::AddNode;
-    let split =
-        Admin::Split { key: "".into(), new_region: RegionId::new(9), new_peers: vec![91, 92, 93] };
+    let split = Admin::Split {
+        key: "".into(),
+        new_region: RegionId::new(9),
+        new_peers: vec![PeerId::new(91), PeerId::new(92), PeerId::new(93)],
+    };
     vec![
         (put("k", "v"), true, false),
         (Command::Read, true, false),

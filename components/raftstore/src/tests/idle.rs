@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use proto::PeerId;
 use util::units::Period;
 
 use super::cluster::{Cluster, FIRST, quiet, short_logs};
@@ -26,7 +27,11 @@ fn commit_is_deferred_for_writes_but_not_splits() {
     cluster.tick(2);
     assert_eq!(cluster.applied(2, FIRST), cluster.applied(1, FIRST));
     cluster.put("c", "1");
-    let split = Admin::Split { key: "m".into(), new_region: 2.into(), new_peers: vec![21, 22, 23] };
+    let split = Admin::Split {
+        key: "m".into(),
+        new_region: 2.into(),
+        new_peers: vec![PeerId::new(21), PeerId::new(22), PeerId::new(23)],
+    };
     drop(cluster.admin(1, FIRST, split));
     assert_eq!(cluster.region(2, FIRST).end_key, "m");
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use proto::RegionId;
 use proto::eraftpb::MessageType;
 use proto::metapb::RegionEpoch;
+use proto::{PeerId, RegionId};
 use util::clock::Clock as _;
 use util::mark;
 
@@ -162,7 +162,7 @@ fn a_leader_has_no_lease_while_a_split_is_pending() {
     cluster.tick(2);
     cluster.at(1).is_apply_paused = true;
     let new_region = RegionId::new(2);
-    let new_peers = vec![21, 22, 23];
+    let new_peers = [21, 22, 23].map(PeerId::new).to_vec();
     let header = cluster.header(1, FIRST);
     let split = Admin::Split { key: "m".into(), new_region, new_peers };
     let mut waiter = cluster.send(1, header, Command::Admin(split));
@@ -256,7 +256,9 @@ fn local_read_with_stale_header_is_forwarded() {
     assert!(matches!(read, LocalRead::Served(Err(crate::RegionError::StoreNotMatch { .. }))));
     let nowhere = crate::message::Header { region: RegionId::new(9), ..cluster.header(1, FIRST) };
     let read = cluster.process(1).unwrap().router.read(&nowhere);
-    assert!(matches!(read, LocalRead::Served(Err(crate::RegionError::NotFound { region: 9 }))));
+    assert!(
+        matches!(read, LocalRead::Served(Err(crate::RegionError::NotFound { region })) if region.get() == 9)
+    );
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn snapshots_to(cluster: &Cluster, store: u64) -> BTreeSet<u64> {
     let sent = cluster.net.sent().into_iter().filter(|message| to_store(message) == store);
     let carried = sent.filter_map(|message| {
         let snapshot = message.message.as_ref()?.snapshot.as_ref()?;
-        Some(SnapKey::of(snapshot, message.region_id).index)
+        Some(SnapKey::of(snapshot, RegionId::new(message.region_id)).index)
     });
     carried.collect()
 }

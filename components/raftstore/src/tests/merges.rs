@@ -1,8 +1,8 @@
 //! Merges, while stores are slow, cut off or down. The second region merges into the first one.
 
-use proto::RegionId;
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::metapb::{Peer, Region};
+use proto::{PeerId, RegionId};
 use util::mark;
 use util::units::Period;
 
@@ -87,7 +87,11 @@ fn wait_for_rollback(cluster: &mut Cluster) {
 }
 
 fn split_at(key: &'static str) -> Admin {
-    Admin::Split { key: key.into(), new_region: RegionId::new(3), new_peers: vec![31, 32, 33] }
+    Admin::Split {
+        key: key.into(),
+        new_region: RegionId::new(3),
+        new_peers: vec![PeerId::new(31), PeerId::new(32), PeerId::new(33)],
+    }
 }
 
 #[test]
@@ -100,7 +104,7 @@ fn two_regions_become_one_without_a_tick() {
     assert!(merged.contains_range(b"", b"") && merged.merge.is_none());
     assert!(merged.epoch().version > old.epoch.version + 1);
     let rejected = cluster.ask(2, old, put("x", "late")).unwrap().unwrap_err();
-    assert_eq!(rejected, RegionError::NotFound { region: 2 });
+    assert_eq!(rejected, RegionError::NotFound { region: RegionId::new(2) });
     for store in 1..=3 {
         cluster.restart(store, 0);
         assert_eq!(cluster.region(store, FIRST), merged);

@@ -30,7 +30,7 @@ fn sent_to(cluster: &Cluster, store: u64) -> Vec<SnapKey> {
     let sent = cluster.net.sent().into_iter().filter(|message| to_store(message) == store);
     let carried = sent.filter_map(|message| {
         let snapshot = message.message.as_ref()?.snapshot.as_ref()?;
-        Some(SnapKey::of(snapshot, message.region_id))
+        Some(SnapKey::of(snapshot, RegionId::new(message.region_id)))
     });
     carried.collect()
 }
@@ -81,9 +81,9 @@ fn snapshot_rejected_for_space_is_resent_without_rebuild() {
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     // Another snapshot is arriving slowly at this store.
-    let other = SnapKey { region: 99, term: 6, index: 6 };
+    let other = SnapKey { region: RegionId::new(99), term: 6, index: 6 };
     let data = RaftSnapshotData {
-        region: Some(Region { id: other.region, ..Region::default() }),
+        region: Some(Region { id: other.region.get(), ..Region::default() }),
         meta: Some(SnapshotMeta::default()),
         ..RaftSnapshotData::default()
     };

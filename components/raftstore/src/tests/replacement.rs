@@ -1,10 +1,10 @@
 //! Peer 4 replaces a voter, and the leaders do so without a scheduler.
 
-use proto::RegionId;
 use proto::eraftpb::ConfChangeType::{AddLearnerNode, RemoveNode};
 use proto::eraftpb::MessageType;
 use proto::raft_cmdpb::MergeStep;
 use proto::replacement::Stage;
+use proto::{PeerId, RegionId};
 
 use super::cluster::{Cluster, FIRST, peer, put, quiet};
 use super::net::{kind, to_store};
@@ -91,8 +91,11 @@ fn joint_region_splits_but_accepts_no_merge_and_no_other_change() {
         assert!(matches!(response, Some(Err(RegionError::Busy(_)))), "{response:?}");
     }
     let right = RegionId::new(2);
-    let split =
-        Admin::Split { key: "m".into(), new_region: right, new_peers: vec![21, 22, 23, 24] };
+    let split = Admin::Split {
+        key: "m".into(),
+        new_region: right,
+        new_peers: vec![PeerId::new(21), PeerId::new(22), PeerId::new(23), PeerId::new(24)],
+    };
     cluster.admin(1, FIRST, split).unwrap().unwrap();
     let parts = [FIRST, right].map(|id| cluster.region(1, id));
     assert!(parts.iter().all(|part| part.joint().is_some()));

@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use proto::RegionId;
 use proto::eraftpb::ConfChangeType::RemoveNode;
 use proto::eraftpb::MessageType;
+use proto::{PeerId, RegionId};
 use util::mark;
 use util::reply::Reply;
 
@@ -158,7 +158,7 @@ fn removed_peer_responds_to_pending_commands() {
     );
     send(&cluster, &responses, 1, 9, write(9));
     cluster.settle();
-    assert!(matches!(responses.all_once()[..], [Err(RegionError::NotFound { region: 1 })]));
+    assert!(matches!(responses.all_once()[..], [Err(RegionError::NotFound { region: FIRST })]));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn disk_failure_stops_the_store_with_a_reason() {
         send(&cluster, &responses, 1, 0, write(0));
         cluster.settle();
         let new_region = RegionId::new(2);
-        let new_peers = vec![21, 22, 23];
+        let new_peers = [21, 22, 23].map(PeerId::new).to_vec();
         let split = Admin::Split { key: "m".into(), new_region, new_peers };
         send(&cluster, &responses, 1, 1, Command::Admin(split));
         cluster.settle();

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use proto::RegionId;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::StoreStats;
+use proto::{PeerId, RegionId};
 
 use crate::ports::{RegionHeartbeat, SchedulerClient, SchedulerError};
 
@@ -114,9 +114,13 @@ impl SchedulerClient for TestScheduler {
         Ok(())
     }
 
-    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError> {
+    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>), SchedulerError> {
         let id = self.alloc_id()?;
-        let peers = region.peers.iter().map(|_| self.alloc_id()).collect::<Result<_, _>>()?;
+        let peers = region
+            .peers
+            .iter()
+            .map(|_| self.alloc_id().map(PeerId::new))
+            .collect::<Result<_, _>>()?;
         Ok((RegionId::new(id), peers))
     }
 

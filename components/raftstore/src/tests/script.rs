@@ -188,7 +188,8 @@ fn change(cluster: &mut Cluster, name: &str, args: &mut ArgumentConsumer<'_>) ->
         let key = args.next_pos().ok_or("where?")?.to_owned();
         let new_region: u64 = args.take_key("as").ok_or("as which region?")?.parse()?;
         let known = cluster.region(leader, region);
-        let new_peers = known.peers.iter().map(|peer| new_region * 10 + peer.store_id).collect();
+        let new_peers =
+            known.peers.iter().map(|peer| PeerId::new(new_region * 10 + peer.store_id)).collect();
         Admin::Split { key: key.into(), new_region: RegionId::new(new_region), new_peers }
     } else {
         let id = number(args)?;

@@ -7,7 +7,7 @@ use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::eraftpb::{Message, MessageType};
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
-use proto::{RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId};
 use raft::Storage as _;
 use util::mark;
 use util::units::Period;
@@ -340,7 +340,7 @@ fn snapshot_built_before_split_is_not_sent() {
     mark::reset();
     let process = cluster.at(1).process.as_mut().unwrap();
     let leader = process.raft.peers.get_mut(FIRST).unwrap();
-    let offer = process.snapshots.offer(SnapKey::of(&whole, 1)).unwrap();
+    let offer = process.snapshots.offer(SnapKey::of(&whole, RegionId::new(1))).unwrap();
     leader.node.storage_mut().snapshot_built(Some((whole, offer)));
     assert_eq!(mark::hits("a snapshot of an earlier epoch"), 1);
     cluster.net.heal();
@@ -414,7 +414,7 @@ fn a_snapshot_whose_files_do_not_arrive_is_sent_again() {
     cluster.tick(10);
     assert_eq!(cluster.status(3, FIRST).unwrap().last_index, before);
     let key = cluster.process(1).unwrap().snapshots.list()[0].0.key;
-    cluster.process(1).unwrap().router.snapshot_sent(FIRST, 3, key, false);
+    cluster.process(1).unwrap().router.snapshot_sent(FIRST, PeerId::new(3), key, false);
     cluster.net.heal();
     cluster.converge(FIRST);
     assert_eq!(cluster.logs.count("a snapshot did not arrive"), 1);

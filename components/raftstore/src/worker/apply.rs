@@ -216,7 +216,7 @@ impl ApplyWorker {
             return Ok(());
         }
         let Some(new_region) = &applying.region else {
-            return Err(Error::corrupt("applying state", region.get(), "it has no region"));
+            return Err(Error::corrupt("applying state", region, "it has no region"));
         };
         assert_eq!(new_region.region_id(), region, "a snapshot is of its own region");
         let cleared = cleared_by(applier.as_ref().map(Applier::region), new_region);

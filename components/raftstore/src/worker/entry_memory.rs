@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::StoreId;
 use util::units::ByteSize;
 
 use super::hibernate::Hibernation;
@@ -70,8 +71,8 @@ fn share_in_flight(peers: &mut Peers, hibernation: &Hibernation, config: &Config
     let in_flight = share(behind.values().sum(), in_flight_size_max);
     // A dead store is behind in all regions. So that it does not slow down the others, each store may also use an
     // equal part of the total.
-    let factor = |store: u64| {
-        let count = behind.get(&store).copied().unwrap_or(1) * behind.len() as u64;
+    let factor = |store: StoreId| {
+        let count = behind.get(&store.get()).copied().unwrap_or(1) * behind.len() as u64;
         share(count, in_flight_size_max) / in_flight
     };
     let applying = share(applying, applying_size_max);
@@ -80,7 +81,7 @@ fn share_in_flight(peers: &mut Peers, hibernation: &Hibernation, config: &Config
         peer.node.limit_applying(applying);
         for place in 0..peer.region().peers.len() {
             let member = peer.region().peers[place];
-            peer.node.widen_window(member.id, factor(member.store_id));
+            peer.node.widen_window(member.id, factor(member.on_store()));
         }
     });
 }

@@ -98,7 +98,7 @@ impl Hibernation {
             if context.ticks.hibernate_after.is_some() {
                 let own = context.store.get();
                 for other in peer.region().peers.iter().filter(|other| other.store_id != own) {
-                    context.liveness.watch(other.store_id);
+                    context.liveness.watch(other.on_store());
                 }
             }
             let hibernates = peer.may_hibernate(context);
@@ -147,7 +147,7 @@ impl Hibernation {
             return;
         }
         for peer in peers.iter().filter(|peer| peer.is_hibernated()) {
-            if peer.region().peers.iter().any(|member| changed.contains(&member.store_id)) {
+            if peer.region().peers.iter().any(|member| changed.contains(&member.on_store())) {
                 self.queue.insert((peer.is_leader(), peer.region_id()));
             }
         }
@@ -178,7 +178,7 @@ impl Hibernation {
         let long = context.ticks.leader_missing;
         if now.is_multiple_of(long) {
             let members = peers.iter().flat_map(|peer| &peer.region().peers);
-            context.liveness.watch_only(&members.map(|member| member.store_id).collect());
+            context.liveness.watch_only(&members.map(PeerRecord::on_store).collect());
         }
         if !now.is_multiple_of(u64::from(context.config.election_ticks)) {
             return;
@@ -203,10 +203,10 @@ pub(super) fn wake(peers: &mut Peers, id: RegionId) {
 }
 
 /// Returns a message between two stores that belongs to no region.
-pub(super) fn signal(from: StoreId, to: u64, signal: Signal) -> RaftMessage {
+pub(super) fn signal(from: StoreId, to: StoreId, signal: Signal) -> RaftMessage {
     RaftMessage {
         from_peer: Some(PeerRecord::new(PeerId::new(0), from)),
-        to_peer: Some(PeerRecord::new(PeerId::new(0), StoreId::new(to))),
+        to_peer: Some(PeerRecord::new(PeerId::new(0), to)),
         signal: signal.into(),
         ..RaftMessage::default()
     }

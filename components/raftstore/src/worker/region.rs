@@ -126,7 +126,7 @@ impl RegionWorker {
         let kv = self.engines.kv.snapshot()?;
         let Some((region, applied)) = load_applied_region(&*kv, id)? else { return Ok(None) };
         let Some(term) = self.term_of(id, &applied)? else { return Ok(None) };
-        let key = SnapKey { region: id.get(), term, index: applied.applied_index };
+        let key = SnapKey { region: id, term, index: applied.applied_index };
         debug!(self.log, "building a snapshot"; "region" => id.get(), "index" => key.index);
         let mut data = snapshot::build(&*kv, &*self.engines.kv, &region, key, &self.snapshots)?;
         data.safe_point = state::safe_point(&*self.engines.kv)?;
@@ -153,7 +153,7 @@ impl RegionWorker {
     fn is_intact(&self, message: &RaftMessage) -> bool {
         let carried = message.message.as_ref().and_then(|inner| inner.snapshot.as_ref());
         let Some(carried) = carried else { return false };
-        let key = SnapKey::of(carried, message.region_id);
+        let key = SnapKey::of(carried, RegionId::new(message.region_id));
         let Ok(data) = RaftSnapshotData::decode(carried.data.clone()) else { return false };
         let checked = snapshot::verify(&self.snapshots, key, &data);
         if let Err(error) = &checked {
@@ -187,9 +187,14 @@ impl RegionWorker {
     fn ingest(&self, applying: &ApplyingState) -> Result<()> {
         let snapshot = applying.snapshot.clone().unwrap_or_default();
         let region = applying.region.clone().unwrap_or_default();
-        let key = SnapKey { region: region.id, term: snapshot.term(), index: snapshot.index() };
-        let data = RaftSnapshotData::decode(snapshot.data)
-            .map_err(|error| Error::corrupt("applying state", region.id, error.to_string()))?;
+        let key = SnapKey {
+            region: RegionId::new(region.id),
+            term: snapshot.term(),
+            index: snapshot.index(),
+        };
+        let data = RaftSnapshotData::decode(snapshot.data).map_err(|error| {
+            Error::corrupt("applying state", RegionId::new(region.id), error.to_string())
+        })?;
         snapshot::verify(&self.snapshots, key, &data)?;
         let mut batch = WriteBatch::new();
         state::clear_data(&mut batch, &applying.clear_start, &applying.clear_end);
@@ -290,9 +295,8 @@ fn load_applied_region(
     data: &dyn EngineSnapshot,
     id: RegionId,
 ) -> Result<Option<(Region, RaftApplyState)>> {
-    let corrupt = |record| {
-        move |error: prost::DecodeError| Error::corrupt(record, id.get(), error.to_string())
-    };
+    let corrupt =
+        |record| move |error: prost::DecodeError| Error::corrupt(record, id, error.to_string());
     let Some(bytes) = data.get(Cf::Local, &keys::region_state(id))? else { return Ok(None) };
     let state = RegionLocalState::decode(bytes).map_err(corrupt("region state"))?;
     let Some(bytes) = data.get(Cf::Local, &keys::apply_state(id))? else { return Ok(None) };

@@ -15,9 +15,9 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use proto::RegionId;
 use proto::metapb::Peer as PeerRecord;
 use proto::raft_serverpb::RaftMessage;
+use proto::{RegionId, StoreId};
 use slog::{info, warn};
 use util::progress::StallDetector;
 
@@ -48,7 +48,7 @@ pub(super) struct SlowDisk {
     is_slow: bool,
     is_almost_full: bool,
     /// Other stores that are slow or almost full. If all are, leaders stay where they are.
-    slow_stores: BTreeSet<u64>,
+    slow_stores: BTreeSet<StoreId>,
     /// The regions with a recent transfer. One that fails stops writes, so the next one must not follow immediately.
     transferred: BTreeSet<RegionId>,
     transferred_ticks: u32,
@@ -93,7 +93,7 @@ impl SlowDisk {
     }
 
     /// Records what a message says about its store.
-    pub(super) fn on_message(&mut self, store: u64, is_slow: bool) {
+    pub(super) fn on_message(&mut self, store: StoreId, is_slow: bool) {
         if is_slow {
             self.slow_stores.insert(store);
         } else {
@@ -110,7 +110,7 @@ impl SlowDisk {
         }
         // A merge waits for all its stores while the source serves nothing. The scheduler's knowledge may be old.
         if let Command::Admin(Admin::PrepareMerge { target }) = command {
-            let is_slow = |peer: &PeerRecord| self.slow_stores.contains(&peer.store_id);
+            let is_slow = |peer: &PeerRecord| self.slow_stores.contains(&peer.on_store());
             if must_wait || self.wants_no_leaders() || target.peers.iter().any(is_slow) {
                 return Err(RegionError::Busy("a merge needs all stores, and one is slow or full"));
             }
@@ -132,7 +132,7 @@ impl SlowDisk {
         let candidates = if self.is_almost_full { leaders } else { &peers.dirty().clone() };
         // A follower that responds is better than a log that hangs, even if it is slow.
         let hangs = self.log.ticks() >= context.config.election_ticks;
-        let is_faster = |to: PeerRecord| hangs || !self.slow_stores.contains(&to.store_id);
+        let is_faster = |to: PeerRecord| hangs || !self.slow_stores.contains(&to.on_store());
         let limit = self.transferred.len() + TRANSFERS_MAX;
         for &id in candidates {
             if self.transferred.len() < limit

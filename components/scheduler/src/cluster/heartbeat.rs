@@ -25,6 +25,8 @@
 
 use std::sync::Arc;
 
+use proto::StoreId;
+
 use super::Cluster;
 use super::region::RegionInfo;
 use crate::error::{Error, Result};
@@ -51,7 +53,7 @@ impl Cluster {
         let region = Arc::new(region);
         let evicted = self.regions.put(Arc::clone(&region));
         let concerned = old.iter().chain(&evicted).chain([&region]);
-        let mut stores: Vec<u64> = concerned.flat_map(|region| region.stores()).collect();
+        let mut stores: Vec<StoreId> = concerned.flat_map(|region| region.stores()).collect();
         stores.sort_unstable();
         stores.dedup();
         for store in stores {
@@ -88,7 +90,7 @@ impl Cluster {
     }
 
     /// Updates the load of a store, if the store is registered.
-    fn update_load(&mut self, store: u64) {
+    fn update_load(&mut self, store: StoreId) {
         let load = self.regions.load(store);
         if let Some(store) = self.stores.get_mut(store) {
             store.load = load;
@@ -97,7 +99,7 @@ impl Cluster {
 
     /// Updates the loads of all stores.
     pub fn update_all_loads(&mut self) {
-        let ids: Vec<u64> = self.stores.iter().map(super::stores::Store::id).collect();
+        let ids: Vec<StoreId> = self.stores.iter().map(super::stores::Store::id).collect();
         for id in ids {
             self.update_load(id);
         }

@@ -20,6 +20,7 @@
 //! record, and then passes it to [`Stores::put`](super::stores::Stores::put). So the changes survive a restart of
 //! the scheduler. A check may fail after such a restart, until the leaders of all regions have sent heartbeats.
 
+use proto::StoreId;
 use proto::metapb::{self, StoreState};
 use proto::tinykvext::StoreChange;
 use util::clock::Instant;
@@ -33,7 +34,7 @@ impl Cluster {
     /// Checks a change, and returns the new record of the store. A repeated change returns the current record.
     pub fn changed_store(
         &self,
-        id: u64,
+        id: StoreId,
         change: StoreChange,
         now: Instant,
     ) -> Result<metapb::Store> {
@@ -159,7 +160,7 @@ impl Cluster {
         for region in self.regions.on_store(id) {
             let mut left = self.reliable_stores(region, now);
             left.retain(|&other| other != id);
-            if !region.meta.has_majority(|peer| left.contains(&peer.store_id)) {
+            if !region.meta.has_majority(|peer| left.contains(&peer.on_store())) {
                 let drained =
                     region.stores().find(|id| self.stores.get(*id).is_some_and(Store::is_drained));
                 let drained = drained.map(|id| format!("; store {id} is drained: resume it first"));
@@ -211,12 +212,12 @@ fn name(region: &RegionInfo) -> String {
     format!("region {} on the stores {}", region.id(), stores.join(", "))
 }
 
-fn only(stores: &[u64]) -> String {
+fn only(stores: &[StoreId]) -> String {
     match stores {
         [] => "it can rely on no other replica".to_owned(),
         [store] => format!("it can rely only on its replica on store {store}"),
         stores => {
-            let stores: Vec<String> = stores.iter().map(u64::to_string).collect();
+            let stores: Vec<String> = stores.iter().map(StoreId::to_string).collect();
             format!("it can rely only on its replicas on the stores {}", stores.join(", "))
         }
     }

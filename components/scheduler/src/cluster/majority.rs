@@ -5,6 +5,7 @@
 //!
 //! A learner counts as a voter that is not reliable, because the leader may promote it at any time.
 
+use proto::StoreId;
 use proto::metapb::Peer;
 use util::clock::Instant;
 
@@ -14,17 +15,22 @@ use super::stores::Store;
 
 impl Cluster {
     /// Returns the stores whose peers are reliable.
-    pub fn reliable_stores(&self, region: &RegionInfo, now: Instant) -> Vec<u64> {
+    pub fn reliable_stores(&self, region: &RegionInfo, now: Instant) -> Vec<StoreId> {
         let may_rely_on = |store: &Store| store.has_recent_heartbeat(now) && !store.is_drained();
         let is_reliable = |peer: &&Peer| {
-            let store = self.stores.get(peer.store_id);
-            region.is_peer_healthy(peer.id) && store.is_some_and(may_rely_on)
+            let store = self.stores.get(peer.on_store());
+            region.is_peer_healthy(peer.peer_id()) && store.is_some_and(may_rely_on)
         };
-        region.meta.peers.iter().filter(is_reliable).map(|peer| peer.store_id).collect()
+        region.meta.peers.iter().filter(is_reliable).map(Peer::on_store).collect()
     }
 
     /// Returns whether the region keeps a majority of reliable peers after the peer on `store` was removed from it.
-    pub fn keeps_majority_without(&self, region: &RegionInfo, store: u64, now: Instant) -> bool {
+    pub fn keeps_majority_without(
+        &self,
+        region: &RegionInfo,
+        store: StoreId,
+        now: Instant,
+    ) -> bool {
         if region.peer_on(store).is_some_and(|peer| region.meta.is_learner(peer.id)) {
             return true;
         }
@@ -49,10 +55,10 @@ impl Cluster {
     /// Returns whether the peer on `store` may be replaced.
     ///
     /// Replacing an unreliable peer is always allowed if the region has a quorum without it.
-    pub fn may_replace_peer(&self, region: &RegionInfo, store: u64, now: Instant) -> bool {
+    pub fn may_replace_peer(&self, region: &RegionInfo, store: StoreId, now: Instant) -> bool {
         let reliable = self.reliable_stores(region, now);
         let works_without_it = !reliable.contains(&store)
-            && region.meta.has_majority(|peer| reliable.contains(&peer.store_id));
+            && region.meta.has_majority(|peer| reliable.contains(&peer.on_store()));
         works_without_it || self.may_add_peer(region, now)
     }
 }

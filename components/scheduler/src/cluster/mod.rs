@@ -16,6 +16,7 @@ pub mod tokens;
 use std::time::Duration;
 
 use proto::metapb::{self, Region, StoreState};
+use proto::{RegionId, StoreId};
 use util::clock::Instant;
 
 use crate::error::{Error, Result};
@@ -85,7 +86,11 @@ impl Cluster {
         let asked = region.region_epoch.unwrap_or_default();
         let known_epoch = known.epoch();
         if asked.version < known_epoch.version || asked.conf_ver < known_epoch.conf_ver {
-            return Err(Error::Stale { region: region.id, reported: asked, known: known_epoch });
+            return Err(Error::Stale {
+                region: RegionId::new(region.id),
+                reported: asked,
+                known: known_epoch,
+            });
         }
         Ok(())
     }
@@ -113,7 +118,7 @@ impl Cluster {
     }
 
     /// Returns the stores that leave the cluster and are empty.
-    pub fn emptied_stores(&self, now: Instant) -> Vec<u64> {
+    pub fn emptied_stores(&self, now: Instant) -> Vec<StoreId> {
         let empty =
             self.stores.iter().filter(|store| store.is_offline() && self.is_empty(store, now));
         empty.map(Store::id).collect()
@@ -134,7 +139,7 @@ impl Cluster {
     }
 
     /// Returns the record of a store that has been emptied.
-    pub fn tombstone(&self, id: u64, now: Instant) -> Result<metapb::Store> {
+    pub fn tombstone(&self, id: StoreId, now: Instant) -> Result<metapb::Store> {
         let store = self.stores.get(id).ok_or(Error::StoreNotFound(id))?;
         if !store.is_offline() || !self.is_empty(store, now) {
             return Err(Error::invalid(format!("store {id} is not known to be empty")));

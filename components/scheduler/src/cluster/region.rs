@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::schedulerpb::{PeerStats, RegionHeartbeatRequest};
+use proto::{PeerId, RegionId, StoreId};
 use util::clock::Instant;
 
 /// One mebibyte, the unit of region sizes.
@@ -65,8 +66,8 @@ impl RegionInfo {
     }
 
     /// Returns the id of the region.
-    pub fn id(&self) -> u64 {
-        self.meta.id
+    pub fn id(&self) -> RegionId {
+        RegionId::new(self.meta.id)
     }
 
     /// Returns the epoch, or a zero epoch if there is none.
@@ -75,42 +76,43 @@ impl RegionInfo {
     }
 
     /// Returns the store of the leader.
-    pub fn leader_store(&self) -> Option<u64> {
-        self.leader.as_ref().map(|leader| leader.store_id)
+    pub fn leader_store(&self) -> Option<StoreId> {
+        self.leader.as_ref().map(Peer::on_store)
     }
 
     /// Returns the peer on a store.
-    pub fn peer_on(&self, store: u64) -> Option<&Peer> {
-        self.meta.peers.iter().find(|peer| peer.store_id == store)
+    pub fn peer_on(&self, store: StoreId) -> Option<&Peer> {
+        self.meta.peer_on_store(store)
     }
 
     /// Returns the stores of all peers.
-    pub fn stores(&self) -> impl Iterator<Item = u64> {
-        self.meta.peers.iter().map(|peer| peer.store_id)
+    pub fn stores(&self) -> impl Iterator<Item = StoreId> {
+        self.meta.peers.iter().map(Peer::on_store)
     }
 
     /// Returns the stores of the followers that vote, in ascending order.
-    pub fn follower_stores(&self) -> Vec<u64> {
+    pub fn follower_stores(&self) -> Vec<StoreId> {
         let leader = self.leader.as_ref().map(|leader| leader.id);
         let followers = self.meta.voters().filter(|peer| Some(peer.id) != leader);
-        let mut stores: Vec<u64> = followers.map(|peer| peer.store_id).collect();
+        let mut stores: Vec<StoreId> = followers.map(Peer::on_store).collect();
         stores.sort_unstable();
         stores
     }
 
     /// Returns whether a peer is a learner, or lags.
-    pub fn is_pending(&self, peer: u64) -> bool {
-        self.meta.is_learner(peer) || self.pending.iter().any(|pending| pending.id == peer)
+    pub fn is_pending(&self, peer: PeerId) -> bool {
+        self.meta.is_learner(peer.get())
+            || self.pending.iter().any(|pending| pending.peer_id() == peer)
     }
 
     /// Returns how long a peer has not responded to the leader. `None` if it responds.
-    pub fn peer_down_time(&self, peer: u64) -> Option<Duration> {
-        let of = |stats: &&PeerStats| stats.peer.is_some_and(|down| down.id == peer);
+    pub fn peer_down_time(&self, peer: PeerId) -> Option<Duration> {
+        let of = |stats: &&PeerStats| stats.peer.is_some_and(|down| down.peer_id() == peer);
         self.down.iter().find(of).map(|stats| Duration::from_secs(stats.down_seconds))
     }
 
     /// Returns whether a peer responds to the leader and does not lag.
-    pub fn is_peer_healthy(&self, peer: u64) -> bool {
+    pub fn is_peer_healthy(&self, peer: PeerId) -> bool {
         !self.is_pending(peer) && self.peer_down_time(peer).is_none()
     }
 

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::region::is_before_end;
+use proto::{RegionId, StoreId};
 use util::Rng;
 
 use super::region::RegionInfo;
@@ -33,8 +34,8 @@ const SAMPLE_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub struct Regions {
     starts: BTreeMap<Bytes, Arc<RegionInfo>>,
-    ids: BTreeMap<u64, Arc<RegionInfo>>,
-    stores: BTreeMap<u64, StoreRegions>,
+    ids: BTreeMap<RegionId, Arc<RegionInfo>>,
+    stores: BTreeMap<StoreId, StoreRegions>,
     leaderless: usize,
     connected_ends: usize,
     /// The number of regions, by number of peers.
@@ -115,7 +116,7 @@ impl Regions {
     }
 
     /// Returns the region with this id.
-    pub fn get(&self, id: u64) -> Option<&Arc<RegionInfo>> {
+    pub fn get(&self, id: RegionId) -> Option<&Arc<RegionInfo>> {
         self.ids.get(&id)
     }
 
@@ -183,7 +184,7 @@ impl Regions {
     }
 
     /// Removes a region.
-    pub fn remove(&mut self, id: u64) -> Option<Arc<RegionInfo>> {
+    pub fn remove(&mut self, id: RegionId) -> Option<Arc<RegionInfo>> {
         let region = self.ids.remove(&id)?;
         let at_its_key = self.starts.remove(&region.meta.start_key);
         assert!(
@@ -197,7 +198,7 @@ impl Regions {
 
     fn add_peers(&mut self, region: &RegionInfo) {
         for peer in &region.meta.peers {
-            let on_store = self.stores.entry(peer.store_id).or_default();
+            let on_store = self.stores.entry(peer.on_store()).or_default();
             if region.leader.as_ref().is_some_and(|leader| leader.id == peer.id) {
                 if on_store.leaders.insert(region.id()) {
                     on_store.leader_mib += region.size_mib;
@@ -208,7 +209,7 @@ impl Regions {
             }
         }
         for peer in &region.pending {
-            self.stores.entry(peer.store_id).or_default().pending.insert(region.id());
+            self.stores.entry(peer.on_store()).or_default().pending.insert(region.id());
         }
         self.leaderless += usize::from(region.leader.is_none());
         *self.replicas.entry(region.meta.voters().count()).or_default() += 1;
@@ -224,7 +225,7 @@ impl Regions {
             self.replicas.remove(&replicas);
         }
         for peer in region.meta.peers.iter().chain(&region.pending) {
-            let Some(on_store) = self.stores.get_mut(&peer.store_id) else { continue };
+            let Some(on_store) = self.stores.get_mut(&peer.on_store()) else { continue };
             if on_store.leaders.remove(id) {
                 on_store.leader_mib -= region.size_mib;
             }
@@ -234,13 +235,13 @@ impl Regions {
             }
             on_store.pending.remove(id);
             if on_store.is_empty() {
-                self.stores.remove(&peer.store_id);
+                self.stores.remove(&peer.on_store());
             }
         }
     }
 
     /// Returns the load of a store.
-    pub fn load(&self, store: u64) -> Load {
+    pub fn load(&self, store: StoreId) -> Load {
         self.stores.get(&store).map_or(Load::default(), |on_store| Load {
             leaders: on_store.leaders.len(),
             regions: on_store.leaders.len() + on_store.followers.len(),
@@ -251,12 +252,12 @@ impl Regions {
     }
 
     /// Returns the number of regions on a store whose leader is unknown.
-    pub fn leaderless_on(&self, store: u64) -> u64 {
+    pub fn leaderless_on(&self, store: StoreId) -> u64 {
         self.stores.get(&store).map_or(0, |on_store| on_store.leaderless)
     }
 
     /// Returns the regions with a peer on a store.
-    pub fn on_store(&self, store: u64) -> impl Iterator<Item = &RegionInfo> {
+    pub fn on_store(&self, store: StoreId) -> impl Iterator<Item = &RegionInfo> {
         let members = self.stores.get(&store).into_iter();
         let ids =
             members.flat_map(|members| members.leaders.ids.iter().chain(&members.followers.ids));
@@ -266,7 +267,7 @@ impl Regions {
     /// Returns a sample of the regions in which the peer on `store` has this role, starting at a random one.
     pub fn sample<'a>(
         &'a self,
-        store: u64,
+        store: StoreId,
         role: PeerRole,
         rng: &mut Rng,
     ) -> impl Iterator<Item = &'a Arc<RegionInfo>> + use<'a> {
@@ -275,7 +276,11 @@ impl Regions {
             PeerRole::Follower => &on_store.followers,
             PeerRole::Pending => &on_store.pending,
         });
-        members.map(|members| members.sample(rng)).into_iter().flatten().map(|id| &self.ids[&id])
+        members
+            .map(|members| members.sample(rng))
+            .into_iter()
+            .flatten()
+            .map(|id| &self.ids[&RegionId::new(id.get())])
     }
 }
 
@@ -292,8 +297,8 @@ fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
 /// A set of region ids that supports random sampling.
 #[derive(Debug, Default)]
 struct RegionSet {
-    ids: Vec<u64>,
-    positions: BTreeMap<u64, usize>,
+    ids: Vec<RegionId>,
+    positions: BTreeMap<RegionId, usize>,
 }
 
 impl RegionSet {
@@ -301,7 +306,7 @@ impl RegionSet {
         self.ids.len() as u64
     }
 
-    fn insert(&mut self, id: u64) -> bool {
+    fn insert(&mut self, id: RegionId) -> bool {
         if self.positions.contains_key(&id) {
             return false;
         }
@@ -310,7 +315,7 @@ impl RegionSet {
         true
     }
 
-    fn remove(&mut self, id: u64) -> bool {
+    fn remove(&mut self, id: RegionId) -> bool {
         let Some(position) = self.positions.remove(&id) else { return false };
         self.ids.swap_remove(position);
         if let Some(&moved) = self.ids.get(position) {
@@ -320,7 +325,7 @@ impl RegionSet {
     }
 
     /// Returns at most [`SAMPLE_MAX`] members, starting at a random one.
-    fn sample<'a>(&'a self, rng: &mut Rng) -> impl Iterator<Item = u64> + use<'a> {
+    fn sample<'a>(&'a self, rng: &mut Rng) -> impl Iterator<Item = RegionId> + use<'a> {
         let count = self.ids.len();
         let first = if count == 0 { 0 } else { rng.below(count as u64) };
         let first = usize::try_from(first).expect("a position in memory");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::metapb::{self, StoreState};
 use proto::schedulerpb::StoreStats;
 use util::clock::Instant;
@@ -61,8 +62,8 @@ impl Store {
     }
 
     /// Returns the id.
-    pub fn id(&self) -> u64 {
-        self.meta.id
+    pub fn id(&self) -> StoreId {
+        StoreId::new(self.meta.id)
     }
 
     /// Returns whether the store belongs to the cluster and is not leaving.
@@ -127,7 +128,7 @@ impl Store {
 /// All stores. Removed stores are included, because their ids cannot be used again.
 #[derive(Debug)]
 pub struct Stores {
-    by_id: BTreeMap<u64, Store>,
+    by_id: BTreeMap<StoreId, Store>,
     disconnected_after: Duration,
 }
 
@@ -147,12 +148,12 @@ impl Stores {
     }
 
     /// Returns the store with this id.
-    pub fn get(&self, id: u64) -> Option<&Store> {
+    pub fn get(&self, id: StoreId) -> Option<&Store> {
         self.by_id.get(&id)
     }
 
     /// Returns the store with this id, for changes.
-    pub fn get_mut(&mut self, id: u64) -> Option<&mut Store> {
+    pub fn get_mut(&mut self, id: StoreId) -> Option<&mut Store> {
         self.by_id.get_mut(&id)
     }
 
@@ -174,7 +175,7 @@ impl Stores {
     /// Adds a store, or replaces the record of a known store.
     pub fn put(&mut self, meta: metapb::Store, now: Instant) {
         let disconnected_after = self.disconnected_after;
-        match self.by_id.get_mut(&meta.id) {
+        match self.by_id.get_mut(&StoreId::new(meta.id)) {
             Some(store) => {
                 // Its last heartbeat may predate a peer that it has just received.
                 if meta.state() == StoreState::Offline && store.is_up() {
@@ -190,13 +191,16 @@ impl Stores {
                 store.meta = meta;
             }
             None => {
-                self.by_id.insert(meta.id, Store { disconnected_after, ..Store::new(meta, now) });
+                self.by_id.insert(
+                    StoreId::new(meta.id),
+                    Store { disconnected_after, ..Store::new(meta, now) },
+                );
             }
         }
     }
 
     /// Makes the balance-leader scheduler ignore a store, until [`unblock`](Stores::unblock).
-    pub fn block(&mut self, id: u64) -> Result<()> {
+    pub fn block(&mut self, id: StoreId) -> Result<()> {
         let store = self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?;
         if store.is_blocked {
             return Err(Error::invalid(format!("store {id} is blocked already")));
@@ -206,7 +210,7 @@ impl Stores {
     }
 
     /// Ends the effect of [`block`](Stores::block).
-    pub fn unblock(&mut self, id: u64) -> Result<()> {
+    pub fn unblock(&mut self, id: StoreId) -> Result<()> {
         self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?.is_blocked = false;
         Ok(())
     }
@@ -217,15 +221,15 @@ impl Stores {
         if wanted.id == 0 {
             return Err(Error::invalid("invalid zero store id"));
         }
-        let known = self.get(wanted.id);
+        let known = self.get(StoreId::new(wanted.id));
         if known.is_some_and(Store::is_tombstone) {
-            return Err(Error::StoreTombstone(wanted.id));
+            return Err(Error::StoreTombstone(StoreId::new(wanted.id)));
         }
         if wanted.state() == StoreState::Tombstone {
             return Err(Error::invalid("a store becomes tombstone when nothing is left on it"));
         }
         if known.is_some_and(|known| is_outdated(wanted, &known.meta)) {
-            return Err(Error::StoreOutdated(wanted.id));
+            return Err(Error::StoreOutdated(StoreId::new(wanted.id)));
         }
         if is_wildcard(&wanted.address) {
             return Err(Error::invalid(format!(
@@ -238,7 +242,9 @@ impl Stores {
             self.check_zone(wanted)?;
         }
         // A store may use the address of a removed store.
-        let others = self.iter().filter(|store| store.id() != wanted.id && !store.is_tombstone());
+        let others = self
+            .iter()
+            .filter(|store| store.id() != StoreId::new(wanted.id) && !store.is_tombstone());
         for other in others {
             // After a restart of the whole cluster, the recorded formats are stale.
             if other.last_heartbeat.is_some() {
@@ -360,7 +366,7 @@ mod tests {
             let wanted = metapb::Store { id: 1, epoch, ..Default::default() };
             match stores.registered(&wanted) {
                 Ok(record) if is_accepted => stores.put(record, Instant::default()),
-                Err(Error::StoreOutdated(1)) if !is_accepted => {}
+                Err(Error::StoreOutdated(id)) if id.get() == 1 && !is_accepted => {}
                 other => panic!("{what}: {other:?}"),
             }
         }
@@ -381,7 +387,7 @@ mod tests {
         }
         stores.registered(&store(1, 9)).expect("no store has run since the scheduler started");
         for id in 1..=3 {
-            stores.get_mut(id).unwrap().last_heartbeat = Some(now);
+            stores.get_mut(StoreId::new(id)).unwrap().last_heartbeat = Some(now);
         }
         // An upgrade, store by store.
         for id in 1..=3 {
@@ -393,7 +399,7 @@ mod tests {
             let rejected = stores.registered(&store(4, format)).unwrap_err().to_string();
             assert!(rejected.contains(hint), "{rejected}");
         }
-        stores.get_mut(1).unwrap().meta.state = StoreState::Tombstone.into();
+        stores.get_mut(StoreId::new(1)).unwrap().meta.state = StoreState::Tombstone.into();
         stores.registered(&store(4, 7)).expect("store 1 has left the cluster");
     }
 }

@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use proto::StoreId;
 use proto::metapb::{Peer, Region};
 use proto::tinykvext::LockFreeReplica;
 
 /// The lists of the stores, by store id. Each was requested after the round began, and is ordered by region id.
 #[derive(Debug, Default)]
-pub struct LockFree(pub BTreeMap<u64, Vec<LockFreeReplica>>);
+pub struct LockFree(pub BTreeMap<StoreId, Vec<LockFreeReplica>>);
 
 impl LockFree {
     /// Returns the first user key after a region, if the round may continue there.
@@ -23,7 +24,7 @@ impl LockFree {
     }
 
     fn lists(&self, region: &Region, peer: &Peer) -> bool {
-        let Some(list) = self.0.get(&peer.store_id) else { return false };
+        let Some(list) = self.0.get(&peer.on_store()) else { return false };
         let found = list.binary_search_by_key(&region.id, |replica| replica.region_id);
         found.is_ok_and(|at| {
             list[at].peer_id == peer.id && list[at].region_epoch == region.region_epoch
@@ -47,7 +48,10 @@ mod tests {
         let list = |peer_id, version| {
             vec![LockFreeReplica { region_id: 7, peer_id, region_epoch: epoch(version) }]
         };
-        let skip = |second| LockFree([(1, list(1, 5)), (2, second)].into()).skip(&region);
+        let skip = |second| {
+            LockFree([(StoreId::new(1), list(1, 5)), (StoreId::new(2), second)].into())
+                .skip(&region)
+        };
         assert_eq!(skip(list(2, 5)), Some("m".into()));
         assert_eq!(skip(Vec::new()), None, "the other two may have a lock");
         assert_eq!(skip(list(2, 6)), None, "a lock may be in the other part of a split");

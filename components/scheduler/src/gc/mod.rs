@@ -17,6 +17,7 @@ mod stall;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::tinykvext::{GcStats, GcStatusResponse};
 use serde::{Deserialize, Serialize};
 use util::clock::Instant;
@@ -69,7 +70,7 @@ pub struct Rounds {
     progress: Progress,
     error: String,
     stalls: Stalls,
-    stores: BTreeMap<u64, (Instant, GcStats)>,
+    stores: BTreeMap<StoreId, (Instant, GcStats)>,
 }
 
 impl Rounds {
@@ -119,13 +120,13 @@ impl Rounds {
 
     /// Records the statistics of a store.
     pub fn report(&mut self, stats: GcStats, now: Instant) {
-        self.stalls.report(self.stats(stats.store_id, now), &stats, now);
-        self.stores.insert(stats.store_id, (now, stats));
+        self.stalls.report(self.stats(StoreId::new(stats.store_id), now), &stats, now);
+        self.stores.insert(StoreId::new(stats.store_id), (now, stats));
     }
 
     /// Returns the recent statistics of a store. They are zero while a new leader waits for the first ones.
-    fn stats(&self, store_id: u64, now: Instant) -> Option<GcStats> {
-        let awaited = (self.since, GcStats { store_id, ..GcStats::default() });
+    fn stats(&self, store_id: StoreId, now: Instant) -> Option<GcStats> {
+        let awaited = (self.since, GcStats { store_id: store_id.get(), ..GcStats::default() });
         let (at, stats) = self.stores.get(&store_id).copied().unwrap_or(awaited);
         (now.since(at) <= STATS_AGE_MAX).then_some(stats)
     }

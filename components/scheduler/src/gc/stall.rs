@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::tinykvext::GcStats;
 use util::clock::Instant;
 
@@ -21,7 +22,7 @@ const STALL_MIN: Duration = Duration::from_secs(10);
 pub(super) struct Stalls {
     /// The start of the first round after the last successful one.
     waiting_since: Option<Instant>,
-    stores: BTreeMap<u64, Instant>,
+    stores: BTreeMap<StoreId, Instant>,
 }
 
 impl Stalls {
@@ -40,7 +41,7 @@ impl Stalls {
             stats.removed != before.removed || stats.regions_pending < before.regions_pending
         };
         if stats.regions_pending == 0 || before.is_none_or(has_advanced) {
-            self.stores.insert(stats.store_id, now);
+            self.stores.insert(StoreId::new(stats.store_id), now);
         }
     }
 }
@@ -110,7 +111,7 @@ mod tests {
                 cluster.gc.report(stats, at(0) + Duration::from_secs(second));
             }
             assert_eq!(cluster.gc_stall(&Config::default(), at(6)), None, "the store is down");
-            cluster.stores.get_mut(4).unwrap().last_heartbeat = Some(at(6));
+            cluster.stores.get_mut(StoreId::new(4)).unwrap().last_heartbeat = Some(at(6));
             assert_eq!(cluster.gc_stall(&Config::default(), at(6)).is_some(), is_stuck);
         }
     }

@@ -22,6 +22,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 
+use proto::StoreId;
+
 use super::Context;
 use super::builder;
 use super::filter::StoreRole;
@@ -42,10 +44,12 @@ impl Context<'_> {
         let regions = &self.view.cluster.regions;
         let operators = self.operators;
         let loads = operators.expected_loads(self.view.cluster);
-        let leaders = |store: u64| loads.get(&store).map_or(0, |load| load.leaders);
-        let mut sources: Vec<u64> = self.stores(StoreRole::LeaderSource).map(Store::id).collect();
+        let leaders = |store: StoreId| loads.get(&store).map_or(0, |load| load.leaders);
+        let mut sources: Vec<StoreId> =
+            self.stores(StoreRole::LeaderSource).map(Store::id).collect();
         sources.sort_by_key(|&store| Reverse(leaders(store)));
-        let targets: BTreeSet<u64> = self.stores(StoreRole::LeaderTarget).map(Store::id).collect();
+        let targets: BTreeSet<StoreId> =
+            self.stores(StoreRole::LeaderTarget).map(Store::id).collect();
         let (fewest, emptiest) = targets.iter().map(|&store| (leaders(store), store)).min()?;
 
         let mut visited = BTreeSet::new();
@@ -91,7 +95,7 @@ impl Context<'_> {
 
     /// Returns an operator that transfers a leader from one of `sources` to `target`. If few of many stores lack
     /// leaders, a search from the others seldom finds a region that has a follower there.
-    fn pull_leader(&mut self, target: u64, sources: &[u64]) -> Option<Operator> {
+    fn pull_leader(&mut self, target: StoreId, sources: &[StoreId]) -> Option<Operator> {
         let mut followed = self.view.cluster.regions.sample(target, PeerRole::Follower, self.rng);
         let region = followed.find(|region| {
             region.leader_store().is_some_and(|leader| sources.contains(&leader))
@@ -104,9 +108,10 @@ impl Context<'_> {
 }
 
 /// Returns the stores of the followers that are up to date. Other followers may lag without blocking a transfer.
-pub(super) fn healthy_followers(region: &RegionInfo) -> Vec<u64> {
+pub(super) fn healthy_followers(region: &RegionInfo) -> Vec<StoreId> {
     let mut stores = region.follower_stores();
-    stores
-        .retain(|&store| region.peer_on(store).is_some_and(|peer| region.is_peer_healthy(peer.id)));
+    stores.retain(|&store| {
+        region.peer_on(store).is_some_and(|peer| region.is_peer_healthy(peer.peer_id()))
+    });
     stores
 }

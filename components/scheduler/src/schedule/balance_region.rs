@@ -13,6 +13,8 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use proto::{RegionId, StoreId};
+
 use super::Context;
 use super::filter::StoreRole;
 use super::fullness::Fullness;
@@ -60,20 +62,20 @@ impl<'a> Context<'a> {
                 source.mib.abs_diff(target.mib + 2 * region.size_mib)
             })
         })?;
-        let new = (target.store.id(), self.ids.take()?);
+        let new = (target.store.id(), self.ids.take_peer_id()?);
         self.view.move_peer("balance-region", region, from, new, Kind::BALANCE)
     }
 
     /// Returns a random sample of the regions whose peer on `store` has this role and may move now.
     fn movable(
         &mut self,
-        store: u64,
+        store: StoreId,
         role: PeerRole,
     ) -> impl Iterator<Item = &'a Arc<RegionInfo>> + use<'a> {
         let view = self.view;
         let operators = self.operators;
         // The target of a merge stays where it is, or its source would follow it forever.
-        let merging: Vec<u64> = operators.iter().filter_map(Operator::merge_target).collect();
+        let merging: Vec<RegionId> = operators.iter().filter_map(Operator::merge_target).collect();
         // The replica checker repairs the other regions first.
         view.cluster.regions.sample(store, role, self.rng).filter(move |region| {
             region.meta.peers.len() == view.cluster.replicas()

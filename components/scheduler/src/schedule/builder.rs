@@ -3,6 +3,7 @@
 //! A leader is never removed. It first transfers the leadership to a follower on a healthy store, so that the
 //! region has a leader that can complete the removal.
 
+use proto::{PeerId, StoreId};
 use util::clock::Instant;
 
 use super::operator::{Kind, Operator, Step};
@@ -14,7 +15,7 @@ use crate::cluster::stores::Store;
 pub fn transfer_leader(
     desc: &'static str,
     region: &RegionInfo,
-    to: u64,
+    to: StoreId,
     kind: Kind,
 ) -> Option<Operator> {
     let from = region.leader_store()?;
@@ -26,8 +27,8 @@ pub fn transfer_leader(
 pub fn add_peer(
     desc: &'static str,
     region: &RegionInfo,
-    store: u64,
-    peer: u64,
+    store: StoreId,
+    peer: PeerId,
     kind: Kind,
 ) -> Operator {
     let steps = vec![Step::AddPeer { store, peer }];
@@ -49,7 +50,7 @@ impl ClusterView<'_> {
         self,
         desc: &'static str,
         region: &RegionInfo,
-        store: u64,
+        store: StoreId,
         kind: Kind,
     ) -> Option<Operator> {
         let (transfer, moves_leader) = self.transfer_before_removal(region, store, None)?;
@@ -62,8 +63,8 @@ impl ClusterView<'_> {
         self,
         desc: &'static str,
         region: &RegionInfo,
-        from: u64,
-        (to, peer): (u64, u64),
+        from: StoreId,
+        (to, peer): (StoreId, PeerId),
         kind: Kind,
     ) -> Option<Operator> {
         let (transfer, moves_leader) = self.transfer_before_removal(region, from, Some(to))?;
@@ -82,8 +83,8 @@ impl ClusterView<'_> {
     fn transfer_before_removal(
         self,
         region: &RegionInfo,
-        store: u64,
-        new: Option<u64>,
+        store: StoreId,
+        new: Option<StoreId>,
     ) -> Option<(Option<Step>, Kind)> {
         if region.leader_store() != Some(store) {
             return Some((None, Kind::default()));
@@ -96,14 +97,14 @@ impl ClusterView<'_> {
     /// Returns the first known store that is healthy, or else the first known store.
     pub fn first_healthy(
         self,
-        stores: impl IntoIterator<Item = u64>,
+        stores: impl IntoIterator<Item = StoreId>,
         region: &RegionInfo,
-    ) -> Option<u64> {
-        let is_known = |id: &u64| self.cluster.stores.get(*id).is_some();
-        let known: Vec<u64> = stores.into_iter().filter(is_known).collect();
-        let is_healthy = |&&id: &&u64| {
+    ) -> Option<StoreId> {
+        let is_known = |id: &StoreId| self.cluster.stores.get(*id).is_some();
+        let known: Vec<StoreId> = stores.into_iter().filter(is_known).collect();
+        let is_healthy = |&&id: &&StoreId| {
             let is_peer_healthy =
-                region.peer_on(id).is_none_or(|peer| region.is_peer_healthy(peer.id));
+                region.peer_on(id).is_none_or(|peer| region.is_peer_healthy(peer.peer_id()));
             let store = self.cluster.stores.get(id);
             let can_lead = |store: &Store| {
                 store.is_up() && !store.is_drained() && store.has_recent_heartbeat(self.now)
@@ -114,7 +115,7 @@ impl ClusterView<'_> {
     }
 
     /// Returns whether the region keeps a majority of reliable peers without the one on `store`.
-    pub fn keeps_majority_without(self, region: &RegionInfo, store: u64) -> bool {
+    pub fn keeps_majority_without(self, region: &RegionInfo, store: StoreId) -> bool {
         self.cluster.keeps_majority_without(region, store, self.now)
     }
 
@@ -124,23 +125,23 @@ impl ClusterView<'_> {
     }
 
     /// Returns whether the peer on `store` may be replaced.
-    pub fn may_replace_peer(self, region: &RegionInfo, store: u64) -> bool {
+    pub fn may_replace_peer(self, region: &RegionInfo, store: StoreId) -> bool {
         self.cluster.may_replace_peer(region, store, self.now)
     }
 
     /// Returns whether an administrator removes or drains a store.
-    pub fn is_leaving(self, store: u64) -> bool {
+    pub fn is_leaving(self, store: StoreId) -> bool {
         self.cluster.stores.get(store).is_some_and(|store| !store.is_up() || store.is_drained())
     }
 
     /// Returns whether a store has been removed. Its peers never get data.
-    pub fn is_removed(self, store: u64) -> bool {
+    pub fn is_removed(self, store: StoreId) -> bool {
         self.cluster.stores.get(store).is_some_and(Store::is_tombstone)
     }
 
     /// Returns whether a store of the region is drained.
     pub fn has_drained_store(self, region: &RegionInfo) -> bool {
-        let is_drained = |id: u64| self.cluster.stores.get(id).is_some_and(Store::is_drained);
+        let is_drained = |id: StoreId| self.cluster.stores.get(id).is_some_and(Store::is_drained);
         region.stores().any(is_drained)
     }
 }

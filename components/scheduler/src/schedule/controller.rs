@@ -22,6 +22,7 @@ use proto::metapb::Peer;
 use proto::schedulerpb::{
     ChangePeer, Merge, OperatorStatus, RegionHeartbeatResponse, TransferLeader,
 };
+use proto::{RegionId, StoreId};
 use util::clock::Instant;
 
 use super::builder::ClusterView;
@@ -45,7 +46,7 @@ const HISTORY_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
     /// The store of the leader.
-    pub store: u64,
+    pub store: StoreId,
     /// The message, without its header.
     pub message: RegionHeartbeatResponse,
 }
@@ -67,9 +68,9 @@ pub enum Rejected {
 /// The operators in progress, and the results of earlier ones.
 #[derive(Debug, Default)]
 pub struct Controller {
-    running: BTreeMap<u64, Running>,
+    running: BTreeMap<RegionId, Running>,
     counts: BTreeMap<Kind, u64>,
-    finished: BTreeMap<u64, Finished>,
+    finished: BTreeMap<RegionId, Finished>,
 }
 
 #[derive(Debug)]
@@ -91,7 +92,7 @@ pub struct Finished {
 
 impl Controller {
     /// Returns the operator of a region.
-    pub fn get(&self, region: u64) -> Option<&Operator> {
+    pub fn get(&self, region: RegionId) -> Option<&Operator> {
         self.running.get(&region).map(|running| &running.operator)
     }
 
@@ -114,9 +115,10 @@ impl Controller {
     ///
     /// Heartbeats show the effect of an operator only later. A scheduler that ignored the operators in progress
     /// would correct the same imbalance several times, and thereby cause the opposite one.
-    pub fn expected_loads(&self, cluster: &Cluster) -> BTreeMap<u64, Load> {
+    pub fn expected_loads(&self, cluster: &Cluster) -> BTreeMap<StoreId, Load> {
         let stores = cluster.stores.iter();
-        let mut loads: BTreeMap<u64, Load> = stores.map(|store| (store.id(), store.load)).collect();
+        let mut loads: BTreeMap<StoreId, Load> =
+            stores.map(|store| (store.id(), store.load)).collect();
         for operator in self.iter() {
             let Some(region) = cluster.regions.get(operator.region) else { continue };
             for step in operator.remaining_steps() {
@@ -127,7 +129,7 @@ impl Controller {
     }
 
     /// Returns the newest operator of a region, and its status. Results are kept for ten minutes.
-    pub fn status(&self, region: u64, now: Instant) -> Option<(&Operator, OperatorStatus)> {
+    pub fn status(&self, region: RegionId, now: Instant) -> Option<(&Operator, OperatorStatus)> {
         if let Some(operator) = self.get(region) {
             return Some((operator, OperatorStatus::Running));
         }
@@ -173,12 +175,12 @@ impl Controller {
     }
 
     /// Cancels the operator of a region. Returns whether there was one.
-    pub fn cancel(&mut self, region: u64, now: Instant) -> bool {
+    pub fn cancel(&mut self, region: RegionId, now: Instant) -> bool {
         self.end(region, OperatorStatus::Cancel, now)
     }
 
     /// Ends the operator that merges `source` into `target`, because the target has reported the keys of both.
-    pub fn finish_merge(&mut self, source: u64, target: u64, now: Instant) {
+    pub fn finish_merge(&mut self, source: RegionId, target: RegionId, now: Instant) {
         if self.get(source).and_then(Operator::merge_target) == Some(target) {
             self.end(source, OperatorStatus::Success, now);
         }
@@ -204,7 +206,7 @@ impl Controller {
     /// Returns the commands that must be repeated, because the leaders have not sent heartbeats.
     pub fn resend(&mut self, view: ClusterView<'_>) -> Vec<Command> {
         let is_due = |running: &&Running| running.resend_at <= view.now;
-        let due: Vec<u64> =
+        let due: Vec<RegionId> =
             self.running.values().filter(is_due).map(|running| running.operator.region).collect();
         let mut commands = Vec::new();
         for id in due {
@@ -254,7 +256,7 @@ impl Controller {
         command(view, region, step, replaced)
     }
 
-    fn end(&mut self, region: u64, status: OperatorStatus, now: Instant) -> bool {
+    fn end(&mut self, region: RegionId, status: OperatorStatus, now: Instant) -> bool {
         let Some(Running { operator, .. }) = self.running.remove(&region) else { return false };
         let count = self.counts.get_mut(&operator.kind).expect("every operator is counted");
         *count -= 1;
@@ -281,7 +283,7 @@ fn command(
     view: ClusterView<'_>,
     region: &RegionInfo,
     step: Step,
-    replaced: Option<u64>,
+    replaced: Option<StoreId>,
 ) -> Option<Command> {
     let leader = region.leader?;
     let old_peer = replaced.and_then(|store| region.peer_on(store)).copied();
@@ -293,7 +295,7 @@ fn command(
         }),
         ..RegionHeartbeatResponse::default()
     };
-    let transfer = |to: u64| {
+    let transfer = |to: StoreId| {
         let peer = Some(*region.peer_on(to)?);
         let transfer_leader = Some(TransferLeader { peer });
         Some(RegionHeartbeatResponse { transfer_leader, ..RegionHeartbeatResponse::default() })
@@ -309,14 +311,14 @@ fn command(
         // The region must keep its majority without the new peer.
         Step::AddPeer { .. } if !may_add() => return None,
         Step::AddPeer { store, peer } => {
-            change(ConfChangeType::AddLearnerNode, Peer { id: peer, store_id: store })
+            change(ConfChangeType::AddLearnerNode, Peer { id: peer.get(), store_id: store.get() })
         }
         // The leader completes a replacement by itself.
         Step::RemovePeer { .. } if region.meta.next_replacement_change().is_some() => return None,
         // A surplus peer is better than a region without a majority.
         Step::RemovePeer { store } if !view.keeps_majority_without(region, store) => return None,
         // The peer became the leader after the operator was created. A leader cannot complete its own removal.
-        Step::RemovePeer { store } if leader.store_id == store => {
+        Step::RemovePeer { store } if leader.on_store() == store => {
             transfer(view.first_healthy(region.follower_stores(), region)?)?
         }
         Step::RemovePeer { store } => change(ConfChangeType::RemoveNode, *region.peer_on(store)?),
@@ -331,10 +333,10 @@ fn command(
         }
     };
     let message = RegionHeartbeatResponse {
-        region_id: region.id(),
+        region_id: region.id().get(),
         region_epoch: Some(region.epoch()),
         target_peer: Some(leader),
         ..message
     };
-    Some(Command { store: leader.store_id, message })
+    Some(Command { store: leader.on_store(), message })
 }

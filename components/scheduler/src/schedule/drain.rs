@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use proto::StoreId;
+
 use super::Context;
 use super::balance_leader::healthy_followers;
 use super::builder;
@@ -17,13 +19,14 @@ impl Context<'_> {
     pub fn drain(&mut self) -> Option<Operator> {
         let cluster = self.view.cluster;
         let is_leading = |store: &&Store| store.is_drained() && store.load.leaders > 0;
-        let drained: Vec<u64> = cluster.stores.iter().filter(is_leading).map(Store::id).collect();
+        let drained: Vec<StoreId> =
+            cluster.stores.iter().filter(is_leading).map(Store::id).collect();
         if drained.is_empty() {
             return None;
         }
         let loads = self.operators.expected_loads(cluster);
         let targets = self.stores(StoreRole::LeaderTarget).map(Store::id);
-        let targets: BTreeMap<u64, u64> = targets.map(|id| (id, loads[&id].leaders)).collect();
+        let targets: BTreeMap<StoreId, u64> = targets.map(|id| (id, loads[&id].leaders)).collect();
         for store in drained {
             for region in cluster.regions.sample(store, PeerRole::Leader, self.rng) {
                 if self.operators.get(region.id()).is_some() {

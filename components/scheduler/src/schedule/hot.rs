@@ -12,6 +12,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::{RegionId, StoreId};
+
 use super::balance_leader::healthy_followers;
 use super::filter::StoreRole;
 use super::operator::{Kind, Operator};
@@ -27,17 +29,17 @@ impl ClusterView<'_> {
         let stores = region.stores().filter_map(|id| self.cluster.stores.get(id));
         let stores = stores.filter(|store| store.has_recent_heartbeat(self.now));
         let hot = stores.filter_map(|store| store.stats.as_ref()).flat_map(|it| &it.hot_regions);
-        hot.filter(|it| it.region_id == region.id()).map(|it| it.calls).max().unwrap_or(0)
+        hot.filter(|it| it.region_id == region.meta.id).map(|it| it.calls).max().unwrap_or(0)
     }
 
     /// Returns whether the leadership of a region would give `to` a higher QPS than the leader's store has now.
-    pub(super) fn would_overheat(self, region: &RegionInfo, to: u64) -> bool {
+    pub(super) fn would_overheat(self, region: &RegionInfo, to: StoreId) -> bool {
         let heat = self.heat(region);
         let from = region.leader_store().unwrap_or_default();
         heat > 0 && self.calls(to).saturating_add(heat) > self.calls(from)
     }
 
-    fn calls(self, store: u64) -> u64 {
+    fn calls(self, store: StoreId) -> u64 {
         let stats = self.cluster.stores.get(store).and_then(|store| store.stats.as_ref());
         stats.map_or(0, |stats| stats.calls)
     }
@@ -51,18 +53,18 @@ impl Context<'_> {
         let mut sources: Vec<_> = sources.collect();
         sources.sort_by_key(|stats| Reverse(stats.calls));
         let targets = self.stores(StoreRole::LeaderTarget).map(|it| (it.id(), view.calls(it.id())));
-        let mut targets: BTreeMap<u64, u64> = targets.collect();
+        let mut targets: BTreeMap<StoreId, u64> = targets.collect();
         let mut operators = Vec::new();
         for source in sources {
             let transfers = source.hot_regions.iter().filter_map(|hot| {
-                let region = view.cluster.regions.get(hot.region_id)?;
+                let region = view.cluster.regions.get(RegionId::new(hot.region_id))?;
                 let followers = healthy_followers(region).into_iter();
                 let (calls, to) =
                     followers.filter_map(|id| Some((*targets.get(&id)?, id))).min()?;
                 let after = calls.saturating_add(hot.calls);
                 // The margin is greater than the error of the stores' samples.
                 let helps = after <= source.calls / 5 * 4
-                    && region.leader_store() == Some(source.store_id)
+                    && region.leader_store() == Some(StoreId::new(source.store_id))
                     && self.operators.get(region.id()).is_none();
                 helps.then_some((after.max(source.calls.saturating_sub(hot.calls)), region, to))
             });

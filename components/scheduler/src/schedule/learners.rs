@@ -2,6 +2,7 @@
 //!
 //! No majority needs a learner, so the scheduler does not wait `max-store-down-time` for one.
 
+use proto::StoreId;
 use proto::metapb::Peer;
 use util::clock::Instant;
 
@@ -17,8 +18,9 @@ impl Cluster {
     /// Remembers the stores of unresponsive learners. Otherwise each new attempt of a repair would choose the same
     /// store.
     pub(crate) fn note_unresponsive_learners(&mut self, region: &RegionInfo, now: Instant) {
-        for peer in learners(region).filter(|peer| region.peer_down_time(peer.id).is_some()) {
-            if let Some(store) = self.stores.get_mut(peer.store_id) {
+        for peer in learners(region).filter(|peer| region.peer_down_time(peer.peer_id()).is_some())
+        {
+            if let Some(store) = self.stores.get_mut(peer.on_store()) {
                 store.learner_unresponsive_at = Some(now);
             }
         }
@@ -27,21 +29,21 @@ impl Cluster {
 
 impl ClusterView<'_> {
     /// Returns the store of a learner that is unresponsive, or whose store is down, full or leaving.
-    pub(super) fn failed_learner(self, region: &RegionInfo) -> Option<u64> {
+    pub(super) fn failed_learner(self, region: &RegionInfo) -> Option<StoreId> {
         let has_failed = |peer: &&Peer| {
-            let store = self.cluster.stores.get(peer.store_id);
-            region.peer_down_time(peer.id).is_some()
-                || self.is_leaving(peer.store_id)
+            let store = self.cluster.stores.get(peer.on_store());
+            region.peer_down_time(peer.peer_id()).is_some()
+                || self.is_leaving(peer.on_store())
                 || store.is_some_and(|store| store.is_disconnected(self.now) || !store.has_space())
         };
-        learners(region).find(has_failed).map(|peer| peer.store_id)
+        learners(region).find(has_failed).map(|peer| peer.on_store())
     }
 
     /// Returns the store of a learner that has failed or is surplus. A voter must never be removed instead.
-    pub(super) fn removable_learner(self, region: &RegionInfo) -> Option<u64> {
+    pub(super) fn removable_learner(self, region: &RegionInfo) -> Option<StoreId> {
         let has_surplus =
             region.meta.replacement.is_some() || region.meta.peers.len() > self.cluster.replicas();
         let surplus = learners(region).last().filter(|_| has_surplus);
-        self.failed_learner(region).or(surplus.map(|peer| peer.store_id))
+        self.failed_learner(region).or(surplus.map(|peer| peer.on_store()))
     }
 }

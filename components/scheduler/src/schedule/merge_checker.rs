@@ -17,6 +17,7 @@
 use std::time::Duration;
 
 use proto::region::ends_within;
+use proto::{PeerId, StoreId};
 use util::clock::Instant;
 
 use super::operator::{Kind, Operator, Step};
@@ -102,7 +103,7 @@ impl Context<'_> {
             if !self.may_get_peer(store) {
                 return Err("a store of its left neighbour is busy or full; try again later");
             }
-            let peer = self.ids.take().ok_or("no ids are left; try again later")?;
+            let peer = self.ids.take_peer_id().ok_or("no ids are left; try again later")?;
             steps.push(Step::AddPeer { store, peer });
             steps.extend(removals.next());
         }
@@ -128,7 +129,7 @@ impl<'a> ClusterView<'a> {
                 "its first key fences off a raw boundary; merge the regions at that boundary first",
             );
         }
-        let is_up = |id: u64| {
+        let is_up = |id: StoreId| {
             let store = self.cluster.stores.get(id);
             store.is_some_and(|store| store.has_recent_heartbeat(self.now)) && !self.is_leaving(id)
         };
@@ -137,7 +138,7 @@ impl<'a> ClusterView<'a> {
                 "a store of the two regions is down, drained or leaving; a merge needs all of them",
             );
         }
-        let keeps_up = |id: u64| {
+        let keeps_up = |id: StoreId| {
             self.cluster.stores.get(id).is_some_and(|store| !store.is_slow() && store.has_space())
         };
         if !source.stores().chain(target.stores()).all(keeps_up) {

@@ -31,6 +31,7 @@ mod placement;
 pub mod replica_checker;
 pub mod scatter;
 
+use proto::StoreId;
 use util::Rng;
 
 use crate::cluster::stores::Store;
@@ -65,7 +66,7 @@ impl Context<'_> {
     }
 
     /// Returns whether a store may get another peer.
-    pub fn may_get_peer(&self, store: u64) -> bool {
+    pub fn may_get_peer(&self, store: StoreId) -> bool {
         self.stores(StoreRole::PeerTarget).any(|target| target.id() == store)
     }
 }

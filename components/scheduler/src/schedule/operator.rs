@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use proto::metapb::RegionEpoch;
 use proto::replacement::Stage;
+use proto::{PeerId, RegionId, StoreId};
 use util::clock::Instant;
 
 use crate::cluster::region::RegionInfo;
@@ -44,26 +45,26 @@ pub enum Step {
     /// Transfers the leadership.
     TransferLeader {
         /// The store of the current leader.
-        from: u64,
+        from: StoreId,
         /// The store of the next leader.
-        to: u64,
+        to: StoreId,
     },
     /// Adds a learner, and waits until it is a voter.
     AddPeer {
         /// The store of the new peer.
-        store: u64,
+        store: StoreId,
         /// The id of the new peer.
-        peer: u64,
+        peer: PeerId,
     },
     /// Removes a peer.
     RemovePeer {
         /// The store of the peer.
-        store: u64,
+        store: StoreId,
     },
     /// Merges the region into its left neighbour, which is on the same stores.
     Merge {
         /// The id of the neighbour.
-        target: u64,
+        target: RegionId,
     },
 }
 
@@ -81,11 +82,11 @@ impl Step {
     }
 
     /// Adds the effect of the step to the loads of the stores, unless the region already shows this effect.
-    pub fn apply_to(self, loads: &mut BTreeMap<u64, Load>, region: &RegionInfo) {
+    pub fn apply_to(self, loads: &mut BTreeMap<StoreId, Load>, region: &RegionInfo) {
         if self.is_done(region) || self.is_applied(region) {
             return;
         }
-        let mut change = |store: u64, change: fn(&mut Load, u64)| {
+        let mut change = |store: StoreId, change: fn(&mut Load, u64)| {
             loads.entry(store).and_modify(|load| change(load, region.size_mib));
         };
         match self {
@@ -111,7 +112,7 @@ impl Step {
         match self {
             Step::TransferLeader { .. } | Step::Merge { .. } => false,
             Step::AddPeer { store, peer } => {
-                region.peer_on(store).is_some_and(|found| found.id == peer)
+                region.peer_on(store).is_some_and(|found| found.peer_id() == peer)
             }
             Step::RemovePeer { store } => region.peer_on(store).is_none(),
         }
@@ -217,7 +218,7 @@ pub struct Operator {
     /// The name of the operator, such as `balance-leader`.
     pub desc: &'static str,
     /// The id of the region.
-    pub region: u64,
+    pub region: RegionId,
     /// The epoch of the region when the operator was created.
     pub epoch: RegionEpoch,
     /// The purpose.
@@ -269,7 +270,7 @@ impl Operator {
     }
 
     /// Returns the region into which the operator merges its region.
-    pub fn merge_target(&self) -> Option<u64> {
+    pub fn merge_target(&self) -> Option<RegionId> {
         let Step::Merge { target } = self.steps.last()? else { return None };
         Some(*target)
     }
@@ -332,11 +333,11 @@ impl Operator {
     }
 
     /// Returns the store whose peer the current step replaces.
-    pub fn replaced_store(&self) -> Option<u64> {
+    pub fn replaced_store(&self) -> Option<StoreId> {
         self.replaced_at(self.current)
     }
 
-    fn replaced_at(&self, position: usize) -> Option<u64> {
+    fn replaced_at(&self, position: usize) -> Option<StoreId> {
         let [Step::AddPeer { .. }, later @ ..] = self.steps.get(position..)? else { return None };
         let next = later.iter().find(|step| !matches!(step, Step::TransferLeader { .. }))?;
         let Step::RemovePeer { store } = next else { return None };

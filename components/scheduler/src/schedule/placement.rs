@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::StoreId;
 use proto::metapb;
 
 use super::filter::StoreRole;
@@ -49,7 +50,7 @@ impl Placement<'_> {
 
     /// Returns whether the replica may move to `store` without coming closer to the others.
     pub(super) fn allows(&self, store: &Store) -> bool {
-        self.others.iter().all(|other| other.id != store.id())
+        self.others.iter().all(|other| other.store_id() != store.id())
             && self.closeness(store) <= self.present
     }
 }
@@ -58,8 +59,8 @@ impl<'a> ClusterView<'a> {
     /// Returns the placement of the replicas on `stores`, of which the one on `from` leaves.
     pub(super) fn placement(
         self,
-        stores: impl Iterator<Item = u64>,
-        from: Option<u64>,
+        stores: impl Iterator<Item = StoreId>,
+        from: Option<StoreId>,
     ) -> Placement<'a> {
         let known = &self.cluster.stores;
         let others = stores.filter(|&id| Some(id) != from).filter_map(|id| known.get(id));
@@ -72,7 +73,7 @@ impl<'a> ClusterView<'a> {
     }
 
     /// Returns whether a move keeps the replicas of a region at least as far apart as they are.
-    pub fn keeps_apart(self, region: &RegionInfo, from: u64, to: u64) -> bool {
+    pub fn keeps_apart(self, region: &RegionInfo, from: StoreId, to: StoreId) -> bool {
         let placement = self.placement(region.stores(), Some(from));
         self.cluster.stores.get(to).is_some_and(|store| placement.allows(store))
     }
@@ -85,10 +86,10 @@ impl<'a> ClusterView<'a> {
 
     /// Returns the stores that only `source` has, and those that only `target` has. Stores of the same zone are at the
     /// same position, so that the replicas stay apart while `source` moves to the stores of `target` one by one.
-    pub(super) fn differences(self, source: &RegionInfo, target: &RegionInfo) -> [Vec<u64>; 2] {
-        let zone = |id: u64| self.cluster.stores.get(id).map(|store| &store.meta.zone);
+    pub(super) fn differences(self, source: &RegionInfo, target: &RegionInfo) -> [Vec<StoreId>; 2] {
+        let zone = |id: StoreId| self.cluster.stores.get(id).map(|store| &store.meta.zone);
         [(source, target), (target, source)].map(|(region, other)| {
-            let mut own: Vec<u64> =
+            let mut own: Vec<StoreId> =
                 region.stores().filter(|&store| other.peer_on(store).is_none()).collect();
             own.sort_by_key(|&id| (other.stores().all(|store| zone(store) != zone(id)), zone(id)));
             own
@@ -102,13 +103,17 @@ impl Context<'_> {
     pub(super) fn target_for_new_peer(
         &self,
         region: &RegionInfo,
-        from: Option<u64>,
-    ) -> Option<u64> {
+        from: Option<StoreId>,
+    ) -> Option<StoreId> {
         let placement = self.view.placement(region.stores(), from);
         self.best_target(&placement, |store| region.peer_on(store.id()).is_none())
     }
 
-    fn best_target(&self, placement: &Placement<'_>, fits: impl Fn(&Store) -> bool) -> Option<u64> {
+    fn best_target(
+        &self,
+        placement: &Placement<'_>,
+        fits: impl Fn(&Store) -> bool,
+    ) -> Option<StoreId> {
         let stores = self.fullness().into_iter();
         let free =
             stores.filter(|it| self.allows(StoreRole::PeerTarget, it.store) && fits(it.store));
@@ -124,7 +129,7 @@ impl Context<'_> {
 
     /// Returns an operator that moves a peer away from the others, if a store is farther from them.
     pub(super) fn separate(&mut self, region: &RegionInfo) -> Option<Operator> {
-        let better_place = |from: u64| {
+        let better_place = |from: StoreId| {
             let placement = self.view.placement(region.stores(), Some(from));
             if placement.present == Closeness::default() {
                 return None;
@@ -135,14 +140,14 @@ impl Context<'_> {
                 placement.closeness(store) < placement.present && placement.allows(store)
             })
         };
-        let targets: BTreeMap<u64, u64> =
+        let targets: BTreeMap<StoreId, StoreId> =
             region.stores().filter_map(|from| Some((from, better_place(from)?))).collect();
         if targets.is_empty() || !region.is_healthy() || !self.view.may_add_peer(region) {
             return None;
         }
         let sources = self.fullness().into_iter().filter(|it| targets.contains_key(&it.store.id()));
         let from = sources.max_by_key(Fullness::rank)?.store.id();
-        let new = (targets[&from], self.ids.take()?);
+        let new = (targets[&from], self.ids.take_peer_id()?);
         self.view.move_peer("move-to-better-location", region, from, new, Kind::REPLICA)
     }
 }

@@ -18,6 +18,7 @@
 
 use proto::replacement::Stage;
 use proto::schedulerpb::OperatorStatus;
+use proto::{PeerId, StoreId};
 
 use super::Context;
 use super::builder;
@@ -42,7 +43,7 @@ impl Context<'_> {
     pub fn repair(&mut self, region: &RegionInfo) -> Option<Operator> {
         let replicas = self.view.cluster.replicas();
         // The health of a peer on an unknown store is unknown.
-        let is_known = |store: u64| self.view.cluster.stores.get(store).is_some();
+        let is_known = |store: StoreId| self.view.cluster.stores.get(store).is_some();
         if !region.stores().all(is_known) {
             return None;
         }
@@ -62,7 +63,7 @@ impl Context<'_> {
                 return None;
             }
             let store = self.target_for_new_peer(region, None)?;
-            let peer = self.ids.take()?;
+            let peer = self.ids.take_peer_id()?;
             return Some(builder::add_peer("make-up-replica", region, store, peer, Kind::REPLICA));
         }
         if peers > replicas {
@@ -84,7 +85,7 @@ impl Context<'_> {
                 latest.is_none_or(|(_, status)| status != OperatorStatus::Timeout)
                     && self.view.failed_learner(region).is_none()
                     && outgoing
-                        .is_some_and(|peer| !self.is_healthy_and_staying(region, peer.store_id))
+                        .is_some_and(|peer| !self.is_healthy_and_staying(region, peer.on_store()))
             }
         }
     }
@@ -101,11 +102,11 @@ impl Context<'_> {
     }
 
     /// Returns whether the peer on a store works, has its data, and may stay.
-    fn is_healthy_and_staying(&self, region: &RegionInfo, store: u64) -> bool {
+    fn is_healthy_and_staying(&self, region: &RegionInfo, store: StoreId) -> bool {
         let is_store_sound = |store: &Store| {
             store.has_recent_heartbeat(self.view.now) && self.problem(region, store).is_none()
         };
-        region.peer_on(store).is_some_and(|peer| region.is_peer_healthy(peer.id))
+        region.peer_on(store).is_some_and(|peer| region.is_peer_healthy(peer.peer_id()))
             && self.view.cluster.stores.get(store).is_some_and(is_store_sound)
     }
 
@@ -114,7 +115,7 @@ impl Context<'_> {
         // A store can send heartbeats while one of its peers is corrupt and does not respond.
         let peer = region.peer_on(store.id());
         let is_peer_down =
-            peer.and_then(|peer| region.peer_down_time(peer.id)).is_some_and(|t| t > most);
+            peer.and_then(|peer| region.peer_down_time(peer.peer_id())).is_some_and(|t| t > most);
         if store.is_tombstone() || store.down_time(self.view.now) > most {
             Some(Problem::Lost)
         } else if is_peer_down {
@@ -126,12 +127,17 @@ impl Context<'_> {
         }
     }
 
-    fn bad_peer(&self, region: &RegionInfo) -> Option<(u64, Problem)> {
-        let of = |id: u64| Some((id, self.problem(region, self.view.cluster.stores.get(id)?)?));
+    fn bad_peer(&self, region: &RegionInfo) -> Option<(StoreId, Problem)> {
+        let of = |id: StoreId| Some((id, self.problem(region, self.view.cluster.stores.get(id)?)?));
         region.stores().filter_map(of).min_by_key(|(_, problem)| *problem)
     }
 
-    fn replace(&mut self, region: &RegionInfo, from: u64, problem: Problem) -> Option<Operator> {
+    fn replace(
+        &mut self,
+        region: &RegionInfo,
+        from: StoreId,
+        problem: Problem,
+    ) -> Option<Operator> {
         if region.meta.peers.len() > self.view.cluster.replicas() {
             let desc = match problem {
                 Problem::Lost | Problem::Unresponsive => "remove-extra-down-replica",
@@ -149,7 +155,7 @@ impl Context<'_> {
             }
             return None;
         };
-        let peer = self.ids.take()?;
+        let peer = self.ids.take_peer_id()?;
         let desc = match problem {
             Problem::Lost | Problem::Unresponsive => "replace-down-replica",
             Problem::Offline => "replace-offline-replica",
@@ -158,15 +164,16 @@ impl Context<'_> {
     }
 
     /// Returns the store whose peer the region needs least, or `None` if that store is busy.
-    fn surplus_peer(&self, region: &RegionInfo) -> Option<u64> {
+    fn surplus_peer(&self, region: &RegionInfo) -> Option<StoreId> {
         let fullness = self.fullness();
-        let rank = |id: u64| {
+        let rank = |id: StoreId| {
             let closeness = self.view.placement(region.stores(), Some(id)).present;
             (closeness, fullness.iter().find(|it| it.store.id() == id).map(Fullness::rank))
         };
         let stores = region.meta.peers.iter().filter_map(|peer| {
-            let store = self.view.cluster.stores.get(peer.store_id)?;
-            let is_weak = !region.is_peer_healthy(peer.id) || store.is_disconnected(self.view.now);
+            let store = self.view.cluster.stores.get(peer.on_store())?;
+            let is_weak =
+                !region.is_peer_healthy(peer.peer_id()) || store.is_disconnected(self.view.now);
             Some((store, is_weak))
         });
         // Of several equal peers the first one, which is the oldest.

@@ -3,6 +3,8 @@
 //! Each peer moves to a store with fewer regions, if there is one. The leadership goes to a random one of the
 //! resulting stores. A single operator moves one peer after the other.
 
+use proto::{PeerId, StoreId};
+
 use super::Context;
 use super::filter::StoreRole;
 use super::operator::{Kind, Operator, Step};
@@ -27,17 +29,18 @@ impl Context<'_> {
         let moves = self.moves(region);
         let mut steps = Vec::new();
         for &(from, store) in &moves {
-            let peer = self.ids.take().ok_or_else(|| Error::Metadata("no ids are left".into()))?;
+            let peer =
+                self.ids.take_peer_id().ok_or_else(|| Error::Metadata("no ids are left".into()))?;
             steps.extend([Step::AddPeer { store, peer }, Step::RemovePeer { store: from }]);
         }
-        let goes = |store: u64| moves.iter().any(|&(from, _)| from == store);
+        let goes = |store: StoreId| moves.iter().any(|&(from, _)| from == store);
         let stays = region.stores().filter(|&store| !goes(store));
         // The new leader must exist before the old one is removed.
         let removal = steps.iter().position(|step| *step == Step::RemovePeer { store: leader });
         let place = removal.unwrap_or(steps.len());
         let added = moves.iter().take(place.div_ceil(2)).map(|&(_, to)| to);
-        let stores: Vec<u64> = stays.chain(added).collect();
-        let able: Vec<u64> = self
+        let stores: Vec<StoreId> = stays.chain(added).collect();
+        let able: Vec<StoreId> = self
             .stores(StoreRole::LeaderTarget)
             .map(Store::id)
             .filter(|id| stores.contains(id))
@@ -55,18 +58,19 @@ impl Context<'_> {
     }
 
     /// Returns the moves from the region's fullest stores to the emptiest other stores.
-    fn moves(&self, region: &RegionInfo) -> Vec<(u64, u64)> {
+    fn moves(&self, region: &RegionInfo) -> Vec<(StoreId, StoreId)> {
         // New regions are empty and fill soon, so their number says more than their size.
         let loads = self.operators.expected_loads(self.view.cluster);
-        let regions = |store: u64| loads.get(&store).map_or(0, |load| load.regions);
-        let mut stores: Vec<u64> = region.stores().collect();
+        let regions = |store: StoreId| loads.get(&store).map_or(0, |load| load.regions);
+        let mut stores: Vec<StoreId> = region.stores().collect();
         stores.sort_by_key(|&store| (std::cmp::Reverse(regions(store)), store));
         let mut moves = Vec::new();
         for (position, from) in stores.clone().into_iter().enumerate() {
             let placement = self.view.placement(stores.iter().copied(), Some(from));
             let allowed =
                 self.stores(StoreRole::PeerTarget).filter(|store| placement.allows(store));
-            let helps = |&to: &u64| region.peer_on(to).is_none() && regions(to) + 1 < regions(from);
+            let helps =
+                |&to: &StoreId| region.peer_on(to).is_none() && regions(to) + 1 < regions(from);
             if let Some(to) = allowed.map(Store::id).filter(helps).min_by_key(|&to| regions(to)) {
                 stores[position] = to;
                 moves.push((from, to));

@@ -11,6 +11,7 @@ use proto::tinykvext::{
     PutTokenRequest, PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, StoreChange,
     StoreStatus,
 };
+use proto::{RegionId, StoreId};
 use security::{Class, Identity, Peer, Security};
 use tonic::{Request, Response};
 use util::clock::Instant;
@@ -58,8 +59,8 @@ impl SchedulerExt for Extension {
             if request.store_id == 0 {
                 return Ok(stores.iter().map(|store| status(store, now)).collect());
             }
-            let store = stores.get(request.store_id);
-            let store = store.ok_or(Error::StoreNotFound(request.store_id))?;
+            let store = stores.get(StoreId::new(request.store_id));
+            let store = store.ok_or(Error::StoreNotFound(StoreId::new(request.store_id)))?;
             let obstacle = core.obstacle(store, now).unwrap_or_default();
             Ok(vec![StoreStatus { obstacle, ..status(store, now) }])
         });
@@ -75,7 +76,7 @@ impl SchedulerExt for Extension {
         respond::check(&self.state, request.header.as_ref())?;
         let change = StoreChange::try_from(request.change)
             .map_err(|_| respond::invalid("the scheduler does not know this change of a store"))?;
-        let task = |reply| Task::ChangeStore(request.store_id, change, reply);
+        let task = |reply| Task::ChangeStore(StoreId::new(request.store_id), change, reply);
         record(&self.writer, task).await.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ChangeStoreResponse { header: self.state.header() }))
     }
@@ -86,7 +87,11 @@ impl SchedulerExt for Extension {
         let now = self.state.clock.now();
         let command = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
-            core.move_peer(region_id, (from_store, to_store), now)
+            core.move_peer(
+                RegionId::new(region_id),
+                (StoreId::new(from_store), StoreId::new(to_store)),
+                now,
+            )
         });
         self.state.send(command.map_err(|error| respond::status(&error))?);
         Ok(Response::new(MovePeerResponse { header: self.state.header() }))
@@ -99,7 +104,7 @@ impl SchedulerExt for Extension {
         let MergeRegionRequest { header, region_id } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
         let now = self.state.clock.now();
-        let command = self.state.run_as_leader(|core| core.merge(region_id, now));
+        let command = self.state.run_as_leader(|core| core.merge(RegionId::new(region_id), now));
         self.state.send(command.map_err(|error| respond::status(&error))?);
         Ok(Response::new(MergeRegionResponse { header: self.state.header() }))
     }
@@ -142,7 +147,7 @@ impl SchedulerExt for Extension {
         let stats = stats.unwrap_or_default();
         let now = self.state.clock.now();
         let found = self.state.run_as_leader(|core| {
-            if core.cluster.stores.get(stats.store_id).is_some() {
+            if core.cluster.stores.get(StoreId::new(stats.store_id)).is_some() {
                 core.cluster.gc.report(stats, now);
             }
             Ok(core.cluster.safe_point)
@@ -159,8 +164,11 @@ impl SchedulerExt for Extension {
         respond::check(&self.state, header.as_ref())?;
         let now = self.state.clock.now();
         let others = self.state.run_as_leader(|core| {
-            core.cluster.stores.get(store_id).ok_or(Error::StoreNotFound(store_id))?;
-            Ok(core.waits.exchange(store_id, waits, now))
+            core.cluster
+                .stores
+                .get(StoreId::new(store_id))
+                .ok_or(Error::StoreNotFound(StoreId::new(store_id)))?;
+            Ok(core.waits.exchange(StoreId::new(store_id), waits, now))
         });
         let waits = others.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ExchangeWaitsResponse { header: self.state.header(), waits }))

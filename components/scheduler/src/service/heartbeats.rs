@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use proto::StoreId;
 use proto::schedulerpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse};
 use tokio::sync::mpsc::Sender;
 use tonic::{Status, Streaming};
@@ -19,7 +20,7 @@ pub async fn serve(
 ) {
     let mut bound = None;
     while let Ok(Some(request)) = requests.message().await {
-        let store = request.leader.as_ref().map_or(0, |leader| leader.store_id);
+        let store = request.leader.as_ref().map_or(StoreId::INVALID, |leader| leader.on_store());
         if let Err(status) = check(&state, &request, store) {
             // The store receives the reason, and then the stream ends.
             let _ = responses.send(Err(status)).await;
@@ -38,14 +39,14 @@ pub async fn serve(
     unbind(&state, bound);
 }
 
-fn unbind(state: &State, bound: Option<(u64, u64)>) {
+fn unbind(state: &State, bound: Option<(StoreId, u64)>) {
     if let Some((store, number)) = bound {
         state.unbind(store, number);
     }
 }
 
 /// Checks the cluster and the store of a heartbeat.
-fn check(state: &State, request: &RegionHeartbeatRequest, store: u64) -> Result<(), Status> {
+fn check(state: &State, request: &RegionHeartbeatRequest, store: StoreId) -> Result<(), Status> {
     respond::check(state, request.header.as_ref())?;
     let core = state.core();
     let error = match (core.cluster.meta(), core.cluster.stores.get(store)) {

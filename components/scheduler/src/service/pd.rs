@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proto::RegionId;
 use proto::metapb::Store;
 use proto::pdpb::pd_server::{Pd, PdServer};
 use proto::pdpb::{
@@ -77,7 +78,7 @@ impl PdService {
         let now = self.state.clock.now();
         let mut scattered = 0;
         for &id in ids {
-            match self.state.run_as_leader(|core| core.scatter(id, None, now)) {
+            match self.state.run_as_leader(|core| core.scatter(RegionId::new(id), None, now)) {
                 Ok(command) => {
                     self.state.send(command);
                     scattered += 1;
@@ -114,12 +115,12 @@ fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionRespo
     let mut note = |region: Option<&Arc<RegionInfo>>| {
         let Some(region) = region else { return 0 };
         found.insert(region.id(), Arc::clone(region));
-        region.id()
+        region.id().get()
     };
     let maps = state.run_as_leader(|core| {
         let regions = &core.cluster.regions;
         for &id in ids {
-            note(regions.get(id));
+            note(regions.get(RegionId::new(id)));
         }
         let at: Vec<u64> = keys.iter().map(|key| note(regions.at(key))).collect();
         let before: Vec<u64> = prev_keys.iter().map(|key| note(regions.before(key))).collect();
@@ -128,7 +129,7 @@ fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionRespo
     let (key_id_map, prev_key_id_map) = maps.map_err(|error| respond::status(&error))?;
     let entries = found.into_iter().map(|(key, region)| {
         let value = RegionResponse { region: Some(region.meta.clone()), leader: region.leader };
-        RegionsByIdEntry { key, value: Some(value) }
+        RegionsByIdEntry { key: key.get(), value: Some(value) }
     });
     let regions_by_id = entries.collect();
     Ok(QueryRegionResponse { header: state.header(), key_id_map, prev_key_id_map, regions_by_id })

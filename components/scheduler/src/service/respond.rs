@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use prost::Message;
+use proto::StoreId;
 use proto::schedulerpb::{self, ErrorType, RequestHeader, ResponseHeader};
 use server_common::limiter::Permit;
 use tonic::{Code, Status};
@@ -135,8 +136,8 @@ mod tests {
         let errors = [
             Error::NotBootstrapped,
             Error::AlreadyBootstrapped,
-            Error::StoreNotFound(1),
-            Error::StoreTombstone(1),
+            Error::StoreNotFound(StoreId::new(1)),
+            Error::StoreTombstone(StoreId::new(1)),
             Error::RegionNotFound(None),
             Error::NotLeader,
             Error::Invalid("5 is another cluster".to_owned()),

@@ -16,6 +16,7 @@ use proto::schedulerpb::{
     StoreHeartbeatRequest, StoreHeartbeatResponse, TsoRequest, TsoResponse,
     UpdateGcSafePointRequest, UpdateGcSafePointResponse,
 };
+use proto::{RegionId, StoreId};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 use util::reply::Reply;
@@ -187,8 +188,8 @@ impl Scheduler for Service {
         self.check(request.header.as_ref())?;
         let found = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
-            let store = core.cluster.stores.get(request.store_id);
-            let store = store.ok_or(Error::StoreNotFound(request.store_id))?;
+            let store = core.cluster.stores.get(StoreId::new(request.store_id));
+            let store = store.ok_or(Error::StoreNotFound(StoreId::new(request.store_id)))?;
             Ok(Some((store.meta.clone(), store.stats.clone().unwrap_or_default())))
         });
         let (header, found) = self.header(found)?;
@@ -268,7 +269,9 @@ impl Scheduler for Service {
     ) -> RpcResult<GetRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        self.find_region(|core| self.region_response(core.cluster.regions.get(request.region_id)))
+        self.find_region(|core| {
+            self.region_response(core.cluster.regions.get(RegionId::new(request.region_id)))
+        })
     }
 
     async fn scan_regions(
@@ -344,7 +347,7 @@ impl Scheduler for Service {
         let now = self.state.clock.now();
         let command = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
-            core.scatter(request.region_id, described, now)
+            core.scatter(RegionId::new(request.region_id), described, now)
         });
         let (header, command) = self.header(command)?;
         self.state.send(command);
@@ -383,7 +386,7 @@ impl Scheduler for Service {
         let now = self.state.clock.now();
         let found = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
-            let operator = core.controller.status(request.region_id, now);
+            let operator = core.controller.status(RegionId::new(request.region_id), now);
             Ok(operator
                 .map(|(operator, status)| (operator.desc, operator.kind.to_string(), status)))
         });

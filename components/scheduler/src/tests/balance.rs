@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use proto::{RegionId, StoreId};
+
 use super::fixture::{Fixture, assert_transfers, done, is_add_on};
 use super::schedulers::lead;
 use crate::cluster::region::RegionInfo;
@@ -33,7 +35,7 @@ fn only_the_new_leader_must_be_healthy() {
     let mut fixture = Fixture::new(3);
     lead(&mut fixture, [4, 0, 0, 0]);
     let mut region = fixture.region(1, &[1, 2, 3]);
-    region.pending = vec![*region.peer_on(2).unwrap()];
+    region.pending = vec![*region.peer_on(StoreId::new(2)).unwrap()];
     fixture.put(region);
     assert_transfers(fixture.balance_leader(), 1, 3);
 }
@@ -47,7 +49,10 @@ fn operators_in_progress_count_as_complete() {
     }
     for _ in 0..2 {
         let operator = fixture.balance_leader().unwrap();
-        assert_eq!(operator.steps(), [Step::TransferLeader { from: 1, to: 3 }]);
+        assert_eq!(
+            operator.steps(),
+            [Step::TransferLeader { from: StoreId::new(1), to: StoreId::new(3) }]
+        );
         assert!(fixture.add(operator));
     }
     assert!(fixture.balance_leader().is_none());
@@ -75,7 +80,11 @@ fn balancer_picks_the_region_that_evens_out_the_data() {
         let region = fixture.region(id, &[1]);
         fixture.put(RegionInfo { size_mib, ..region });
     }
-    assert_eq!(fixture.balance_region().unwrap().region, 2, "the stores differ by 60 MiB");
+    assert_eq!(
+        fixture.balance_region().unwrap().region,
+        RegionId::new(2),
+        "the stores differ by 60 MiB"
+    );
 }
 
 #[test]
@@ -87,7 +96,7 @@ fn the_third_peer_does_not_wait_for_the_second() {
     let command = fixture.tick().into_iter().next().unwrap();
     assert!(is_add_on(&command, 2), "{command:?}");
     let mut region = done(&fixture.known(1), &command.message);
-    region.pending = vec![*region.peer_on(2).unwrap()];
+    region.pending = vec![*region.peer_on(StoreId::new(2)).unwrap()];
     assert!(fixture.dispatch(&region).is_none());
     fixture.pass(Duration::from_millis(100));
     assert!(fixture.tick().is_empty(), "there is no third store");
@@ -98,7 +107,8 @@ fn the_third_peer_does_not_wait_for_the_second() {
     let command = fixture.tick().into_iter().next().unwrap();
     assert!(is_add_on(&command, 3), "{command:?}");
     let mut region = done(&region, &command.message);
-    region.pending = vec![*region.peer_on(2).unwrap(), *region.peer_on(3).unwrap()];
+    region.pending =
+        vec![*region.peer_on(StoreId::new(2)).unwrap(), *region.peer_on(StoreId::new(3)).unwrap()];
     assert!(fixture.dispatch(&region).is_none());
     fixture.pass(Duration::from_millis(100));
     assert!(fixture.tick().is_empty(), "a fourth peer would increase the majority");

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::eraftpb::{ConfChange, ConfChangeType};
 use proto::metapb::{self, Peer, Region, RegionEpoch};
 use proto::schedulerpb::{PeerStats, StoreStats};
@@ -75,7 +76,7 @@ impl Simulation {
                 replacement: None,
             };
             let info = RegionInfo::new(meta, Some(peers[0]));
-            (info.id(), RegionInfo { size_mib: SIZE_MIB, ..info })
+            (info.meta.id, RegionInfo { size_mib: SIZE_MIB, ..info })
         };
         let regions = (0..regions).map(region).collect();
         let alive = (1..=stores).collect();
@@ -104,7 +105,8 @@ impl Simulation {
         self.lags.retain(|_, until| *until > second);
         for &store_id in alive.iter().filter(|&&id| (second + id) % 10 == 0) {
             let stats = StoreStats { store_id, ..StoreStats::default() };
-            let is_gone = self.core.cluster.stores.get(store_id).unwrap().is_tombstone();
+            let is_gone =
+                self.core.cluster.stores.get(StoreId::new(store_id)).unwrap().is_tombstone();
             assert_eq!(self.core.store_heartbeat(stats, self.now).is_err(), is_gone);
         }
         let ids: Vec<u64> = self.regions.keys().copied().collect();
@@ -190,14 +192,14 @@ impl Simulation {
         }
         right.leader = right.peer_on(leader).copied();
         let ids = [left.id(), right.id()];
-        self.regions.extend([left, right].map(|region| (region.id(), region)));
-        self.report(ids[0]);
-        self.report_election(ids[1]);
+        self.regions.extend([left, right].map(|region| (region.meta.id, region)));
+        self.report(ids[0].get());
+        self.report_election(ids[1].get());
     }
 
     /// Returns the report of a down peer, if its store has been unresponsive for long enough.
     fn down(&self, peer: Peer) -> Option<PeerStats> {
-        let down_time = self.core.cluster.stores.get(peer.store_id)?.down_time(self.now);
+        let down_time = self.core.cluster.stores.get(peer.on_store())?.down_time(self.now);
         let is_long = down_time >= DOWN_AFTER;
         is_long.then_some(PeerStats { peer: Some(peer), down_seconds: down_time.as_secs() })
     }
@@ -226,7 +228,7 @@ impl Simulation {
         let region = self.regions[&message.region_id].clone();
         let is_lost = self.rng.chance(1, 5);
         let leader = region.leader.unwrap();
-        if is_lost || leader.store_id != command.store || !self.has_caught_up(&leader) {
+        if is_lost || leader.on_store() != command.store || !self.has_caught_up(&leader) {
             return;
         }
         if message.region_epoch != region.meta.region_epoch || !self.has_majority(&region.meta) {
@@ -237,7 +239,7 @@ impl Simulation {
             let to = transfer.peer.unwrap();
             if self.is_peer_healthy(&changed, &to) {
                 changed.leader = Some(to);
-                self.regions.insert(changed.id(), changed);
+                self.regions.insert(changed.id().get(), changed);
                 self.report_election(message.region_id);
             }
             return;
@@ -248,21 +250,21 @@ impl Simulation {
             match change.change_type() {
                 ConfChangeType::AddNode => unreachable!("only a leader adds voters"),
                 ConfChangeType::AddLearnerNode => {
-                    assert!(changed.peer_on(peer.store_id).is_none(), "two peers on one store");
+                    assert!(changed.peer_on(peer.on_store()).is_none(), "two peers on one store");
                     self.lags.insert(peer.id, self.second + self.rng.below(30));
                 }
                 ConfChangeType::RemoveNode => {
                     assert_ne!(peer, leader, "a leader must not remove itself");
                     let is_learner = changed.meta.is_learner(peer.id);
                     let is_forgotten =
-                        self.core.cluster.stores.get(peer.store_id).unwrap().is_tombstone();
+                        self.core.cluster.stores.get(peer.on_store()).unwrap().is_tombstone();
                     assert!(is_learner || is_forgotten, "a voter goes without a replacement");
                 }
             }
             change_peer(&mut changed.meta, &conf_change(change), peer);
             assert!(self.has_majority(&changed.meta), "a change cost the majority");
         }
-        self.regions.insert(changed.id(), changed);
+        self.regions.insert(changed.id().get(), changed);
     }
 
     pub(super) fn pass(&mut self, seconds: u64) {
@@ -270,11 +272,14 @@ impl Simulation {
     }
 
     fn peers_on(&self, store: u64) -> usize {
-        self.regions.values().filter(|region| region.peer_on(store).is_some()).count()
+        self.regions.values().filter(|region| region.peer_on(StoreId::new(store)).is_some()).count()
     }
 
     fn led_by(&self, store: u64) -> usize {
-        self.regions.values().filter(|region| region.leader_store() == Some(store)).count()
+        self.regions
+            .values()
+            .filter(|region| region.leader_store() == Some(StoreId::new(store)))
+            .count()
     }
 
     pub(super) fn assert_healthy(&self, stores: &[u64]) {
@@ -284,7 +289,7 @@ impl Simulation {
                 region.meta.peers.iter().all(|peer| self.is_peer_healthy(region, peer)),
                 "{region:?}"
             );
-            assert!(region.stores().all(|store| stores.contains(&store)), "{region:?}");
+            assert!(region.stores().all(|store| stores.contains(&store.get())), "{region:?}");
         }
         let (peers, leaders) = self.differences(stores);
         assert!(
@@ -330,10 +335,14 @@ fn the_scheduler_repairs_and_balances_a_cluster_after_failures() {
         sim.pass(1800);
         sim.assert_healthy(&stores);
         // One store leaves the cluster, and then another one fails.
-        let leaving = sim.core.cluster.changed_store(2, StoreChange::Remove, sim.now).unwrap();
+        let leaving =
+            sim.core.cluster.changed_store(StoreId::new(2), StoreChange::Remove, sim.now).unwrap();
         sim.core.cluster.stores.put(leaving, sim.now);
         sim.pass(1800);
-        assert!(sim.core.cluster.stores.get(2).unwrap().is_tombstone(), "it is empty");
+        assert!(
+            sim.core.cluster.stores.get(StoreId::new(2)).unwrap().is_tombstone(),
+            "it is empty"
+        );
         sim.assert_healthy(&[1, 3, 4, 5, 6]);
         sim.alive.remove(&4);
         sim.pass(3600);

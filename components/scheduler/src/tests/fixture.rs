@@ -7,6 +7,7 @@ use bytes::Bytes;
 use proto::eraftpb::ConfChange;
 use proto::metapb::{self, Peer, Region, RegionEpoch, StoreState};
 use proto::schedulerpb::RegionHeartbeatResponse;
+use proto::{RegionId, StoreId};
 use util::Rng;
 use util::clock::Instant;
 
@@ -54,24 +55,25 @@ impl Fixture {
         self.now = self.now + time;
         // All stores send heartbeats, except those that the test has switched off.
         let is_down = |store: u64| self.is_down(store);
-        let ids: Vec<u64> = self.core.cluster.stores.iter().map(Store::id).collect();
+        let ids: Vec<u64> = self.core.cluster.stores.iter().map(|store| store.meta.id).collect();
         let reporting: Vec<u64> = ids.into_iter().filter(|id| !is_down(*id)).collect();
         for id in reporting {
-            self.core.cluster.stores.get_mut(id).unwrap().last_heartbeat = Some(self.now);
+            self.core.cluster.stores.get_mut(StoreId::new(id)).unwrap().last_heartbeat =
+                Some(self.now);
         }
     }
 
     fn is_down(&self, store: u64) -> bool {
-        let store = self.core.cluster.stores.get(store).unwrap();
+        let store = self.core.cluster.stores.get(StoreId::new(store)).unwrap();
         store.is_disconnected(self.now) && store.last_heartbeat.is_none()
     }
 
     fn store(&mut self, id: u64) -> &mut Store {
-        if self.core.cluster.stores.get(id).is_none() {
+        if self.core.cluster.stores.get(StoreId::new(id)).is_none() {
             let meta = metapb::Store { id, address: format!("s{id}"), ..metapb::Store::default() };
             self.core.cluster.stores.put(meta, self.now);
         }
-        self.core.cluster.stores.get_mut(id).unwrap()
+        self.core.cluster.stores.get_mut(StoreId::new(id)).unwrap()
     }
 
     /// Sets the number of regions on a store. Each has ten mebibytes.
@@ -155,7 +157,7 @@ impl Fixture {
     }
 
     pub(super) fn known(&self, id: u64) -> RegionInfo {
-        self.core.cluster.regions.get(id).unwrap().as_ref().clone()
+        self.core.cluster.regions.get(RegionId::new(id)).unwrap().as_ref().clone()
     }
 
     pub(super) fn view(&self) -> ClusterView<'_> {
@@ -256,7 +258,7 @@ pub(super) fn assert_adds(operator: Option<Operator>, kind: Kind, on: u64) {
     let operator = operator.expect("an operator");
     assert!(operator.kind.contains(kind.union(Kind::REGION)), "{operator}");
     assert!(
-        matches!(operator.steps(), [Step::AddPeer { store, .. }] if *store == on),
+        matches!(operator.steps(), [Step::AddPeer { store, .. }] if *store == StoreId::new(on)),
         "{operator}"
     );
 }
@@ -265,9 +267,9 @@ pub(super) fn assert_removes(operator: Option<Operator>, kind: Kind, from: u64) 
     let operator = operator.expect("an operator");
     assert!(operator.kind.contains(kind.union(Kind::REGION)), "{operator}");
     let fits = match operator.steps() {
-        [Step::RemovePeer { store }] => *store == from,
+        [Step::RemovePeer { store }] => *store == StoreId::new(from),
         [Step::TransferLeader { from: leader, .. }, Step::RemovePeer { store }] => {
-            *leader == from && *store == from
+            *leader == StoreId::new(from) && *store == StoreId::new(from)
         }
         _ => false,
     };
@@ -277,7 +279,11 @@ pub(super) fn assert_removes(operator: Option<Operator>, kind: Kind, from: u64) 
 pub(super) fn assert_transfers(operator: Option<Operator>, from: u64, to: u64) {
     let operator = operator.expect("an operator");
     assert!(operator.kind.contains(Kind::BALANCE.union(Kind::LEADER)), "{operator}");
-    assert_eq!(operator.steps(), [Step::TransferLeader { from, to }], "{operator}");
+    assert_eq!(
+        operator.steps(),
+        [Step::TransferLeader { from: StoreId::new(from), to: StoreId::new(to) }],
+        "{operator}"
+    );
 }
 
 /// Checks that an operator moves a peer. Returns whether it also transfers the leadership.
@@ -290,7 +296,7 @@ pub(super) fn assert_moves(operator: Option<Operator>, kind: Kind, from: u64, to
     let [Step::AddPeer { store, .. }, Step::RemovePeer { store: removed }] = rest.as_slice() else {
         panic!("{operator}");
     };
-    assert_eq!((*removed, *store), (from, to), "{operator}");
+    assert_eq!((removed.get(), store.get()), (from, to), "{operator}");
     let moves_leader = steps.len() == 3;
     assert_eq!(moves_leader, operator.kind.contains(Kind::LEADER), "{operator}");
     moves_leader

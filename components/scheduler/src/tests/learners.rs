@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proto::eraftpb::{ConfChange, ConfChangeType};
 use proto::schedulerpb::{OperatorStatus, PeerStats};
+use proto::{PeerId, RegionId, StoreId};
 
 use super::fixture::{Fixture, assert_removes, change_peer, conf_change, is_remove_from};
 use crate::cluster::region::RegionInfo;
@@ -13,7 +14,7 @@ use crate::schedule::operator::{Kind, Step};
 /// Executes a command, which must start the replacement of the peer on `store`.
 fn start_replacement(mut region: RegionInfo, command: &Command, store: u64) -> RegionInfo {
     let change = command.message.change_peer.as_ref().unwrap();
-    assert_eq!(change.replaces.as_ref(), region.peer_on(store), "{command:?}");
+    assert_eq!(change.replaces.as_ref(), region.peer_on(StoreId::new(store)), "{command:?}");
     change_peer(&mut region.meta, &conf_change(change), change.peer.unwrap());
     region
 }
@@ -26,7 +27,16 @@ fn moving() -> (Fixture, RegionInfo) {
     }
     fixture.put_new(1, &[1, 2, 3]);
     let region = fixture.known(1);
-    let operator = fixture.view().move_peer("test", &region, 3, (4, 9), Kind::BALANCE).unwrap();
+    let operator = fixture
+        .view()
+        .move_peer(
+            "test",
+            &region,
+            StoreId::new(3),
+            (StoreId::new(4), PeerId::new(9)),
+            Kind::BALANCE,
+        )
+        .unwrap();
     assert!(fixture.add(operator));
     let command = fixture.dispatch(&region).unwrap();
     let region = start_replacement(region, &command, 3);
@@ -37,15 +47,15 @@ fn moving() -> (Fixture, RegionInfo) {
 #[test]
 fn leader_completes_a_move_without_further_commands() {
     let (mut fixture, mut region) = moving();
-    let mut next = Some((ConfChangeType::AddNode, *region.peer_on(4).unwrap()));
+    let mut next = Some((ConfChangeType::AddNode, *region.peer_on(StoreId::new(4)).unwrap()));
     while let Some((kind, peer)) = next {
-        assert!(fixture.core.controller.get(1).is_some());
+        assert!(fixture.core.controller.get(RegionId::new(1)).is_some());
         change_peer(&mut region.meta, &ConfChange::new(kind, peer.id), peer);
         assert_eq!(fixture.dispatch(&region), None);
         assert!(fixture.repair(&region).is_none());
         next = region.meta.next_replacement_change();
     }
-    let (_, status) = fixture.core.controller.status(1, fixture.now).unwrap();
+    let (_, status) = fixture.core.controller.status(RegionId::new(1), fixture.now).unwrap();
     assert_eq!(status, OperatorStatus::Success);
 }
 
@@ -72,7 +82,7 @@ fn down_replica_that_returns_in_time_is_kept() {
 #[test]
 fn replacement_of_a_down_replica_continues_without_its_operator() {
     let (mut fixture, region) = repairing();
-    fixture.core.controller.cancel(1, fixture.now);
+    fixture.core.controller.cancel(RegionId::new(1), fixture.now);
     assert!(fixture.repair(&region).is_none());
     fixture.set_regions(3, 1);
     assert_removes(fixture.repair(&region), Kind::REPLICA, 4);
@@ -83,7 +93,10 @@ fn another_change_is_not_taken_for_the_promotion() {
     let (mut fixture, mut region) = moving();
     region.meta.peers.remove(1);
     region.meta.region_epoch = Some(region.epoch().after_peer_change());
-    assert!(fixture.dispatch(&region).is_none() && fixture.core.controller.get(1).is_none());
+    assert!(
+        fixture.dispatch(&region).is_none()
+            && fixture.core.controller.get(RegionId::new(1)).is_none()
+    );
 }
 
 #[test]
@@ -91,7 +104,7 @@ fn a_learner_that_dies_is_removed_within_seconds() {
     let (mut fixture, region) = moving();
     fixture.set_down_for(4, Duration::from_secs(30));
     assert_eq!(fixture.dispatch(&region), None);
-    assert!(fixture.core.controller.get(1).is_none());
+    assert!(fixture.core.controller.get(RegionId::new(1)).is_none());
     assert!(is_remove_from(&fixture.tick()[0], 4));
 }
 
@@ -107,7 +120,9 @@ fn voter_is_not_removed_instead_of_a_learner() {
 
 /// Reports a region whose leader gets no response from the peer on `store`.
 fn report_unresponsive(fixture: &mut Fixture, mut region: RegionInfo, store: u64) {
-    region.down.push(PeerStats { peer: region.peer_on(store).copied(), down_seconds: 60 });
+    region
+        .down
+        .push(PeerStats { peer: region.peer_on(StoreId::new(store)).copied(), down_seconds: 60 });
     fixture.core.region_heartbeat(region, fixture.now).unwrap();
 }
 
@@ -122,11 +137,11 @@ fn repair_avoids_a_store_with_an_unresponsive_learner() {
         let Step::AddPeer { store, .. } = step else { panic!("{step:?}") };
         store
     };
-    assert_eq!(target(&mut fixture), 4);
+    assert_eq!(target(&mut fixture), StoreId::new(4));
     report_unresponsive(&mut fixture, region, 4);
     fixture.set_regions(3, 5);
     fixture.set_regions(4, 0);
-    assert_ne!(target(&mut fixture), 4);
+    assert_ne!(target(&mut fixture).get(), 4);
     fixture.pass(Duration::from_mins(10));
-    assert_eq!(target(&mut fixture), 4);
+    assert_eq!(target(&mut fixture), StoreId::new(4));
 }

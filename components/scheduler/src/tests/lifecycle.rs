@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::metapb;
 use proto::tinykvext::StoreChange;
 use util::clock::Instant;
@@ -71,10 +72,15 @@ impl Scenario {
 
     fn change(&mut self, store: u64, change: usize) {
         let Simulation { core, now, .. } = &mut self.sim;
-        let Ok(record) = core.cluster.changed_store(store, CHANGES[change], *now) else { return };
-        self.done[change] += u64::from(core.cluster.stores.get(store).unwrap().meta != record);
+        let Ok(record) = core.cluster.changed_store(StoreId::new(store), CHANGES[change], *now)
+        else {
+            return;
+        };
+        self.done[change] +=
+            u64::from(core.cluster.stores.get(StoreId::new(store)).unwrap().meta != record);
         core.cluster.stores.put(record, *now);
-        let is_free = |store: &&Store| store.is_tombstone() && !self.replaced.contains(&store.id());
+        let is_free =
+            |store: &&Store| store.is_tombstone() && !self.replaced.contains(&store.id().get());
         let gone = core.cluster.stores.iter().find(is_free).map(|store| store.meta.clone());
         if let Some(metapb::Store { id, address, .. }) = gone {
             self.stores += 1;
@@ -92,7 +98,7 @@ impl Scenario {
         let drained = core.cluster.stores.iter().filter(|store| store.is_drained());
         let may_stop =
             |store: &&Store| store.load.leaders == 0 && core.obstacle(store, *now).is_none();
-        for id in drained.filter(may_stop).map(Store::id).collect::<Vec<_>>() {
+        for id in drained.filter(may_stop).map(|store| store.meta.id).collect::<Vec<_>>() {
             self.done[4] += u64::from(self.sim.alive.remove(&id));
             self.stopped.insert(id);
         }
@@ -102,7 +108,7 @@ impl Scenario {
     fn start_stores(&mut self) {
         for id in std::mem::take(&mut self.stopped) {
             let stores = &self.sim.core.cluster.stores;
-            let record = stores.get(id).unwrap().meta.clone();
+            let record = stores.get(StoreId::new(id)).unwrap().meta.clone();
             if stores.registered(&record).is_ok() && !self.lost.contains(&id) {
                 self.sim.alive.insert(id);
             }
@@ -117,14 +123,14 @@ impl Scenario {
         let alive = self.sim.alive.clone();
         self.sim.alive.remove(&store);
         let stores = self.sim.core.cluster.stores.iter().filter(|store| store.is_up());
-        let left = stores.filter(|store| self.sim.alive.contains(&store.id())).count();
+        let left = stores.filter(|store| self.sim.alive.contains(&store.id().get())).count();
         let mut regions = self.sim.regions.values();
         if left >= 4 && regions.all(|region| self.sim.has_majority(&region.meta)) {
             self.lost.insert(store);
             let down_time = DISCONNECTED_AFTER + Duration::from_secs(1);
             let now = self.sim.now.since(Instant::default());
             let last = Instant::from_start(now.saturating_sub(down_time));
-            let store = self.sim.core.cluster.stores.get_mut(store).unwrap();
+            let store = self.sim.core.cluster.stores.get_mut(StoreId::new(store)).unwrap();
             store.last_heartbeat = Some(last);
             store.known_since = last;
         } else {
@@ -166,8 +172,10 @@ fn no_order_of_changes_costs_a_region_its_majority() {
         }
         scenario.sim.pass(3600);
         let stores = scenario.sim.core.cluster.stores.iter().filter(|store| store.is_up());
-        let whole: Vec<u64> =
-            stores.map(Store::id).filter(|id| scenario.sim.alive.contains(id)).collect();
+        let whole: Vec<u64> = stores
+            .map(|store| store.meta.id)
+            .filter(|id| scenario.sim.alive.contains(id))
+            .collect();
         scenario.sim.assert_healthy(&whole);
         (0..5).for_each(|place| done[place] += scenario.done[place]);
     }

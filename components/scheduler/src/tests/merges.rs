@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::metapb::{MergeState, RegionEpoch};
 use proto::schedulerpb::{OperatorStatus, StoreStats};
+use proto::{RegionId, StoreId};
 
 use super::fixture::{Fixture, done};
 use crate::cluster::region::RegionInfo;
@@ -58,7 +59,7 @@ fn merges(fixture: &mut Fixture) -> Vec<(u64, u64)> {
 }
 
 fn status(fixture: &Fixture, id: u64) -> OperatorStatus {
-    fixture.core.controller.status(id, fixture.now).unwrap().1
+    fixture.core.controller.status(RegionId::new(id), fixture.now).unwrap().1
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn a_fence_stays_as_long_as_the_raw_boundary_behind_it() {
         fixture.put(region);
     }
     for id in [2, 4] {
-        let rejected = fixture.core.merge(id, fixture.now).unwrap_err().to_string();
+        let rejected = fixture.core.merge(RegionId::new(id), fixture.now).unwrap_err().to_string();
         assert!(rejected.contains("fences off"), "{rejected}");
     }
     assert_eq!(merges(&mut fixture), [(2, 3)]);
@@ -119,13 +120,13 @@ fn a_fence_stays_as_long_as_the_raw_boundary_behind_it() {
 fn the_source_first_moves_to_the_stores_of_the_target() {
     let mut fixture = small_regions(1);
     fixture.put_new(2, &[4, 5, 1]);
-    let mut command = fixture.core.merge(2, fixture.now).unwrap().unwrap();
+    let mut command = fixture.core.merge(RegionId::new(2), fixture.now).unwrap().unwrap();
     while command.message.merge.is_none() {
         command =
             report(&mut fixture, 2, |source| *source = done(source, &command.message)).unwrap();
         assert!((3..=4).contains(&fixture.known(2).meta.peers.len()));
     }
-    assert_eq!(fixture.known(2).stores().collect::<Vec<_>>(), [1, 2, 3]);
+    assert_eq!(fixture.known(2).stores().map(StoreId::get).collect::<Vec<_>>(), [1, 2, 3]);
 }
 
 #[test]
@@ -175,7 +176,8 @@ fn the_balancer_does_not_move_the_target_away() {
 #[test]
 fn a_hot_region_is_not_merged() {
     let mut fixture = small_regions(4);
-    let stats = fixture.core.cluster.stores.get_mut(1).unwrap().stats.get_or_insert_default();
+    let stats =
+        fixture.core.cluster.stores.get_mut(StoreId::new(1)).unwrap().stats.get_or_insert_default();
     stats.hot_regions.push(proto::schedulerpb::HotRegion { region_id: 2, calls: 1000 });
     assert_eq!(merges(&mut fixture), [(3, 4)]);
 }
@@ -186,10 +188,10 @@ fn no_merge_starts_while_a_store_is_slow_or_full() {
     let full = StoreStats { capacity: 1 << 40, available: 0, ..StoreStats::default() };
     for stats in [slow, full] {
         let mut fixture = small_regions(2);
-        fixture.core.cluster.stores.get_mut(3).unwrap().stats = Some(stats);
+        fixture.core.cluster.stores.get_mut(StoreId::new(3)).unwrap().stats = Some(stats);
         assert!(merges(&mut fixture).is_empty());
-        assert!(fixture.core.merge(2, fixture.now).is_err());
-        fixture.core.cluster.stores.get_mut(3).unwrap().stats = None;
+        assert!(fixture.core.merge(RegionId::new(2), fixture.now).is_err());
+        fixture.core.cluster.stores.get_mut(StoreId::new(3)).unwrap().stats = None;
         assert_eq!(merges(&mut fixture), [(1, 2)]);
     }
 }

@@ -7,6 +7,7 @@ use engine::{Engine, Faults, Faulty, Layout};
 use proto::metapb::{Peer, Region, Store, StoreState};
 use proto::schedulerpb::{Member, StoreStats};
 use proto::tinykvext::{Hold, StoreChange};
+use proto::{RegionId, StoreId};
 use security::Security;
 use server_common::Failure;
 use slog::{Discard, Logger, o};
@@ -148,22 +149,23 @@ fn store_changes_are_serialized_and_durable() {
         fixture.ask(|reply| Task::PutStore(store(id), reply)).unwrap();
     }
     heartbeats(&fixture);
-    fixture.ask(|reply| Task::ChangeStore(2, StoreChange::Drain, reply)).unwrap();
+    fixture.ask(|reply| Task::ChangeStore(StoreId::new(2), StoreChange::Drain, reply)).unwrap();
     for _ in 0..2 {
-        let second = fixture.ask(|reply| Task::ChangeStore(3, StoreChange::Drain, reply));
+        let second =
+            fixture.ask(|reply| Task::ChangeStore(StoreId::new(3), StoreChange::Drain, reply));
         assert!(second.unwrap_err().to_string().contains("would lose its majority"));
-        fixture.ask(|reply| Task::ChangeStore(2, StoreChange::Drain, reply)).unwrap();
+        fixture.ask(|reply| Task::ChangeStore(StoreId::new(2), StoreChange::Drain, reply)).unwrap();
         fixture = fixture.crash();
         heartbeats(&fixture);
         // The store restarts.
         fixture.ask(|reply| Task::PutStore(store(2), reply)).unwrap();
-        assert!(fixture.state.core().cluster.stores.get(2).unwrap().is_drained());
+        assert!(fixture.state.core().cluster.stores.get(StoreId::new(2)).unwrap().is_drained());
     }
-    fixture.ask(|reply| Task::ChangeStore(2, StoreChange::Resume, reply)).unwrap();
-    let early = fixture.ask(|reply| Task::ChangeStore(3, StoreChange::Drain, reply));
+    fixture.ask(|reply| Task::ChangeStore(StoreId::new(2), StoreChange::Resume, reply)).unwrap();
+    let early = fixture.ask(|reply| Task::ChangeStore(StoreId::new(3), StoreChange::Drain, reply));
     assert!(early.unwrap_err().to_string().contains("would lose its majority"), "is store 2 back?");
     heartbeats(&fixture);
-    fixture.ask(|reply| Task::ChangeStore(3, StoreChange::Drain, reply)).unwrap();
+    fixture.ask(|reply| Task::ChangeStore(StoreId::new(3), StoreChange::Drain, reply)).unwrap();
 }
 
 #[test]
@@ -185,7 +187,7 @@ fn only_the_leader_persists_metadata() {
     let mut fixture = fixture.crash();
     assert_eq!(fixture.state.core().cluster.meta.unwrap().max_peer_count, 3);
     let again = fixture.ask(|reply| Task::PutStore(store(2), reply));
-    assert!(matches!(again, Err(Error::StoreTombstone(2))), "{again:?}");
+    assert!(matches!(again, Err(Error::StoreTombstone(id)) if id.get() == 2), "{again:?}");
     assert_eq!(fixture.ask(|reply| Task::UpdateSafePoint(7, reply)).unwrap(), 7);
 
     fixture.ask(Task::BecomeFollower).unwrap();
@@ -207,9 +209,9 @@ fn registration_does_not_count_as_a_heartbeat() {
     let now = fixture.clock.now();
     let mut core = fixture.state.core();
     for id in [1, 2] {
-        assert!(!core.cluster.stores.get(id).unwrap().has_recent_heartbeat(now));
+        assert!(!core.cluster.stores.get(StoreId::new(id)).unwrap().has_recent_heartbeat(now));
         core.store_heartbeat(StoreStats { store_id: id, ..StoreStats::default() }, now).unwrap();
-        assert!(core.cluster.stores.get(id).unwrap().has_recent_heartbeat(now));
+        assert!(core.cluster.stores.get(StoreId::new(id)).unwrap().has_recent_heartbeat(now));
     }
 }
 
@@ -317,7 +319,13 @@ fn a_region_is_stored_without_its_leader() {
     fixture.writer.tick();
     fixture.ask(|reply| Task::UpdateSafePoint(1, reply)).unwrap(); // syncs what came before
     let fixture = fixture.crash();
-    let known = fixture.state.core().cluster.regions.get(4).map(|known| known.as_ref().clone());
+    let known = fixture
+        .state
+        .core()
+        .cluster
+        .regions
+        .get(RegionId::new(4))
+        .map(|known| known.as_ref().clone());
     assert_eq!(known, Some(RegionInfo::new(meta, None)));
-    assert_eq!(fixture.state.core().cluster.stores.get(1).unwrap().load.regions, 1);
+    assert_eq!(fixture.state.core().cluster.stores.get(StoreId::new(1)).unwrap().load.regions, 1);
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::schedulerpb::OperatorStatus;
+use proto::{PeerId, RegionId, StoreId};
 
 use super::fixture::{Fixture, done, is_add_on, is_remove_from, is_transfer_to};
 use crate::cluster::region::RegionInfo;
@@ -15,26 +16,26 @@ fn pair() -> RegionInfo {
     RegionInfo::new(Region { id: 1, peers: peers.clone(), ..Region::default() }, Some(peers[0]))
 }
 
-const TO_2: Step = Step::TransferLeader { from: 1, to: 2 };
-const TO_1: Step = Step::TransferLeader { from: 2, to: 1 };
+const TO_2: Step = Step::TransferLeader { from: StoreId::new(1), to: StoreId::new(2) };
+const TO_1: Step = Step::TransferLeader { from: StoreId::new(2), to: StoreId::new(1) };
 
 #[test]
 fn a_step_is_complete_when_the_region_shows_it() {
     let cases = [
         (TO_2, false),
         (TO_1, true),
-        (Step::AddPeer { store: 3, peer: 3 }, false),
-        (Step::AddPeer { store: 1, peer: 1 }, true),
-        (Step::AddPeer { store: 1, peer: 9 }, false),
-        (Step::RemovePeer { store: 1 }, false),
-        (Step::RemovePeer { store: 3 }, true),
+        (Step::AddPeer { store: StoreId::new(3), peer: PeerId::new(3) }, false),
+        (Step::AddPeer { store: StoreId::new(1), peer: PeerId::new(1) }, true),
+        (Step::AddPeer { store: StoreId::new(1), peer: PeerId::new(9) }, false),
+        (Step::RemovePeer { store: StoreId::new(1) }, false),
+        (Step::RemovePeer { store: StoreId::new(3) }, true),
     ];
     for (step, is_done) in cases {
         assert_eq!(step.is_done(&pair()), is_done, "{step}");
     }
     let mut lagging = pair();
     lagging.pending = vec![lagging.meta.peers[1]];
-    assert!(!Step::AddPeer { store: 2, peer: 2 }.is_done(&lagging));
+    assert!(!Step::AddPeer { store: StoreId::new(2), peer: PeerId::new(2) }.is_done(&lagging));
 }
 
 #[test]
@@ -46,15 +47,22 @@ fn an_operator_skips_complete_steps_and_has_a_timeout() {
         |kind: Kind, steps: &[Step]| Operator::new("test", &pair(), kind, steps.to_vec());
     let mut finished = operator(
         everything,
-        &[Step::AddPeer { store: 1, peer: 1 }, TO_1, Step::RemovePeer { store: 3 }],
+        &[
+            Step::AddPeer { store: StoreId::new(1), peer: PeerId::new(1) },
+            TO_1,
+            Step::RemovePeer { store: StoreId::new(3) },
+        ],
     );
     assert_eq!(finished.priority, Priority::High);
     finished.start(fixture.now);
     assert_eq!(finished.check(&pair()), None);
     assert!(finished.is_done() && !finished.is_timed_out(fixture.now + Duration::from_hours(1)));
 
-    let last = Step::RemovePeer { store: 2 };
-    let mut moving = operator(everything, &[Step::AddPeer { store: 1, peer: 1 }, TO_1, last]);
+    let last = Step::RemovePeer { store: StoreId::new(2) };
+    let mut moving = operator(
+        everything,
+        &[Step::AddPeer { store: StoreId::new(1), peer: PeerId::new(1) }, TO_1, last],
+    );
     assert!(!moving.is_timed_out(fixture.now + Duration::from_hours(1)), "it has not started");
     moving.start(fixture.now);
     assert_eq!(moving.check(&pair()), Some(last));
@@ -85,10 +93,12 @@ fn the_first_known_store_gets_the_leader() {
         fixture.set_regions(store, 1);
     }
     let region = fixture.region(1, &[1]);
-    let first = |stores: &[u64]| fixture.view().first_healthy(stores.iter().copied(), &region);
-    assert_eq!(first(&[8, 7, 3, 4, 7, 3, 1, 5, 6]), Some(8));
-    assert_eq!(first(&[3, 4, 7, 3, 1, 5, 6]), Some(3));
-    assert_eq!(first(&[99, 4]), Some(4), "99 is not known");
+    let first = |stores: &[u64]| {
+        fixture.view().first_healthy(stores.iter().copied().map(StoreId::new), &region)
+    };
+    assert_eq!(first(&[8, 7, 3, 4, 7, 3, 1, 5, 6]), Some(StoreId::new(8)));
+    assert_eq!(first(&[3, 4, 7, 3, 1, 5, 6]), Some(StoreId::new(3)));
+    assert_eq!(first(&[99, 4]), Some(StoreId::new(4)), "99 is not known");
     assert_eq!(first(&[99]), None);
 }
 
@@ -109,12 +119,16 @@ fn two() -> Fixture {
 fn the_status_of_an_operator_is_kept() {
     let mut fixture = two();
     for id in [1, 2] {
-        let steps = vec![Step::RemovePeer { store: 2 }, Step::AddPeer { store: 2, peer: 4 }];
+        let steps = vec![
+            Step::RemovePeer { store: StoreId::new(2) },
+            Step::AddPeer { store: StoreId::new(2), peer: PeerId::new(4) },
+        ];
         let operator = Operator::new("test", &fixture.known(id), Kind::REGION, steps);
         assert!(fixture.add(operator));
     }
-    let status =
-        |fixture: &Fixture, id: u64| fixture.core.controller.status(id, fixture.now).unwrap().1;
+    let status = |fixture: &Fixture, id: u64| {
+        fixture.core.controller.status(RegionId::new(id), fixture.now).unwrap().1
+    };
     assert_eq!([1, 2].map(|id| status(&fixture, id)), [OperatorStatus::Running; 2]);
 
     // The second region completes a step, the first does not.
@@ -130,14 +144,17 @@ fn the_status_of_an_operator_is_kept() {
     fixture.dispatch(&again);
     assert_eq!(status(&fixture, 2), OperatorStatus::Success);
     fixture.pass(Duration::from_mins(11));
-    assert!(fixture.core.controller.status(2, fixture.now).is_none(), "the result is deleted");
+    assert!(
+        fixture.core.controller.status(RegionId::new(2), fixture.now).is_none(),
+        "the result is deleted"
+    );
 }
 
 #[test]
 fn an_operator_is_canceled_after_another_membership_change() {
     let mut fixture = two();
     let operator = |fixture: &Fixture| {
-        let steps = vec![TO_2, Step::RemovePeer { store: 1 }];
+        let steps = vec![TO_2, Step::RemovePeer { store: StoreId::new(1) }];
         Operator::new("test", &fixture.known(1), Kind::REGION, steps)
     };
     assert!(fixture.add(operator(&fixture)));
@@ -150,7 +167,7 @@ fn an_operator_is_canceled_after_another_membership_change() {
     let command = fixture.dispatch(&led_by_2).unwrap();
     assert!(is_remove_from(&command, 1), "{command:?}");
     let changes = |fixture: &Fixture, region: &RegionInfo| {
-        fixture.core.controller.get(1).map(|operator| operator.conf_changes(region))
+        fixture.core.controller.get(RegionId::new(1)).map(|operator| operator.conf_changes(region))
     };
     assert_eq!(changes(&fixture, &led_by_2), Some(0));
     let removed = reported(&mut fixture, &[2, 2], 0);
@@ -160,8 +177,8 @@ fn an_operator_is_canceled_after_another_membership_change() {
     assert!(fixture.add(operator(&fixture)));
     let by_others = reported(&mut fixture, &[1, 1, 2], 1);
     assert!(fixture.dispatch(&by_others).is_none());
-    assert!(fixture.core.controller.get(1).is_none());
-    let (_, status) = fixture.core.controller.status(1, fixture.now).unwrap();
+    assert!(fixture.core.controller.get(RegionId::new(1)).is_none());
+    let (_, status) = fixture.core.controller.status(RegionId::new(1), fixture.now).unwrap();
     assert_eq!(status, OperatorStatus::Cancel);
 }
 
@@ -171,7 +188,12 @@ fn operators_are_counted_by_kind_and_urgent_ones_replace_others() {
     fixture.put_new(1, &[1]);
     fixture.put_new(2, &[2]);
     let operator = |fixture: &Fixture, id: u64, kind: Kind| {
-        Operator::new("test", &fixture.known(id), kind, vec![Step::AddPeer { store: 9, peer: 9 }])
+        Operator::new(
+            "test",
+            &fixture.known(id),
+            kind,
+            vec![Step::AddPeer { store: StoreId::new(9), peer: PeerId::new(9) }],
+        )
     };
     let counts =
         |fixture: &Fixture| [Kind::LEADER, Kind::REGION].map(|k| fixture.core.controller.count(k));
@@ -180,8 +202,8 @@ fn operators_are_counted_by_kind_and_urgent_ones_replace_others() {
     assert!(fixture.add(operator(&fixture, 2, Kind::LEADER)));
     assert_eq!(counts(&fixture), [2, 0]);
     assert!(!fixture.add(operator(&fixture, 1, Kind::REGION)), "one operator per region");
-    assert!(fixture.core.controller.cancel(1, fixture.now));
-    assert!(!fixture.core.controller.cancel(1, fixture.now));
+    assert!(fixture.core.controller.cancel(RegionId::new(1), fixture.now));
+    assert!(!fixture.core.controller.cancel(RegionId::new(1), fixture.now));
     assert_eq!(counts(&fixture), [1, 0]);
     assert!(fixture.add(operator(&fixture, 1, Kind::REGION)));
     assert_eq!(counts(&fixture), [1, 1]);
@@ -204,7 +226,8 @@ fn no_peer_is_removed_while_that_would_cost_the_majority() {
     }
     fixture.put_new(1, &[1, 2, 3, 4]);
     let known = fixture.known(1);
-    let operator = fixture.view().remove_peer("test", &known, 4, Kind::REPLICA).unwrap();
+    let operator =
+        fixture.view().remove_peer("test", &known, StoreId::new(4), Kind::REPLICA).unwrap();
     fixture.set_down_for(2, Duration::from_mins(1));
     fixture.set_down_for(3, Duration::from_mins(1));
     assert!(fixture.add(operator));
@@ -222,9 +245,10 @@ fn newly_elected_peer_transfers_leadership_before_removal() {
     }
     fixture.put_new(1, &[1, 2, 3, 4]);
     let mut region = fixture.known(1);
-    let operator = fixture.view().remove_peer("test", &region, 4, Kind::REPLICA).unwrap();
+    let operator =
+        fixture.view().remove_peer("test", &region, StoreId::new(4), Kind::REPLICA).unwrap();
     assert!(fixture.add(operator));
-    region.leader = region.peer_on(4).copied();
+    region.leader = region.peer_on(StoreId::new(4)).copied();
     let command = fixture.dispatch(&region).unwrap();
     assert!(is_transfer_to(&command, 1), "{command:?}");
     let handed_over = done(&region, &command.message);
@@ -240,7 +264,16 @@ fn a_command_is_repeated_until_the_next_heartbeat() {
     }
     fixture.put_new(1, &[1, 2, 3]);
     let known = fixture.known(1);
-    let operator = fixture.view().move_peer("test", &known, 1, (4, 77), Kind::BALANCE).unwrap();
+    let operator = fixture
+        .view()
+        .move_peer(
+            "test",
+            &known,
+            StoreId::new(1),
+            (StoreId::new(4), PeerId::new(77)),
+            Kind::BALANCE,
+        )
+        .unwrap();
     assert!(fixture.add(operator));
     let repeat = |fixture: &mut Fixture| {
         let view =
@@ -266,8 +299,17 @@ fn a_repair_replaces_a_move_that_waits_for_a_lost_peer() {
     }
     fixture.put_new(1, &[1, 2, 3]);
     fixture.down(3);
-    let operator = fixture.view().move_peer("test", &fixture.known(1), 2, (4, 77), Kind::BALANCE);
+    let operator = fixture.view().move_peer(
+        "test",
+        &fixture.known(1),
+        StoreId::new(2),
+        (StoreId::new(4), PeerId::new(77)),
+        Kind::BALANCE,
+    );
     assert!(fixture.add(operator.unwrap()));
     assert!(fixture.tick().iter().any(|command| is_add_on(command, 4)));
-    assert_eq!(fixture.core.controller.get(1).unwrap().replaced_store(), Some(3));
+    assert_eq!(
+        fixture.core.controller.get(RegionId::new(1)).unwrap().replaced_store(),
+        Some(StoreId::new(3))
+    );
 }

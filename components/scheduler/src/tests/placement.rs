@@ -2,6 +2,7 @@
 
 use proto::metapb;
 use proto::schedulerpb::{HotRegion, StoreStats};
+use proto::{RegionId, StoreId};
 
 use super::fixture::{Fixture, assert_adds, assert_moves, assert_removes, assert_transfers};
 use crate::cluster::stores::Store;
@@ -21,7 +22,7 @@ fn stores(all: &[(&str, u64)]) -> Fixture {
 }
 
 fn store(fixture: &mut Fixture, id: u64) -> &mut Store {
-    fixture.core.cluster.stores.get_mut(id).unwrap()
+    fixture.core.cluster.stores.get_mut(StoreId::new(id)).unwrap()
 }
 
 fn repair(fixture: &mut Fixture, stores: &[u64]) -> Option<Operator> {
@@ -62,11 +63,16 @@ fn no_move_brings_replicas_together() {
     let mut fixture = stores(&[("a", 30), ("b", 20), ("c", 10), ("c", 0)]);
     fixture.put_new(1, &[1, 2, 3]);
     assert_moves(fixture.balance_region(), Kind::BALANCE, 3, 4);
-    let rejected = fixture.core.move_peer(1, (1, 4), fixture.now).unwrap_err().to_string();
+    let rejected = fixture
+        .core
+        .move_peer(RegionId::new(1), (StoreId::new(1), StoreId::new(4)), fixture.now)
+        .unwrap_err()
+        .to_string();
     assert!(rejected.contains("zone"), "{rejected}");
-    fixture.core.scatter(1, None, fixture.now).unwrap();
-    let steps = fixture.core.controller.get(1).unwrap().steps();
-    let removed = [1, 2, 3].map(|store| steps.contains(&Step::RemovePeer { store }));
+    fixture.core.scatter(RegionId::new(1), None, fixture.now).unwrap();
+    let steps = fixture.core.controller.get(RegionId::new(1)).unwrap().steps();
+    let removed =
+        [1, 2, 3].map(|store| steps.contains(&Step::RemovePeer { store: StoreId::new(store) }));
     assert_eq!(removed, [false, false, true]);
 }
 
@@ -79,7 +85,11 @@ fn move_is_rejected_during_a_replacement() {
     region.meta.replacement = Some(replacement);
     fixture.put(region);
     // Store 4 shares its zone only until store 2 has left. Store 5 would share zone a permanently.
-    let rejection = fixture.core.move_peer(1, (4, 5), fixture.now).unwrap_err().to_string();
+    let rejection = fixture
+        .core
+        .move_peer(RegionId::new(1), (StoreId::new(4), StoreId::new(5)), fixture.now)
+        .unwrap_err()
+        .to_string();
     assert!(rejection.contains("membership change"), "{rejection}");
 }
 
@@ -88,13 +98,15 @@ fn a_merge_keeps_the_replicas_apart() {
     let mut fixture = stores(&[("a", 0), ("b", 0), ("c", 0), ("a", 0), ("b", 0)]);
     fixture.put_new(1, &[4, 1, 3]);
     fixture.put_new(2, &[3, 2, 1]);
-    assert!(fixture.core.merge(2, fixture.now).unwrap_err().to_string().contains("zone"));
+    assert!(
+        fixture.core.merge(RegionId::new(2), fixture.now).unwrap_err().to_string().contains("zone")
+    );
     fixture.put_new(1, &[4, 5, 3]);
-    let first = fixture.core.merge(2, fixture.now).unwrap().unwrap();
+    let first = fixture.core.merge(RegionId::new(2), fixture.now).unwrap().unwrap();
     assert_eq!(first.message.change_peer.unwrap().peer.unwrap().store_id, 4);
-    let mut steps = fixture.core.controller.get(2).unwrap().steps().iter();
+    let mut steps = fixture.core.controller.get(RegionId::new(2)).unwrap().steps().iter();
     let removal = steps.find(|step| matches!(step, Step::RemovePeer { .. }));
-    assert_eq!(removal, Some(&Step::RemovePeer { store: 1 }));
+    assert_eq!(removal, Some(&Step::RemovePeer { store: StoreId::new(1) }));
 }
 
 #[test]
@@ -158,7 +170,7 @@ fn other_hot_leaders_leave_the_store_of_a_hot_key() {
     assert!(fixture.core.context(fixture.now).spread_hot_leaders().is_empty());
     heat(&mut fixture, 1, &[(1, 9000), (2, 2000)]);
     assert_eq!(fixture.tick().len(), 1);
-    assert_transfers(fixture.core.controller.get(2).cloned(), 1, 2);
+    assert_transfers(fixture.core.controller.get(RegionId::new(2)).cloned(), 1, 2);
     let moved = fixture.region(2, &[2, 1]);
     fixture.dispatch(&moved);
     fixture.leads(2, 9);

@@ -1,5 +1,7 @@
 //! The tests of lesson 3C. `docs/course.md` lists the course's names.
 
+use proto::{RegionId, StoreId};
+
 mod heartbeats {
     use std::sync::Arc;
 
@@ -82,12 +84,13 @@ mod heartbeats {
             assert_eq!(cluster.regions.at(&region.meta.start_key).map(Arc::as_ref), Some(region));
         }
         for store in 0..5 {
-            let held = expected.iter().filter(|region| region.peer_on(store).is_some());
-            let leads = |region: &&RegionInfo| region.leader_store() == Some(store);
+            let held =
+                expected.iter().filter(|region| region.peer_on(StoreId::new(store)).is_some());
+            let leads = |region: &&RegionInfo| region.leader_store() == Some(StoreId::new(store));
             let led: Vec<_> = expected.iter().filter(leads).collect();
             let lags =
                 |region: &&RegionInfo| region.pending.iter().any(|peer| peer.store_id == store);
-            let load = cluster.regions.load(store);
+            let load = cluster.regions.load(StoreId::new(store));
             assert_eq!(load.regions, held.clone().count() as u64, "store {store}");
             assert_eq!(load.leaders, led.len() as u64, "store {store}");
             assert_eq!(load.pending, expected.iter().filter(lags).count() as u64);
@@ -161,7 +164,7 @@ mod heartbeats {
         });
         fixture.report_each(|region| region.pending.clear());
         for store in 1..=3 {
-            assert_eq!(fixture.cluster.stores.get(store).unwrap().load.pending, 0);
+            assert_eq!(fixture.cluster.stores.get(StoreId::new(store)).unwrap().load.pending, 0);
         }
     }
 
@@ -193,7 +196,7 @@ mod heartbeats {
     fn region_counts() {
         let fixture = Fixture::new();
         for store in 0..3 {
-            assert_eq!(fixture.cluster.regions.load(store).regions, 3);
+            assert_eq!(fixture.cluster.regions.load(StoreId::new(store)).regions, 3);
         }
     }
 
@@ -221,7 +224,11 @@ mod heartbeats {
         for store in fixture.cluster.stores.iter() {
             assert_eq!(store.load, fixture.cluster.regions.load(store.id()));
         }
-        assert_eq!(fixture.cluster.stores.get(1).unwrap().load.leaders, 1, "it was refreshed");
+        assert_eq!(
+            fixture.cluster.stores.get(StoreId::new(1)).unwrap().load.leaders,
+            1,
+            "it was refreshed"
+        );
     }
 
     fn bare(id: u64, start: &'static str, end: &'static str, version: u64) -> RegionInfo {
@@ -241,7 +248,8 @@ mod heartbeats {
     #[test]
     fn heartbeat_split() {
         let mut cluster = Cluster::new(Instant::default());
-        let at = |cluster: &Cluster, key: &str| cluster.regions.at(key.as_bytes()).map(|r| r.id());
+        let at =
+            |cluster: &Cluster, key: &str| cluster.regions.at(key.as_bytes()).map(|r| r.meta.id);
         cluster.region_heartbeat(bare(1, "", "", 1)).unwrap();
         assert_eq!(at(&cluster, "foo"), Some(1));
 
@@ -385,9 +393,9 @@ mod balance_region {
         fixture.put_new(1, &[1, 2, 3]);
         fixture.put_new(2, &[1, 2, 3]);
         let mut lagging = fixture.region(3, &[2, 1, 3]);
-        lagging.pending = vec![*lagging.peer_on(1).unwrap()];
+        lagging.pending = vec![*lagging.peer_on(StoreId::new(1)).unwrap()];
         fixture.put(lagging);
-        assert_eq!(fixture.balance_region().unwrap().region, 3);
+        assert_eq!(fixture.balance_region().unwrap().region, RegionId::new(3));
         assert_moves(fixture.balance_region(), BALANCE, 1, 4);
     }
 }

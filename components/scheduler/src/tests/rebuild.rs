@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use proto::RegionId;
 use proto::metapb::{Cluster, Peer, Region, RegionEpoch, Store, StoreState};
 use proto::raft_serverpb::StoreIdent;
 use proto::tinykvext::{Inventory, RecordsCopy};
+use proto::{RegionId, StoreId};
 
 use crate::metadata::Loaded;
 use crate::rebuild::plan;
@@ -31,7 +31,11 @@ fn inventory(store_id: u64) -> Inventory {
 }
 
 fn rebuilt(inventories: &[Inventory], lost: &[u64]) -> Result<Loaded, String> {
-    let planned = plan(inventories, lost, Duration::from_secs(1));
+    let planned = plan(
+        inventories,
+        &lost.iter().copied().map(StoreId::new).collect::<Vec<_>>(),
+        Duration::from_secs(1),
+    );
     let mut loaded = Loaded::default();
     for record in planned.map_err(|error| error.to_string())?.1 {
         loaded.add(&record.name(), &record.value()).unwrap();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proto::metapb::{self, Peer, Region, RegionEpoch};
+use proto::{PeerId, RegionId, StoreId};
 use util::Rng;
 use util::clock::Instant;
 
@@ -61,11 +62,11 @@ pub(super) fn merged(regions: &[RegionInfo]) -> Vec<RegionInfo> {
 }
 
 fn at(regions: &Regions, key: &str) -> Option<u64> {
-    regions.at(key.as_bytes()).map(|region| region.id())
+    regions.at(key.as_bytes()).map(|region| region.id()).map(RegionId::get)
 }
 
 fn before(regions: &Regions, key: &str) -> Option<u64> {
-    regions.before(key.as_bytes()).map(|region| region.id())
+    regions.before(key.as_bytes()).map(|region| region.id()).map(RegionId::get)
 }
 
 #[test]
@@ -80,15 +81,15 @@ fn the_tree_finds_by_key_and_knows_neighbours() {
 
     regions.put(Arc::new(region(2, "b", "c")));
     assert_eq!((before(&regions, "c"), before(&regions, "b")), (Some(2), Some(1)));
-    regions.remove(3);
+    regions.remove(RegionId::new(3));
     regions.put(Arc::new(region(4, "d", "")));
     let found = ["", "a", "b", "c", "d", "e"].map(|key| at(&regions, key));
     assert_eq!(found, [None, Some(1), Some(2), None, Some(4), Some(4)]);
 
     regions.put(Arc::new(region(10, "", "a")));
-    assert!(regions.remove(123).is_none(), "no region has this id");
+    assert!(regions.remove(RegionId::new(123)).is_none(), "no region has this id");
     let evicted = regions.put(Arc::new(region(11, "", "d")));
-    assert_eq!(evicted.iter().map(|region| region.id()).collect::<Vec<_>>(), [10, 1, 2]);
+    assert_eq!(evicted.iter().map(|region| region.meta.id).collect::<Vec<_>>(), [10, 1, 2]);
     assert_eq!(["", "a", "c"].map(|key| at(&regions, key)), [Some(11); 3]);
     regions.put(Arc::new(region(5, "e", "")));
     assert_eq!((at(&regions, "d"), at(&regions, "e")), (None, Some(5)));
@@ -139,11 +140,12 @@ fn regions_are_added_replaced_and_removed_everywhere() {
         known.put(Arc::new(original.clone()));
         assert_eq!(known.at(&key).map(Arc::as_ref), Some(&original));
         let previous = known.before(&key).map(|region| region.id());
-        assert_eq!(previous, original.id().checked_sub(1));
+        assert_eq!(previous, original.meta.id.checked_sub(1).map(RegionId::new));
 
         let mut led = original.clone();
         led.leader = Some(led.meta.peers[2]);
-        let leaders = |known: &Regions| known.load(original.meta.peers[2].store_id).leaders;
+        let leaders =
+            |known: &Regions| known.load(StoreId::new(original.meta.peers[2].store_id)).leaders;
         let before = leaders(&known);
         known.put(Arc::new(led.clone()));
         assert_eq!(known.get(led.id()).map(Arc::as_ref), Some(&led));
@@ -155,22 +157,26 @@ fn regions_are_added_replaced_and_removed_everywhere() {
     let mut rng = Rng::new(1);
     for store in 0..10 {
         let healthy = RegionInfo::is_healthy;
-        let mut some = |role| known.sample(store, role, &mut rng).find(|region| healthy(region));
+        let mut some =
+            |role| known.sample(StoreId::new(store), role, &mut rng).find(|region| healthy(region));
         let led = some(PeerRole::Leader).unwrap();
-        assert_eq!(led.leader_store(), Some(store));
+        assert_eq!(led.leader_store(), Some(StoreId::new(store)));
         let followed = some(PeerRole::Follower).unwrap();
-        assert!(followed.peer_on(store).is_some() && followed.leader_store() != Some(store));
+        assert!(
+            followed.peer_on(StoreId::new(store)).is_some()
+                && followed.leader_store() != Some(StoreId::new(store))
+        );
     }
     let mut wide = ten().pop().unwrap();
     wide.meta.start_key = vec![8].into();
     known.put(Arc::new(wide));
-    assert!(known.get(8).is_none() && known.get(9).is_some());
-    for mut lagging in ten().into_iter().filter(|region| region.id() < 8) {
+    assert!(known.get(RegionId::new(8)).is_none() && known.get(RegionId::new(9)).is_some());
+    for mut lagging in ten().into_iter().filter(|region| region.id() < RegionId::new(8)) {
         lagging.pending.clone_from(&lagging.meta.peers);
         known.put(Arc::new(lagging));
     }
     for store in 0..8 {
-        let mut led = known.sample(store, PeerRole::Leader, &mut rng);
+        let mut led = known.sample(StoreId::new(store), PeerRole::Leader, &mut rng);
         assert!(led.all(|region| !region.is_healthy()));
     }
 }
@@ -180,11 +186,15 @@ fn a_region_knows_the_roles_of_its_peers() {
     let mut region = ten().remove(0);
     region.pending = vec![region.meta.peers[1]];
     assert_eq!(
-        (0..4).map(|s| region.peer_on(s).is_some()).collect::<Vec<_>>(),
+        (0..4).map(|s| region.peer_on(StoreId::new(s)).is_some()).collect::<Vec<_>>(),
         [true, true, true, false]
     );
-    assert!(region.is_pending(1) && !region.is_pending(3) && !region.is_healthy());
-    assert_eq!(region.stores().collect::<Vec<_>>(), [0, 1, 2]);
+    assert!(
+        region.is_pending(PeerId::new(1))
+            && !region.is_pending(PeerId::new(3))
+            && !region.is_healthy()
+    );
+    assert_eq!(region.stores().map(StoreId::get).collect::<Vec<_>>(), [0, 1, 2]);
     assert_eq!(region.follower_stores(), [1, 2]);
 }
 
@@ -192,14 +202,20 @@ fn a_region_knows_the_roles_of_its_peers() {
 fn a_store_is_blocked_and_unblocked() {
     let mut stores = Stores::default();
     for id in 1..=10 {
-        assert!(stores.get(id).is_none() && stores.block(id).is_err());
+        assert!(stores.get(StoreId::new(id)).is_none() && stores.block(StoreId::new(id)).is_err());
         let store = metapb::Store { id, ..metapb::Store::default() };
         stores.put(store.clone(), Instant::default());
-        assert_eq!(stores.get(id).map(|known| &known.meta), Some(&store));
+        assert_eq!(stores.get(StoreId::new(id)).map(|known| &known.meta), Some(&store));
         assert_eq!(stores.len() as u64, id);
-        assert!(stores.block(id).is_ok() && stores.get(id).unwrap().is_blocked);
-        assert!(stores.block(id).is_err());
-        assert!(stores.unblock(id).is_ok() && !stores.get(id).unwrap().is_blocked);
+        assert!(
+            stores.block(StoreId::new(id)).is_ok()
+                && stores.get(StoreId::new(id)).unwrap().is_blocked
+        );
+        assert!(stores.block(StoreId::new(id)).is_err());
+        assert!(
+            stores.unblock(StoreId::new(id)).is_ok()
+                && !stores.get(StoreId::new(id)).unwrap().is_blocked
+        );
     }
 }
 
@@ -228,12 +244,12 @@ proptest! {
             let is_older = |other: &RegionInfo| {
                 version < other.epoch().version || conf_ver < other.epoch().conf_ver
             };
-            let concerned = |other: &&RegionInfo| other.id() == id || overlaps(other);
+            let concerned = |other: &&RegionInfo| other.id() == RegionId::new(id) || overlaps(other);
             let is_stale = model.iter().filter(concerned).any(is_older);
             let report = cluster.region_heartbeat(region.clone());
             prop_assert_eq!(report.is_err(), is_stale);
             if !is_stale {
-                model.retain(|other| other.id() != id && !overlaps(other));
+                model.retain(|other| other.id() != RegionId::new(id) && !overlaps(other));
                 model.push(region);
             }
             model.sort_by_key(RegionInfo::id);
@@ -246,8 +262,8 @@ proptest! {
             let fewest = model.iter().map(|region| region.meta.peers.len()).min();
             prop_assert_eq!(cluster.regions.fewest_replicas(), fewest);
             for store in 0..3 {
-                let held = model.iter().filter(|region| region.peer_on(store).is_some()).count();
-                prop_assert_eq!(cluster.regions.load(store).regions, held as u64);
+                let held = model.iter().filter(|region| region.peer_on(StoreId::new(store)).is_some()).count();
+                prop_assert_eq!(cluster.regions.load(StoreId::new(store)).regions, held as u64);
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Operators that administrators request: scattering a region, and moving a peer.
 
+use proto::{RegionId, StoreId};
+
 use super::fixture::{Fixture, done, is_add_on};
 use crate::error::Error;
 use crate::schedule::controller::Command;
@@ -11,7 +13,7 @@ fn execute_all(fixture: &mut Fixture, mut next: Option<Command>) -> Vec<u64> {
         region = done(&region, &command.message);
         next = fixture.dispatch(&region);
     }
-    let mut stores: Vec<u64> = region.stores().collect();
+    let mut stores: Vec<u64> = region.stores().map(StoreId::get).collect();
     stores.sort_unstable();
     stores
 }
@@ -23,14 +25,20 @@ fn scatter_prefers_stores_with_fewer_regions() {
         fixture.set_regions(store, regions);
     }
     fixture.put_new(1, &[1, 2, 3]);
-    let command = fixture.core.scatter(1, None, fixture.now).unwrap().unwrap();
+    let command = fixture.core.scatter(RegionId::new(1), None, fixture.now).unwrap().unwrap();
     assert!(is_add_on(&command, 4), "{command:?}");
     assert_eq!(execute_all(&mut fixture, Some(command)), [3, 4, 5]);
-    let unknown = fixture.core.scatter(9, None, fixture.now);
-    assert!(matches!(unknown, Err(Error::RegionNotFound(Some(9)))), "{unknown:?}");
+    let unknown = fixture.core.scatter(RegionId::new(9), None, fixture.now);
+    assert!(
+        matches!(unknown, Err(Error::RegionNotFound(Some(id))) if id.get() == 9),
+        "{unknown:?}"
+    );
     let short = fixture.region(2, &[1, 2]);
     fixture.put(short);
-    assert!(fixture.core.scatter(2, None, fixture.now).is_err(), "it is being repaired");
+    assert!(
+        fixture.core.scatter(RegionId::new(2), None, fixture.now).is_err(),
+        "it is being repaired"
+    );
 }
 
 #[test]
@@ -48,10 +56,27 @@ fn an_administrator_moves_a_peer() {
         (1, (1, 5), "store 5 cannot get a peer now"),
     ];
     for (region, stores, reason) in rejections {
-        let rejected = fixture.core.move_peer(region, stores, fixture.now).unwrap_err().to_string();
+        let rejected = fixture
+            .core
+            .move_peer(
+                RegionId::new(region),
+                (StoreId::new(stores.0), StoreId::new(stores.1)),
+                fixture.now,
+            )
+            .unwrap_err()
+            .to_string();
         assert!(rejected.contains(reason), "{rejected}");
     }
-    let next = fixture.core.move_peer(1, (1, 4), fixture.now).unwrap();
-    assert!(fixture.core.move_peer(1, (2, 4), fixture.now).is_err(), "it has an operator");
+    let next = fixture
+        .core
+        .move_peer(RegionId::new(1), (StoreId::new(1), StoreId::new(4)), fixture.now)
+        .unwrap();
+    assert!(
+        fixture
+            .core
+            .move_peer(RegionId::new(1), (StoreId::new(2), StoreId::new(4)), fixture.now)
+            .is_err(),
+        "it has an operator"
+    );
     assert_eq!(execute_all(&mut fixture, next), [2, 3, 4], "the leader has moved, too");
 }

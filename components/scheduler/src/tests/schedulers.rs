@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proto::metapb::StoreState;
 use proto::schedulerpb::PeerStats;
+use proto::{PeerId, RegionId, StoreId};
 use util::units::Period;
 
 use super::fixture::{
@@ -47,7 +48,7 @@ mod balance_leader {
     #[test]
     fn balance_leader_schedule_strategy() {
         let mut fixture = leading([10, 10, 10, 10]);
-        fixture.core.cluster.stores.get_mut(1).unwrap().load.leader_mib = 10_000;
+        fixture.core.cluster.stores.get_mut(StoreId::new(1)).unwrap().load.leader_mib = 10_000;
         fixture.put_new(1, &[1, 2, 3, 4]);
         assert!(fixture.balance_leader().is_none(), "the number counts, not the size");
     }
@@ -165,16 +166,18 @@ mod replica_checker {
             fixture.set_regions(store, store);
         }
         let mut region = fixture.region(1, &[1, 2, 3]);
-        let peer = region.peer_on(2).copied();
+        let peer = region.peer_on(StoreId::new(2)).copied();
         region.down = vec![PeerStats { peer, down_seconds: 30 * 60 }];
         assert!(!region.is_healthy(), "the balancers ignore it");
         assert!(fixture.repair(&region).is_none(), "it may come back");
         region.down[0].down_seconds += 1;
         assert_moves(fixture.repair(&region), REPLICA, 2, 4);
-        assert!(fixture.view().keeps_majority_without(&region, 2));
-        region.down.push(PeerStats { peer: region.peer_on(3).copied(), down_seconds: 120 });
+        assert!(fixture.view().keeps_majority_without(&region, StoreId::new(2)));
+        region
+            .down
+            .push(PeerStats { peer: region.peer_on(StoreId::new(3)).copied(), down_seconds: 120 });
         assert!(
-            !fixture.view().keeps_majority_without(&region, 2),
+            !fixture.view().keeps_majority_without(&region, StoreId::new(2)),
             "one of the two remaining peers is unresponsive"
         );
     }
@@ -204,7 +207,8 @@ mod replica_checker {
         let region = fixture.region(1, &[3]);
         fixture.set_replicas(1);
         let operator = fixture.repair(&region).unwrap();
-        let [Step::AddPeer { .. }, Step::TransferLeader { .. }, Step::RemovePeer { store: 3 }] =
+        const THIRD: StoreId = StoreId::new(3);
+        let [Step::AddPeer { .. }, Step::TransferLeader { .. }, Step::RemovePeer { store: THIRD }] =
             operator.steps()
         else {
             panic!("the last replica moves without being lost: {operator}");
@@ -232,15 +236,15 @@ mod coordinator {
         let mut fixture = Fixture::new(3);
         fixture.put_new(1, &[1]);
         let operator = |fixture: &Fixture, kind: Kind| {
-            let step = Step::AddPeer { store: 9, peer: 9 };
+            let step = Step::AddPeer { store: StoreId::new(9), peer: PeerId::new(9) };
             Operator::new("test", &fixture.known(1), kind, vec![step])
         };
         assert!(fixture.add(operator(&fixture, Kind::LEADER)));
         assert_eq!(fixture.core.controller.count(Kind::LEADER), 1);
-        assert!(fixture.core.controller.get(1).is_some());
+        assert!(fixture.core.controller.get(RegionId::new(1)).is_some());
         assert!(!fixture.add(operator(&fixture, Kind::REGION)));
         assert_eq!(fixture.core.controller.count(Kind::REGION), 0);
-        assert!(fixture.core.controller.cancel(1, fixture.now));
+        assert!(fixture.core.controller.cancel(RegionId::new(1), fixture.now));
         assert!(fixture.add(operator(&fixture, Kind::REGION)));
         assert_eq!(fixture.core.controller.count(Kind::REGION), 1);
     }
@@ -253,7 +257,7 @@ mod coordinator {
         }
         fixture.put_new(1, &[2, 3, 4]);
         let command = next(&mut fixture).unwrap();
-        assert_moves(fixture.core.controller.get(1).cloned(), Kind::BALANCE, 4, 1);
+        assert_moves(fixture.core.controller.get(RegionId::new(1)).cloned(), Kind::BALANCE, 4, 1);
         assert!(fixture.core.coordinator.remove("balance-region-scheduler"));
         assert!(is_add_on(&command, 1), "{command:?}");
         let joined = done(&fixture.known(1), &command.message);
@@ -267,7 +271,7 @@ mod coordinator {
         }
         fixture.put_new(2, &[4, 3, 2]);
         let command = next(&mut fixture).unwrap();
-        assert_transfers(fixture.core.controller.get(2).cloned(), 4, 2);
+        assert_transfers(fixture.core.controller.get(RegionId::new(2)).cloned(), 4, 2);
         assert!(is_transfer_to(&command, 2), "{command:?}");
         assert!(fixture.core.coordinator.remove("balance-leader-scheduler"));
         let led = done(&fixture.known(2), &command.message);
@@ -302,13 +306,13 @@ mod coordinator {
         let command = next(&mut fixture).unwrap();
         assert!(is_add_on(&command, 1), "{command:?}");
         let mut joined = done(&fixture.known(1), &command.message);
-        joined.pending = vec![*joined.peer_on(1).unwrap()];
+        joined.pending = vec![*joined.peer_on(StoreId::new(1)).unwrap()];
         assert!(fixture.dispatch(&joined).is_none(), "it is catching up");
-        assert!(fixture.core.controller.get(1).is_some());
+        assert!(fixture.core.controller.get(RegionId::new(1)).is_some());
         joined.pending.clear();
         let command = fixture.dispatch(&joined).unwrap();
         assert!(is_remove_from(&command, 4), "{command:?}");
-        fixture.core.controller.cancel(1, fixture.now);
+        fixture.core.controller.cancel(RegionId::new(1), fixture.now);
         fixture.put_new(1, &[1, 2, 3]);
         let known = fixture.known(1);
         assert!(fixture.dispatch(&known).is_none());
@@ -339,7 +343,7 @@ mod coordinator {
         let stores = |id: u64| if id <= 5 { [1, 2, 3] } else { [2, 1, 4] };
         leaderless_regions(&mut fixture, (1..=7).map(|id| (id, stores(id))));
         assert!(!fixture.core.cluster.is_prepared(fixture.now));
-        assert_eq!(fixture.core.cluster.regions.load(4).regions, 2);
+        assert_eq!(fixture.core.cluster.regions.load(StoreId::new(4)).regions, 2);
         for id in 1..=7 {
             heartbeat(&mut fixture, id);
             assert_eq!(fixture.core.cluster.is_prepared(fixture.now), id == 7, "region {id}");
@@ -430,14 +434,14 @@ mod coordinator {
             assert_eq!(balancer.pause(), (before * 130 / 100).min(config.max_interval.get()));
         }
         let operator = |fixture: &Fixture, id: u64, kind: Kind| {
-            let step = Step::AddPeer { store: 9, peer: 9 };
+            let step = Step::AddPeer { store: StoreId::new(9), peer: PeerId::new(9) };
             Operator::new("test", &fixture.known(id), kind, vec![step])
         };
         let is_allowed = |fixture: &Fixture| balancer.is_allowed(&fixture.core.controller, &config);
         assert!(is_allowed(&fixture) && fixture.add(operator(&fixture, 1, Kind::LEADER)));
         assert!(is_allowed(&fixture) && fixture.add(operator(&fixture, 2, Kind::LEADER)));
         assert!(!is_allowed(&fixture));
-        fixture.core.controller.cancel(2, fixture.now);
+        fixture.core.controller.cancel(RegionId::new(2), fixture.now);
         assert!(is_allowed(&fixture));
         assert!(fixture.add(operator(&fixture, 2, Kind::LEADER)) && !is_allowed(&fixture));
         assert!(

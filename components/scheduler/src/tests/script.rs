@@ -36,6 +36,7 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{self, Peer, Region, RegionEpoch, StoreState};
 use proto::schedulerpb::StoreStats;
 use proto::tinykvext::StoreChange;
+use proto::{RegionId, StoreId};
 use util::Rng;
 use util::clock::Instant;
 
@@ -169,7 +170,7 @@ impl Cluster {
     }
 
     fn send_store_heartbeats(&mut self) {
-        let ids: Vec<u64> = self.core.cluster.stores.iter().map(Store::id).collect();
+        let ids: Vec<u64> = self.core.cluster.stores.iter().map(|store| store.meta.id).collect();
         for store_id in ids {
             if self.stopped.contains(&store_id) {
                 continue;
@@ -189,7 +190,7 @@ impl Cluster {
         match result {
             Err(error) => format!("{error}\n"),
             Ok((_, command)) => {
-                self.regions.insert(id, region);
+                self.regions.insert(id.get(), region);
                 self.send(command)
             }
         }
@@ -258,12 +259,17 @@ impl Cluster {
             "drain" => return self.change_store(StoreChange::Drain, args),
             "resume" => return self.change_store(StoreChange::Resume, args),
             "obstacle" => {
-                let store = self.core.cluster.stores.get(number(args)?).ok_or("no such store")?;
+                let store = self
+                    .core
+                    .cluster
+                    .stores
+                    .get(StoreId::new(number(args)?))
+                    .ok_or("no such store")?;
                 let obstacle = self.core.obstacle(store, self.now);
                 return Ok(format!("{}\n", obstacle.as_deref().unwrap_or("none")));
             }
             "scatter" => {
-                let command = self.core.scatter(number(args)?, None, self.now)?;
+                let command = self.core.scatter(RegionId::new(number(args)?), None, self.now)?;
                 return Ok(self.send(command));
             }
             "restart" => self.restart(args.next_pos() == Some("blank")),
@@ -273,7 +279,7 @@ impl Cluster {
     }
 
     fn change_store(&mut self, change: StoreChange, args: &mut ArgumentConsumer<'_>) -> Output {
-        match self.core.cluster.changed_store(number(args)?, change, self.now) {
+        match self.core.cluster.changed_store(StoreId::new(number(args)?), change, self.now) {
             Ok(record) => {
                 self.core.cluster.stores.put(record, self.now);
                 Ok(String::new())
@@ -327,7 +333,8 @@ impl Cluster {
     fn print(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Output {
         let mut output = String::new();
         match name {
-            "operator" => match self.core.controller.status(number(args)?, self.now) {
+            "operator" => match self.core.controller.status(RegionId::new(number(args)?), self.now)
+            {
                 Some((operator, status)) => writeln!(output, "{status:?}: {operator}")?,
                 None => writeln!(output, "none")?,
             },
@@ -341,7 +348,7 @@ impl Cluster {
                 for region in self.core.cluster.regions.scan(b"", b"") {
                     let id = region.id();
                     let leader = region.leader_store();
-                    let stores: Vec<u64> = region.stores().collect();
+                    let stores: Vec<u64> = region.stores().map(StoreId::get).collect();
                     let keys = (&region.meta.start_key, &region.meta.end_key);
                     let RegionEpoch { conf_ver, version } = region.epoch();
                     writeln!(
@@ -404,7 +411,7 @@ fn changed(
     }
     region.pending = match args.take_key("pending") {
         Some(list) => {
-            let on = |store: u64| region.peer_on(store).copied();
+            let on = |store: u64| region.peer_on(StoreId::new(store)).copied();
             stores_of(list)?.into_iter().filter_map(on).collect()
         }
         None => Vec::new(),

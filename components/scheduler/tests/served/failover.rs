@@ -167,7 +167,8 @@ async fn dead_etcd_member_fails_only_the_first_request() {
     let connector = Security::default().connector_to_etcd();
     let endpoints = Endpoints::new(&[dead, live.url.clone()], &connector, None).unwrap();
     let ask = || {
-        let request = RangeRequest { key: Bytes::from_static(b"k"), ..RangeRequest::default() };
+        let request =
+            RangeRequest { key: Bytes::from_static(b"/tidb/k"), ..RangeRequest::default() };
         let mut kv = KvClient::new(endpoints.clone());
         async move { kv.range(request).await }
     };

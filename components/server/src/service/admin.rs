@@ -244,7 +244,7 @@ impl TinyKvExt for Service {
         match raftstore::state::region_state(&*self.store()?.kv, id) {
             Ok(Some(state)) => (response.region, response.peer_state) = (state.region, state.state),
             Ok(None) => {
-                let error = RegionError::NotFound { region: id.get() };
+                let error = RegionError::NotFound { region: id };
                 response.region_error = Some(Box::new(region_error(&error)));
             }
             Err(error) => return Err(data_loss(&error)),
@@ -258,11 +258,11 @@ impl TinyKvExt for Service {
         if let Some(status) = self.peer_status(id).await? {
             let mut state = raft_state(status);
             if with_messages {
-                state.sent = self.store()?.record.after(region_id, messages_after);
+                state.sent = self.store()?.record.after(RegionId::new(region_id), messages_after);
             }
             return Ok(Response::new(state));
         }
-        let error = RegionError::NotFound { region: id.get() };
+        let error = RegionError::NotFound { region: id };
         let region_error = Some(Box::new(region_error(&error)));
         Ok(Response::new(RaftStateResponse { region_error, ..RaftStateResponse::default() }))
     }
@@ -295,7 +295,9 @@ impl TinyKvExt for Service {
     ) -> RpcResult<ListLockFreeResponse> {
         let router = self.store()?.router.clone();
         let start = request.into_inner().start_id;
-        let page = tokio::task::spawn_blocking(move || storage::list_lock_free(&router, start));
+        let page = tokio::task::spawn_blocking(move || {
+            storage::list_lock_free(&router, RegionId::new(start))
+        });
         Ok(Response::new(page.await.unwrap_or_default()))
     }
 

@@ -28,8 +28,9 @@ impl Service {
     ) -> Result<SplitRegionResponse, RequestError> {
         let mut context = context(request.context);
         let mut keys = request.split_keys;
-        let delegate = self.store()?.router.delegate(RegionId::new(context.region_id));
-        let delegate = delegate.ok_or(RegionError::NotFound { region: context.region_id })?;
+        let region = RegionId::new(context.region_id);
+        let delegate =
+            self.store()?.router.delegate(region).ok_or(RegionError::NotFound { region })?;
         if !request.split_key.is_empty() {
             keys.push(request.split_key);
         }

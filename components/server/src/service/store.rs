@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::Engine;
 use prost::Message as _;
+use proto::RegionId;
 use proto::raft_serverpb::{DiskUsage, Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
 use raftstore::snapshot::{Incoming, SnapGuard, SnapKey, SnapManager};
 use raftstore::{Router, SchedulerClient, SnapshotAccepted};
@@ -149,7 +150,7 @@ impl StoreHandle {
         let message = first.ok_or_else(|| snapshot_rejected("it begins without its message"))?;
         let snapshot = message.message.as_ref().and_then(|inner| inner.snapshot.as_ref());
         let snapshot = snapshot.ok_or_else(|| snapshot_rejected("its message carries none"))?;
-        let key = SnapKey::of(snapshot, message.region_id);
+        let key = SnapKey::of(snapshot, RegionId::new(message.region_id));
         let data = RaftSnapshotData::decode(snapshot.data.clone())
             .map_err(|error| snapshot_rejected(&error.to_string()))?;
 

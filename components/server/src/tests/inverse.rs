@@ -1,5 +1,7 @@
 //! Checks that the client understands every error of the server: its table is the inverse of `respond.rs`.
 
+use proto::{RegionId, StoreId};
+
 use super::reported;
 use crate::respond::{deadline_exceeded, failure, key_error, region_error, unknown_request};
 use bytes::Bytes;
@@ -21,18 +23,27 @@ fn every_region_error_has_its_failure_and_outcome() {
     let regions = vec![Region { id: 3, ..Region::default() }];
     let cases = [
         (
-            RegionError::NotLeader { region: 3, leader: Some(leader) },
+            RegionError::NotLeader { region: RegionId::new(3), leader: Some(leader) },
             Failure::NotLeader { leader: Some(leader) },
             Outcome::NotDone,
         ),
         (
-            RegionError::NotLeader { region: 3, leader: None },
+            RegionError::NotLeader { region: RegionId::new(3), leader: None },
             Failure::NotLeader { leader: None },
             Outcome::NotDone,
         ),
-        (RegionError::NotFound { region: 3 }, Failure::RegionNotFound, Outcome::NotDone),
         (
-            RegionError::KeyNotInRegion { key: key(), region: 3, start: key(), end: key() },
+            RegionError::NotFound { region: RegionId::new(3) },
+            Failure::RegionNotFound,
+            Outcome::NotDone,
+        ),
+        (
+            RegionError::KeyNotInRegion {
+                key: key(),
+                region: RegionId::new(3),
+                start: key(),
+                end: key(),
+            },
             Failure::KeyNotInRegion,
             Outcome::NotDone,
         ),
@@ -43,7 +54,7 @@ fn every_region_error_has_its_failure_and_outcome() {
         ),
         (RegionError::StaleCommand, Failure::StaleCommand, Outcome::Unknown),
         (
-            RegionError::StoreNotMatch { asked: 1, actual: 2 },
+            RegionError::StoreNotMatch { asked: StoreId::new(1), actual: StoreId::new(2) },
             Failure::StoreNotMatch,
             Outcome::NotDone,
         ),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::raft_serverpb::RaftMessage;
 use proto::tinykvext::BatchRaftMessage;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
-use proto::{RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId};
 use raftstore::Unsent;
 use slog::{debug, info};
 use tokio::runtime::Handle;
@@ -122,7 +122,7 @@ impl Task {
             self.shared.metrics.messages_dropped.inc();
             let region = RegionId::new(message.region_id);
             if let Some(router) = self.shared.router() {
-                router.unreachable(region, message.to_peer.unwrap_or_default().id);
+                router.unreachable(region, PeerId::new(message.to_peer.unwrap_or_default().id));
             }
         }
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use proto::RegionId;
 use proto::raft_serverpb::RaftMessage;
 use proto::tinykvext::SentMessage;
 use util::clock::{Clock, SystemClock};
@@ -25,7 +26,7 @@ const ASKED_MAX: Duration = Duration::from_secs(5);
 pub struct Record {
     /// Whether any region is watched.
     is_on: AtomicBool,
-    regions: Mutex<BTreeMap<u64, Recorded>>,
+    regions: Mutex<BTreeMap<RegionId, Recorded>>,
 }
 
 /// The latest messages of a region.
@@ -50,7 +51,7 @@ impl Record {
         let now = clock.now();
         regions.retain(|_, region| now.since(region.asked) <= ASKED_MAX);
         self.is_on.store(!regions.is_empty(), Relaxed);
-        let Some(region) = regions.get_mut(&message.region_id) else { return };
+        let Some(region) = regions.get_mut(&RegionId::new(message.region_id)) else { return };
         let Some(inner) = &message.message else { return };
         region.last += 1;
         region.messages.push_back(SentMessage {
@@ -70,11 +71,11 @@ impl Record {
     }
 
     /// Returns the messages of a region after the one with this number, and records the next ones.
-    pub(crate) fn after(&self, region: u64, number: u64) -> Vec<SentMessage> {
+    pub(crate) fn after(&self, region: RegionId, number: u64) -> Vec<SentMessage> {
         self.after_at(&SystemClock, region, number)
     }
 
-    fn after_at(&self, clock: &dyn Clock, region: u64, number: u64) -> Vec<SentMessage> {
+    fn after_at(&self, clock: &dyn Clock, region: RegionId, number: u64) -> Vec<SentMessage> {
         let mut regions = self.regions();
         let asked = clock.now();
         if regions.len() >= REGIONS_MAX && !regions.contains_key(&region) {
@@ -89,7 +90,7 @@ impl Record {
         region.messages.iter().filter(|message| message.number > known).copied().collect()
     }
 
-    fn regions(&self) -> MutexGuard<'_, BTreeMap<u64, Recorded>> {
+    fn regions(&self) -> MutexGuard<'_, BTreeMap<RegionId, Recorded>> {
         self.regions.lock()
     }
 }
@@ -117,16 +118,23 @@ mod tests {
             messages.iter().map(|message| message.number).collect::<Vec<u64>>()
         };
         send(2);
-        assert!(numbers(2, 0).is_empty());
+        assert!(numbers(RegionId::new(2), 0).is_empty());
         send(2);
         send(8);
         send(2);
-        assert_eq!([numbers(2, 0), numbers(2, 1), numbers(2, 2)], [vec![1, 2], vec![2], vec![]]);
-        assert_eq!(numbers(2, 99), [1, 2], "a number from before a restart");
+        assert_eq!(
+            [
+                numbers(RegionId::new(2), 0),
+                numbers(RegionId::new(2), 1),
+                numbers(RegionId::new(2), 2)
+            ],
+            [vec![1, 2], vec![2], vec![]]
+        );
+        assert_eq!(numbers(RegionId::new(2), 99), [1, 2], "a number from before a restart");
         for _ in 0..MESSAGES_MAX {
             send(2);
         }
-        assert_eq!(numbers(2, 0).len(), MESSAGES_MAX);
+        assert_eq!(numbers(RegionId::new(2), 0).len(), MESSAGES_MAX);
 
         clock.advance(ASKED_MAX + Duration::from_millis(1));
         send(2);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData, SnapshotChunk};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use proto::{RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId};
 use raftstore::Router;
 use raftstore::snapshot::{CHUNK_BYTES, Outgoing, SnapKey};
 use slog::{info, warn};
@@ -38,9 +38,9 @@ pub(super) async fn send(
     let to = message.to_peer.unwrap_or_default().id;
     let snapshot = message.message.as_ref().and_then(|inner| inner.snapshot.as_ref());
     let Some(snapshot) = snapshot else { return };
-    let key = SnapKey::of(snapshot, message.region_id);
+    let key = SnapKey::of(snapshot, RegionId::new(message.region_id));
     let data = RaftSnapshotData::decode(snapshot.data.clone()).unwrap_or_default();
-    let progress = || router.snapshot_progress(region, to);
+    let progress = || router.snapshot_progress(region, PeerId::new(to));
     let sending = send_files(&shared, store, message, key, data, progress);
     let sent = tokio::time::timeout(SEND_TIMEOUT, sending).await;
     let sent = sent.unwrap_or(Err(TransportError::Timeout(SEND_TIMEOUT)));
@@ -52,7 +52,7 @@ pub(super) async fn send(
         Err(error) => warn!(shared.log, "a snapshot was not sent";
             "region" => region.get(), "to" => store.get(), "error" => %error),
     }
-    router.snapshot_sent(region, to, key, sent.is_ok());
+    router.snapshot_sent(region, PeerId::new(to), key, sent.is_ok());
 }
 
 async fn send_files(

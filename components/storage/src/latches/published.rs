@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use proto::RegionId;
 
 use super::Latches;
 
@@ -26,7 +27,7 @@ pub enum Keys<'a> {
 /// A one-phase commit in progress.
 #[derive(Debug)]
 pub(super) struct Published {
-    region: u64,
+    region: RegionId,
     start_ts: u64,
     readers: BTreeMap<u64, Waker>,
 }
@@ -39,7 +40,7 @@ impl Published {
 
 impl Latches {
     /// Publishes all latches of the command that holds the latch of `key`.
-    pub(crate) fn publish(&self, key: &[u8], region: u64, start_ts: u64) {
+    pub(crate) fn publish(&self, key: &[u8], region: RegionId, start_ts: u64) {
         let mut queues = self.lock();
         let command = queues.by_key[key][0];
         queues.published.insert(command, Published { region, start_ts, readers: BTreeMap::new() });
@@ -47,7 +48,12 @@ impl Latches {
 
     /// Returns the commits in progress that a read at `version` may have to see, if there are any. Those that are
     /// published later get a later timestamp, so a reader waits only once.
-    pub(crate) fn commits(&self, region: u64, keys: Keys<'_>, version: u64) -> Option<Commits<'_>> {
+    pub(crate) fn commits(
+        &self,
+        region: RegionId,
+        keys: Keys<'_>,
+        version: u64,
+    ) -> Option<Commits<'_>> {
         let mut queues = self.lock();
         let matters = |commit: &Published| commit.region == region && commit.start_ts <= version;
         let mut commands = Vec::new();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Cf, Engine, Layout, Memory, Op, WriteBatch};
+use proto::RegionId;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Region, RegionEpoch};
 use raftstore::RegionSnapshot;
@@ -137,7 +138,10 @@ fn a_key_outside_of_the_region_is_rejected_by_every_command() {
         ];
         for (number, result) in results.into_iter().enumerate() {
             let Err(Error::Region(error)) = result else { panic!("{number}: {result:?}") };
-            assert!(matches!(*error, RegionError::KeyNotInRegion { region: 2, .. }), "{error}");
+            assert!(
+                matches!(*error, RegionError::KeyNotInRegion { region, .. } if region.get() == 2),
+                "{error}"
+            );
         }
     }
     assert!(scan(&kv, BOUNDARY, Direction::Forward).unwrap().is_empty(), "nothing was written");

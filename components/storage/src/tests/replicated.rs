@@ -59,7 +59,7 @@ impl SchedulerClient for NoCluster {
     fn region_heartbeat(&self, _heartbeat: RegionHeartbeat) -> Result<(), SchedulerError> {
         Ok(())
     }
-    fn ask_split(&self, _region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError> {
+    fn ask_split(&self, _region: &Region) -> Result<(RegionId, Vec<PeerId>), SchedulerError> {
         Err(SchedulerError("there is no scheduler".to_owned()))
     }
     fn region_at(&self, _key: &[u8]) -> Result<Option<Region>, SchedulerError> {
@@ -224,7 +224,7 @@ fn an_unknown_region_and_an_old_epoch_have_their_own_errors() {
     let Err(Error::Region(error)) = subject.wait(subject.storage.snapshot(&elsewhere)) else {
         panic!("expected an error for the unknown region 77")
     };
-    assert_eq!(*error, RegionError::NotFound { region: 77 });
+    assert_eq!(*error, RegionError::NotFound { region: RegionId::new(77) });
 
     let mut old = subject.region.clone();
     old.region_epoch = Some(proto::metapb::RegionEpoch { conf_ver: 1, version: 9 });

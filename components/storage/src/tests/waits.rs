@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use proto::RegionId;
 use proto::kvrpcpb::Context;
 use proto::tinykvext::WaitFor;
 use util::mark::hits;
@@ -214,8 +215,8 @@ impl Wrapper for Changing {
 fn region_errors_reach_waiters_within_a_tick() {
     for change in [
         RegionError::EpochNotMatch { regions: Vec::new() },
-        RegionError::NotFound { region: 1 },
-        RegionError::NotLeader { region: 1, leader: None },
+        RegionError::NotFound { region: RegionId::new(1) },
+        RegionError::NotLeader { region: RegionId::new(1), leader: None },
     ] {
         let region = Arc::new(Changing(Standalone::in_memory(), Mutex::default()));
         let kv = Kv::new(Arc::clone(&region) as _, Limits::default());

@@ -16,6 +16,7 @@
 //! timestamps are then no longer unique.
 
 use engine::WriteBatch;
+use proto::RegionId;
 
 use super::prewrite::Checked;
 use super::{Command, KEYS_PER_YIELD, Latches, Locking, Outcome, Prewrite};
@@ -72,7 +73,7 @@ pub(crate) struct FullPrewrite {
 /// What a store needs for a one-phase commit.
 #[derive(Clone, Copy)]
 pub(crate) struct Committer<'a> {
-    pub(crate) region: u64,
+    pub(crate) region: RegionId,
     pub(crate) latches: &'a Latches,
     pub(crate) timestamps: Option<&'a dyn Timestamps>,
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::StoreId;
 use proto::kvrpcpb::{LockInfo, ResolveLockRequest};
 use proto::metapb::Region;
 use proto::tikvpb::{CheckTxnStatusRequest, CheckTxnStatusResponse, ScanLockRequest};
@@ -29,7 +30,7 @@ const OPERATION: &str = "resolve old locks";
 impl Admin {
     /// Returns the replicas of a store that have applied their whole log and have no lock, ordered by region id. The
     /// list ends early if the store does not respond.
-    pub async fn list_lock_free(&self, store: u64) -> Vec<LockFreeReplica> {
+    pub async fn list_lock_free(&self, store: StoreId) -> Vec<LockFreeReplica> {
         let mut replicas = Vec::new();
         let mut start_id = 0;
         loop {

@@ -23,6 +23,7 @@ use proto::tinykvext::{
     RaftStateResponse, RegionStateRequest, RegionStateResponse, StoreLoadRequest,
     StoreLoadResponse, TransferLeaderRequest,
 };
+use proto::{RegionId, StoreId};
 
 use crate::backoff::Reason;
 use crate::error::{Attempts, Cause, Error, Result};
@@ -86,10 +87,12 @@ impl Admin {
                 // time to time.
                 for _ in 0..CHECKS {
                     self.requests.pause(operation, Reason::Region).await?;
-                    match self.try_region_state(to.store_id, region.id).await {
+                    match self.try_region_state(to.on_store(), RegionId::new(region.id)).await {
                         Ok(state) if state.leader == Some(to) => return Ok(()),
-                        Ok(_) => operation.record_failure(at(to.store_id), &"it does not lead yet"),
-                        Err(failure) => operation.record_failure(at(to.store_id), &failure),
+                        Ok(_) => {
+                            operation.record_failure(at(to.on_store()), &"it does not lead yet")
+                        }
+                        Err(failure) => operation.record_failure(at(to.on_store()), &failure),
                     }
                 }
             }
@@ -101,12 +104,14 @@ impl Admin {
     /// learner until it has the data.
     pub async fn add_peer(&self, region: &Region, peer: Peer) -> Result<Region> {
         let id = peer.store_id;
-        let store = self.requests.environment.scheduler.store(id).await?;
+        let store = self.requests.environment.scheduler.store(StoreId::new(id)).await?;
         let obstacle = match store.map(|store| store.state()) {
             None => Some("does not exist"),
             Some(StoreState::Tombstone) => Some("has been removed"),
             Some(StoreState::Offline) => Some("is being removed"),
-            Some(StoreState::Up) => (!self.responds(id).await).then_some("does not respond"),
+            Some(StoreState::Up) => {
+                (!self.responds(StoreId::new(id)).await).then_some("does not respond")
+            }
         };
         if let Some(obstacle) = obstacle {
             let why = format!("store {id} {obstacle}; choose a store that is up");
@@ -170,7 +175,7 @@ impl Admin {
     pub async fn hash_replicas(
         &self,
         start: &[u8],
-        unresponsive: &mut BTreeSet<u64>,
+        unresponsive: &mut BTreeSet<StoreId>,
     ) -> Result<Hashed> {
         let hash = async |operation: &mut Operation| {
             let request = ComputeHashRequest { context: None };
@@ -187,14 +192,15 @@ impl Admin {
                 let mut is_complete = true;
                 for (peer, hash) in replicas.iter_mut().filter(|(_, hash)| hash.is_none()) {
                     let store = peer.store_id;
-                    if unresponsive.contains(&store) || lacking.contains(&store) {
+                    if unresponsive.contains(&StoreId::new(store)) || lacking.contains(&store) {
                         continue;
                     }
-                    match self.try_region_state(store, region.id).await {
+                    match self.try_region_state(StoreId::new(store), RegionId::new(region.id)).await
+                    {
                         Ok(state) if state.hash_index == index => *hash = Some(state.hash),
                         Ok(_) | Err(Failure::Busy(_)) => is_complete = false,
                         Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
-                        Err(_) => drop(unresponsive.insert(store)),
+                        Err(_) => drop(unresponsive.insert(StoreId::new(store))),
                     }
                 }
                 if is_complete || self.requests.clock.now() > until {
@@ -208,41 +214,51 @@ impl Admin {
 
     /// Returns the state of a region on one store. Does not retry, because callers also use it to detect an
     /// unresponsive store.
-    pub async fn region_state(&self, store: u64, region: u64) -> Result<RegionStateResponse> {
+    pub async fn region_state(
+        &self,
+        store: StoreId,
+        region: RegionId,
+    ) -> Result<RegionStateResponse> {
         let state = self.try_region_state(store, region).await;
         state.map_err(|failure| error("get the region state", at(store), &failure))
     }
 
     /// Returns whether a store responds, even with an error. The client tries only once.
-    pub async fn responds(&self, store: u64) -> bool {
-        match self.try_region_state(store, NO_REGION).await {
+    pub async fn responds(&self, store: StoreId) -> bool {
+        match self.try_region_state(store, RegionId::new(NO_REGION)).await {
             Err(Failure::Unreachable(_) | Failure::NoResponse(_) | Failure::NotLocated(_)) => false,
             Ok(_) | Err(_) => true,
         }
     }
 
     /// Returns the Raft state of a region on one store. The client tries only once.
-    pub async fn raft_state(&self, store: u64, region: u64) -> Result<RaftStateResponse> {
-        self.ask_raft_state(store, RaftStateRequest { region_id: region, ..Default::default() })
-            .await
+    pub async fn raft_state(&self, store: StoreId, region: RegionId) -> Result<RaftStateResponse> {
+        self.ask_raft_state(
+            store,
+            RaftStateRequest { region_id: region.get(), ..Default::default() },
+        )
+        .await
     }
 
     /// Like [`raft_state`](Self::raft_state), and also returns the sent Raft messages with sequence numbers above
     /// `after`. The store starts recording messages at the first such request.
     pub async fn raft_messages(
         &self,
-        store: u64,
-        region: u64,
+        store: StoreId,
+        region: RegionId,
         after: u64,
     ) -> Result<RaftStateResponse> {
-        let request =
-            RaftStateRequest { region_id: region, with_messages: true, messages_after: after };
+        let request = RaftStateRequest {
+            region_id: region.get(),
+            with_messages: true,
+            messages_after: after,
+        };
         self.ask_raft_state(store, request).await
     }
 
     async fn ask_raft_state(
         &self,
-        store: u64,
+        store: StoreId,
         request: RaftStateRequest,
     ) -> Result<RaftStateResponse> {
         let ask = self
@@ -257,7 +273,7 @@ impl Admin {
     }
 
     /// Returns how many reads and writes a store has executed since it started. The client tries only once.
-    pub async fn store_load(&self, store: u64) -> Result<StoreLoadResponse> {
+    pub async fn store_load(&self, store: StoreId) -> Result<StoreLoadResponse> {
         let ask = self.requests.environment.call_store(store, |mut stub| async move {
             stub.ext.store_load(StoreLoadRequest {}).await
         });
@@ -266,10 +282,10 @@ impl Admin {
 
     async fn try_region_state(
         &self,
-        store: u64,
-        region: u64,
+        store: StoreId,
+        region: RegionId,
     ) -> Result<RegionStateResponse, Failure> {
-        let request = RegionStateRequest { region_id: region };
+        let request = RegionStateRequest { region_id: region.get() };
         let mut state = self
             .requests
             .environment
@@ -299,7 +315,7 @@ const NO_REGION: u64 = 0;
 /// How many times the client checks for the new leader before it sends the command again.
 const CHECKS: u32 = 8;
 
-fn at(store: u64) -> String {
+fn at(store: StoreId) -> String {
     format!("store {store}")
 }
 

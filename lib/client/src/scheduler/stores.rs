@@ -6,6 +6,7 @@ use proto::tinykvext::{
     MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse, StoreChange,
     StoreStatus,
 };
+use proto::{RegionId, StoreId};
 
 use super::{HasHeader, SchedulerClient};
 use crate::error::{Cause, Result};
@@ -37,13 +38,13 @@ impl HasHeader for MergeRegionResponse {
 impl SchedulerClient {
     /// Returns what the scheduler knows of all stores, including removed ones.
     pub async fn store_statuses(&self) -> Result<Vec<StoreStatus>> {
-        Ok(self.list_stores(0).await?.stores)
+        Ok(self.list_stores(StoreId::new(0)).await?.stores)
     }
 
     /// Returns the status of a store, including what blocks removing or stopping it.
-    pub async fn store_status(&self, id: u64) -> Result<Option<StoreStatus>> {
+    pub async fn store_status(&self, id: StoreId) -> Result<Option<StoreStatus>> {
         // Zero stands for all stores.
-        if id == 0 {
+        if id == StoreId::new(0) {
             return Ok(None);
         }
         match self.list_stores(id).await {
@@ -54,39 +55,43 @@ impl SchedulerClient {
     }
 
     /// Changes the state of a store. The scheduler rejects a change that could cost a region its quorum.
-    pub async fn change_store(&self, id: u64, change: StoreChange) -> Result<()> {
+    pub async fn change_store(&self, id: StoreId, change: StoreChange) -> Result<()> {
         let changed = self.call_leader("change a store", |mut leader| async move {
             let header = leader.header;
             let change = change.into();
-            let request = ChangeStoreRequest { header, store_id: id, change };
+            let request = ChangeStoreRequest { header, store_id: id.get(), change };
             leader.extension.change_store(request).await
         });
         changed.await.map(drop)
     }
 
     /// Starts to move a peer of a region from one store to another. [`operator`](Self::operator) shows the progress.
-    pub async fn move_peer(&self, region: u64, from: u64, to: u64) -> Result<()> {
+    pub async fn move_peer(&self, region: RegionId, from: StoreId, to: StoreId) -> Result<()> {
         let moved = self.call_leader("move a peer", |mut leader| async move {
             let header = leader.header;
-            let request =
-                MovePeerRequest { header, region_id: region, from_store: from, to_store: to };
+            let request = MovePeerRequest {
+                header,
+                region_id: region.get(),
+                from_store: from.get(),
+                to_store: to.get(),
+            };
             leader.extension.move_peer(request).await
         });
         moved.await.map(drop)
     }
 
     /// Starts to merge a region into its left neighbour. [`operator`](Self::operator) shows the progress.
-    pub async fn merge_region(&self, region: u64) -> Result<()> {
+    pub async fn merge_region(&self, region: RegionId) -> Result<()> {
         let started = self.call_leader("merge a region", |mut leader| async move {
-            let request = MergeRegionRequest { header: leader.header, region_id: region };
+            let request = MergeRegionRequest { header: leader.header, region_id: region.get() };
             leader.extension.merge_region(request).await
         });
         started.await.map(drop)
     }
 
-    async fn list_stores(&self, id: u64) -> Result<ListStoresResponse> {
+    async fn list_stores(&self, id: StoreId) -> Result<ListStoresResponse> {
         let asked = self.call_leader("look up stores", |mut leader| async move {
-            let request = ListStoresRequest { header: leader.header, store_id: id };
+            let request = ListStoresRequest { header: leader.header, store_id: id.get() };
             leader.extension.list_stores(request).await
         });
         asked.await

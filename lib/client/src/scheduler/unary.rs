@@ -12,6 +12,7 @@ use proto::schedulerpb::{
     ScatterRegionRequest, ScatterRegionResponse, StoreHeartbeatRequest, StoreHeartbeatResponse,
     StoreStats, UpdateGcSafePointRequest, UpdateGcSafePointResponse,
 };
+use proto::{PeerId, RegionId, StoreId};
 
 use super::{HasHeader, RegionAndLeader, SchedulerClient};
 use crate::error::{Cause, Error, Result};
@@ -90,7 +91,7 @@ impl SchedulerClient {
         match asked.await {
             Ok(_) => Ok(true),
             Err(error) if *error.cause() == Cause::AlreadyBootstrapped => {
-                Ok(self.store(store.id).await?.is_some())
+                Ok(self.store(StoreId::new(store.id)).await?.is_some())
             }
             Err(error) => Err(error),
         }
@@ -147,8 +148,9 @@ impl SchedulerClient {
     }
 
     /// Returns a store by its id.
-    pub async fn store(&self, id: u64) -> Result<Option<Store>> {
-        let asked = call!(self, "look up a store", get_store, GetStoreRequest { store_id: id });
+    pub async fn store(&self, id: StoreId) -> Result<Option<Store>> {
+        let asked =
+            call!(self, "look up a store", get_store, GetStoreRequest { store_id: id.get() });
         match asked.await {
             Ok(response) => Ok(response.store),
             Err(error) if is_not_found(&error) => Ok(None),
@@ -202,9 +204,13 @@ impl SchedulerClient {
     }
 
     /// Returns a region by its id.
-    pub async fn region_by_id(&self, id: u64) -> Result<Option<RegionAndLeader>> {
-        let request =
-            call!(self, "find a region", get_region_by_id, GetRegionByIdRequest { region_id: id });
+    pub async fn region_by_id(&self, id: RegionId) -> Result<Option<RegionAndLeader>> {
+        let request = call!(
+            self,
+            "find a region",
+            get_region_by_id,
+            GetRegionByIdRequest { region_id: id.get() }
+        );
         found(request.await)
     }
 
@@ -239,33 +245,39 @@ impl SchedulerClient {
     }
 
     /// Returns the ids for the right part of a split: one for the region, and one for each peer.
-    pub async fn ask_split(&self, region: &Region) -> Result<(u64, Vec<u64>)> {
+    pub async fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>)> {
         const NAME: &str = "allocate ids for a split";
         let asked = call!(self, NAME, ask_split, AskSplitRequest { region: Some(region.clone()) });
         let response = asked.await?;
         if response.new_region_id == 0 || response.new_peer_ids.len() != region.peers.len() {
             return Err(malformed(NAME, "the number of ids is wrong"));
         }
-        Ok((response.new_region_id, response.new_peer_ids))
+        Ok((
+            RegionId::new(response.new_region_id),
+            response.new_peer_ids.into_iter().map(PeerId::new).collect(),
+        ))
     }
 
     /// Moves the peers of a region to other stores.
-    pub async fn scatter_region(&self, id: u64) -> Result<()> {
+    pub async fn scatter_region(&self, id: RegionId) -> Result<()> {
         let asked = self.call("scatter a region", |mut stub, header| {
-            let request =
-                ScatterRegionRequest { header, region_id: id, ..ScatterRegionRequest::default() };
+            let request = ScatterRegionRequest {
+                header,
+                region_id: id.get(),
+                ..ScatterRegionRequest::default()
+            };
             async move { stub.scatter_region(request).await }
         });
         asked.await.map(drop)
     }
 
     /// Returns the current or the last operator of a region.
-    pub async fn operator(&self, region: u64) -> Result<Option<GetOperatorResponse>> {
+    pub async fn operator(&self, region: RegionId) -> Result<Option<GetOperatorResponse>> {
         let asked = call!(
             self,
             "look up an operator",
             get_operator,
-            GetOperatorRequest { region_id: region }
+            GetOperatorRequest { region_id: region.get() }
         );
         match asked.await {
             Ok(response) => Ok(Some(response)),

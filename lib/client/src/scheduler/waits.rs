@@ -1,5 +1,6 @@
 //! The RPC that stores use for distributed deadlock detection.
 
+use proto::StoreId;
 use proto::schedulerpb::ResponseHeader;
 use proto::tinykvext::{ExchangeWaitsRequest, ExchangeWaitsResponse, WaitFor};
 
@@ -14,10 +15,17 @@ impl HasHeader for ExchangeWaitsResponse {
 
 impl SchedulerClient {
     /// Reports the wait-for edges of a store, and returns those of the other stores.
-    pub async fn exchange_waits(&self, store_id: u64, waits: &[WaitFor]) -> Result<Vec<WaitFor>> {
+    pub async fn exchange_waits(
+        &self,
+        store_id: StoreId,
+        waits: &[WaitFor],
+    ) -> Result<Vec<WaitFor>> {
         let sent = self.call_leader("look for deadlocks", |mut leader| async move {
-            let request =
-                ExchangeWaitsRequest { header: leader.header, store_id, waits: waits.to_vec() };
+            let request = ExchangeWaitsRequest {
+                header: leader.header,
+                store_id: store_id.get(),
+                waits: waits.to_vec(),
+            };
             leader.extension.exchange_waits(request).await
         });
         Ok(sent.await?.waits)

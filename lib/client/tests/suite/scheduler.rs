@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, StoreStats};
+use proto::{RegionId, StoreId};
 use tinykv_client::error::Cause;
 use tinykv_client::{Config, SchedulerClient, Timestamp};
 use util::Rng;
@@ -67,11 +68,11 @@ async fn stores_regions_and_the_safe_point_are_stored() {
     assert!(client.bootstrap(&store(1)).await.unwrap());
     client.put_store(&store(2)).await.unwrap();
     assert_eq!(client.stores(false).await.unwrap(), vec![store(1), store(2)]);
-    assert_eq!(client.store(2).await.unwrap(), Some(store(2)));
-    assert_eq!(client.store(9).await.unwrap(), None);
+    assert_eq!(client.store(StoreId::new(2)).await.unwrap(), Some(store(2)));
+    assert_eq!(client.store(StoreId::new(9)).await.unwrap(), None);
     let stats = StoreStats { store_id: 1, capacity: 100, available: 50, ..StoreStats::default() };
     client.store_heartbeat(&stats).await.unwrap();
-    let found = client.store_status(1).await.unwrap().unwrap();
+    let found = client.store_status(StoreId::new(1)).await.unwrap().unwrap();
     assert_eq!(found.stats.unwrap().available, 50);
 
     let heartbeats = client.region_heartbeats(|_| {});
@@ -85,16 +86,16 @@ async fn stores_regions_and_the_safe_point_are_stored() {
     assert_eq!((&found.region, found.leader), (&right, Some(right.peers[0])));
     let before = client.prev_region(b"z").await.unwrap().unwrap();
     assert_eq!(before.region, left);
-    assert_eq!(client.region_by_id(3).await.unwrap().unwrap().region, right);
-    assert_eq!(client.region_by_id(99).await.unwrap(), None);
+    assert_eq!(client.region_by_id(RegionId::new(3)).await.unwrap().unwrap().region, right);
+    assert_eq!(client.region_by_id(RegionId::new(99)).await.unwrap(), None);
     let all = client.scan_regions(b"", b"", 0).await.unwrap();
     assert_eq!(all.iter().map(|found| found.region.id).collect::<Vec<_>>(), [2, 3]);
     assert_eq!(client.scan_regions(b"a", b"", 1).await.unwrap().len(), 1);
     assert!(client.scan_regions(b"b", b"a", 1).await.is_err_and(|error| !error.is_retryable()));
 
     let (id, peers) = client.ask_split(&right).await.unwrap();
-    assert!(id > 0 && peers.len() == 1);
-    assert_eq!(client.operator(99).await.unwrap(), None);
+    assert!(id > RegionId::new(0) && peers.len() == 1);
+    assert_eq!(client.operator(RegionId::new(99)).await.unwrap(), None);
     assert_eq!(client.gc_safe_point().await.unwrap(), Timestamp::new(0));
     let raise = |number| client.update_gc_safe_point(Timestamp::new(number));
     assert_eq!(raise(100).await.unwrap(), Timestamp::new(100));
@@ -139,7 +140,7 @@ async fn a_broken_network_only_delays_calls_and_streams() {
     });
     heartbeats.report(report(region(2, "", ""))).unwrap();
     let first = client.timestamp().await.unwrap();
-    let known = || async { client.region_by_id(2).await.unwrap() };
+    let known = || async { client.region_by_id(RegionId::new(2)).await.unwrap() };
     eventually(known, Option::is_some).await;
 
     let target = scheduler.gate.close().expect("it was open");
@@ -153,7 +154,7 @@ async fn a_broken_network_only_delays_calls_and_streams() {
     let (second, id) = waiting.await.unwrap();
     assert!(second.unwrap() > first && id.unwrap() > 0);
     heartbeats.report(report(region(3, "", ""))).unwrap();
-    let known = || async { client.region_by_id(3).await.unwrap() };
+    let known = || async { client.region_by_id(RegionId::new(3)).await.unwrap() };
     eventually(known, Option::is_some).await;
 }
 

@@ -9,6 +9,7 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::post;
+use proto::{RegionId, StoreId};
 use serde::Deserialize;
 
 use super::feed::Feed;
@@ -16,22 +17,22 @@ use super::feed::Feed;
 /// The actions behind the console's buttons in a playground.
 pub trait Actions: Send + Sync + 'static {
     /// Runs an action on the process of a store, such as a kill.
-    fn run(&self, store: u64, action: Action) -> ActionFuture<'_>;
+    fn run(&self, store: StoreId, action: Action) -> ActionFuture<'_>;
 
     /// Returns the stores that are slow or partitioned because of such an action.
-    fn faults(&self) -> BTreeMap<u64, Fault>;
+    fn faults(&self) -> BTreeMap<StoreId, Fault>;
 
     /// Starts one more store.
     fn add_store(&self) -> ActionFuture<'_>;
 
     /// Splits a region in the middle.
-    fn split(&self, region: u64) -> ActionFuture<'_>;
+    fn split(&self, region: RegionId) -> ActionFuture<'_>;
 
     /// Transfers the leadership of a region to a store.
-    fn transfer_leader(&self, region: u64, store: u64) -> ActionFuture<'_>;
+    fn transfer_leader(&self, region: RegionId, store: StoreId) -> ActionFuture<'_>;
 
     /// Moves the replica of a region from one store to another.
-    fn move_replica(&self, region: u64, from: u64, to: u64) -> ActionFuture<'_>;
+    fn move_replica(&self, region: RegionId, from: StoreId, to: StoreId) -> ActionFuture<'_>;
 
     /// Starts or stops clients that write and read keys.
     fn change_load(&self, load: Load) -> ActionFuture<'_>;
@@ -113,7 +114,7 @@ pub(super) fn routes(feed: Arc<Feed>, actions: Arc<dyn Actions>) -> Router {
 
 async fn run(
     State(playground): Playground,
-    Path((store, action)): Path<(u64, Action)>,
+    Path((store, action)): Path<(StoreId, Action)>,
 ) -> ActionResult {
     act(playground, move |actions| actions.run(store, action)).await
 }
@@ -122,20 +123,20 @@ async fn add_store(State(playground): Playground) -> ActionResult {
     act(playground, |actions| actions.add_store()).await
 }
 
-async fn split(State(playground): Playground, Path(region): Path<u64>) -> ActionResult {
+async fn split(State(playground): Playground, Path(region): Path<RegionId>) -> ActionResult {
     act(playground, move |actions| actions.split(region)).await
 }
 
 async fn transfer_leader(
     State(playground): Playground,
-    Path((region, store)): Path<(u64, u64)>,
+    Path((region, store)): Path<(RegionId, StoreId)>,
 ) -> ActionResult {
     act(playground, move |actions| actions.transfer_leader(region, store)).await
 }
 
 async fn move_replica(
     State(playground): Playground,
-    Path((region, from, to)): Path<(u64, u64, u64)>,
+    Path((region, from, to)): Path<(RegionId, StoreId, StoreId)>,
 ) -> ActionResult {
     act(playground, move |actions| actions.move_replica(region, from, to)).await
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proto::{RegionId, StoreId};
+
 use super::cluster::{Cluster, Region, Store, StoreState};
 use super::words::list;
 
@@ -17,9 +19,9 @@ pub(super) fn changes(old: &Cluster, new: &Cluster) -> Vec<String> {
     if Arc::ptr_eq(&old.regions, &new.regions) {
         return found;
     }
-    let known: BTreeMap<u64, &Region> =
+    let known: BTreeMap<RegionId, &Region> =
         old.regions.iter().map(|region| (region.id, region)).collect();
-    let mut leaders: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+    let mut leaders: BTreeMap<StoreId, Vec<RegionId>> = BTreeMap::new();
     let mut added = Vec::new();
     for region in new.regions.iter() {
         let Some(before) = known.get(&region.id) else {
@@ -83,7 +85,8 @@ fn split(old: &[Region], new: &Region) -> String {
 /// A region was merged if it is gone and its left neighbour now extends to its end key. A region that is only gone
 /// has not sent a heartbeat since its split.
 fn merges(old: &[Region], new: &[Region]) -> Vec<String> {
-    let ends: BTreeMap<u64, &String> = new.iter().map(|region| (region.id, &region.end)).collect();
+    let ends: BTreeMap<RegionId, &String> =
+        new.iter().map(|region| (region.id, &region.end)).collect();
     let mut found = Vec::new();
     for run in old.chunk_by(|_, next| !ends.contains_key(&next.id)) {
         let target = run[0].id;
@@ -125,18 +128,22 @@ mod tests {
 
     fn region(id: u64, [start, end]: [&str; 2], stores: &[u64], leader: Option<u64>) -> Region {
         Region {
-            id,
+            id: RegionId::new(id),
             start: start.into(),
             end: end.into(),
-            stores: stores.into(),
-            leader,
+            stores: stores.iter().copied().map(StoreId::new).collect(),
+            leader: leader.map(StoreId::new),
             is_electing: leader.is_none(),
             ..Region::default()
         }
     }
 
     fn cluster(stores: &[(u64, StoreState)], regions: &[Region]) -> Cluster {
-        let store = |&(id, state): &(u64, StoreState)| Store { id, state, ..Store::default() };
+        let store = |&(id, state): &(u64, StoreState)| Store {
+            id: StoreId::new(id),
+            state,
+            ..Store::default()
+        };
         let stores = stores.iter().map(store).collect();
         let regions = Arc::new(regions.to_vec());
         Cluster { has_scheduler: true, stores, regions, ..Cluster::default() }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use proto::{RegionId, StoreId};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Region, Store, StoreState};
@@ -41,7 +42,7 @@ pub struct Problem {
 }
 
 /// Looks for one kind of problem. The second argument has the unavailable stores.
-type Check = fn(&Cluster, &[u64]) -> Option<Assessment>;
+type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
 const CHECKS: [(&str, Check); 13] = [
@@ -112,7 +113,7 @@ fn healthy(cluster: &Cluster) -> Assessment {
     assessment(Level::Healthy, "Healthy.", outlook(cluster), advice)
 }
 
-fn no_scheduler(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn no_scheduler(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     (!cluster.has_scheduler).then(|| {
         let text = "Transactions cannot start, and regions are not repaired. What you see below may be old.";
         let advice = "Start tinyscheduler-server again. Its log says why it stopped.";
@@ -120,21 +121,21 @@ fn no_scheduler(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     })
 }
 
-fn no_store(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn no_store(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     cluster.stores.is_empty().then(|| {
         let advice = "Start one: tinykv-server -path=data -scheduler=ADDRESS";
         assessment(Level::Action, "No store yet.", "The cluster cannot keep data.", advice)
     })
 }
 
-fn no_majority(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
+fn no_majority(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     // A region whose stores are all present is a matter for `elections` or `lagging_replicas`.
     let lost = |region: &&Region| {
         let is_hit = region.voters().any(|store| absent.contains(store));
         region.spare(absent) < 0 && is_hit
     };
     let lost: Vec<&Region> = cluster.regions.iter().filter(lost).collect();
-    let mut needed: Vec<u64> = absent.to_vec();
+    let mut needed: Vec<StoreId> = absent.to_vec();
     needed.retain(|store| lost.iter().any(|region| region.stores.contains(store)));
     let title = match lost.as_slice() {
         [] => return None,
@@ -150,7 +151,7 @@ fn no_majority(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
 }
 
 /// A scheduler that has just started learns of each region from its leader. A region without a leader never reports.
-fn unreported(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
+fn unreported(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     let is_known = !cluster.regions.is_empty() && !cluster.regions.iter().any(Region::is_unknown);
     if is_known && !cluster.has_gaps {
         return None;
@@ -165,7 +166,7 @@ fn unreported(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
     Some(assessment(Level::Action, title, text, restart(cluster, absent)))
 }
 
-fn disconnected_stores(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn disconnected_stores(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     let disconnected = cluster.stores_that(|state| state == StoreState::Disconnected);
     if disconnected.is_empty() {
         return None;
@@ -179,7 +180,7 @@ fn disconnected_stores(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     Some(assessment(Level::Action, title, outlook(cluster), advice))
 }
 
-fn absent_stores(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
+fn absent_stores(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     if absent.is_empty() {
         return None;
     }
@@ -211,14 +212,14 @@ fn absent_stores(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
     Some(assessment(Level::Action, absence(cluster, absent) + ".", text, advice))
 }
 
-fn unverified_stores(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn unverified_stores(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     let store = cluster.stores.iter().find(|store| store.is_unverified)?;
     let title = format!("Store {} does not report its progress.", store.id);
     let advice = "Run the same version on all machines.";
     Some(assessment(Level::Action, title, outlook(cluster), advice))
 }
 
-fn elections(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn elections(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     let waiting = leaderless(cluster);
     (waiting > 0).then(|| {
         let title = format!("{} a leader.", count(waiting, "elects"));
@@ -230,7 +231,7 @@ fn elections(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
 /// Returns the number of regions that have a majority only with an almost full store.
 fn without_space(cluster: &Cluster) -> usize {
     let full = cluster.stores.iter().filter(|store| store.is_almost_full).map(|store| store.id);
-    let full: Vec<u64> = full.collect();
+    let full: Vec<StoreId> = full.collect();
     let unreliable = cluster.unreliable();
     let needs_space = |region: &&Region| {
         region.voters().any(|store| full.contains(store)) && region.spare(&unreliable) < 0
@@ -238,10 +239,10 @@ fn without_space(cluster: &Cluster) -> usize {
     cluster.regions.iter().filter(needs_space).count()
 }
 
-fn full_disks(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn full_disks(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     let is_full =
         |store: &&Store| store.is_almost_full || store.available < store.capacity / DISK_PARTS;
-    let full: Vec<u64> = cluster.stores.iter().filter(is_full).map(|store| store.id).collect();
+    let full: Vec<StoreId> = cluster.stores.iter().filter(is_full).map(|store| store.id).collect();
     let names = stores(&full).to_lowercase();
     let title = match full.len() {
         0 => return None,
@@ -259,7 +260,7 @@ fn full_disks(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     Some(assessment(Level::Action, title, text, advice))
 }
 
-fn lagging_replicas(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn lagging_replicas(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     // Other problems name these stores, and the regions without a leader.
     let unreliable = cluster.unreliable();
     let mut behind = BTreeSet::new();
@@ -278,7 +279,7 @@ fn lagging_replicas(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     Some(assessment(Level::Repairing, title, outlook(cluster), advice))
 }
 
-fn stuck_gc(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn stuck_gc(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     (!cluster.gc_stall.is_empty()).then(|| {
         let title = format!("Garbage collection is stuck: {}.", cluster.gc_stall);
         let advice =
@@ -287,14 +288,14 @@ fn stuck_gc(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     })
 }
 
-fn changing_regions(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn changing_regions(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     cluster.is_changing.then(|| {
         let text = "The scheduler learns of the new ranges in a moment.";
         assessment(Level::Repairing, "Regions have just been split or merged.", text, "")
     })
 }
 
-fn few_replicas(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+fn few_replicas(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     let wanted = cluster.replicas;
     let few = cluster.regions.iter().filter(|region| region.voters().count() < wanted).count();
     let text = outlook(cluster);
@@ -361,7 +362,7 @@ fn leaderless(cluster: &Cluster) -> usize {
 }
 
 /// Returns words such as `Store 4 does not respond`.
-fn absence(cluster: &Cluster, absent: &[u64]) -> String {
+fn absence(cluster: &Cluster, absent: &[StoreId]) -> String {
     let what = if all_are(cluster, absent, StoreState::CutOff) {
         plural(absent.len(), "is cut off", "are cut off")
     } else if all_are(cluster, absent, StoreState::Stalled) {
@@ -372,13 +373,13 @@ fn absence(cluster: &Cluster, absent: &[u64]) -> String {
     format!("{} {what}", stores(absent))
 }
 
-fn all_are(cluster: &Cluster, stores: &[u64], state: StoreState) -> bool {
+fn all_are(cluster: &Cluster, stores: &[StoreId], state: StoreState) -> bool {
     let mut stores = cluster.stores.iter().filter(|store| stores.contains(&store.id));
     stores.all(|store| store.state == state)
 }
 
 /// Returns advice on how to bring the unavailable stores back.
-fn restart(cluster: &Cluster, absent: &[u64]) -> String {
+fn restart(cluster: &Cluster, absent: &[StoreId]) -> String {
     let names = stores(absent).to_lowercase();
     if all_are(cluster, absent, StoreState::Stopped) {
         format!("Start {names} again.")
@@ -419,11 +420,16 @@ mod tests {
     fn cluster(stores: &[u64], unresponsive: &[u64], regions: &[&[u64]]) -> Cluster {
         let state =
             |id| if unresponsive.contains(&id) { StoreState::Stopped } else { StoreState::Up };
-        let store = |&id: &u64| Store { id, state: state(id), ..Store::default() };
+        let store =
+            |&id: &u64| Store { id: StoreId::new(id), state: state(id), ..Store::default() };
         let region = |(id, stores): (u64, &&[u64])| Region {
-            id,
-            stores: stores.to_vec(),
-            leader: stores.first().copied().filter(|store| !unresponsive.contains(store)),
+            id: RegionId::new(id),
+            stores: stores.iter().copied().map(StoreId::new).collect(),
+            leader: stores
+                .first()
+                .copied()
+                .filter(|store| !unresponsive.contains(store))
+                .map(StoreId::new),
             is_electing: stores.first().is_some_and(|store| unresponsive.contains(store)),
             ..Region::default()
         };
@@ -466,8 +472,9 @@ mod tests {
         let leaving = but(cluster(&[1, 4, 5, 6], &[], &[ALL]), |cluster| {
             cluster.stores[3].state = StoreState::Leaving;
         });
-        let filling =
-            but(cluster(ALL, &[], &[ALL, ALL]), |cluster| change(cluster).lagging = vec![5]);
+        let filling = but(cluster(ALL, &[], &[ALL, ALL]), |cluster| {
+            change(cluster).lagging = vec![StoreId::new(5)]
+        });
         let drained = but(cluster(ALL, &[], &[ALL]), |cluster| cluster.stores[1].is_drained = true);
         let electing = but(cluster(ALL, &[], &[ALL, ALL]), |cluster| {
             change(cluster).leader = None;
@@ -657,7 +664,12 @@ mod tests {
             ),
             (|it| it.stores[1].is_almost_full = true, "disks-full", "of store 4", false),
             (|it| it.stores[1].is_unverified = true, "stores-unverified", "Store 4 does", false),
-            (|it| change(it).lagging = vec![4, 5], "replicas-lagging", "stores 4 and 5", false),
+            (
+                |it| change(it).lagging = vec![StoreId::new(4), StoreId::new(5)],
+                "replicas-lagging",
+                "stores 4 and 5",
+                false,
+            ),
             (|it| it.is_changing = true, "regions-changing", "split or merged", false),
             (|it| it.gc_stall = "a lock".to_owned(), "gc-stuck", "stuck: a lock.", true),
         ];
@@ -672,8 +684,8 @@ mod tests {
     #[test]
     fn learner_catching_up_is_healthy() {
         let moving = but(cluster(&[1, 4, 5, 6], &[], &[ALL, &[1, 4, 5, 6]]), |cluster| {
-            change(cluster).learners = vec![6];
-            change(cluster).lagging = vec![6];
+            change(cluster).learners = vec![StoreId::new(6)];
+            change(cluster).lagging = vec![StoreId::new(6)];
         });
         check(&moving, Level::Healthy, "Healthy. The cluster survives the loss of any one store.");
     }

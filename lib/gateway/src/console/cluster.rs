@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::metapb;
+use proto::{PeerId, RegionId, StoreId};
 use serde::Serialize;
 
 /// A cluster, as the scheduler and the stores describe it.
@@ -31,7 +32,7 @@ pub(super) struct Cluster {
 /// A store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Store {
-    pub(super) id: u64,
+    pub(super) id: StoreId,
     pub(super) address: String,
     /// Empty if the store has no such label.
     #[serde(skip)]
@@ -82,42 +83,42 @@ pub(super) enum StoreState {
 /// A region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Region {
-    pub(super) id: u64,
+    pub(super) id: RegionId,
     /// The first key, as text. An empty text is the beginning of the key space.
     pub(super) start: String,
     /// The key after the last one, as text. An empty text is the end of the key space.
     pub(super) end: String,
     /// The stores that have a replica.
-    pub(super) stores: Vec<u64>,
+    pub(super) stores: Vec<StoreId>,
     /// The ids of the replicas, in the order of `stores`.
     #[serde(skip)]
-    pub(super) peers: Vec<u64>,
+    pub(super) peers: Vec<PeerId>,
     /// The stores whose replica is a learner.
     #[serde(skip)]
-    pub(super) learners: Vec<u64>,
+    pub(super) learners: Vec<StoreId>,
     /// The stores of the outgoing and the incoming voter, while the region is in a joint configuration.
     #[serde(skip)]
     pub(super) joint: Option<[u64; 2]>,
     /// The stores whose replica does not count towards a quorum; see [`progress`](super::progress).
     #[serde(skip)]
-    pub(super) lagging: Vec<u64>,
+    pub(super) lagging: Vec<StoreId>,
     /// The version of the region epoch, as the scheduler knows it.
     #[serde(skip)]
     pub(super) version: u64,
     /// The store that leads. `None` during an election, and before the first heartbeat to a new scheduler.
-    pub(super) leader: Option<u64>,
+    pub(super) leader: Option<StoreId>,
     /// Whether the last leader is gone.
     pub(super) is_electing: bool,
 }
 
 impl Cluster {
     /// Returns the unavailable stores.
-    pub(super) fn absent(&self) -> Vec<u64> {
+    pub(super) fn absent(&self) -> Vec<StoreId> {
         self.stores_that(StoreState::is_absent)
     }
 
     /// Returns the stores whose replicas do not count towards a quorum.
-    pub(super) fn unreliable(&self) -> Vec<u64> {
+    pub(super) fn unreliable(&self) -> Vec<StoreId> {
         let is_unreliable = |store: &&Store| store.state.is_absent() || store.is_almost_full;
         self.stores.iter().filter(is_unreliable).map(|store| store.id).collect()
     }
@@ -132,12 +133,12 @@ impl Cluster {
     }
 
     /// Returns the stores that do not respond to the console.
-    pub(super) fn unresponsive(&self) -> Vec<u64> {
+    pub(super) fn unresponsive(&self) -> Vec<StoreId> {
         self.stores_that(StoreState::is_unresponsive)
     }
 
     /// Returns the stores whose state matches a predicate.
-    pub(super) fn stores_that(&self, are: fn(StoreState) -> bool) -> Vec<u64> {
+    pub(super) fn stores_that(&self, are: fn(StoreState) -> bool) -> Vec<StoreId> {
         self.stores.iter().filter(|store| are(store.state)).map(|store| store.id).collect()
     }
 
@@ -151,7 +152,7 @@ impl Cluster {
             let gone = Arc::make_mut(&mut self.regions).iter_mut().filter(|region| is_gone(region));
             gone.for_each(|region| (region.leader, region.is_electing) = (None, true));
         }
-        let mut counts: BTreeMap<u64, [usize; 2]> = BTreeMap::new();
+        let mut counts: BTreeMap<StoreId, [usize; 2]> = BTreeMap::new();
         for region in self.regions.iter() {
             region.leader.iter().for_each(|store| counts.entry(*store).or_default()[0] += 1);
             region.stores.iter().for_each(|store| counts.entry(*store).or_default()[1] += 1);
@@ -177,21 +178,21 @@ impl StoreState {
 impl Region {
     /// Copies the members from the region's metadata.
     pub(super) fn set_members(&mut self, region: &metapb::Region) {
-        self.stores = region.peers.iter().map(|peer| peer.store_id).collect();
-        self.peers = region.peers.iter().map(|peer| peer.id).collect();
+        self.stores = region.peers.iter().map(|peer| peer.on_store()).collect();
+        self.peers = region.peers.iter().map(|peer| peer.peer_id()).collect();
         let learners = region.peers.iter().filter(|peer| region.is_learner(peer.id));
-        self.learners = learners.map(|peer| peer.store_id).collect();
-        let store_of = |id: u64| region.peer(id.into()).map_or(0, |peer| peer.store_id);
+        self.learners = learners.map(|peer| peer.on_store()).collect();
+        let store_of = |id: u64| region.peer(id.into()).map_or(0, |peer| peer.on_store().get());
         self.joint = region.joint().map(|joint| [joint.outgoing, joint.incoming].map(store_of));
     }
 
     /// Returns the stores of the lagging voters.
-    pub(super) fn lagging_voters(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn lagging_voters(&self) -> impl Iterator<Item = StoreId> {
         self.voters().copied().filter(|store| self.lagging.contains(store))
     }
 
     /// Returns the stores whose replicas vote.
-    pub(super) fn voters(&self) -> impl Iterator<Item = &u64> {
+    pub(super) fn voters(&self) -> impl Iterator<Item = &StoreId> {
         self.stores.iter().filter(|store| !self.learners.contains(store))
     }
 
@@ -202,17 +203,19 @@ impl Region {
 
     /// Returns how many more stores may fail before the region has no majority. A negative number means that it has
     /// none now.
-    pub(super) fn spare(&self, absent: &[u64]) -> isize {
-        let is_useful = |store: &&u64| !absent.contains(store) && !self.lagging.contains(store);
-        let spare_without = |other: Option<u64>| {
-            let voters = || self.voters().filter(|store| Some(**store) != other);
+    pub(super) fn spare(&self, absent: &[StoreId]) -> isize {
+        let is_useful = |store: &&StoreId| !absent.contains(store) && !self.lagging.contains(store);
+        let spare_without = |other: Option<StoreId>| {
+            let voters = || {
+                self.voters()
+                    .filter(|store| Some(**store) != other.map(StoreId::get).map(StoreId::new))
+            };
             let majority = voters().count() / 2 + 1;
             voters().filter(is_useful).count().cast_signed() - majority.cast_signed()
         };
         match self.joint {
-            Some([outgoing, incoming]) => {
-                spare_without(Some(outgoing)).min(spare_without(Some(incoming)))
-            }
+            Some([outgoing, incoming]) => spare_without(Some(StoreId::new(outgoing)))
+                .min(spare_without(Some(StoreId::new(incoming)))),
             None => spare_without(None),
         }
     }

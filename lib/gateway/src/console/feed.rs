@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures_util::stream::{Stream, unfold};
 use parking_lot::{Mutex, MutexGuard};
+use proto::RegionId;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Sleep, sleep};
@@ -40,10 +41,10 @@ pub(super) type SampleFuture<'a> = Pin<Box<dyn Future<Output = ClusterSample> + 
 /// Samples a cluster.
 pub(super) trait Sampler: Send + 'static {
     /// Returns the state of all pages, with the peers of the regions in `watched`.
-    fn sample<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a>;
+    fn sample<'a>(&'a mut self, watched: &'a [RegionId]) -> SampleFuture<'a>;
 
     /// Returns the last sample, with a fresh Raft state of the peers.
-    fn sample_peers<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a>;
+    fn sample_peers<'a>(&'a mut self, watched: &'a [RegionId]) -> SampleFuture<'a>;
 
     /// Discards the last sample, because it will be stale when sampling resumes.
     fn forget(&mut self);
@@ -65,7 +66,7 @@ struct Demand {
     /// The sampling task. It owns the observer while it runs.
     task: JoinSet<()>,
     /// The number of pages that show the peers of a region.
-    regions: BTreeMap<u64, usize>,
+    regions: BTreeMap<RegionId, usize>,
 }
 
 impl Feed {
@@ -138,7 +139,7 @@ impl Feed {
         }
     }
 
-    fn watched(&self) -> Vec<u64> {
+    fn watched(&self) -> Vec<RegionId> {
         self.demand().regions.keys().copied().collect()
     }
 
@@ -212,7 +213,7 @@ mod tests {
     struct Counter(u32, Sender<()>);
 
     impl Sampler for Counter {
-        fn sample<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a> {
+        fn sample<'a>(&'a mut self, watched: &'a [RegionId]) -> SampleFuture<'a> {
             let mut parts = Parts::default();
             self.0 += 1;
             parts.put("sample", &self.0);
@@ -222,7 +223,7 @@ mod tests {
             Box::pin(async { ClusterSample { parts, ..ClusterSample::default() } })
         }
 
-        fn sample_peers<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a> {
+        fn sample_peers<'a>(&'a mut self, watched: &'a [RegionId]) -> SampleFuture<'a> {
             self.sample(watched)
         }
 
@@ -253,7 +254,7 @@ mod tests {
             let view = View { region, ..View::default() };
             Box::pin(feed.changes(view).expect("there are few pages"))
         };
-        let mut one = open(Some(7));
+        let mut one = open(Some(RegionId::new(7)));
         let mut all = open(None);
         let has_peers = |event: Option<String>| event.map(|event| event.contains("moment/7/1"));
         assert_eq!(has_peers(one.next().await), Some(true));

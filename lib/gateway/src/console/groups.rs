@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use proto::tinykvext::SentMessage;
+use proto::{RegionId, StoreId};
 use serde::Serialize;
 use util::clock::Instant;
 
@@ -34,7 +35,7 @@ const KEPT: Duration = Duration::from_secs(20);
 
 /// The moments of all regions that pages show.
 #[derive(Default)]
-pub(super) struct Groups(BTreeMap<u64, Group>);
+pub(super) struct Groups(BTreeMap<RegionId, Group>);
 
 /// The moments of a region.
 struct Group {
@@ -62,7 +63,7 @@ struct MessageLog {
     /// The number of each part, and how many messages it has.
     sizes: VecDeque<(u64, usize)>,
     /// The sequence number of the last message of each store.
-    last_seen: BTreeMap<u64, u64>,
+    last_seen: BTreeMap<StoreId, u64>,
 }
 
 /// A moment, as the pages get it.
@@ -101,7 +102,7 @@ impl Groups {
     }
 
     /// Returns the number of the last known message of each store of a region.
-    pub(super) fn last_seen(&self, region: u64) -> BTreeMap<u64, u64> {
+    pub(super) fn last_seen(&self, region: RegionId) -> BTreeMap<StoreId, u64> {
         self.0.get(&region).map(|group| group.message_log.last_seen.clone()).unwrap_or_default()
     }
 
@@ -147,7 +148,7 @@ impl Group {
 }
 
 impl MessageLog {
-    fn add(&mut self, region: u64, sent: &BTreeMap<u64, Vec<SentMessage>>) {
+    fn add(&mut self, region: RegionId, sent: &BTreeMap<StoreId, Vec<SentMessage>>) {
         let all = sent.iter().flat_map(|(from, sent)| sent.iter().map(|sent| message(*from, sent)));
         let all: Vec<Message> = all.collect();
         if all.is_empty() {
@@ -188,8 +189,8 @@ fn steps(old: &[Peer], new: &[Peer], committed: [u64; 2]) -> Vec<String> {
 }
 
 fn changes_of_members(old: &[Peer], new: &[Peer]) -> Vec<String> {
-    let beyond = |these: &[Peer], others: &[Peer]| -> Vec<u64> {
-        let is_other = |store: &u64| others.iter().any(|other| other.store == *store);
+    let beyond = |these: &[Peer], others: &[Peer]| -> Vec<StoreId> {
+        let is_other = |store: &StoreId| others.iter().any(|other| other.store == *store);
         these.iter().map(|peer| peer.store).filter(|store| !is_other(store)).collect()
     };
     let added = beyond(new, old).into_iter().map(|store| format!("Store {store} got a replica."));
@@ -220,13 +221,13 @@ fn changes_of_logs(pairs: Vec<Pair<'_>>, [before, now]: [u64; 2]) -> Vec<String>
 
 /// Describes the votes.
 fn votes(pairs: &[Pair<'_>]) -> Vec<String> {
-    let mut votes: BTreeMap<(u64, u64), Vec<u64>> = BTreeMap::new();
+    let mut votes: BTreeMap<(u64, StoreId), Vec<StoreId>> = BTreeMap::new();
     for (old, new) in pairs {
         if new.vote != 0 && (new.term, new.vote) != (old.term, old.vote) {
-            votes.entry((new.term, new.vote)).or_default().push(new.store);
+            votes.entry((new.term, StoreId::new(new.vote))).or_default().push(new.store);
         }
     }
-    let say = |((term, candidate), voters): (&(u64, u64), &Vec<u64>)| {
+    let say = |((term, candidate), voters): (&(u64, StoreId), &Vec<StoreId>)| {
         format!("{} voted for store {candidate} in term {term}.", stores(voters))
     };
     votes.iter().map(say).collect()
@@ -252,7 +253,7 @@ fn change_of_role((old, new): &Pair<'_>) -> Option<String> {
 
 /// Describes how far each store has advanced. Stores with the same progress share a sentence.
 fn progress(pairs: &[Pair<'_>], verb: &str, index: impl Fn(&Peer) -> u64) -> Vec<String> {
-    let mut steps: BTreeMap<(u64, u64), Vec<u64>> = BTreeMap::new();
+    let mut steps: BTreeMap<(u64, u64), Vec<StoreId>> = BTreeMap::new();
     for (old, new) in pairs {
         let before = index(old);
         let now = index(new);
@@ -260,7 +261,7 @@ fn progress(pairs: &[Pair<'_>], verb: &str, index: impl Fn(&Peer) -> u64) -> Vec
             steps.entry((before + 1, now)).or_default().push(new.store);
         }
     }
-    let say = |((first, last), who): (&(u64, u64), &Vec<u64>)| {
+    let say = |((first, last), who): (&(u64, u64), &Vec<StoreId>)| {
         format!("{} {verb} {}.", stores(who), entries(*first, *last))
     };
     steps.iter().map(say).collect()
@@ -281,11 +282,20 @@ mod tests {
 
     /// Returns a peer whose numbers are the term, the vote, and the last, committed and applied entry.
     fn peer(store: u64, role: Role, [term, vote, last, committed, applied]: [u64; 5]) -> Peer {
-        Peer { store, role: Some(role), term, vote, first: 6, last, committed, applied }
+        Peer {
+            store: StoreId::new(store),
+            role: Some(role),
+            term,
+            vote,
+            first: 6,
+            last,
+            committed,
+            applied,
+        }
     }
 
     fn unresponsive(store: u64) -> Peer {
-        Peer { store, ..Peer::default() }
+        Peer { store: StoreId::new(store), ..Peer::default() }
     }
 
     #[track_caller]
@@ -359,7 +369,7 @@ mod tests {
     /// Adds a sample of a region whose only peer has entry 10 and some more.
     fn sample(groups: &mut Groups, second: u64, end: &str, more: u64) -> Parts {
         let entry = 10 + more;
-        let region = Region { id: 2, end: end.into(), ..Region::default() };
+        let region = Region { id: RegionId::new(2), end: end.into(), ..Region::default() };
         let peers = vec![peer(1, Role::Leader, [7, 1, entry, entry, entry])];
         let since = Duration::from_secs(second);
         let sample = RegionSample { peers, sent: BTreeMap::new() };
@@ -377,12 +387,17 @@ mod tests {
                 number: 1000 * sample + index,
                 ..SentMessage::default()
             };
-            message_log
-                .add(2, &BTreeMap::from([(4, (0..1000).map(message).collect()), (5, vec![])]));
+            message_log.add(
+                RegionId::new(2),
+                &BTreeMap::from([
+                    (StoreId::new(4), (0..1000).map(message).collect()),
+                    (StoreId::new(5), vec![]),
+                ]),
+            );
         }
         assert_eq!(
             (message_log.sizes.len(), message_log.last_seen),
-            (2, BTreeMap::from([(4, 3999)]))
+            (2, BTreeMap::from([(StoreId::new(4), 3999)]))
         );
         assert_ne!(message_log.parts.only(|name| name == "said/2/2"), Parts::default());
         assert_eq!(message_log.parts.only(|name| name == "said/2/0"), Parts::default());
@@ -401,7 +416,7 @@ mod tests {
         for entry in 2..=MOMENTS_MAX {
             sample(&mut groups, 4, "m", entry);
         }
-        let last = groups.0[&2].moments.clone();
+        let last = groups.0[&RegionId::new(2)].moments.clone();
         let has = |number: u64| {
             last.only(|name| name == format!("moment/2/{number}")) != Parts::default()
         };

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::tinykvext::{RegionLoad, StoreLoadResponse};
+use proto::{RegionId, StoreId};
 use util::clock::Instant;
 
 use super::observer::user_key;
@@ -38,7 +39,7 @@ pub(super) struct Heat {
     /// In the order of time. A slot is missing if no store responded.
     slots: Vec<Slot>,
     /// The last response of each store.
-    last: BTreeMap<u64, StoreResponse>,
+    last: BTreeMap<StoreId, StoreResponse>,
     version: u64,
 }
 
@@ -47,9 +48,9 @@ pub(super) struct Slot {
     /// When the slot begins, in milliseconds since the Unix epoch.
     pub(super) at: u64,
     /// The number of responses from each store.
-    measurements: BTreeMap<u64, u32>,
+    measurements: BTreeMap<StoreId, u32>,
     /// The requests that each store counted for a region, by the ids of both. The rates are sums over all measurements.
-    ranges: BTreeMap<(u64, u64), Range>,
+    ranges: BTreeMap<(RegionId, StoreId), Range>,
 }
 
 /// The requests of a region in a slot.
@@ -68,7 +69,7 @@ pub(super) struct Range {
 /// The response of a store.
 struct StoreResponse {
     at: Instant,
-    regions: BTreeMap<u64, Counters>,
+    regions: BTreeMap<RegionId, Counters>,
     /// Whether all regions with requests are in the response.
     is_complete: bool,
 }
@@ -112,7 +113,8 @@ impl Counters {
 
 impl StoreResponse {
     fn new(at: Instant, response: &StoreLoadResponse) -> Self {
-        let regions = response.regions.iter().map(|load| (load.region_id, load.into())).collect();
+        let regions =
+            response.regions.iter().map(|load| (load.region_id.into(), load.into())).collect();
         StoreResponse { at, regions, is_complete: response.regions_left_out == 0 }
     }
 
@@ -126,7 +128,7 @@ impl StoreResponse {
         let passed = now.since(self.at);
         next.regions.iter().filter_map(move |load| {
             let unlisted = self.is_complete.then(Counters::default);
-            let earlier = self.regions.get(&load.region_id).copied().or(unlisted)?;
+            let earlier = self.regions.get(&RegionId::new(load.region_id)).copied().or(unlisted)?;
             let new = Counters::from(load).since(earlier).reads_and_writes();
             (new != [0, 0]).then(|| (load, new.map(|requests| per_second(requests, passed))))
         })
@@ -142,8 +144,8 @@ impl Range {
 
 impl Slot {
     /// Returns the regions with requests.
-    pub(super) fn ranges(&self) -> Vec<(u64, Range)> {
-        let mut regions: Vec<(u64, Range)> = Vec::new();
+    pub(super) fn ranges(&self) -> Vec<(RegionId, Range)> {
+        let mut regions: Vec<(RegionId, Range)> = Vec::new();
         for ((region, store), range) in &self.ranges {
             // Average over the responses, so that a store that misses some is not undercounted.
             let count = f64::from(self.measurements.get(store).copied().unwrap_or(1));
@@ -162,10 +164,10 @@ impl Slot {
     }
 
     /// Adds the response of a store: the regions with new requests, and their reads and writes per second.
-    fn add<'a>(&mut self, store: u64, new: impl Iterator<Item = (&'a RegionLoad, [f64; 2])>) {
+    fn add<'a>(&mut self, store: StoreId, new: impl Iterator<Item = (&'a RegionLoad, [f64; 2])>) {
         *self.measurements.entry(store).or_default() += 1;
         for (load, [reads, writes]) in new {
-            let range = self.ranges.entry((load.region_id, store)).or_default();
+            let range = self.ranges.entry((RegionId::new(load.region_id), store)).or_default();
             // A split makes the range of a region smaller.
             range.start = beginning(&load.start_key);
             range.end = beginning(&load.end_key);
@@ -186,7 +188,7 @@ impl Heat {
     pub(super) fn add(
         &mut self,
         wall: Duration,
-        responses: &BTreeMap<u64, Option<(Instant, StoreLoadResponse)>>,
+        responses: &BTreeMap<StoreId, Option<(Instant, StoreLoadResponse)>>,
     ) {
         self.last.retain(|store, _| responses.contains_key(store));
         for (store, response) in responses {
@@ -262,7 +264,7 @@ pub(super) mod tests {
         let now = Duration::from_secs(second);
         let respond = |response: StoreLoadResponse| (Instant::from_start(now), response);
         let timed = responses.into_iter().map(|response| response.map(respond));
-        heat.add(now, &(1..).zip(timed).collect());
+        heat.add(now, &(1..).map(StoreId::new).zip(timed).collect());
     }
 
     pub(in super::super) fn add(heat: &mut Heat, second: u64, stores: &[Option<&[Counted<'_>]>]) {
@@ -273,7 +275,10 @@ pub(super) mod tests {
     /// Returns region, reads and writes per second of each range in the last slot.
     fn last(heat: &Heat) -> Vec<(u64, [f64; 2])> {
         let ranges = heat.slots.last().map(Slot::ranges).unwrap_or_default();
-        ranges.into_iter().map(|(region, range)| (region, [range.reads, range.writes])).collect()
+        ranges
+            .into_iter()
+            .map(|(region, range)| (region.get(), [range.reads, range.writes]))
+            .collect()
     }
 
     const ALL: [&str; 2] = ["", ""];
@@ -361,7 +366,10 @@ pub(super) mod tests {
         assert_eq!(heat.slots.len(), hour);
         for slot in &heat.slots {
             assert_eq!(slot.ranges.len(), RANGES_MAX);
-            assert!(!slot.ranges.contains_key(&(10, 1)), "the coldest regions are missing");
+            assert!(
+                !slot.ranges.contains_key(&(RegionId::new(10), StoreId::new(1))),
+                "the coldest regions are missing"
+            );
             let keys = slot.ranges.values().flat_map(|range| [&range.start, &range.end]);
             assert!(keys.map(Vec::capacity).max() <= Some(KEY_MAX));
         }

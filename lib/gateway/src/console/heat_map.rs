@@ -19,6 +19,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use proto::RegionId;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
@@ -62,7 +63,7 @@ struct Block(usize, usize, f64, f64);
 /// A hot region.
 #[derive(Debug, PartialEq, Serialize)]
 struct Hot {
-    region: u64,
+    region: RegionId,
     start: String,
     end: String,
     reads: f64,
@@ -95,11 +96,12 @@ async fn serve(State(drawing): State<Arc<Drawing>>) -> Response {
 }
 
 fn draw(heat: &Heat) -> HeatMap {
-    let slots: Vec<(u64, Vec<(u64, Range)>)> =
+    let slots: Vec<(u64, Vec<(RegionId, Range)>)> =
         heat.slots().iter().map(|slot| (slot.at, slot.ranges())).collect();
     let all: Vec<&Range> = slots.iter().flat_map(|(_, ranges)| ranges).map(|(_, it)| it).collect();
     let rows = row_starts(&all);
-    let mut now: Vec<&(u64, Range)> = slots.last().into_iter().flat_map(|(_, it)| it).collect();
+    let mut now: Vec<&(RegionId, Range)> =
+        slots.last().into_iter().flat_map(|(_, it)| it).collect();
     now.sort_by(|(_, a), (_, b)| b.requests().total_cmp(&a.requests()));
     HeatMap {
         period: SLOT_MILLIS,
@@ -114,8 +116,8 @@ fn draw(heat: &Heat) -> HeatMap {
     }
 }
 
-impl From<&(u64, Range)> for Hot {
-    fn from((region, range): &(u64, Range)) -> Self {
+impl From<&(RegionId, Range)> for Hot {
+    fn from((region, range): &(RegionId, Range)) -> Self {
         let start = text(&range.start);
         let end = text(&range.end);
         Hot { region: *region, start, end, reads: round(range.reads), writes: round(range.writes) }
@@ -167,7 +169,7 @@ fn rows_of(rows: &[&[u8]], range: &Range) -> std::ops::Range<usize> {
 }
 
 /// Returns the blocks of a column, from the first row to the last one. No two of them overlap.
-fn blocks(rows: &[&[u8]], ranges: &[(u64, Range)]) -> Vec<Block> {
+fn blocks(rows: &[&[u8]], ranges: &[(RegionId, Range)]) -> Vec<Block> {
     let mut ranges: Vec<&Range> = ranges.iter().map(|(_, range)| range).collect();
     ranges.sort_by(|a, b| a.start.cmp(&b.start));
     let mut blocks: Vec<Block> = Vec::new();
@@ -220,13 +222,13 @@ mod tests {
         let whole = Block(0, 2, 10.0, 0.0);
         assert_eq!(blocks, [&[whole][..], &[Block(0, 1, 0.0, 2.0), Block(1, 1, 10.0, 0.0)]]);
         let hottest: Vec<(u64, &str)> =
-            map.hottest.iter().map(|hot| (hot.region, &*hot.start)).collect();
+            map.hottest.iter().map(|hot| (hot.region.get(), &*hot.start)).collect();
         assert_eq!((hottest, map.regions, map.requests), (vec![(7, "m"), (2, "")], 2, 12.0));
     }
 
-    fn range(start: usize, end: usize, reads: f64) -> (u64, Range) {
+    fn range(start: usize, end: usize, reads: f64) -> (RegionId, Range) {
         let [start, end] = [start, end].map(|key| format!("{key:04}").into_bytes());
-        (0, Range { start, end, reads, writes: 0.0 })
+        (RegionId::new(0), Range { start, end, reads, writes: 0.0 })
     }
 
     #[test]

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::tinykvext::StoreLoadResponse;
 use serde::Serialize;
 use util::clock::Instant;
@@ -63,9 +64,9 @@ pub(super) struct History {
     /// The number of the first point.
     first: u64,
     /// The last response of each store.
-    last: BTreeMap<u64, (Instant, Counters)>,
+    last: BTreeMap<StoreId, (Instant, Counters)>,
     /// The load of each store that responded, during the last period.
-    stores: BTreeMap<u64, Load>,
+    stores: BTreeMap<StoreId, Load>,
 }
 
 impl From<StoreLoadResponse> for Counters {
@@ -99,7 +100,7 @@ impl History {
     pub(super) fn add(
         &mut self,
         wall: Duration,
-        responses: BTreeMap<u64, Option<(Instant, Counters)>>,
+        responses: BTreeMap<StoreId, Option<(Instant, Counters)>>,
     ) {
         self.last.retain(|store, _| responses.contains_key(store));
         self.stores.clear();
@@ -175,12 +176,12 @@ mod tests {
             (now, response.into())
         };
         let responses = responses.iter().map(|requests| requests.map(respond));
-        history.add(Duration::ZERO, (1..).zip(responses).collect());
+        history.add(Duration::ZERO, (1..).map(StoreId::new).zip(responses).collect());
         history.points.back()?.load.as_ref().map(rates)
     }
 
     fn rates_of_stores(history: &History) -> Vec<(u64, Rates)> {
-        history.stores.iter().map(|(store, load)| (*store, rates(load))).collect()
+        history.stores.iter().map(|(store, load)| (store.get(), rates(load))).collect()
     }
 
     #[test]

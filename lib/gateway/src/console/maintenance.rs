@@ -1,9 +1,11 @@
 //! Decides whether a store can be stopped for maintenance, and whether it is back in service.
 
+use proto::StoreId;
+
 use super::cluster::{Cluster, Region, StoreState};
 
 /// Returns why a store must not be stopped now. All drained stores may stop together with it.
-pub(super) fn obstacle_to_stop(cluster: &Cluster, id: u64) -> Option<String> {
+pub(super) fn obstacle_to_stop(cluster: &Cluster, id: StoreId) -> Option<String> {
     let mut lost = cluster.unreliable();
     let stopping = cluster.stores.iter().filter(|store| store.is_drained || store.id == id);
     lost.extend(stopping.map(|store| store.id));
@@ -13,7 +15,7 @@ pub(super) fn obstacle_to_stop(cluster: &Cluster, id: u64) -> Option<String> {
 }
 
 /// Returns why a store is not back in service.
-pub(super) fn obstacle_to_serve(cluster: &Cluster, id: u64) -> Option<String> {
+pub(super) fn obstacle_to_serve(cluster: &Cluster, id: StoreId) -> Option<String> {
     let store = cluster.stores.iter().find(|store| store.id == id);
     if store.is_none_or(|store| store.state == StoreState::Disconnected) {
         return Some("it sends no heartbeats".to_owned());
@@ -28,7 +30,11 @@ pub(super) fn obstacle_to_serve(cluster: &Cluster, id: u64) -> Option<String> {
 }
 
 /// Returns the first obstacle in the regions of a store, or why they are not known.
-fn obstacle(cluster: &Cluster, id: u64, of: impl Fn(&Region) -> Option<String>) -> Option<String> {
+fn obstacle(
+    cluster: &Cluster,
+    id: StoreId,
+    of: impl Fn(&Region) -> Option<String>,
+) -> Option<String> {
     if !cluster.is_verified() {
         return Some("the state of some regions is not known yet".to_owned());
     }
@@ -54,12 +60,16 @@ mod tests {
             (|store, _| store.is_drained = true, [false, true]),
             (|store, _| store.state = StoreState::Stalled, [false, false]),
             (|store, _| store.is_almost_full = true, [false, false]),
-            (|_, region| region.lagging = vec![3], [false, false]),
+            (|_, region| region.lagging = vec![StoreId::new(3)], [false, false]),
             (|_, region| region.leader = None, [false, false]),
         ];
         for (case, (fault, expected)) in cases.into_iter().enumerate() {
-            let mut stores = [1, 2, 3].map(|id| Store { id, ..Store::default() });
-            let mut region = Region { stores: vec![1, 2, 3], leader: Some(2), ..Region::default() };
+            let mut stores = [1, 2, 3].map(|id| Store { id: StoreId::new(id), ..Store::default() });
+            let mut region = Region {
+                stores: vec![StoreId::new(1), StoreId::new(2), StoreId::new(3)],
+                leader: Some(StoreId::new(2)),
+                ..Region::default()
+            };
             fault(&mut stores[2], &mut region);
             let cluster = Cluster {
                 has_scheduler: true,
@@ -67,7 +77,10 @@ mod tests {
                 regions: Arc::new(vec![region]),
                 ..Cluster::default()
             };
-            let obstacles = [obstacle_to_stop(&cluster, 1), obstacle_to_serve(&cluster, 3)];
+            let obstacles = [
+                obstacle_to_stop(&cluster, StoreId::new(1)),
+                obstacle_to_serve(&cluster, StoreId::new(3)),
+            ];
             assert_eq!(obstacles.map(|obstacle| obstacle.is_none()), expected, "case {case}");
         }
     }

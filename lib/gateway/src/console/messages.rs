@@ -1,5 +1,6 @@
 //! Describes Raft messages in plain words for the console.
 
+use proto::StoreId;
 use proto::eraftpb::MessageType;
 use proto::tinykvext::SentMessage;
 use serde::Serialize;
@@ -11,8 +12,8 @@ use super::groups::entries;
 pub(super) struct Message {
     /// Microseconds since the Unix epoch.
     at: u64,
-    from: u64,
-    to: u64,
+    from: StoreId,
+    to: StoreId,
     kind: Kind,
     text: String,
 }
@@ -34,7 +35,7 @@ enum Kind {
 }
 
 /// Translates a message of a store.
-pub(super) fn message(from: u64, sent: &SentMessage) -> Message {
+pub(super) fn message(from: StoreId, sent: &SentMessage) -> Message {
     use MessageType::{
         MsgAppend, MsgAppendResponse, MsgBeat, MsgCommit, MsgHeartbeat, MsgHeartbeatResponse,
         MsgHup, MsgPropose, MsgReadIndex, MsgReadIndexResponse, MsgRequestPreVote,
@@ -68,7 +69,7 @@ pub(super) fn message(from: u64, sent: &SentMessage) -> Message {
         // Local messages, which are never sent to another peer.
         (MsgHup | MsgBeat | MsgPropose, _) => (Kind::Heartbeat, String::new()),
     };
-    Message { at: sent.sent_at, from, to: sent.to_store, kind, text }
+    Message { at: sent.sent_at, from, to: StoreId::new(sent.to_store), kind, text }
 }
 
 #[cfg(test)]
@@ -105,8 +106,11 @@ mod tests {
             (MessageType::MsgRequestVoteResponse, 0, true, Kind::Rejected, "does not vote"),
         ];
         for (message_type, entries, reject, kind, text) in cases {
-            let found = message(1, &sent(message_type, entries, reject));
-            assert_eq!((found.from, found.to, found.kind, &*found.text), (1, 4, kind, text));
+            let found = message(StoreId::new(1), &sent(message_type, entries, reject));
+            assert_eq!(
+                (found.from.get(), found.to.get(), found.kind, &*found.text),
+                (1, 4, kind, text)
+            );
         }
     }
 }

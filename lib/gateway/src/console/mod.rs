@@ -48,6 +48,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use futures_util::StreamExt as _;
+use proto::StoreId;
 use security::Security;
 use serde::Deserialize;
 use slog::{Discard, Logger, o};
@@ -83,12 +84,12 @@ pub async fn assess_cluster(client: Client) -> assess::Assessment {
 }
 
 /// Samples a cluster, and returns why a store must not be stopped now.
-pub async fn obstacle_to_stop(client: Client, store: u64) -> Option<String> {
+pub async fn obstacle_to_stop(client: Client, store: StoreId) -> Option<String> {
     maintenance::obstacle_to_stop(&Observer::new(client).cluster().await, store)
 }
 
 /// Samples a cluster, and returns why a store, or one of its replicas, is not back in service yet.
-pub async fn obstacle_to_serve(client: Client, store: u64) -> Option<String> {
+pub async fn obstacle_to_serve(client: Client, store: StoreId) -> Option<String> {
     maintenance::obstacle_to_serve(&Observer::new(client).cluster().await, store)
 }
 

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use proto::metapb;
 use proto::schedulerpb::StoreStats;
 use proto::tinykvext::StoreStatus;
+use proto::{RegionId, StoreId};
 use serde::Serialize;
 use tinykv_client::scheduler::RegionAndLeader;
 use tinykv_client::{Client, Result};
@@ -64,7 +65,7 @@ pub(super) struct Observer {
     /// Regions that pages show, and that the last scan has not found.
     others: Vec<Region>,
     /// The stores that were late at the last sample.
-    late: BTreeSet<u64>,
+    late: BTreeSet<StoreId>,
     activity: VecDeque<Entry>,
     /// The number of the next entry.
     next: u64,
@@ -144,7 +145,7 @@ impl Observer {
         assess(&cluster)
     }
 
-    async fn observe(&mut self, watched: &[u64]) -> ClusterSample {
+    async fn observe(&mut self, watched: &[RegionId]) -> ClusterSample {
         let cluster = self.cluster().await;
         if let Some(last) = &self.last {
             for text in changes(last, &cluster) {
@@ -175,7 +176,7 @@ impl Observer {
     }
 
     /// Samples the peers of some regions, and returns everything that is known.
-    async fn with_groups(&mut self, watched: &[u64]) -> ClusterSample {
+    async fn with_groups(&mut self, watched: &[RegionId]) -> ClusterSample {
         let mut parts = self.found.clone();
         let Some(cluster) = &self.last else { return ClusterSample::default() };
         let unresponsive = cluster.unresponsive();
@@ -290,11 +291,11 @@ impl Observer {
 }
 
 impl Sampler for Observer {
-    fn sample<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a> {
+    fn sample<'a>(&'a mut self, watched: &'a [RegionId]) -> SampleFuture<'a> {
         Box::pin(self.observe(watched))
     }
 
-    fn sample_peers<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a> {
+    fn sample_peers<'a>(&'a mut self, watched: &'a [RegionId]) -> SampleFuture<'a> {
         Box::pin(self.with_groups(watched))
     }
 
@@ -325,11 +326,20 @@ fn store(status: StoreStatus) -> Option<Store> {
     // Rounded, because the free space changes all the time and every change is sent to the pages.
     let available = available - available % (capacity / 1000).max(1);
     let metapb::Store { id, address, zone, is_drained, .. } = store;
-    Some(Store { id, address, zone, state, is_drained, capacity, available, ..Store::default() })
+    Some(Store {
+        id: StoreId::new(id),
+        address,
+        zone,
+        state,
+        is_drained,
+        capacity,
+        available,
+        ..Store::default()
+    })
 }
 
 /// Returns those of the `watched` regions that are not in the last scan. They may be new.
-async fn others(client: &Client, cluster: &Cluster, watched: &[u64]) -> Vec<Region> {
+async fn others(client: &Client, cluster: &Cluster, watched: &[RegionId]) -> Vec<Region> {
     let mut others = Vec::new();
     for id in watched.iter().filter(|id| cluster.regions.iter().all(|region| region.id != **id)) {
         others
@@ -356,7 +366,9 @@ async fn scan_regions(client: &Client, cluster: &Cluster) -> Option<Scan> {
         is_complete = start.is_empty();
         // A merge may have replaced the last regions of the page before.
         let first = page.first().map(|found| found.region.id);
-        if let Some(merged) = regions.iter().position(|region| Some(region.id) == first) {
+        if let Some(merged) =
+            regions.iter().position(|region| Some(region.id) == first.map(RegionId::new))
+        {
             regions.truncate(merged);
         }
         regions.extend(page.into_iter().map(region));
@@ -373,11 +385,11 @@ async fn scan_regions(client: &Client, cluster: &Cluster) -> Option<Scan> {
 fn region(found: RegionAndLeader) -> Region {
     let RegionAndLeader { region: known, leader } = found;
     let mut region = Region {
-        id: known.id,
+        id: RegionId::new(known.id),
         start: boundary(&known.start_key),
         end: boundary(&known.end_key),
         version: known.epoch().version,
-        leader: leader.map(|leader| leader.store_id),
+        leader: leader.map(|leader| leader.store_id).map(StoreId::new),
         ..Region::default()
     };
     region.set_members(&known);

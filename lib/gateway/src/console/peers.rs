@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use proto::tinykvext::{RaftStateResponse, Role as State, SentMessage};
+use proto::{PeerId, StoreId};
 use serde::Serialize;
 use tinykv_client::Client;
 use tokio::time::timeout;
@@ -14,7 +15,7 @@ use super::observer::STORE_MAX;
 /// The Raft state of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Peer {
-    pub(super) store: u64,
+    pub(super) store: StoreId,
     /// `None` if the store does not respond.
     pub(super) role: Option<Role>,
     pub(super) term: u64,
@@ -34,7 +35,7 @@ pub(super) struct Peer {
 pub(super) struct RegionSample {
     pub(super) peers: Vec<Peer>,
     /// The new messages of each store that responds.
-    pub(super) sent: BTreeMap<u64, Vec<SentMessage>>,
+    pub(super) sent: BTreeMap<StoreId, Vec<SentMessage>>,
 }
 
 /// The Raft role of a peer.
@@ -59,12 +60,12 @@ pub(super) enum Role {
 pub(super) async fn peers(
     client: &Client,
     region: &Region,
-    unresponsive: &[u64],
-    last_seen: &BTreeMap<u64, u64>,
+    unresponsive: &[StoreId],
+    last_seen: &BTreeMap<StoreId, u64>,
 ) -> RegionSample {
     let admin = client.admin();
-    let ask = async |store: &u64| {
-        if unresponsive.contains(store) {
+    let ask = async |store: &StoreId| {
+        if unresponsive.contains(&store) {
             return None;
         }
         let after = last_seen.get(store).copied().unwrap_or_default();
@@ -86,9 +87,9 @@ fn describe(region: &Region, states: &[Option<RaftStateResponse>]) -> Vec<Peer> 
         let mut progress = leader.into_iter().flat_map(|leader| &leader.progress);
         progress.find(|progress| progress.peer_id == id).map_or(0, |found| found.match_index)
     };
-    let peer = |((store, id), state): ((&u64, &u64), &Option<RaftStateResponse>)| {
+    let peer = |((store, id), state): ((&StoreId, &PeerId), &Option<RaftStateResponse>)| {
         let Some(state) = state else {
-            return Peer { store: *store, last: confirmed(*id), ..Peer::default() };
+            return Peer { store: *store, last: confirmed(id.get()), ..Peer::default() };
         };
         let role = match state.role() {
             State::Leader if leader.is_some_and(|leader| term(leader) > term(state)) => {
@@ -101,12 +102,12 @@ fn describe(region: &Region, states: &[Option<RaftStateResponse>]) -> Vec<Peer> 
         };
         let hard = state.hard_state.unwrap_or_default();
         let apply = state.apply_state.unwrap_or_default();
-        let voted = region.peers.iter().position(|peer| *peer == hard.vote);
+        let voted = region.peers.iter().position(|peer| *peer == PeerId::new(hard.vote));
         Peer {
             store: *store,
             role: Some(role),
             term: hard.term,
-            vote: voted.and_then(|at| region.stores.get(at).copied()).unwrap_or_default(),
+            vote: voted.and_then(|at| region.stores.get(at).copied()).unwrap_or_default().get(),
             first: apply.truncated_state.unwrap_or_default().index + 1,
             last: state.last_index,
             committed: hard.commit,
@@ -125,7 +126,11 @@ mod tests {
 
     #[test]
     fn unresponsive_peer_uses_the_leaders_match_index() {
-        let region = Region { stores: vec![1, 4, 5], peers: vec![11, 12, 13], ..Region::default() };
+        let region = Region {
+            stores: vec![StoreId::new(1), StoreId::new(4), StoreId::new(5)],
+            peers: vec![PeerId::new(11), PeerId::new(12), PeerId::new(13)],
+            ..Region::default()
+        };
         let state = |role: State, term, progress| {
             Some(RaftStateResponse {
                 role: role.into(),
@@ -138,7 +143,7 @@ mod tests {
         let states = [state(State::Leader, 5, vec![]), state(State::Leader, 6, progress), None];
         let peers = describe(&region, &states);
         let found: Vec<_> =
-            peers.iter().map(|peer| (peer.store, peer.role, peer.vote, peer.last)).collect();
+            peers.iter().map(|peer| (peer.store.get(), peer.role, peer.vote, peer.last)).collect();
         let expected =
             [(1, Some(Role::OldLeader), 4, 0), (4, Some(Role::Leader), 4, 0), (5, None, 0, 7)];
         assert_eq!(found, expected);

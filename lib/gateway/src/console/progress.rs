@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use proto::tinykvext::ReplicaProgress;
+use proto::{PeerId, RegionId, StoreId};
 use tinykv_client::Admin;
 use tinykv_client::error::Cause;
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ use super::cluster::{Region, Store, StoreState};
 const PROBE_MAX: Duration = Duration::from_secs(2);
 
 /// The reports of the replicas of one region, by store.
-type Reports = BTreeMap<u64, ReplicaProgress>;
+type Reports = BTreeMap<StoreId, ReplicaProgress>;
 
 /// Probes whether a store persists and applies, and records the result. A store that `is_late` has not responded to
 /// a request that needs no disk.
@@ -38,12 +39,12 @@ pub(super) async fn probe(admin: &Admin, store: &mut Store, is_late: bool) {
 
 /// Replaces what the scheduler has said of the regions by what their replicas on `stores` say. Returns whether the
 /// scheduler knows the current range of each region.
-pub(super) async fn confirm(admin: &Admin, stores: &[u64], regions: &mut [Region]) -> bool {
+pub(super) async fn confirm(admin: &Admin, stores: &[StoreId], regions: &mut [Region]) -> bool {
     let lists = stores.iter().map(async |&store| (store, list(admin, store).await));
-    let mut by_region: BTreeMap<u64, Reports> = BTreeMap::new();
+    let mut by_region: BTreeMap<RegionId, Reports> = BTreeMap::new();
     for (store, replicas) in join_all(lists).await {
         for replica in replicas {
-            by_region.entry(replica.region_id).or_default().insert(store, replica);
+            by_region.entry(RegionId::new(replica.region_id)).or_default().insert(store, replica);
         }
     }
     let mut is_current = true;
@@ -55,10 +56,12 @@ pub(super) async fn confirm(admin: &Admin, stores: &[u64], regions: &mut [Region
 }
 
 /// Returns the replicas of a store. The list ends early if the store does not respond.
-async fn list(admin: &Admin, store: u64) -> Vec<ReplicaProgress> {
+async fn list(admin: &Admin, store: StoreId) -> Vec<ReplicaProgress> {
     let mut replicas = Vec::new();
     let mut start_id = 0;
-    while let Ok(Ok(page)) = timeout(PROBE_MAX, admin.list_replicas(store, start_id)).await {
+    while let Ok(Ok(page)) =
+        timeout(PROBE_MAX, admin.list_replicas(store, RegionId::new(start_id))).await
+    {
         replicas.extend(page.replicas);
         if page.next_id <= start_id {
             break;
@@ -80,20 +83,20 @@ fn judge(region: &mut Region, reports: &Reports) -> bool {
     };
     region.set_members(known);
     region.leader = region.leader.and(Some(leader));
-    let keeps_up = |store: u64, peer: u64| {
+    let keeps_up = |store: StoreId, peer: PeerId| {
         reports.get(&store).is_some_and(|report| {
-            report.peer_id == peer
+            report.peer_id == peer.get()
                 && report.term == leading.term
                 && report.applied_index >= leading.due_index
-                && !report.unreachable_stores.contains(&leader)
-                && !leading.unreachable_stores.contains(&store)
+                && !report.unreachable_stores.contains(&leader.get())
+                && !leading.unreachable_stores.contains(&store.get())
         })
     };
-    let voters = known.voters().filter(|peer| keeps_up(peer.store_id, peer.id));
-    let mut counted: Vec<u64> = voters.map(|peer| peer.store_id).collect();
+    let voters = known.voters().filter(|peer| keeps_up(peer.on_store(), peer.peer_id()));
+    let mut counted: Vec<StoreId> = voters.map(|peer| peer.on_store()).collect();
     for (store, report) in reports {
-        if counted.contains(store) {
-            counted.retain(|other| !report.unreachable_stores.contains(other));
+        if counted.contains(&store) {
+            counted.retain(|other| !report.unreachable_stores.contains(&other.get()));
         }
     }
     region.lagging = region.stores.clone();
@@ -115,7 +118,8 @@ mod tests {
             applied_index: 9,
             ..ReplicaProgress::default()
         };
-        let mut reports: Reports = (1..=3).map(|store| (store, report(store))).collect();
+        let mut reports: Reports =
+            (1..=3).map(|store| (StoreId::new(store), report(store))).collect();
         let peers = (1..=3).map(|store_id| Peer { id: 10 + store_id, store_id }).collect();
         let leader = of(&mut reports, 1);
         leader.region = Some(metapb::Region { peers, ..metapb::Region::default() });
@@ -124,12 +128,16 @@ mod tests {
     }
 
     fn of(reports: &mut Reports, store: u64) -> &mut ReplicaProgress {
-        reports.get_mut(&store).unwrap()
+        reports.get_mut(&StoreId::new(store)).unwrap()
     }
 
     /// Returns the region as a scheduler knows it after it has missed a leader transfer and a move.
     fn outdated() -> Region {
-        Region { stores: vec![1, 2, 4], leader: Some(2), ..Region::default() }
+        Region {
+            stores: vec![StoreId::new(1), StoreId::new(2), StoreId::new(4)],
+            leader: Some(StoreId::new(2)),
+            ..Region::default()
+        }
     }
 
     #[test]
@@ -137,7 +145,7 @@ mod tests {
         type Fault = fn(&mut Reports);
         let cases: [(Fault, &[u64]); 9] = [
             (|_| (), &[]),
-            (|reports| drop(reports.remove(&3)), &[3]),
+            (|reports| drop(reports.remove(&StoreId::new(3))), &[3]),
             (|reports| of(reports, 3).applied_index = 8, &[3]),
             (|reports| of(reports, 1).applied_index = 8, &[1]),
             (|reports| of(reports, 3).peer_id = 7, &[3]),
@@ -151,7 +159,12 @@ mod tests {
             fault(&mut reports);
             let mut region = outdated();
             assert!(judge(&mut region, &reports));
-            assert_eq!((region.leader, &region.lagging[..]), (Some(1), lagging), "case {case}");
+            let lagging: Vec<_> = lagging.iter().copied().map(StoreId::new).collect();
+            assert_eq!(
+                (region.leader, &region.lagging),
+                (Some(StoreId::new(1)), &lagging),
+                "case {case}"
+            );
             assert_eq!(region.spare(&[]), isize::from(lagging.is_empty()), "case {case}");
         }
     }
@@ -159,14 +172,14 @@ mod tests {
     #[test]
     fn a_dead_or_deposed_leader_does_not_lead() {
         let mut reports = healthy();
-        let deposed = ReplicaProgress { term: 5, peer_id: 12, ..reports[&1].clone() };
-        reports.insert(2, deposed);
+        let deposed = ReplicaProgress { term: 5, peer_id: 12, ..reports[&StoreId::new(1)].clone() };
+        reports.insert(StoreId::new(2), deposed);
         let mut region = outdated();
         judge(&mut region, &reports);
-        assert_eq!((region.leader, region.lagging), (Some(1), vec![2]));
+        assert_eq!((region.leader, region.lagging), (Some(StoreId::new(1)), vec![StoreId::new(2)]));
 
         let mut reports = healthy();
-        reports.remove(&1);
+        reports.remove(&StoreId::new(1));
         let mut region = outdated();
         judge(&mut region, &reports);
         assert_eq!((region.leader, region.is_electing), (None, true));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
+use proto::StoreId;
 use proto::tinykvext::StoreLoadResponse;
 use tinykv_client::Client;
 use tokio::task::JoinSet;
@@ -51,17 +52,17 @@ async fn record(client: Client, history: Arc<Mutex<History>>, heat: SharedHeat) 
         period.tick().await;
         // While the scheduler does not respond, the stores are the same as before.
         if let Ok(Ok(found)) = timeout(SCHEDULER_MAX, scheduler.stores(false)).await {
-            stores = found.iter().map(|store| store.id).collect();
+            stores = found.iter().map(|store| store.store_id()).collect();
         }
         let responses = stores.iter().map(async |store| {
             let response = timeout(STORE_MAX, admin.store_load(*store)).await.ok()?.ok()?;
             Some((SystemClock.now(), response))
         });
         let responses = join_all(responses).await;
-        let responses: BTreeMap<u64, _> = stores.iter().copied().zip(responses).collect();
+        let responses: BTreeMap<StoreId, _> = stores.iter().copied().zip(responses).collect();
         let wall = SystemClock.wall();
         lock(&heat).add(wall, &responses);
-        let counters = |(store, timed): (u64, Option<(Instant, StoreLoadResponse)>)| {
+        let counters = |(store, timed): (StoreId, Option<(Instant, StoreLoadResponse)>)| {
             (store, timed.map(|(at, response)| (at, response.into())))
         };
         lock(&history).add(wall, responses.into_iter().map(counters).collect());

@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use proto::{RegionId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{Cluster, Region};
@@ -27,11 +28,11 @@ const SPANS_MAX: usize = 256;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct View {
     /// The region whose peers the page shows. Without it, the page shows a range.
-    pub(super) region: Option<u64>,
+    pub(super) region: Option<RegionId>,
     /// The first region of the range. Without it, the range begins with the first region of all.
-    pub(super) from: Option<u64>,
+    pub(super) from: Option<RegionId>,
     /// The region at which the range ends.
-    pub(super) to: Option<u64>,
+    pub(super) to: Option<RegionId>,
 }
 
 /// What a sample of a cluster has found.
@@ -40,7 +41,7 @@ pub(super) struct ClusterSample {
     /// The parts for all pages.
     pub(super) parts: Parts,
     /// The ids of the stores, in their order.
-    pub(super) stores: Vec<u64>,
+    pub(super) stores: Vec<StoreId>,
     pub(super) regions: Arc<Vec<Region>>,
     /// Regions that pages show, and that are not in `regions` yet.
     pub(super) others: Vec<Region>,
@@ -60,9 +61,9 @@ struct Range<'a> {
 #[derive(Serialize)]
 struct Span<'a> {
     /// The first region.
-    from: u64,
+    from: RegionId,
     /// The region after the last one.
-    to: Option<u64>,
+    to: Option<RegionId>,
     start: &'a str,
     end: &'a str,
     /// The number of the regions.
@@ -100,12 +101,12 @@ impl ClusterSample {
         parts
     }
 
-    fn position(&self, id: Option<u64>) -> Option<usize> {
+    fn position(&self, id: Option<RegionId>) -> Option<usize> {
         let id = id?;
         self.regions.iter().position(|region| region.id == id)
     }
 
-    fn put_region(&self, id: u64, parts: &mut Parts) {
+    fn put_region(&self, id: RegionId, parts: &mut Parts) {
         let Some(position) = self.position(Some(id)) else {
             if let Some(region) = self.others.iter().find(|region| region.id == id) {
                 parts.put(format!("region/{id}"), region);
@@ -133,7 +134,8 @@ impl ClusterSample {
             return;
         }
         let length = regions.len().div_ceil(SPANS_MAX);
-        let starts: Vec<u64> = regions.iter().step_by(length).map(|region| region.id).collect();
+        let starts: Vec<RegionId> =
+            regions.iter().step_by(length).map(|region| region.id).collect();
         let after = self.regions.get(end).map(|region| region.id);
         let ends = starts.iter().skip(1).copied().map(Some).chain([after]);
         for (regions, to) in regions.chunks(length).zip(ends) {
@@ -143,11 +145,11 @@ impl ClusterSample {
         parts.put("spans", &starts);
     }
 
-    fn span<'a>(&self, regions: &'a [Region], to: Option<u64>) -> Span<'a> {
+    fn span<'a>(&self, regions: &'a [Region], to: Option<RegionId>) -> Span<'a> {
         let mut leaders = vec![0; self.stores.len()];
         let mut replicas = vec![0; self.stores.len()];
         let mut leaderless = 0;
-        let add = |counts: &mut Vec<usize>, store: u64| {
+        let add = |counts: &mut Vec<usize>, store: StoreId| {
             if let Ok(position) = self.stores.binary_search(&store) {
                 counts[position] += 1;
             }
@@ -184,15 +186,19 @@ mod tests {
     fn shown(regions: u64, view: View) -> Value {
         let key = |number: u64| if number == 0 { String::new() } else { format!("{number:06}") };
         let region = |id: u64| Region {
-            id,
+            id: RegionId::new(id),
             start: key(id - 1),
             end: key(id % regions),
-            stores: vec![4, 5],
-            leader: (!id.is_multiple_of(10)).then_some(4 + id % 2),
+            stores: vec![StoreId::new(4), StoreId::new(5)],
+            leader: (!id.is_multiple_of(10)).then_some(StoreId::new(4 + id % 2)),
             ..Region::default()
         };
         let regions = Arc::new((1..=regions).map(region).collect());
-        let seen = ClusterSample { stores: vec![1, 4, 5], regions, ..ClusterSample::default() };
+        let seen = ClusterSample {
+            stores: vec![StoreId::new(1), StoreId::new(4), StoreId::new(5)],
+            regions,
+            ..ClusterSample::default()
+        };
         let change = Parts::default().change(&seen.shown(view)).expect("there are regions");
         serde_json::from_str(&change).expect("a change is JSON")
     }
@@ -203,7 +209,7 @@ mod tests {
         assert_eq!(all["order"], json!([1, 2, 3]));
         assert_eq!(all["range"], json!({"start": "", "end": "", "regions": 3, "is_whole": true}));
         assert_eq!(all["region/2"]["start"], "000001");
-        let one = shown(3, View { region: Some(3), ..View::default() });
+        let one = shown(3, View { region: Some(RegionId::new(3)), ..View::default() });
         assert_eq!((&one["neighbours"], &one["order"]), (&json!([2, null]), &Value::Null));
     }
 
@@ -220,11 +226,16 @@ mod tests {
         let last = &all[format!("span/{}", spans[255])];
         assert_eq!((&last["to"], &last["end"]), (&Value::Null, &json!("")));
 
-        let view = View { from: Some(392), to: Some(783), ..View::default() };
+        let view = View {
+            from: Some(RegionId::new(392)),
+            to: Some(RegionId::new(783)),
+            ..View::default()
+        };
         let part = shown(100_000, view);
         let order = part["order"].as_array().expect("a list");
         assert_eq!((order.len(), &order[0], &order[390]), (391, &json!(392), &json!(782)));
-        let unknown = View { from: Some(0), to: Some(0), ..View::default() };
+        let unknown =
+            View { from: Some(RegionId::new(0)), to: Some(RegionId::new(0)), ..View::default() };
         assert_eq!(shown(100_000, unknown), all, "an unknown region id opens the range");
     }
 }

@@ -1,6 +1,8 @@
 //! Formats counts and lists of stores and regions for sentences.
 
 /// Returns words such as `One region elects`, `3 regions elect`.
+use proto::StoreId;
+
 pub(super) fn count(regions: usize, verb: &str) -> String {
     match regions {
         1 => format!("One region {verb}"),
@@ -21,13 +23,13 @@ pub(super) fn plural(count: usize, one: &'static str, many: &'static str) -> &'s
 }
 
 /// Returns words such as `Stores 1, 4 and 5`.
-pub(super) fn stores(ids: &[u64]) -> String {
+pub(super) fn stores(ids: &[StoreId]) -> String {
     format!("{} {}", plural(ids.len(), "Store", "Stores"), list(ids))
 }
 
 /// Returns words such as `1, 4 and 5`.
-pub(super) fn list(ids: &[u64]) -> String {
-    let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
+pub(super) fn list(ids: &[impl ToString]) -> String {
+    let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
     match ids.as_slice() {
         [] => String::new(),
         [one] => one.clone(),

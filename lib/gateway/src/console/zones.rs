@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use proto::StoreId;
+
 use super::assess::{Assessment, Level};
 use super::cluster::{Cluster, Region, StoreState};
 use super::words::{plural, stores};
 
 /// Adds what the loss of a zone would mean to the assessment of a cluster that is otherwise healthy.
 pub(super) fn assess(cluster: &Cluster, mut found: Assessment) -> Assessment {
-    let mut zones: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    let mut zones: BTreeMap<&str, Vec<StoreId>> = BTreeMap::new();
     for store in &cluster.stores {
         zones.entry(&store.zone).or_default().push(store.id);
     }
@@ -38,7 +40,7 @@ pub(super) fn assess(cluster: &Cluster, mut found: Assessment) -> Assessment {
     let leaving = cluster.stores_that(|state| state == StoreState::Leaving);
     let minority = cluster.replicas.saturating_sub(1) / 2;
     let places =
-        |ids: &Vec<u64>| ids.iter().filter(|id| !leaving.contains(id)).take(minority).count();
+        |ids: &Vec<StoreId>| ids.iter().filter(|id| !leaving.contains(id)).take(minority).count();
     if endangered > 0 && zones.values().map(places).sum::<usize>() >= cluster.replicas {
         found.level = Level::Repairing;
         "Replicas move to other zones.".clone_into(&mut found.title);
@@ -48,13 +50,14 @@ pub(super) fn assess(cluster: &Cluster, mut found: Assessment) -> Assessment {
     found
 }
 
-fn advice(zones: &BTreeMap<&str, Vec<u64>>, needs_zone: bool) -> String {
+fn advice(zones: &BTreeMap<&str, Vec<StoreId>>, needs_zone: bool) -> String {
     if needs_zone {
         return "Add stores in another zone: each zone must hold less than half of the replicas."
             .to_owned();
     }
     // A mistyped name looks like a zone of its own.
-    let lonely: Vec<u64> = zones.values().filter(|ids| ids.len() == 1).map(|ids| ids[0]).collect();
+    let lonely: Vec<StoreId> =
+        zones.values().filter(|ids| ids.len() == 1).map(|ids| ids[0]).collect();
     if lonely.is_empty() || lonely.len() == zones.len() {
         return String::new();
     }
@@ -82,9 +85,16 @@ mod tests {
             (",,", &[1, 2, 3], Level::Healthy, false, "any one store"),
         ];
         for (zones, stores, level, survives, part) in cases {
-            let store =
-                |(id, zone): (u64, &str)| Store { id, zone: zone.into(), ..Store::default() };
-            let region = Region { stores: stores.to_vec(), leader: Some(1), ..Region::default() };
+            let store = |(id, zone): (u64, &str)| Store {
+                id: StoreId::new(id),
+                zone: zone.into(),
+                ..Store::default()
+            };
+            let region = Region {
+                stores: stores.iter().copied().map(StoreId::new).collect(),
+                leader: Some(StoreId::new(1)),
+                ..Region::default()
+            };
             let found = assess(&Cluster {
                 has_scheduler: true,
                 replicas: 3,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bench::keys::key;
 use bench::wait::INTERVAL;
 use bytes::Bytes;
+use proto::{RegionId, StoreId};
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 
@@ -103,7 +104,12 @@ pub(super) async fn terms(cluster: &Cluster<'_>, keys: &[Bytes]) -> Result<u64> 
     let mut sum = 0;
     for key in keys {
         let (leader, region) = cluster.leader(key).await?;
-        sum += cluster.client.admin().region_state(leader, region.id).await?.term;
+        sum += cluster
+            .client
+            .admin()
+            .region_state(StoreId::new(leader), RegionId::new(region.id))
+            .await?
+            .term;
     }
     Ok(sum)
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::metapb::{Peer, Region};
 use raftstore::Router;
 use scheduler::waits::Waits;
@@ -258,7 +259,8 @@ impl Environment {
             let own = kv.tick_waits();
             let now = Instant::from_start(self.time.now());
             let is_reached = !self.is_scheduler_down.get();
-            let others = is_reached.then(|| self.waits.borrow_mut().exchange(store, own, now));
+            let others =
+                is_reached.then(|| self.waits.borrow_mut().exchange(StoreId::new(store), own, now));
             kv.break_deadlocks(&others.unwrap_or_default());
         }
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::RegionId;
 use proto::kvrpcpb::{Context, LockInfo};
 use proto::tinykvext::Hold;
 use raftstore::Router;
@@ -112,7 +113,9 @@ impl Environment {
         let mut round = Round::new(target, self.next_ts());
         let mut lock_free = LockFree::default();
         for router in self.routers().iter().filter(|_| self.chance(7, 8)) {
-            lock_free.0.insert(router.store().get(), storage::list_lock_free(router, 0).replicas);
+            lock_free
+                .0
+                .insert(router.store(), storage::list_lock_free(router, RegionId::new(0)).replicas);
         }
         while self.is_healed.get() || !self.chance(1, 100) {
             match round.step() {

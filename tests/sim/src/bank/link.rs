@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::StoreId;
 use proto::kvrpcpb::{Action, Context};
 use proto::metapb::{Peer, Region};
 use proto::tikvpb::batched_request::Request as AnyRequest;
@@ -116,7 +117,7 @@ impl tinykv_client::Environment for Link {
         Ok(R::from_batch(response).expect("a response has the type of its request"))
     }
 
-    fn forget_store(&self, _: u64) {}
+    fn forget_store(&self, _: StoreId) {}
 }
 
 impl Environment {

@@ -277,7 +277,7 @@ impl Simulation {
         let now = real_scheduler.clock(self.cluster.now());
         let commands = real_scheduler.core.tick(now);
         for id in real_scheduler.core.cluster.emptied_stores(now) {
-            emptied::check(id, self.newest()?.values())?;
+            emptied::check(id.get(), self.newest()?.values())?;
             if let Ok(gone) = real_scheduler.core.cluster.tombstone(id, now) {
                 real_scheduler.core.cluster.stores.put(gone, now);
             }
@@ -293,7 +293,7 @@ impl Simulation {
     fn send(&mut self, real_scheduler: &mut RealScheduler, command: &Command) -> Verdict {
         let Some((header, admin)) = admin(&command.message) else { return Ok(()) };
         // A later report of the same batch may have changed the region. The store then rejects the command.
-        let region = real_scheduler.core.cluster.regions.get(header.region.get());
+        let region = real_scheduler.core.cluster.regions.get(header.region);
         if let Some(region) = region.filter(|region| region.epoch() == header.epoch) {
             votes::check(&region.meta, &admin, REPLICAS)?;
         }
@@ -319,17 +319,19 @@ impl Simulation {
         };
         real_scheduler.counts.commands[kind] += 1;
         if self.is_healed || !real_scheduler.rng.chance(1, 10) {
-            self.cluster.send_command(command.store, header, admin);
+            self.cluster.send_command(command.store.get(), header, admin);
         }
         Ok(())
     }
 
     fn check_removal(&self, real_scheduler: &RealScheduler, region: u64, gone: &Peer) -> Verdict {
-        let Some(region) = real_scheduler.core.cluster.regions.get(region) else { return Ok(()) };
+        let Some(region) = real_scheduler.core.cluster.regions.get(RegionId::new(region)) else {
+            return Ok(());
+        };
         // The time after which a store counts as disconnected, and the same time again for messages
         // in transit and slow clocks.
         let grace_period = real_scheduler.simulated_time(2 * DISCONNECTED_AFTER);
-        let has_data = |peer: &Peer| self.has_data(region.id(), peer);
+        let has_data = |peer: &Peer| self.has_data(region.id().get(), peer);
         real_scheduler.majority.check(
             (&region.meta, gone),
             (self.cluster.now(), grace_period),
@@ -348,7 +350,7 @@ impl Simulation {
         let states = state::region_states(&*kv).map_err(|e| STORES.violated(e.to_string()))?;
         let state = states.iter().find(|(id, _)| id.get() == region);
         let known = state.and_then(|(_, state)| state.region.as_ref());
-        let own = |region: &Region| region.peer_on_store(StoreId::new(peer.store_id)).copied();
+        let own = |region: &Region| region.peer_on_store(peer.on_store()).copied();
         let is_its = |region: &Region| own(region).is_none_or(|own| own.id == peer.id);
         let has_data = known.is_some_and(|region| !region.peers.is_empty() && is_its(region));
         let applying_state = state::applying_state(&*kv, RegionId::new(region));
@@ -382,7 +384,9 @@ impl Simulation {
                     .trace
                     .event(store, || format!("store {store} is asked to leave the cluster"));
                 let cluster = &real_scheduler.core.cluster;
-                if let Ok(leaving) = cluster.changed_store(store, StoreChange::Remove, now) {
+                if let Ok(leaving) =
+                    cluster.changed_store(StoreId::new(store), StoreChange::Remove, now)
+                {
                     real_scheduler.core.cluster.stores.put(leaving, now);
                     real_scheduler.leaving.insert(store);
                     real_scheduler.counts.disruptions[1] += 1;

@@ -377,9 +377,9 @@ impl SimulatedCluster {
         };
         let region = RegionId::new(message.region_id);
         if let Some((key, _)) = snapshot_files::of(message) {
-            router.snapshot_sent(region, peer.id, key, false);
+            router.snapshot_sent(region, peer.peer_id(), key, false);
         }
-        router.unreachable(region, peer.id);
+        router.unreachable(region, peer.peer_id());
     }
 
     fn arrive(&mut self, message: Box<RaftMessage>) -> EventOutcome {
@@ -450,7 +450,7 @@ impl SimulatedCluster {
         let taken = Reply::from_fn(move |SnapshotAccepted(taken)| {
             if let (Some(sender), Some(peer)) = (sender, peer) {
                 let delivered = taken && corruption != Corruption::Unreported;
-                sender.snapshot_sent(region, peer.id, key, delivered);
+                sender.snapshot_sent(region, peer.peer_id(), key, delivered);
             }
         });
         if has_arrived && let Some(running) = self.running(to) {

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
+use proto::RegionId;
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use raftstore::snapshot::{Error, Incoming, Outgoing, Result, SnapKey, SnapManager};
 use util::Rng;
@@ -45,7 +46,7 @@ impl Corruption {
 pub fn of(message: &RaftMessage) -> Option<(SnapKey, RaftSnapshotData)> {
     let snapshot = message.message.as_ref()?.snapshot.as_ref()?;
     let data = RaftSnapshotData::decode(snapshot.data.clone()).ok()?;
-    Some((SnapKey::of(snapshot, message.region_id), data))
+    Some((SnapKey::of(snapshot, RegionId::new(message.region_id)), data))
 }
 
 /// Changes one bit of a file in `directory` that is waiting to be sent. Returns whether there was one.

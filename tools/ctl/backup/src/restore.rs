@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use proto::RegionId;
 use tinykv_client::{Client, batch_len};
 use tokio::task::{JoinSet, spawn_blocking};
 
@@ -114,7 +115,7 @@ impl Files {
                 };
                 running.spawn(async move {
                     if let Some(region) = region {
-                        scatter(&target.client, region).await;
+                        scatter(&target.client, RegionId::new(region)).await;
                     }
                     (index, restore_file(target, location, file).await)
                 });

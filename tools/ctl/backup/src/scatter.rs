@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use codec::boundary;
+use proto::RegionId;
 use proto::schedulerpb::OperatorStatus;
 use tinykv_client::Client;
 use tokio::time::{sleep, timeout};
@@ -33,7 +34,7 @@ pub(crate) async fn split(client: &Client, file: &DataFile, next: &DataFile) -> 
 }
 
 /// Moves a new region to the stores with the fewest regions.
-pub(crate) async fn scatter(client: &Client, region: u64) {
+pub(crate) async fn scatter(client: &Client, region: RegionId) {
     let scheduler = client.scheduler();
     let moved = async {
         loop {

@@ -1,6 +1,7 @@
 //! The course's tests of snapshot files (`kv/raftstore/snap/snap_test.go`).
 
 use engine::{Cf, Engine, Layout, Memory};
+use proto::RegionId;
 use proto::metapb::{Peer, RegionEpoch};
 
 use super::{Pairs, content, engine_with, manager, region};
@@ -23,7 +24,7 @@ fn snap_gen_meta() {
 /// `TestSnapDisplayPath`
 #[test]
 fn snap_display_path() {
-    let key = SnapKey { region: 1, term: 1, index: 2 };
+    let key = SnapKey { region: RegionId::new(1), term: 1, index: 2 };
     assert_eq!(key.to_string(), "1_1_2");
     assert_eq!(SnapId { key, side: Side::Built }.to_string(), "gen_1_1_2");
 }
@@ -47,7 +48,7 @@ fn snap_file(pairs: &Pairs) {
     let sender = manager(from.path());
     let receiver = manager(to.path());
     let counter = || sender.bytes() + receiver.bytes();
-    let key = SnapKey { region: 1, term: 1, index: 1 };
+    let key = SnapKey { region: RegionId::new(1), term: 1, index: 1 };
     let mut range = region(b"ta", b"tz");
     range.id = 1;
     range.region_epoch = Some(RegionEpoch { conf_ver: 1, version: 1 });

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use engine::{Cf, Durability, Engine, KeyRange, Layout, Memory, WriteBatch};
+use proto::RegionId;
 use proto::metapb::Region;
 use proto::raft_serverpb::RaftSnapshotData;
 use slog::{Discard, Logger, o};
@@ -18,7 +19,7 @@ mod limits;
 mod retry;
 mod round_trip;
 
-const KEY: SnapKey = SnapKey { region: 7, term: 6, index: 120 };
+const KEY: SnapKey = SnapKey { region: RegionId::new(7), term: 6, index: 120 };
 
 const ROOMY: Limits = Limits {
     space_bytes: 1 << 30,
@@ -42,7 +43,7 @@ fn manager(dir: &Path) -> SnapManager {
 fn region(start: &[u8], end: &[u8]) -> Region {
     let start_key = start.to_vec().into();
     let end_key = end.to_vec().into();
-    Region { id: KEY.region, start_key, end_key, ..Region::default() }
+    Region { id: KEY.region.get(), start_key, end_key, ..Region::default() }
 }
 
 fn pairs(entries: &[(Cf, &str, &str)]) -> Pairs {

@@ -34,19 +34,19 @@ impl RaftWorker {
             }
             PeerMsg::Unreachable { peer: other } => {
                 if let Some(peer) = self.peers.get_mut(id) {
-                    peer.node.report_unreachable(other);
+                    peer.node.report_unreachable(other.get());
                 }
             }
             PeerMsg::SnapshotProgress { to } => {
                 if let Some(peer) = self.peers.get_mut(id) {
-                    peer.on_snapshot_progress(&self.context, to);
+                    peer.on_snapshot_progress(&self.context, to.get());
                 }
             }
             PeerMsg::SnapshotSent { to, key, delivered } => {
                 if let Some(peer) = self.peers.get_mut(id) {
-                    peer.node.report_snapshot(to, delivered);
+                    peer.node.report_snapshot(to.get(), delivered);
                     if !delivered {
-                        debug!(self.context.log, "a snapshot did not arrive"; "to" => to, "index" => key.index);
+                        debug!(self.context.log, "a snapshot did not arrive"; "to" => to.get(), "index" => key.index);
                         // If the files are intact, the leader sends the same snapshot again: the receiver may
                         // have had no space for it.
                         let is_intact = self.context.snapshots.exists(key, Side::Built);
@@ -74,7 +74,7 @@ impl RaftWorker {
         reply: Reply<CommandResult>,
     ) {
         let Some(peer) = self.peers.get_mut(id) else {
-            return reply.respond(CommandResult(Err(RegionError::NotFound { region: id.get() })));
+            return reply.respond(CommandResult(Err(RegionError::NotFound { region: id })));
         };
         peer.stay_awake(&self.context);
         match peer.admit(header, &command).and_then(|()| self.slow_disk.admit(&command, &self.out))
@@ -189,13 +189,13 @@ impl RaftWorker {
         if to.store_id != self.context.store.get() || from.store_id == 0 {
             return Ok(false);
         }
-        self.context.liveness.on_message(from.store_id);
-        self.slow_disk.on_message(from.store_id, envelope.is_from_slow_store);
+        self.context.liveness.on_message(from.on_store());
+        self.slow_disk.on_message(from.on_store(), envelope.is_from_slow_store);
         match envelope.signal() {
             Signal::NoSignal => return Ok(false),
             Signal::Ping => self.out.messages.push(hibernate::signal(
                 self.context.store,
-                from.store_id,
+                from.on_store(),
                 Signal::Pong,
             )),
             Signal::Pong => {}
@@ -326,7 +326,7 @@ impl RaftWorker {
             self.wake_range(&range.start, &range.end);
             return false;
         }
-        let key = SnapKey::of(snapshot, id.get());
+        let key = SnapKey::of(snapshot, id);
         let Ok(guard) = self.context.snapshots.accept(key, &data) else { return false };
         self.snapshots.reserve(id, range, Some((key, guard)));
         true

@@ -399,7 +399,7 @@ impl RaftWorker {
 /// Returns the snapshot of a message, if it has one.
 fn snapshot_key(envelope: &RaftMessage) -> Option<SnapKey> {
     let carried = envelope.message.as_ref()?.snapshot.as_ref()?;
-    Some(SnapKey::of(carried, envelope.region_id))
+    Some(SnapKey::of(carried, RegionId::new(envelope.region_id)))
 }
 
 impl Drop for RaftWorker {

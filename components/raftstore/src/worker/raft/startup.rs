@@ -99,11 +99,11 @@ impl RaftWorker {
             let region = state::region_of(&state);
             let Some(own) = region.peer_on_store(self.context.store).copied() else {
                 let why = "it has no peer on this store";
-                return Err(Error::corrupt("region state", id.get(), why));
+                return Err(Error::corrupt("region state", id, why));
             };
             if let Some(other) = self.index.overlapping(&region.start_key, &region.end_key).next() {
                 let why = format!("its range overlaps region {}", other.id);
-                return Err(Error::corrupt("region state", id.get(), why));
+                return Err(Error::corrupt("region state", id, why));
             }
             let storage = PeerStorage::load(self.context.engines.clone(), region.clone())?;
             let mut peer = Peer::new(&self.context, own, storage, Stage::Active, true)?;
@@ -123,14 +123,14 @@ impl RaftWorker {
         let region = applying.region.clone().unwrap_or_default();
         let id = region.region_id();
         let Some(own) = region.peer_on_store(self.context.store).copied() else {
-            return Err(Error::corrupt("applying state", id.get(), "it has no peer on this store"));
+            return Err(Error::corrupt("applying state", id, "it has no peer on this store"));
         };
         let start = applying.clear_start.clone();
         let end = applying.clear_end.clone();
         let carried = applying.snapshot.clone().unwrap_or_default();
         let data = RaftSnapshotData::decode(carried.data.clone()).unwrap_or_default();
         // If the files are missing, the install reports it.
-        let key = SnapKey::of(&carried, id.get());
+        let key = SnapKey::of(&carried, id);
         let files = self.context.snapshots.accept(key, &data).ok().map(|guard| (key, guard));
         self.snapshots.reserve(id, Reservation { start, end }, files);
         let peer = Peer::resume_install(&self.context, applying, own, &mut self.out)?;

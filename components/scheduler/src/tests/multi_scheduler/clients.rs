@@ -177,7 +177,7 @@ impl Request {
             RequestKind::ReadMetadata => {
                 let known = state.run_as_leader(|core| {
                     let cluster = &core.cluster;
-                    let stores = cluster.stores.iter().map(crate::cluster::stores::Store::id);
+                    let stores = cluster.stores.iter().map(|store| store.meta.id);
                     Ok(Confirmed {
                         is_bootstrapped: cluster.meta.is_some(),
                         safe_point: cluster.safe_point,

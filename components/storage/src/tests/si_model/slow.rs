@@ -8,6 +8,7 @@ use std::task::{Context as TaskContext, Poll};
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, Op};
 use parking_lot::Mutex;
+use proto::RegionId;
 use proto::kvrpcpb::Context;
 use util::Rng;
 use util::reply::{Abandoned, Reply};
@@ -144,7 +145,7 @@ impl Leader {
         if term == self.term {
             return Ok(());
         }
-        Err(RegionError::NotLeader { region: 1, leader: None }.into())
+        Err(RegionError::NotLeader { region: RegionId::new(1), leader: None }.into())
     }
 }
 

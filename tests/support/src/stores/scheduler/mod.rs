@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use proto::metapb::{Peer, Region, Store};
 use proto::schedulerpb::StoreStats;
-use proto::{RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
 };
@@ -296,7 +296,7 @@ impl SchedulerClient for Scripted {
         Ok(())
     }
 
-    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError> {
+    fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>), SchedulerError> {
         let mut state = self.state();
         let Some(known) = state.regions.get(region.id) else {
             return Err(SchedulerError(format!("region {} not found", region.id)));
@@ -309,7 +309,7 @@ impl SchedulerClient for Scripted {
             state.next_id - 1
         };
         let id = RegionId::new(next());
-        Ok((id, region.peers.iter().map(|_| next()).collect()))
+        Ok((id, region.peers.iter().map(|_| PeerId::new(next())).collect()))
     }
 
     fn region(&self, id: RegionId) -> Result<Option<Region>, SchedulerError> {
