@@ -97,7 +97,7 @@ impl Recorder {
         }
         if due >= self.begin {
             self.all.record(now.since(due));
-            self.kinds.entry(kind).or_insert_with(Latencies::default).record(now.since(due));
+            self.kinds.entry(kind).or_default().record(now.since(due));
         }
     }
 
