@@ -102,7 +102,7 @@ impl RegionCache {
     pub(crate) fn update(&self, route: &Route, regions: Vec<Region>) {
         let mut known = self.known();
         if !regions.iter().any(|region| is_older(region, &route.region)) {
-            known.forget(RegionId::new(route.region.id));
+            known.forget(route.region.region_id());
         }
         for region in regions.into_iter().filter(|region| !region.peers.is_empty()) {
             let on_store = |peer: &Peer| peer.store_id == route.peer.store_id;
@@ -144,7 +144,7 @@ impl RegionCache {
     pub(crate) fn mark_unresponsive(&self, route: &Route) {
         let mut known = self.known();
         let Some(entry) = known.entry(route) else { return };
-        entry.unresponsive.insert(StoreId::new(route.peer.store_id));
+        entry.unresponsive.insert(route.peer.on_store());
         if entry.unresponsive.len() >= entry.peers.len() {
             entry.is_suspect = true;
         }
@@ -172,7 +172,7 @@ impl Known {
 
     /// Returns the entry of a route, unless the region has changed since.
     fn entry(&mut self, route: &Route) -> Option<&mut Entry> {
-        let start = self.starts.get(&RegionId::new(route.region.id))?;
+        let start = self.starts.get(&route.region.region_id())?;
         let entry = self.entries.get_mut(start).expect("every start key must have an entry");
         (entry.region.region_epoch == route.region.region_epoch).then_some(entry)
     }

@@ -378,11 +378,9 @@ impl<E: Environment> Requests<E> {
             CacheUpdate::NextPeer => self.regions.next_peer(route),
             CacheUpdate::ForgetRegion => self.regions.suspect(route),
             CacheUpdate::Regions(regions) => self.regions.update(route, regions),
-            CacheUpdate::ForgetStore => {
-                self.environment.forget_store(StoreId::new(route.peer.store_id))
-            }
+            CacheUpdate::ForgetStore => self.environment.forget_store(route.peer.on_store()),
             CacheUpdate::ForgetStoreAndNextPeer => {
-                self.environment.forget_store(StoreId::new(route.peer.store_id));
+                self.environment.forget_store(route.peer.on_store());
                 self.regions.mark_unresponsive(route);
                 self.regions.next_peer(route);
             }

@@ -161,7 +161,7 @@ impl Cluster {
         let mut server = Server::store(&self.dir, data, self.scheduler_address(), &settings)?;
         server.address = format!("127.0.0.1:{}", self.line.port_of_store(number));
         start(&mut server, self.line.stores).await?;
-        self.stores.push(Store { id: StoreId::new(0), server });
+        self.stores.push(Store { id: StoreId::INVALID, server });
         Ok(())
     }
 
@@ -178,7 +178,7 @@ impl Cluster {
         check_is_free(self.line.port_of_store(number))?;
         self.start_store(number).await?;
         self.name_stores(session).await?;
-        Ok(self.stores.last().map_or(StoreId::new(0), |store| store.id))
+        Ok(self.stores.last().map_or(StoreId::INVALID, |store| store.id))
     }
 
     /// Returns the options of a connection to this cluster.

@@ -221,11 +221,11 @@ async fn execute(
         Input::Ctl(command) => command::run(session, &command).await?,
         Input::Leaders => command::leaders(session).await?,
         Input::Kill(store) => {
-            cluster.lock().await.kill(StoreId::new(store.get()))?;
+            cluster.lock().await.kill(store)?;
             format!("killed store {store}")
         }
         Input::Restart(store) => {
-            cluster.lock().await.restart(StoreId::new(store.get())).await?;
+            cluster.lock().await.restart(store).await?;
             format!("store {store} serves again")
         }
         Input::AddStore => {

@@ -112,7 +112,7 @@ impl Peer {
     /// Rejects all waiting commands, because the peer will be removed. The clients of proposed commands learn
     /// that the outcome is unknown.
     pub(crate) fn reject_waiting(&mut self) {
-        let gone = RegionError::NotFound { region: RegionId::new(self.region().id) };
+        let gone = RegionError::NotFound { region: self.region().region_id() };
         if let Some(batch) = self.proposal_batch.take() {
             respond_to_all(batch.replies, CommandResult(Err(gone.clone())));
         }

@@ -237,10 +237,9 @@ impl Peer {
     /// Returns the reason why Raft rejected a command. The command was certainly not executed.
     pub(crate) fn rejection(&self, error: &raft::Error) -> RegionError {
         match error {
-            raft::Error::NotLeader { .. } => RegionError::NotLeader {
-                region: RegionId::new(self.region().id),
-                leader: self.leader(),
-            },
+            raft::Error::NotLeader { .. } => {
+                RegionError::NotLeader { region: self.region().region_id(), leader: self.leader() }
+            }
             raft::Error::Transferring { .. } => {
                 RegionError::Busy("a leader transfer is in progress")
             }

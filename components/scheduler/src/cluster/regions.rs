@@ -276,11 +276,7 @@ impl Regions {
             PeerRole::Follower => &on_store.followers,
             PeerRole::Pending => &on_store.pending,
         });
-        members
-            .map(|members| members.sample(rng))
-            .into_iter()
-            .flatten()
-            .map(|id| &self.ids[&RegionId::new(id.get())])
+        members.map(|members| members.sample(rng)).into_iter().flatten().map(|id| &self.ids[&id])
     }
 }
 

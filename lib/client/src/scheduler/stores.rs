@@ -38,13 +38,13 @@ impl HasHeader for MergeRegionResponse {
 impl SchedulerClient {
     /// Returns what the scheduler knows of all stores, including removed ones.
     pub async fn store_statuses(&self) -> Result<Vec<StoreStatus>> {
-        Ok(self.list_stores(StoreId::new(0)).await?.stores)
+        Ok(self.list_stores(StoreId::INVALID).await?.stores)
     }
 
     /// Returns the status of a store, including what blocks removing or stopping it.
     pub async fn store_status(&self, id: StoreId) -> Result<Option<StoreStatus>> {
         // Zero stands for all stores.
-        if id == StoreId::new(0) {
+        if id == StoreId::INVALID {
             return Ok(None);
         }
         match self.list_stores(id).await {

@@ -1,10 +1,11 @@
 //! A storage whose thread sometimes stops. Between the snapshot of a command and its write,
 //! anything may happen to the region.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use storage::{Pending, Reader, Replicated, Storage, Wrapper};
 use test_support::executor::{Sleep, Time};
@@ -24,7 +25,7 @@ pub(super) struct SlowStorage {
 
 impl SlowStorage {
     fn stall(&self) -> Sleep {
-        let mut rng = self.rng.lock().expect("no thread panics with the lock");
+        let mut rng = self.rng.lock();
         let is_stalled = rng.chance(self.stalls.load(Ordering::Relaxed), 100);
         let most = if is_stalled { self.most } else { Duration::ZERO };
         self.time.sleep(random_duration(&mut rng, most))

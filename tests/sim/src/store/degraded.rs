@@ -6,9 +6,10 @@
 //! repaired.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::RegionId;
 use proto::metapb::{Peer, Region};
 use raftstore::{Command, CommandResult, Header, state};
@@ -128,7 +129,7 @@ impl Simulation {
                     round.since.remove(&id);
                     continue;
                 }
-                if round.responded.lock().expect("no thread panics with the lock").contains(&id) {
+                if round.responded.lock().contains(&id) {
                     continue;
                 }
                 is_missing = true;
@@ -178,7 +179,7 @@ impl Simulation {
             let responded = Arc::clone(&round.responded);
             let reply = Reply::from_fn(move |response: CommandResult| {
                 if response.0.is_ok() {
-                    responded.lock().expect("no thread panics with the lock").insert(id.get());
+                    responded.lock().insert(id.get());
                 }
             });
             self.cluster.command(store, header, Command::LogRead { keys: Vec::new() }, reply);

@@ -1,7 +1,6 @@
 //! Forty seeds of the bank, of which some run twice.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use sim::bank::{Counts, Run, run};
 use sim::store::LINES;
 use sim::swarm::each_seed;
@@ -24,8 +23,8 @@ fn forty_banks_violate_no_property() {
         if seed.is_multiple_of(20) {
             assert_eq!(run, run_or_panic(seed), "seed {seed} has two different runs");
         }
-        *counts.lock().unwrap() += run.counts;
+        *counts.lock() += run.counts;
     });
-    let counts = counts.into_inner().unwrap();
+    let counts = counts.into_inner();
     assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
 }

@@ -1,7 +1,6 @@
 //! Seeds of the hard scenario, of which one runs twice.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use sim::store::{Counts, LINES, Run, Scenario, run_in};
 use sim::swarm::each_seed;
 
@@ -24,9 +23,9 @@ fn sixty_hard_clusters_violate_no_property() {
         if seed == SEEDS {
             assert_eq!(run, run_or_panic(seed), "seed {seed} has two different runs");
         }
-        *counts.lock().unwrap() += run.counts;
+        *counts.lock() += run.counts;
     });
-    let counts = counts.into_inner().unwrap();
+    let counts = counts.into_inner();
     assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
     assert_eq!(counts.degraded_phases, SEEDS);
 }

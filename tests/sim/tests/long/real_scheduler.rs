@@ -1,7 +1,6 @@
 //! Whole stores with the real scheduler.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use sim::store::{LINES, Scenario, SchedulerCounts, run_in};
 use sim::swarm::each_seed;
 
@@ -21,8 +20,8 @@ fn the_real_scheduler_repairs_twenty_clusters_and_never_endangers_data() {
         if seed == SEEDS {
             assert_eq!(first, run(seed), "seed {seed} has two different runs");
         }
-        *all.lock().unwrap() += first.1;
+        *all.lock() += first.1;
     });
-    let all = all.into_inner().unwrap();
+    let all = all.into_inner();
     assert_eq!(all.missing(), Vec::<&str>::new(), "the run proves too little: {all}");
 }

@@ -1,7 +1,6 @@
 //! Simulated stores: two hundred seeds, of which some run twice.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use sim::store::{Counts, LINES, Run, run};
 use sim::swarm::each_seed;
 
@@ -23,8 +22,8 @@ fn two_hundred_clusters_violate_no_property() {
         if seed.is_multiple_of(100) {
             assert_eq!(run, run_or_panic(seed), "seed {seed} has two different runs");
         }
-        *counts.lock().unwrap() += run.counts;
+        *counts.lock() += run.counts;
     });
-    let counts = counts.into_inner().unwrap();
+    let counts = counts.into_inner();
     assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
 }

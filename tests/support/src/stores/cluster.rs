@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Engine as _, Engines, WriteBatch};
+use parking_lot::Mutex;
 use proto::StoreId;
 use raftstore::worker::raft::RaftWorker;
 use raftstore::{Admin, Command, CommandResult, Header, LocalRead, Router};
@@ -237,7 +238,7 @@ impl SimulatedCluster {
         self.machine(store).start(start, now)?;
         let commands = Arc::clone(&self.commands);
         let handler: Handler = Arc::new(move |header, admin| {
-            let mut commands = commands.lock().expect("no thread panics with the lock");
+            let mut commands = commands.lock();
             commands.push((store, header, admin));
         });
         self.scheduler.attach(StoreId::new(store), handler);

@@ -1,7 +1,8 @@
 //! The transport of a store. It keeps the messages of one event until the simulation takes them.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::raft_serverpb::RaftMessage;
 use raftstore::{Transport, Unsent};
 
@@ -30,7 +31,7 @@ impl Outbox {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no thread panics while it holds the outbox")
+        self.0.lock()
     }
 }
 

@@ -19,10 +19,11 @@ mod operation;
 mod outcome;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::metapb::{Peer, Region};
 use raftstore::{Command, CommandResult, Header};
 use test_support::stores::SimulatedCluster;
@@ -189,8 +190,7 @@ impl Workload {
         self.pending.insert(number, pending);
         let responses = Arc::clone(&self.responses);
         let reply = Reply::from_fn(move |response| {
-            let mut responses =
-                responses.lock().expect("no thread panics while it holds a response");
+            let mut responses = responses.lock();
             responses.push((number, response));
         });
         cluster.command(store, header, command, reply);
@@ -203,7 +203,7 @@ impl Workload {
         checks: &mut Checks,
     ) -> super::Verdict {
         loop {
-            let mut responses = self.responses.lock().expect("no thread panics while it holds one");
+            let mut responses = self.responses.lock();
             let came = std::mem::take(&mut *responses);
             drop(responses);
             if came.is_empty() {

@@ -15,8 +15,9 @@ mod operator;
 mod regions;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::metapb::{Peer, Region, Store};
 use proto::schedulerpb::StoreStats;
 use proto::{PeerId, RegionId, StoreId};
@@ -83,7 +84,7 @@ impl Scripted {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no thread panics while it holds the scheduler")
+        self.0.lock()
     }
 
     /// Sends all further commands for regions whose leader is on this store to `handler`.
@@ -347,14 +348,14 @@ mod tests {
         let scheduler = Scripted::new(10);
         let said = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&said);
-        let handler: Handler = Arc::new(move |header, _| sink.lock().unwrap().push(header.epoch));
+        let handler: Handler = Arc::new(move |header, _| sink.lock().push(header.epoch));
         scheduler.attach(1.into(), handler);
         scheduler.set_operator(1.into(), Operator::AddPeer(two));
         report(&scheduler, 6, one, &[one], 1);
         report(&scheduler, 6, one, &[one], 1);
-        assert_eq!(said.lock().unwrap().len(), 2);
+        assert_eq!(said.lock().len(), 2);
         report(&scheduler, 6, one, &[one, two], 2);
-        assert_eq!((said.lock().unwrap().len(), scheduler.operator(1.into())), (2, None));
+        assert_eq!((said.lock().len(), scheduler.operator(1.into())), (2, None));
     }
 
     #[test]
