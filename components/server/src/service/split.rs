@@ -83,8 +83,18 @@ impl Service {
         key: Bytes,
     ) -> Result<Vec<Region>, RequestError> {
         let scheduler = Arc::clone(&self.store()?.scheduler);
+        let id = region.region_id();
+        let epoch = region.epoch();
         let ids = tokio::task::spawn_blocking(move || scheduler.ask_split(&region)).await;
         let ids = ids.map_err(|error| thread_panicked(&error))?;
+        // The scheduler rejects an outdated epoch. Unlike after other rejections, the client may then retry.
+        let current =
+            self.store()?.router.delegate(id).ok_or(RegionError::NotFound { region: id })?.region;
+        if current.epoch() != epoch {
+            return Err(
+                RegionError::EpochNotMatch { regions: vec![Region::clone(&current)] }.into()
+            );
+        }
         let (new_region, new_peers) = ids.map_err(|SchedulerError(error)| {
             RequestError::Rejected(format!(
                 "the scheduler gives no ids for the new region: {error}"
