@@ -10,7 +10,7 @@ use proto::metapb::{Peer, Region};
 use proto::schedulerpb::OperatorStatus;
 use proto::{RegionId, StoreId};
 use tinykv_client::scheduler::RegionAndLeader;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::args::{Move, PeerLocation};
 use crate::error::CtlError;
@@ -28,6 +28,9 @@ const PADDED_MAX: usize = 7;
 /// The polling interval for an operator.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// How long a split waits for the first heartbeats of its parts.
+const REPORT_MAX: Duration = Duration::from_secs(3);
+
 /// Splits a region in two.
 pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<Output> {
     let key = session.form.read(key)?;
@@ -37,9 +40,23 @@ pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<
     // TinySQL cannot decode a raw boundary, and its first transaction may come after the split.
     let is_raw = is_raw && key.len() > PADDED_MAX;
     let parts = session.client.admin().split(region_key(&key, is_raw)).await?;
+    // The split has succeeded, also if the scheduler is slow to learn of it.
+    let _ = timeout(REPORT_MAX, wait_until_reported(session, &parts)).await;
     let parts = parts.into_iter().map(|region| RegionAndLeader { region, leader: None });
     let rows = parts.map(|part| region_row(session.form, &part)).collect();
     Ok(Output::Table(table_of_regions(rows)))
+}
+
+/// Waits until the scheduler knows these regions, so that the next command shows them.
+async fn wait_until_reported(session: &Session, regions: &[Region]) -> Result<()> {
+    for region in regions {
+        let is_current =
+            |found: RegionAndLeader| found.region.epoch().version >= region.epoch().version;
+        while !session.client.scheduler().region(&region.start_key).await?.is_some_and(is_current) {
+            sleep(PAUSE / 10).await;
+        }
+    }
+    Ok(())
 }
 
 /// Splits a region at the key in its middle.

@@ -144,7 +144,8 @@ impl Cluster {
         start(&mut scheduler, self.line.stores).await?;
         self.scheduler = Some(scheduler);
         for number in 1..=self.line.stores {
-            print(&format!("starting store {number} ..."));
+            // The id of a store is not its number, and is known only after its start.
+            print(&format!("starting the stores: {number} of {} ...", self.line.stores));
             self.start_store(number).await?;
         }
         Ok(())
