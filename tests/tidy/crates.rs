@@ -67,7 +67,6 @@ const ON_TOP: &[&str] = &[
     "sim",
     "skeleton",
     "test-support",
-    "tidy",
 ];
 
 /// Libraries that only some crates may use, so that their use stays in one place.

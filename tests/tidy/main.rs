@@ -28,8 +28,8 @@ impl File {
 }
 
 pub(crate) fn root() -> PathBuf {
-    let tidy = Path::new(env!("CARGO_MANIFEST_DIR"));
-    tidy.ancestors().nth(2).expect("this is tests/tidy").to_owned()
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package.ancestors().nth(2).expect("the package is tools/skeleton").to_owned()
 }
 
 /// Every file below the root whose path ends in one of `endings`, in order of path.
