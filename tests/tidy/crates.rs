@@ -236,7 +236,9 @@ fn compiled(options: &str) -> BTreeSet<String> {
     let output = cargo.current_dir(root()).output().expect("Cargo has built this test");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8_lossy(&output.stdout);
-    text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    // The test doubles of our own crates are the one intended difference.
+    let without_testing = |line: &str| line.replace(",testing", "").replace("testing", "");
+    text.lines().map(|line| without_testing(line.trim_end_matches(" (*)"))).collect()
 }
 
 #[test]

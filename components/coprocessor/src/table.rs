@@ -11,6 +11,7 @@
 
 use codec::number;
 
+#[cfg(any(test, feature = "testing"))]
 use crate::datum::DatumRef;
 use crate::error::{Error, Result, hex};
 
@@ -35,6 +36,7 @@ pub fn index_prefix(table: i64, index: i64) -> Vec<u8> {
 
 /// Returns the key of an index entry. It contains the handle if the index is not unique, or if a
 /// value is NULL.
+#[cfg(any(test, feature = "testing"))]
 pub fn index_key(table: i64, index: i64, values: &[DatumRef<'_>], handle: Option<i64>) -> Vec<u8> {
     let mut key = index_prefix(table, index);
     for value in values {

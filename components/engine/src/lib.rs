@@ -49,14 +49,15 @@ mod config;
 mod engine;
 mod engines;
 mod error;
-mod faulty;
+#[cfg(any(test, feature = "rocksdb", feature = "testing"))]
+mod ingest;
 mod instrumented;
-mod memory;
 mod poison;
 mod range;
 #[cfg(feature = "rocksdb")]
 mod rocks;
-mod sst;
+#[cfg(any(test, feature = "testing"))]
+mod testing;
 
 pub use batch::{MAX_KEY_BYTES, Op, WriteBatch};
 pub use cache_only::cache_only;
@@ -65,12 +66,14 @@ pub use config::{Compression, Config, RocksConfig};
 pub use engine::{Cursor, Durability, Engine, Snapshot, SstInfo, SstWriter, Statistics};
 pub use engines::Engines;
 pub use error::{Error, Result};
-pub use faulty::{Faults, Faulty, Observer};
 pub use instrumented::Instrumented;
-pub use memory::Memory;
 pub use range::KeyRange;
 #[cfg(feature = "rocksdb")]
 pub use rocks::{OpenMode, Recovery, Rocks};
+#[cfg(any(test, feature = "testing"))]
+pub use testing::faulty::{Faults, Faulty, Observer};
+#[cfg(any(test, feature = "testing"))]
+pub use testing::memory::Memory;
 
 /// The format version of all data on disk, and of the messages between stores.
 ///

@@ -270,7 +270,8 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Returns all entries, for tools, tests and simulations.
-    pub fn all_entries(&self) -> Result<Vec<Entry>, StorageError> {
+    #[cfg(test)]
+    pub(crate) fn all_entries(&self) -> Result<Vec<Entry>, StorageError> {
         let offset = self.unstable.offset();
         let first = self.first_index();
         let mut all = Vec::new();

@@ -50,7 +50,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Cf, Durability, Engines, Layout, Memory, WriteBatch};
+use engine::{Cf, Durability, Engines, WriteBatch};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::RaftLocalState;
 use proto::region::is_before_end;
@@ -570,7 +570,6 @@ fn replay(replica: &Replica) -> Result<Replayed> {
     // The log must not delete data because a peer was removed. So the peer gets an id that no entry names, and a split
     // finds no tombstone of its right part.
     let placeholder = Peer { id: 0, store_id: replica.store.get() };
-    let no_tombstones = Memory::new(Layout::Kv);
     let storage = &replica.storage;
     let mut next = storage.applied_index() + 1;
     let last = storage.last_index();
@@ -581,7 +580,7 @@ fn replay(replica: &Replica) -> Result<Replayed> {
     while next <= last {
         let entries = storage.entries(next, last + 1, ENTRIES_BYTES_MAX);
         for entry in entries.map_err(unreadable(&replica.region))? {
-            applier.apply(&entry, &no_tombstones, &mut context)?;
+            applier.apply(&entry, None, &mut context)?;
             next = entry.index + 1;
         }
     }

@@ -85,6 +85,7 @@ impl RegionIndex {
     }
 
     /// Returns all regions, in the order of their keys.
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Region> {
         self.by_start.values()
     }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use engine::{Cf, Durability, Engine, WriteBatch};
 use prost::Message;
+use proto::RegionId;
 use proto::eraftpb::{HardState, Snapshot};
 use proto::metapb::{Region, RegionEpoch, StoreEpoch};
 use proto::raft_serverpb::{
     PeerState, RaftApplyState, RaftLocalState, RaftTruncatedState, RegionLocalState, StoreIdent,
 };
 use proto::tinykvext::RecordsCopy;
-use proto::{RegionId, StoreId};
 
 use crate::error::{Error, Result};
 use crate::keys;

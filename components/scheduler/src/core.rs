@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use proto::metapb::{self, Peer, Region};
 use proto::schedulerpb::StoreStats;
-use proto::{PeerId, RegionId, StoreId};
+use proto::{RegionId, StoreId};
 use util::Rng;
 use util::clock::Instant;
 

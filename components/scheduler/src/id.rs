@@ -6,9 +6,9 @@
 //! If the metadata was restored from an old copy, the saved end may be too low. So the scheduler also skips the ids
 //! that stores and regions report.
 
-/// Number of ids that are reserved at a time.
 use proto::PeerId;
 
+/// Number of ids that are reserved at a time.
 pub const BATCH: u64 = 1000;
 
 /// Maximum number of ids that a report can skip. A wrong report must not use up all ids.

@@ -19,7 +19,6 @@ use proto::kvrpcpb::{
     AlreadyExist, Deadlock, KeyError, LockInfo, LockType, PrimaryMismatch, TxnNotFound,
     WriteConflict,
 };
-use proto::{RegionId, StoreId};
 use proto::{coprocessor as wire, errorpb, kvrpcpb, tikvpb};
 use storage::{Locked, PessimisticallyLocked, RegionError};
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
@@ -260,6 +259,8 @@ pub fn snapshot_timeout(waited: Duration) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use proto::RegionId;
+    use proto::StoreId;
     use proto::kvrpcpb::{CheckTxnStatusResponse, GetResponse, RawGetResponse};
     use proto::metapb::{Peer, Region};
     use storage::mvcc::{Lock, WriteKind};

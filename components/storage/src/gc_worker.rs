@@ -79,6 +79,7 @@ impl GcWorker {
 
     /// Sets the number of records in a page, so that a test needs few records for many pages.
     #[must_use]
+    #[cfg(any(test, feature = "testing"))]
     pub fn with_page(self, records: usize) -> Self {
         GcWorker { page_records: records.max(1), ..self }
     }

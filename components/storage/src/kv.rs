@@ -19,12 +19,11 @@ use proto::RegionId;
 use proto::kvrpcpb::Context;
 
 use crate::budget::{Budget, RequestContext, Unlimited};
-use crate::error::{Abort, Error, KeyError, Result};
+use crate::error::{Abort, KeyError, Result};
 use crate::latches::{Keys, LatchGuard, Latches};
 use crate::limits::Limits;
 use crate::read_phase::{OfCommand, OfQuery, ReadExecutor, ReadPhase, ReadPool, Short, Source};
 use crate::storage::{Changes, Reader, Storage};
-use crate::txn::gc::{GC_PAGE_RECORDS, Pass};
 use crate::txn::one_phase::{Committer, FullPrewrite, PrewriteOptions, Prewritten, Timestamps};
 use crate::txn::{
     Command, DeleteRange, LockTable, LocksFound, Mutation, Paged, Prewrite, Query, ResolveLock,
@@ -295,7 +294,11 @@ impl Kv {
     /// Deletes the versions that only snapshots before `safe_point` see, and returns the number of
     /// deleted records. The safe point must already be raised to this value. This runs a whole pass, for
     /// tests; a store has a [`GcWorker`](crate::GcWorker).
+    #[cfg(any(test, feature = "testing"))]
     pub async fn collect_garbage(&self, context: &Context, safe_point: u64) -> Result<u64> {
+        use crate::error::Error;
+        use crate::txn::gc::{GC_PAGE_RECORDS, Pass};
+
         if safe_point > self.storage.safe_point() {
             return Err(Error::invalid("the safe point must be raised before garbage collection"));
         }

@@ -10,7 +10,6 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
-use proto::RegionId;
 use raftstore::RegionSnapshot;
 
 use crate::error::{Error, RegionError, Result};

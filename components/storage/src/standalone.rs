@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use engine::{Cf, Cursor, Durability, Engine, KeyRange, Layout, Snapshot, WriteBatch};
+use engine::{Cf, Cursor, Durability, Engine, KeyRange, Snapshot, WriteBatch};
 use proto::kvrpcpb::Context;
 use util::reply::{Abandoned, Reply};
 use util::worker::{Runner, Tasks};
@@ -46,8 +46,9 @@ impl Standalone {
     }
 
     /// Creates an empty storage in memory.
+    #[cfg(any(test, feature = "testing"))]
     pub fn in_memory() -> Self {
-        Self::unsynced(Arc::new(engine::Memory::new(Layout::Kv)))
+        Self::unsynced(Arc::new(engine::Memory::new(engine::Layout::Kv)))
             .expect("an empty engine has no corrupt safe point")
     }
 
@@ -230,6 +231,7 @@ impl Runner for GroupWriter {
 
 #[cfg(test)]
 mod tests {
+    use engine::Layout;
     use util::worker::Inline;
 
     use super::*;

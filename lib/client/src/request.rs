@@ -27,7 +27,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use parking_lot::Mutex;
-use proto::StoreId;
 use proto::calls::Effect;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region};

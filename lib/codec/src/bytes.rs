@@ -33,6 +33,7 @@ pub(crate) const MARKER: u8 = 0xff;
 
 /// Every encoded byte is combined with one of these by *exclusive or*.
 const ASCENDING: u8 = 0x00;
+#[cfg(any(test, feature = "testing"))]
 const DESCENDING: u8 = 0xff;
 
 /// Returns the size of the encoding of a string with `len` bytes, ascending or descending.
@@ -46,6 +47,7 @@ pub fn encode(out: &mut Vec<u8>, value: &[u8]) {
 }
 
 /// Appends `value`. The encodings sort in the opposite order of the strings.
+#[cfg(any(test, feature = "testing"))]
 pub fn encode_desc(out: &mut Vec<u8>, value: &[u8]) {
     encode_with::<DESCENDING>(out, value);
 }
@@ -58,6 +60,7 @@ pub fn decode(input: &mut &[u8]) -> Result<Vec<u8>> {
 }
 
 /// Decodes a string that [`encode_desc`] has written, and advances `input`.
+#[cfg(any(test, feature = "testing"))]
 pub fn decode_desc(input: &mut &[u8]) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     decode_with::<DESCENDING>(input, &mut out)?;

@@ -49,11 +49,13 @@ pub fn decode_i64(input: &mut &[u8]) -> Result<i64> {
 }
 
 /// Appends `value`. The encodings sort in the opposite order of the numbers.
+#[cfg(any(test, feature = "testing"))]
 pub fn encode_i64_desc(out: &mut Vec<u8>, value: i64) {
     encode_i64(out, !value);
 }
 
 /// Decodes a number that [`encode_i64_desc`] has written, and advances `input`.
+#[cfg(any(test, feature = "testing"))]
 pub fn decode_i64_desc(input: &mut &[u8]) -> Result<i64> {
     decode_i64(input).map(|value| !value)
 }

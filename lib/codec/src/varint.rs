@@ -110,6 +110,7 @@ pub fn comparable_len(value: i64) -> usize {
 }
 
 /// Appends `value` in as few bytes as possible. The encodings sort like the numbers.
+#[cfg(any(test, feature = "testing"))]
 pub fn encode_comparable(out: &mut Vec<u8>, value: i64) {
     if let Some(byte) = single(value) {
         out.push(byte);
@@ -122,6 +123,7 @@ pub fn encode_comparable(out: &mut Vec<u8>, value: i64) {
 }
 
 /// Decodes a number that [`encode_comparable`] has written, and advances `input`.
+#[cfg(any(test, feature = "testing"))]
 pub fn decode_comparable(input: &mut &[u8]) -> Result<i64> {
     let (first, rest) = input.split_first().ok_or(Error::Truncated)?;
     // `fill` is the value of the leading bytes that are not written.

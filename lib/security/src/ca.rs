@@ -207,6 +207,7 @@ impl CertificateAuthority {
 
     /// The same CA, which makes certificates for another cluster from here on. Each of the two clusters rejects
     /// the certificates of the other one.
+    #[cfg(any(test, feature = "testing"))]
     pub fn of_cluster(self, cluster: &str) -> Result<Self, CredentialsError> {
         check_cluster(cluster)?;
         Ok(CertificateAuthority { cluster: cluster.to_owned(), ..self })

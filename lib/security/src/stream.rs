@@ -24,7 +24,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Transport for T {}
 
 impl Stream {
     /// Whether the connection is encrypted.
-    pub fn is_encrypted(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_encrypted(&self) -> bool {
         matches!(self.0, Kind::Encrypted(_))
     }
 

@@ -316,18 +316,6 @@ impl Permit {
         self.pool(self.memory).has_room(self.own(self.memory))
     }
 
-    /// Acquires the bytes of one message, even beyond the connection's share. Some memory must be free, so that only
-    /// one message at a time exceeds the limit.
-    pub fn acquire_undivided(&self, bytes: usize) -> bool {
-        let pool = self.pool(self.memory);
-        let fits = self.acquire_bytes(bytes);
-        if !fits && pool.taken() < pool.max() {
-            self.force_bytes(bytes);
-            return true;
-        }
-        fits
-    }
-
     /// Acquires more bytes regardless of the limit, because they are allocated already.
     fn force_bytes(&self, bytes: usize) {
         self.pool(self.memory).force(bytes, self.own(self.memory));
@@ -431,7 +419,7 @@ mod tests {
         assert!(stream.acquire_call().is_none());
         assert!(first.acquire_bytes(4) && second.acquire_bytes(5));
         assert!(!first.acquire_bytes(2) && !first.acquire_bytes(usize::MAX));
-        assert!(first.acquire_undivided(2) && !first.acquire_undivided(2), "only one exceeds it");
+        first.force_bytes(2);
         assert_eq!((limiter.calls(), limiter.bytes()), (2, 11));
         assert!(stream.acquire_bytes(1) && !stream.acquire_bytes(1), "the reserve of streams");
         drop(second);

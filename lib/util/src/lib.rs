@@ -30,6 +30,8 @@ pub mod progress;
 pub mod reply;
 pub mod settings;
 pub mod shutdown;
+#[cfg(any(test, feature = "testing"))]
+mod testing;
 pub mod ticker;
 pub mod units;
 pub mod worker;

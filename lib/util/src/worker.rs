@@ -36,6 +36,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select, tick};
 
+#[cfg(any(test, feature = "testing"))]
+pub use crate::testing::inline::Inline;
+
 /// The maximum number of tasks before a runner must [`flush`](Runner::flush). It is large enough to
 /// make a flush worth it, and small enough that the first task does not wait long.
 pub const BATCH_MAX: usize = 256;
@@ -293,71 +296,12 @@ fn run_and_tick_until_closed<R: Runner, I>(
     runner.stop();
 }
 
-fn run_batch<R: Runner>(queue: &Queue<R::Task>, runner: &mut R, first: R::Task) {
+pub(crate) fn run_batch<R: Runner>(queue: &Queue<R::Task>, runner: &mut R, first: R::Task) {
     runner.run(first);
     for task in queue.receiver.try_iter().take(BATCH_MAX - 1) {
         runner.run(task);
     }
     runner.flush();
-}
-
-/// Replaces a [`Worker`] in tests: it executes tasks only when the test asks for a step.
-#[derive(Debug)]
-pub struct Inline<R: Runner> {
-    queue: Queue<R::Task>,
-    runner: R,
-}
-
-impl<R: Runner> Inline<R> {
-    /// Creates a queue of the given capacity for `runner`.
-    pub fn new(capacity: usize, runner: R) -> (Tasks<R::Task>, Inline<R>) {
-        let (tasks, queue) = queue(capacity, true);
-        (tasks, Inline { queue, runner })
-    }
-
-    /// Executes one task. Returns false if none waits.
-    pub fn step(&mut self) -> bool {
-        let task = self.queue.receiver.try_recv();
-        let found = task.is_ok();
-        if let Ok(task) = task {
-            self.runner.run(task);
-            self.runner.flush();
-        }
-        found
-    }
-
-    /// Executes all tasks in the same batches as a thread, including the tasks that arrive
-    /// meanwhile. Returns the number of batches.
-    pub fn run_all(&mut self) -> usize {
-        let mut batches = 0;
-        while let Ok(task) = self.queue.receiver.try_recv() {
-            run_batch(&self.queue, &mut self.runner, task);
-            batches += 1;
-        }
-        batches
-    }
-
-    /// Calls [`Runner::tick`].
-    pub fn tick(&mut self) {
-        self.runner.tick();
-    }
-
-    /// Executes the waiting tasks and stops, like a thread without senders. Returns the runner.
-    pub fn stop(mut self) -> R {
-        self.run_all();
-        self.runner.stop();
-        self.runner
-    }
-
-    /// Returns the number of waiting tasks.
-    pub fn pending(&self) -> usize {
-        self.queue.receiver.len()
-    }
-
-    /// Returns the runner, to check its state.
-    pub fn runner(&self) -> &R {
-        &self.runner
-    }
 }
 
 /// A named thread that reports its panic. For loops that are not a [`Runner`] with one queue.

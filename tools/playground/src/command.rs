@@ -5,7 +5,7 @@ use std::str::FromStr;
 use ctl::args::{Data, Move, PeerLocation, Region, Regions};
 use ctl::output::{Output, Style};
 use ctl::{Command, Session};
-use proto::{RegionId, StoreId};
+use proto::StoreId;
 
 use crate::output::print;
 
@@ -177,6 +177,8 @@ pub(crate) async fn leaders(session: &Session) -> ctl::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use proto::RegionId;
+
     use super::*;
 
     #[test]

@@ -27,7 +27,6 @@ use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser as _};
 use ctl::Session;
-use proto::StoreId;
 use server_common::Signals;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::Mutex;

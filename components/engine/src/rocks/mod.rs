@@ -202,7 +202,7 @@ impl Engine for Rocks {
         if files.is_empty() {
             return Ok(());
         }
-        crate::sst::check_exist(files)?;
+        crate::ingest::check_exist(files)?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         let taken = self
@@ -217,7 +217,7 @@ impl Engine for Rocks {
         taken?;
         // If RocksDB could not create hard links, it has copied the files, and the originals still
         // exist.
-        crate::sst::remove_ingested(files);
+        crate::ingest::remove_ingested(files);
         Ok(())
     }
 

@@ -131,11 +131,11 @@ impl Applier {
         (std::mem::take(&mut self.effects), std::mem::take(&mut self.bytes_written))
     }
 
-    /// Applies the next entry. `kv` contains the data without the changes in `context`.
+    /// Applies the next entry. `kv` has the tombstones of the store; without it, a split always creates its right part.
     pub(crate) fn apply(
         &mut self,
         entry: &Entry,
-        kv: &dyn Engine,
+        kv: Option<&dyn Engine>,
         context: &mut ApplyContext,
     ) -> Result<Executed> {
         assert!(!self.is_destroyed, "region {} is destroyed", self.region.id);
@@ -162,7 +162,7 @@ impl Applier {
     fn execute(
         &mut self,
         entry: &Entry,
-        kv: &dyn Engine,
+        kv: Option<&dyn Engine>,
         context: &mut ApplyContext,
     ) -> Result<Executed> {
         let executed = match entry.data.first() {
@@ -180,7 +180,7 @@ impl Applier {
     fn administer(
         &mut self,
         command: Bytes,
-        kv: &dyn Engine,
+        kv: Option<&dyn Engine>,
         context: &mut ApplyContext,
     ) -> Result<Executed> {
         let Ok(RaftCmdRequest { header, admin_request: Some(request), .. }) =

@@ -25,7 +25,7 @@ impl Applier {
         &mut self,
         epoch: RegionEpoch,
         request: &SplitRequest,
-        kv: &dyn Engine,
+        kv: Option<&dyn Engine>,
         context: &mut ApplyContext,
     ) -> Result<Executed> {
         let parts = self.check_epoch(epoch).and_then(|()| parts(&self.region, request));
@@ -37,7 +37,10 @@ impl Applier {
             let why = "the region has no peer on this store";
             return Ok(Executed::Rejected(RegionError::Rejected(why)));
         }
-        let is_right_here = !was_removed(kv, &right)?;
+        let is_right_here = match kv {
+            Some(kv) => !was_removed(kv, &right)?,
+            None => true,
+        };
 
         context.must_sync = true;
         state::put_region(&mut context.batch, &left);

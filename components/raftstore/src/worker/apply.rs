@@ -160,7 +160,7 @@ impl ApplyWorker {
             if applier.is_destroyed() {
                 return Ok(());
             }
-            let executed = applier.apply(entry, &*self.kv, &mut self.context)?;
+            let executed = applier.apply(entry, Some(&*self.kv), &mut self.context)?;
             let absorbed = applier.absorbed_by(&executed);
             let is_hashed = matches!(executed, Executed::Admin(AdminResponse::ComputeHash { .. }));
             if self.touched.last() != Some(&region) && !self.touched.contains(&region) {

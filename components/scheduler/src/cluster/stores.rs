@@ -210,7 +210,8 @@ impl Stores {
     }
 
     /// Ends the effect of [`block`](Stores::block).
-    pub fn unblock(&mut self, id: StoreId) -> Result<()> {
+    #[cfg(test)]
+    pub(crate) fn unblock(&mut self, id: StoreId) -> Result<()> {
         self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?.is_blocked = false;
         Ok(())
     }

@@ -16,8 +16,8 @@
 
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::region::ends_within;
-use proto::{PeerId, StoreId};
 use util::clock::Instant;
 
 use super::operator::{Kind, Operator, Step};

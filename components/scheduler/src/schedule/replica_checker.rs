@@ -16,9 +16,9 @@
 //! returns before that, the replacement is canceled. Only the peer of a removed store, which never returns, goes
 //! without a replacement if no store can take one.
 
+use proto::StoreId;
 use proto::replacement::Stage;
 use proto::schedulerpb::OperatorStatus;
-use proto::{PeerId, StoreId};
 
 use super::Context;
 use super::builder;

@@ -3,7 +3,7 @@
 //! Each peer moves to a store with fewer regions, if there is one. The leadership goes to a random one of the
 //! resulting stores. A single operator moves one peer after the other.
 
-use proto::{PeerId, StoreId};
+use proto::StoreId;
 
 use super::Context;
 use super::filter::StoreRole;

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use prost::Message;
-use proto::StoreId;
 use proto::schedulerpb::{self, ErrorType, RequestHeader, ResponseHeader};
 use server_common::limiter::Permit;
 use tonic::{Code, Status};
@@ -123,6 +122,8 @@ pub fn tso_status(error: TsoError) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use proto::StoreId;
+
     use super::*;
 
     #[test]

@@ -195,7 +195,7 @@ fn a_region_knows_the_roles_of_its_peers() {
             && !region.is_healthy()
     );
     assert_eq!(region.stores().map(StoreId::get).collect::<Vec<_>>(), [0, 1, 2]);
-    assert_eq!(region.follower_stores(), [1, 2]);
+    assert_eq!(region.follower_stores(), [1, 2].map(StoreId::new));
 }
 
 #[test]

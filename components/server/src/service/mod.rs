@@ -38,12 +38,11 @@ use proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
 use server_common::Failure;
 use server_common::limiter::{Bounded, Limiter, Permit};
-use slog::{Discard, Logger, error, o, warn};
+use slog::{Logger, error, warn};
 use storage::RegionError;
 use tonic::{Request, Response, Status, Streaming};
 use util::clock::{Clock, SystemClock};
 use util::metrics::{Labelled, Latency, Registry};
-use util::shutdown::Stop;
 
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::disk::{Disk, NoSpace};
@@ -91,10 +90,11 @@ impl Service {
     }
 
     /// Returns a service without a node, for simulations and tests. They use [`respond`](Self::respond).
+    #[cfg(any(test, feature = "testing"))]
     pub fn detached(kv: Arc<storage::Kv>) -> Self {
-        let failure = Arc::new(Failure::new(Stop::new().trigger()));
+        let failure = Arc::new(Failure::new(util::shutdown::Stop::new().trigger()));
         let limiter = Limiter::new(1 << 20, 1 << 30);
-        let log = Logger::root(Discard, o!());
+        let log = Logger::root(slog::Discard, slog::o!());
         Service::new(kv, failure, None, limiter, &Registry::new("tinykv"), log)
     }
 

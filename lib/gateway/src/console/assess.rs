@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::{RegionId, StoreId};
+use proto::StoreId;
 use serde::Serialize;
 
 use super::cluster::{Cluster, Region, Store, StoreState};
@@ -394,6 +394,7 @@ fn restart(cluster: &Cluster, absent: &[StoreId]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proto::RegionId;
     use std::sync::Arc;
 
     use super::*;

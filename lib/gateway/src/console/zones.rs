@@ -67,6 +67,8 @@ fn advice(zones: &BTreeMap<&str, Vec<StoreId>>, needs_zone: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proto::StoreId;
+
     use std::sync::Arc;
 
     use super::super::assess::assess;

@@ -162,9 +162,9 @@ fn number(level: Level) -> usize {
 
 /// Passes on the messages whose level is high enough.
 #[derive(Debug)]
-pub(super) struct Switched<D> {
-    pub(super) switch: LevelSwitch,
-    pub(super) drain: D,
+pub(crate) struct Switched<D> {
+    pub(crate) switch: LevelSwitch,
+    pub(crate) drain: D,
 }
 
 impl<D: Drain<Ok = ()>> Drain for Switched<D> {

@@ -11,7 +11,7 @@ use slog::{OwnedKVList, Record};
 use slog_term::{Decorator, RecordDecorator};
 
 /// Writes the parts of messages to another decorator.
-pub(super) struct Lines<D>(pub(super) D);
+pub(crate) struct Lines<D>(pub(crate) D);
 
 impl<D: Decorator> Decorator for Lines<D> {
     fn with_record<F>(&self, record: &Record<'_>, context: &OwnedKVList, write: F) -> io::Result<()>

@@ -16,11 +16,10 @@
 //!
 //! Tests open a [`Capture`] instead, and read the messages.
 
-mod capture;
-mod level;
+pub(crate) mod level;
 mod line;
 mod queue;
-mod redact;
+pub(crate) mod redact;
 mod repeats;
 
 use std::fmt;
@@ -31,11 +30,12 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 use slog::{Drain, FnValue, Logger, Never, PushFnValue, Record};
 use slog_async::AsyncGuard;
-use slog_term::{Decorator, FullFormat, PlainDecorator, RecordDecorator, TermDecorator};
+use slog_term::{Decorator, FullFormat, RecordDecorator, TermDecorator};
 
 use crate::clock::Clock;
 
-pub use capture::{Capture, Entry};
+#[cfg(any(test, feature = "testing"))]
+pub use crate::testing::capture::{Capture, Entry};
 pub use level::{Level, LevelSwitch, UnknownLevel};
 pub use redact::{Key, Keys, key};
 pub use repeats::RepeatLimit;
@@ -109,14 +109,15 @@ impl Log {
     }
 
     /// Opens a log on any stream, for example a file, without colours.
-    pub fn open_on(
+    #[cfg(test)]
+    pub(crate) fn open_on(
         config: &Config,
         clock: Arc<dyn Clock>,
         stream: impl Write + Send + 'static,
     ) -> Log {
         match config.format {
             Format::Text => {
-                let decorator = PlainDecorator::new(stream);
+                let decorator = slog_term::PlainDecorator::new(stream);
                 Self::behind(config, text(decorator, Arc::clone(&clock)), clock)
             }
             Format::Json => Self::behind(config, json(stream, Arc::clone(&clock)), clock),

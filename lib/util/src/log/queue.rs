@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use slog::{BorrowedKV, Drain, Level, Never, OwnedKVList, Record};
 use slog_async::{AsyncCore, AsyncError, AsyncGuard};
 
-pub(super) struct Queue {
+pub(crate) struct Queue {
     queue: AsyncCore,
     /// The number of dropped messages that are not reported yet.
     dropped: AtomicU64,
@@ -18,7 +18,7 @@ pub(super) struct Queue {
 impl Queue {
     /// Starts the thread of `writer`. Dropping the guard writes the waiting messages, and ends the
     /// thread.
-    pub(super) fn open(
+    pub(crate) fn open(
         capacity: usize,
         writer: impl Drain<Ok = (), Err = Never> + Send + 'static,
     ) -> (Queue, AsyncGuard) {
@@ -28,7 +28,7 @@ impl Queue {
     }
 
     /// Reports the dropped messages, if there are any and the queue has space.
-    pub(super) fn report(&self) {
+    pub(crate) fn report(&self) {
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
             let message = format_args!("records dropped, the log is slower than the process");

@@ -77,9 +77,9 @@ impl Value for Key<'_> {
 
 /// Writes messages with keys shown or hidden.
 #[derive(Debug)]
-pub(super) struct Redacting<D> {
-    pub(super) keys: Keys,
-    pub(super) drain: D,
+pub(crate) struct Redacting<D> {
+    pub(crate) keys: Keys,
+    pub(crate) drain: D,
 }
 
 impl<D: Drain> Drain for Redacting<D> {

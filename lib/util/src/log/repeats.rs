@@ -45,7 +45,7 @@ impl Default for RepeatLimit {
 }
 
 /// Limits the repetitions of each message.
-pub(super) struct Repeats<D> {
+pub(crate) struct Repeats<D> {
     drain: D,
     limit: RepeatLimit,
     clock: Arc<dyn Clock>,
@@ -72,12 +72,12 @@ struct Count {
 }
 
 impl<D> Repeats<D> {
-    pub(super) fn new(limit: RepeatLimit, clock: Arc<dyn Clock>, drain: D) -> Self {
+    pub(crate) fn new(limit: RepeatLimit, clock: Arc<dyn Clock>, drain: D) -> Self {
         Repeats { drain, limit, clock, call_sites: AssertUnwindSafe::default() }
     }
 
     /// Returns the inner drain.
-    pub(super) fn inner(&self) -> &D {
+    pub(crate) fn inner(&self) -> &D {
         &self.drain
     }
 
@@ -124,7 +124,7 @@ impl CallSites {
 
 impl<D: Drain<Ok = ()>> Repeats<D> {
     /// Reports all suppressed messages, even if their periods have not ended. For closing the log.
-    pub(super) fn report(&self) -> Result<(), D::Err> {
+    pub(crate) fn report(&self) -> Result<(), D::Err> {
         let call_sites = std::mem::take(&mut *self.call_sites.lock());
         call_sites.counts.into_values().try_for_each(|count| self.report_one(&count))
     }
@@ -173,9 +173,9 @@ mod tests {
 
     use slog::{Logger, debug, info, warn};
 
-    use super::super::capture::{Capture, CaptureDrain};
     use super::*;
     use crate::clock::ManualClock;
+    use crate::testing::capture::{Capture, CaptureDrain};
 
     /// Returns a log with at most two equal messages in ten seconds, and what it has written.
     fn limited() -> (Logger, Arc<Repeats<CaptureDrain>>, Capture, ManualClock) {

@@ -417,6 +417,6 @@ async fn cores(cluster: &Cluster<'_>, period: Duration) -> Result<f64> {
 
 /// Runs `tinykv-ctl`. It blocks the thread, so no load may run.
 fn ctl(cluster: &Cluster<'_>, arguments: &[&str]) -> std::io::Result<String> {
-    let mut command = Command::new(launcher::program("tinykv-ctl")?);
+    let mut command = Command::new(launcher::binary("tinykv-ctl")?);
     execute(command.env_clear().args(["--scheduler", &cluster.address]).args(arguments))
 }

@@ -255,7 +255,7 @@ fn start(server: &mut Server, settings: &Settings) {
         server.address = format!("{}:0", next_loopback());
     }
     if let Some(directory) = &settings.binaries {
-        server.use_program_in(directory);
+        server.use_binary_in(directory);
     }
     let environment = settings.environment.iter().cloned();
     let started = server.start(at_default_level(&mut server.command()).envs(environment));

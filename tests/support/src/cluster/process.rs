@@ -15,7 +15,7 @@ use super::{INTERVAL, TIMEOUT};
 
 /// Returns the path of a binary of this workspace.
 pub fn binary(name: &str) -> PathBuf {
-    launcher::program(name).expect("Cargo has built the binaries")
+    launcher::binary(name).expect("Cargo has built the binaries")
 }
 
 /// Returns the HTTP response of the status port at an address.

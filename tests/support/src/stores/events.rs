@@ -334,8 +334,7 @@ impl SimulatedCluster {
     }
 
     fn send_commands(&mut self) {
-        let mut commands =
-            self.commands.lock().expect("no thread panics while it holds the commands");
+        let mut commands = self.commands.lock();
         let new = std::mem::take(&mut *commands);
         drop(commands);
         for (store, header, admin) in new {

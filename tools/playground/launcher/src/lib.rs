@@ -21,4 +21,4 @@ mod process;
 mod server;
 
 pub use process::Process;
-pub use server::{REPORTS, Server, address, program};
+pub use server::{REPORTS, Server, address, binary};

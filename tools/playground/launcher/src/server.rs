@@ -27,7 +27,7 @@ pub struct Server {
     pub log: PathBuf,
     /// The process, if it was started. `None` kills the process.
     pub process: Option<Process>,
-    program: PathBuf,
+    binary: PathBuf,
     address_flag: &'static str,
     arguments: Vec<String>,
 }
@@ -61,7 +61,7 @@ impl Server {
         data: &Path,
         settings: &[&str],
     ) -> Result<Server> {
-        let program = program(name)?;
+        let binary = binary(name)?;
         let logs = home.join("logs");
         std::fs::create_dir_all(&logs).map_err(|error| {
             Error::new(error.kind(), format!("cannot create {}: {error}", logs.display()))
@@ -75,22 +75,22 @@ impl Server {
             address: ANY_PORT.to_owned(),
             status_address: String::new(),
             process: None,
-            program,
+            binary,
             address_flag,
             arguments,
         })
     }
 
     /// Starts the binary of the same name in this directory from now on, such as an earlier version.
-    pub fn use_program_in(&mut self, directory: &Path) {
-        if let Some(name) = self.program.file_name() {
-            self.program = directory.join(name);
+    pub fn use_binary_in(&mut self, directory: &Path) {
+        if let Some(name) = self.binary.file_name() {
+            self.binary = directory.join(name);
         }
     }
 
     /// Returns the command that [`start`](Self::start) expects. The caller may change its environment.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         command.arg(format!("{}{}", self.address_flag, self.address)).args(&self.arguments);
         command.args(["--status-addr", ANY_PORT]);
         // Several schedulers would want the same port. It is not a flag, because earlier versions do not know it.
@@ -127,7 +127,7 @@ impl Server {
 }
 
 /// Finds a binary of this workspace: next to the running one, or, for tests, one directory above.
-pub fn program(name: &str) -> Result<PathBuf> {
+pub fn binary(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let mut paths = own.ancestors().skip(1).take(2).map(|dir| dir.join(name));
     paths.find(|path| path.exists()).ok_or_else(|| {

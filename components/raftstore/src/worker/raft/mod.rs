@@ -16,6 +16,7 @@
 //! - **No stale load:** no peer is loaded from the raft engine while a write of its region is pending.
 
 mod completions;
+#[cfg(any(test, feature = "testing"))]
 mod inspect;
 mod messages;
 mod startup;
@@ -273,6 +274,7 @@ impl RaftWorker {
     }
 
     /// Completes the next write immediately, for drivers whose disks take no time. Returns whether there was one.
+    #[cfg(any(test, feature = "testing"))]
     pub fn write_log(&mut self) -> Result<bool> {
         let Some(write) = self.take_write() else { return Ok(false) };
         write.write()?;

@@ -201,6 +201,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Returns the next row, regardless of how long it takes.
+    #[cfg(any(test, feature = "testing"))]
     pub fn next_row(&mut self) -> Result<Option<Row>> {
         loop {
             match self.step()? {

@@ -24,7 +24,7 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use cursor::MemorySnapshot;
 use state::State;
 
-use crate::sst::{self, FileWriter};
+use crate::testing::sst::{self, FileWriter};
 use crate::{
     Cf, Durability, Engine, Error, KeyRange, Layout, Op, Result, Snapshot, SstWriter, WriteBatch,
 };
@@ -130,7 +130,7 @@ impl Engine for Memory {
     fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
         let entries = sst::read_all(files)?;
         self.put_all(cf, entries);
-        sst::remove_ingested(files);
+        crate::ingest::remove_ingested(files);
         Ok(())
     }
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use slog::{Drain, KV, Logger, Never, OwnedKVList, Record, Serializer};
 
-use super::level::{Level, LevelSwitch, Switched};
-use super::redact::{Keys, Redacting};
 use crate::clock::{Clock, Instant};
+use crate::log::level::{Level, LevelSwitch, Switched};
+use crate::log::redact::{Keys, Redacting};
 
 /// Keeps the last messages of a log. Clones share them.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ impl Capture {
         (Logger::root(switched, slog::o!()), capture)
     }
 
-    pub(super) fn new(limit: usize, clock: Arc<dyn Clock>) -> Capture {
+    pub(crate) fn new(limit: usize, clock: Arc<dyn Clock>) -> Capture {
         Capture { clock, limit, entries: Arc::default() }
     }
 
@@ -83,7 +83,7 @@ impl fmt::Display for Entry {
 }
 
 /// The drain of a capture.
-pub(super) struct CaptureDrain(pub(super) Capture);
+pub(crate) struct CaptureDrain(pub(crate) Capture);
 
 impl Drain for CaptureDrain {
     type Ok = ();

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
 
+use crate::ingest::check_exist;
 use crate::{Error, Result, SstInfo, SstWriter};
 
 /// The sentinel that follows the last key, in place of a key length.
@@ -113,22 +114,6 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(Bytes, Bytes)>> {
 pub(crate) fn read_all(files: &[PathBuf]) -> Result<Vec<(Bytes, Bytes)>> {
     check_exist(files)?;
     Ok(files.iter().map(|path| read(path)).collect::<Result<Vec<_>>>()?.concat())
-}
-
-/// Fails if one of the files does not exist.
-pub(crate) fn check_exist(files: &[PathBuf]) -> Result<()> {
-    match files.iter().find(|file| !file.is_file()) {
-        None => Ok(()),
-        Some(file) => Err(Error::invalid(format!("there is no file {}", file.display()))),
-    }
-}
-
-/// Removes the files after the engine has ingested them. An error does not matter, because the
-/// engine has the content.
-pub(crate) fn remove_ingested(files: &[PathBuf]) {
-    for path in files.iter().filter(|path| path.exists()) {
-        let _ = fs::remove_file(path);
-    }
 }
 
 /// Splits the content of a file into entries, or returns what is wrong with it.

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::poison::Poison;
-use crate::sst::{self, FileWriter};
+use crate::testing::sst::{self, FileWriter};
 use crate::{
     Cf, Cursor, Durability, Engine, Error, KeyRange, Layout, Memory, Result, Snapshot, SstWriter,
     WriteBatch,
@@ -189,7 +189,7 @@ impl Engine for Faulty {
             self.poison.watch(self.faults.before_write())?;
             self.live.put_all(cf, entries.clone());
             disk.pending.push(Pending::Files(cf, entries));
-            sst::remove_ingested(files);
+            crate::ingest::remove_ingested(files);
             Ok(())
         })
     }

@@ -1,0 +1,5 @@
+//! The replacements for tests and simulations, behind the feature `testing`.
+
+pub(crate) mod capture;
+pub(crate) mod clock;
+pub(crate) mod inline;
