@@ -65,7 +65,7 @@ impl Counts {
                 let part = u128::from(end - start) * u128::from(rank) / u128::from(*count);
                 return Some(Duration::from_nanos(start + u64::try_from(part).unwrap_or(end)));
             }
-            rank = rank - count;
+            rank -= count;
             start = end;
         }
         Some(Duration::from_nanos(start))
