@@ -1,6 +1,6 @@
 //! All messages and services of TinyKV.
 //!
-//! Other software relies on these messages: TinySQL, the clients and tests of the original TinyKV,
+//! Other software relies on these messages: TinySQL, the clients and tests of Go TinyKV,
 //! and etcdctl send them, and data directories contain them. So the number of a field never
 //! changes. A test compares the .proto files with the golden listing in `wire.txt`.
 //!
@@ -24,7 +24,7 @@
 //! | [`etcdserverpb`] | yes | | the scheduler, TinySQL and etcdctl |
 //! | [`mvccpb`] | yes | | the scheduler, TinySQL and etcdctl: keys |
 //!
-//! Messages that the original TinyKV does not have are in a package of their own (`tinykvext`).
+//! Messages that Go TinyKV does not have are in a package of their own (`tinykvext`).
 //! Additional fields in other packages have numbers from 100 on, and are sent only if the option
 //! that needs them is enabled. Without such options, a cluster uses exactly the original protocol.
 //! The only exception is the hint in a rejected append, which other implementations ignore.

@@ -217,7 +217,7 @@ impl Run {
         (0..STORES).for_each(|index| self.site.set_disk(index, DiskFault::None));
     }
 
-    /// The store must exit by itself while the fault lasts, and say why.
+    /// The store must exit on its own while the fault lasts, and say why.
     async fn lose_disk(&mut self, victim: usize, fault: DiskFault) {
         self.site.is_faulty[victim] = true;
         self.site.set_disk(victim, fault);

@@ -4,7 +4,7 @@
 //! minute of faults takes a moment and can be replayed from its seed, and on real threads and disks.
 //! A test and its clients are futures in one thread.
 //!
-//! Stricter than the original: scans use log reads, read index and lease reads. Contradictory reports
+//! Stricter than Go TinyKV: scans use log reads, read index and lease reads. Contradictory reports
 //! to the scheduler fail a test. In simulated time, a crash also loses unsynced writes.
 //!
 //! Looser: after an epoch mismatch, a client looks up the region again instead of retrying for five

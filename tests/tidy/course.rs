@@ -11,8 +11,8 @@ struct Row<'a> {
     ours: &'a str,
 }
 
-/// Files of ported tests, which have the course's names without the label: the prefix of their paths in the document,
-/// the label, and the number of tests.
+/// Files of ported tests: the path, the module as the document names it, the suffix of the course's names (`2AA`),
+/// and the number of tests.
 const PORTED: [(&str, &str, &str, usize); 19] = [
     ("components/storage/src/tests/project1.rs", "storage::tests::project1", "1", 10),
     ("components/raft/src/tests/project2aa.rs", "raft::tests::project2aa", "2AA", 24),

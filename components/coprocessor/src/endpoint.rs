@@ -40,7 +40,7 @@ pub struct Options {
     /// The maximum memory of a request, including its response. A region returns one response for
     /// all its rows, so this is several times the maximum size of a region.
     pub memory_bytes: usize,
-    /// Returns the same responses as the original where it is wrong, to compare both: sketches that
+    /// Returns the same responses as Go TinyKV where it is wrong, to compare both: sketches that
     /// count nothing, a top N that sorts strings by length, wrong defaults of floats, and integers
     /// whose bits are read as floats.
     pub go_compat: bool,

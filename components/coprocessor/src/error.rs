@@ -1,7 +1,7 @@
 //! Errors of requests, with the texts that SQL clients know.
 //!
 //! TinySQL shows these texts to its users, and its tests compare them. So they are exactly those of
-//! the original: `[class:number]message`. Errors that the original does not have start with
+//! Go TinyKV: `[class:number]message`. Errors that Go TinyKV does not have start with
 //! `coprocessor: `.
 
 use std::fmt::Write as _;
@@ -71,7 +71,7 @@ pub enum Error {
     #[error("Wrong number of args for AggFuncFirstRow")]
     WrongArguments,
 
-    /// A function that is evaluated as a wrong type. Only the original has this error.
+    /// A function that is evaluated as a wrong type. Only Go TinyKV has this error.
     #[error(
         "baseBuiltinFunc.eval{0}() should never be called, please contact the TiDB team for help"
     )]
@@ -141,7 +141,7 @@ impl Error {
         Error::Invalid(reason.into())
     }
 
-    /// Returns the error number for the text. The original wraps all errors but one, so they have
+    /// Returns the error number for the text. Go TinyKV wraps all errors but one, so they have
     /// the same number.
     pub fn code(&self) -> i32 {
         if matches!(self, Error::DivisionByZero) { 1365 } else { 1 }

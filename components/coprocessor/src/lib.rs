@@ -44,9 +44,9 @@
 //! - *The same data leads to the same response.* The crate uses no clock, no random numbers, and no
 //!   order of a hash map. The caller determines when a request is cancelled ([`Cancellation`]).
 //!
-//! The responses equal those of the original TinyKV byte for byte, except where the original is
+//! The responses equal those of Go TinyKV byte for byte, except where Go TinyKV is
 //! clearly wrong. `docs/coprocessor.md` lists these cases. With [`Options::go_compat`], the crate
-//! also returns the response of the original in these cases.
+//! also returns the response of Go TinyKV in these cases.
 //!
 //! # What is left out
 //!

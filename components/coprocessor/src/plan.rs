@@ -117,7 +117,7 @@ pub(crate) struct Order {
 }
 
 impl Plan {
-    /// Builds a plan. With `is_original`, the defaults of floats are as wrong as in the original.
+    /// Builds a plan. With `is_original`, the defaults of floats are as wrong as in Go TinyKV.
     pub(crate) fn build(request: &DagRequest, is_original: bool) -> Result<Self> {
         let (first, rest) =
             request.executors.split_first().ok_or_else(|| Error::invalid("an empty plan"))?;
@@ -280,7 +280,7 @@ impl Last {
                 Last::groups(aggregation, builder, |_| false)
             }
             ExecType::TypeStreamAgg => {
-                // The original reads the aggregation from the field of the other kind.
+                // Go TinyKV reads the aggregation from the field of the other kind.
                 let either = executor.aggregation.as_ref().or(executor.stream_agg.as_ref());
                 let aggregation = body(either, "stream aggregation")?;
                 let has_no_groups = aggregation.group_by.is_empty();

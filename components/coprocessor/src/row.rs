@@ -24,7 +24,7 @@ const LARGE: u8 = 1;
 const HEADER_LEN: usize = 6;
 
 /// The largest id, and the maximum size of the values, in a row that is not large. One more byte
-/// would fit, but the original cannot write such a row.
+/// would fit, but Go TinyKV cannot write such a row.
 const SMALL_ID_MAX: i64 = 255;
 const SMALL_BYTES_MAX: usize = 65_534;
 
@@ -240,7 +240,7 @@ pub(crate) fn encode_default(value: DatumRef<'_>, is_original: bool) -> Option<V
     let mut out = Vec::new();
     match value {
         DatumRef::Null => return None,
-        // The original writes the bits of a float like an unsigned integer, and then reads them as
+        // Go TinyKV writes the bits of a float like an unsigned integer, and then reads them as
         // a float.
         DatumRef::Real(value) if is_original => encode_uint(&mut out, value.to_bits()),
         DatumRef::Int(_) | DatumRef::Uint(_) | DatumRef::Real(_) | DatumRef::Bytes(_) => {

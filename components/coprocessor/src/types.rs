@@ -32,7 +32,7 @@ pub(crate) enum Kind {
     Text,
     /// Char and binary. One SQL mode pads them with spaces.
     Char,
-    /// Bits. As in the original, they can be stored, but are always read as NULL.
+    /// Bits. As in Go TinyKV, they can be stored, but are always read as NULL.
     Bit,
     /// The type of NULL, and types that exist only in the grammar and are computed as strings.
     Untyped,

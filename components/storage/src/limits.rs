@@ -16,7 +16,7 @@ pub struct Limits {
     /// Maximum length of a value in a request.
     pub value_bytes: usize,
     /// Values shorter than this are stored inline, in the lock and in the commit record. At most 256; with 0, all
-    /// records have the format of the original TinyKV.
+    /// records have the format of Go TinyKV.
     pub short_value_bytes: usize,
     /// Maximum number of keys in a request that writes. All of them are in one write.
     pub request_keys: usize,

@@ -12,7 +12,7 @@ pub enum WriteKind {
     Delete,
     /// The transaction was rolled back, and must not come back.
     Rollback,
-    /// Only prevents other transactions from writing the key. Readers ignore it. The original
+    /// Only prevents other transactions from writing the key. Readers ignore it. Go TinyKV
     /// TinyKV does not have this kind.
     Lock,
 }

@@ -178,7 +178,7 @@ pub(crate) async fn guard(
         Err(problem) if is_page && problem.status == StatusCode::UNAUTHORIZED => login::page(""),
         Err(problem) => problem.into_response(),
     };
-    // A browser must not take a value for a script or a page.
+    // A browser must not interpret a value as a script or a page.
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));

@@ -1,4 +1,4 @@
-//! Accepts connections, and authenticates the other end.
+//! Accepts connections, and authenticates the client.
 //!
 //! The first byte of a client tells whether it speaks TLS. What happens then depends on the settings of the server:
 //!
@@ -66,7 +66,7 @@ impl Peer {
         self.shown.identity.get()
     }
 
-    /// Notes that a token has permitted a request on this connection. This gives no rights to other requests.
+    /// Records that a token has authorized a request on this connection. This gives no rights to other requests.
     pub fn note_token(&self) {
         self.shown.has_token.store(true, Ordering::Relaxed);
     }
@@ -83,7 +83,7 @@ impl Peer {
 pub(crate) enum Port {
     /// gRPC. Every client needs a certificate or a token.
     Grpc,
-    /// HTTP/1.1. A client without a certificate is anonymous.
+    /// HTTP/1.1, such as the status port. A client without a certificate is anonymous.
     Pages,
 }
 

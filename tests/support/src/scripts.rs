@@ -14,7 +14,7 @@ pub fn run_all<R: Runner>(directory: &Path, runner: impl Fn() -> R) -> usize {
     paths.sort();
     for path in &paths {
         let text = fs::read_to_string(path).expect("scripts are text");
-        assert!(text.starts_with("# "), "{}: says what it shows", path.display());
+        assert!(text.starts_with("# "), "{}: must start with a comment", path.display());
         if let Err(error) = goldenscript::run(&mut runner(), path) {
             panic!("{}: {error}", path.display());
         }

@@ -24,7 +24,7 @@ pub enum ClusterError {
     /// An expected state was not reached in time.
     #[error(transparent)]
     Timeout(#[from] Timeout),
-    /// A server ended by itself: its name, and the last line of its log.
+    /// A server ended on its own: its name, and the last line of its log.
     #[error("{0} ended: {1}")]
     Ended(String, String),
     /// A request failed.

@@ -10,7 +10,7 @@
 //!
 //! - **All systems have the same load**: the same keys, values and clients, from the same thread. Only the messages
 //!   differ.
-//! - **A stall counts forevery operation that it delays**, if operations start at a fixed rate: `pace.rs`.
+//! - **A stall counts for every operation that it delays**, if operations start at a fixed rate: `pace.rs`.
 //! - **The results contain the tail** of the latencies: p99.99 and the maximum (`latency.rs`).
 //! - **All responses are checked.** A value contains its key, and a wrong value stops the benchmark: `keys.rs`. After
 //!   each run of the workload `bank`, the tool checks the total money.

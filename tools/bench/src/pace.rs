@@ -51,7 +51,7 @@ impl Pace {
     }
 }
 
-/// A schedule with a time forevery operation.
+/// A schedule with a time for every operation.
 pub(crate) struct Schedule {
     begin: Instant,
     rate: u64,

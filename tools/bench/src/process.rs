@@ -20,7 +20,7 @@ pub enum StartError {
     /// The etcd binary is not at this path.
     #[error("{} is missing; `make etcd` downloads it on Debian", .0.display())]
     Missing(PathBuf),
-    /// A process ended by itself: the system, and the last line of the log.
+    /// A process ended on its own: the system, and the last line of the log.
     #[error("{0} ended: {1}")]
     Ended(String, String),
     /// The operating system reported an error.

@@ -1,4 +1,4 @@
-//! The certificates of an encrypted playground. They stay in its directory, with the CA that made them.
+//! The certificates of a playground with TLS. They stay in its directory, with the CA that issued them.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Makes new certificates. The CA may exist from an earlier start.
+    /// Issues new certificates. The CA may exist from an earlier start.
     pub(crate) fn make(dir: &Path) -> Result<Self, CredentialsError> {
         let directory = dir.join("certificates");
         let now = SystemClock.wall();

@@ -1,6 +1,6 @@
 //! SUM.
 //!
-//! The sum of integers is signed, because TinySQL expects it. As in the original, an unsigned
+//! The sum of integers is signed, because TinySQL expects it. As in Go TinyKV, an unsigned
 //! integer that does not fit into a signed one is ignored.
 
 use super::{Failure, adds_integers};

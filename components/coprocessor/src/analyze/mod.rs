@@ -9,9 +9,9 @@
 //!
 //! A histogram needs ordered values, so it is built only if the scan returns them in order. TinySQL
 //! combines the statistics of all regions, so hashes and encodings must be exactly the same as in
-//! the original.
+//! Go TinyKV.
 //!
-//! As in the original, NULL is counted, sampled and sketched like any other value. Wrong statistics
+//! As in Go TinyKV, NULL is counted, sampled and sketched like any other value. Wrong statistics
 //! make a query slower, but never wrong.
 
 mod collector;

@@ -59,7 +59,7 @@ impl DistinctSketch {
 #[derive(Debug)]
 pub(crate) struct CountSketch {
     rows: Vec<Vec<u32>>,
-    /// Whether the sketch counts nothing, as in the original.
+    /// Whether the sketch counts nothing, as in Go TinyKV.
     is_broken: bool,
 }
 

@@ -7,8 +7,8 @@
 //!                                              groups
 //! ```
 //!
-//! A batch passes all steps before the next one is read. The steps do not call each other for each
-//! row. They are loops over the columns of a batch.
+//! Execution is vectorized: a batch passes all executors before the next one is read, and each
+//! executor loops over its columns.
 //!
 //! # The size of batches has no effect
 //!
@@ -90,7 +90,7 @@ pub(crate) fn run(
     sink.finish(memory)
 }
 
-/// Passes a batch through the steps after the scan.
+/// Passes a batch through the executors after the scan.
 fn push(
     plan: &Plan,
     batch: &Batch,

@@ -25,7 +25,7 @@ pub(crate) struct Top {
     limit: usize,
     heap: Vec<Entry>,
     arrived: u64,
-    /// Whether strings are compared by their length, as in the original.
+    /// Whether strings are compared by their length, as in Go TinyKV.
     by_length: bool,
 }
 
@@ -43,7 +43,7 @@ impl Top {
         Top { descending, limit, heap: Vec::new(), arrived: 0, by_length: false }
     }
 
-    /// Sets whether strings are compared as in the original.
+    /// Sets whether strings are compared as in Go TinyKV.
     pub(super) fn set_by_length(&mut self, by_length: bool) {
         self.by_length = by_length;
     }

@@ -1,4 +1,4 @@
-//! Checks and converts the expressions of TinySQL. All errors in the structure of an expression are
+//! Checks and converts the expressions that TinySQL pushes down. All errors in the structure of an expression are
 //! detected here, so the evaluation only has to handle values.
 
 use codec::number;

@@ -1,8 +1,8 @@
 //! IF and IFNULL.
 //!
 //! The second argument of IF is always evaluated, and the third one only if the condition is false.
-//! An error in the second argument counts even if the condition is false. This is the same in the
-//! original.
+//! An error in the second argument counts even if the condition is false. Go TinyKV does the
+//! same.
 
 use std::borrow::Cow;
 

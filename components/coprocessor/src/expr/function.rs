@@ -199,7 +199,7 @@ impl Function {
         }
     }
 
-    /// Returns the name of the implementation in the original, which is part of error texts.
+    /// Returns the name of the implementation in Go TinyKV, which is part of error texts.
     pub(crate) fn name(self) -> String {
         match self {
             Function::Compare(comparison, class) => {

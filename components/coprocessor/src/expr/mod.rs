@@ -13,7 +13,7 @@
 //!   floats, floats to integers rounded half away from zero, strings to numbers by the rules of
 //!   [`number`], and numbers to decimal text.
 //!
-//! The original reinterprets the bits instead, so `a_double > 1` means `a_double > 5e-324`. A
+//! Go TinyKV reinterprets the bits instead, so `a_double > 1` means `a_double > 5e-324`. A
 //! [`Session`] can do the same, to compare the results.
 //!
 //! # What is left out
@@ -60,7 +60,7 @@ enum Node {
     Int(i64),
     Real(f64),
     Text(Vec<u8>),
-    /// A binary string, which error texts show as numbers.
+    /// A binary string, which error messages print as byte values.
     Blob(Vec<u8>),
     /// The index of a column in the scan.
     Column(usize),
@@ -142,7 +142,7 @@ impl Expr {
         })
     }
 
-    /// Returns whether its integers are unsigned. A column of years is always signed.
+    /// Returns whether its integers are unsigned. A YEAR column is always signed.
     fn has_no_sign(&self) -> bool {
         match self.node {
             Node::Column(_) => self.ty.reads_unsigned(),
@@ -276,7 +276,7 @@ impl Expr {
         }
     }
 
-    /// The original cannot convert the result of a function.
+    /// When emulating Go TinyKV, rejects the conversion of a function's result, as it does.
     fn reject_other(&self, asked: &'static str, session: &Session) -> Result<()> {
         if session.is_original() && matches!(self.node, Node::Call(..)) {
             return Err(Error::WrongKind(asked));

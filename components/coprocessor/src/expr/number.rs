@@ -1,7 +1,7 @@
 //! Parses strings as numbers.
 //!
 //! SQL uses the longest prefix of a string that looks like a number. Depending on the mode, it
-//! ignores the rest, returns a warning, or fails. The rules are exactly those of the original,
+//! ignores the rest, returns a warning, or fails. The rules are exactly those of Go TinyKV,
 //! because they decide which rows meet a condition.
 
 use std::borrow::Cow;

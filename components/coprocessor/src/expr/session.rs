@@ -26,14 +26,14 @@ impl Session {
         Session { flags, ..Session::default() }
     }
 
-    /// Sets whether to return the same results as the original where it is wrong, to compare both.
+    /// Sets whether to return the same results as Go TinyKV where it is wrong, to compare both.
     #[must_use]
     pub(crate) fn in_original_mode(mut self, is_original: bool) -> Self {
         self.is_original = is_original;
         self
     }
 
-    /// Returns whether to return the same results as the original.
+    /// Returns whether to return the same results as Go TinyKV.
     pub(crate) fn is_original(&self) -> bool {
         self.is_original
     }

@@ -18,7 +18,7 @@
 //! | `... desc=1 rows="1,4" between=2,4 none=1 all=1 at=10 flags=2` | the ranges, the timestamp and the flags |
 //! | `analyze-index 1 buckets=256 depth=2 width=4`, `analyze id a buckets=256 samples=5` | collects statistics |
 //! | `raw 103 HEX` | sends a request of a type with this payload |
-//! | `original on` | returns the same responses as the original from now on |
+//! | `original on` | returns the same responses as Go TinyKV from now on |
 
 use std::error::Error;
 use std::fmt::Write as _;

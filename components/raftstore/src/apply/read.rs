@@ -1,8 +1,8 @@
 //! Reads through the log.
 //!
-//! Go TinyKV writes every read to the log: when the entry is applied, all earlier writes are in the data. Clients
+//! Go TinyKV writes every read to the log: when the entry is applied, all earlier writes are in the kv engine. Clients
 //! of a store read without an entry ([`crate::peer::read`]). The tests of the course and the simulation still read
-//! through the log, because such a read finds mistakes that the other ways do not.
+//! through the log, because such a read finds bugs that lease reads and ReadIndex miss.
 //!
 //! An entry contains the keys that the client is going to read, so that they are checked like those of a write.
 //! The response is a snapshot of the region as it is at the entry.
@@ -24,7 +24,7 @@ pub(crate) fn encode_read(version: u64, keys: &[Bytes]) -> Bytes {
 }
 
 impl Applier {
-    /// Checks a read. The worker serves it from a snapshot, once all earlier entries are in the data.
+    /// Checks a read. The worker serves it from a snapshot, once all earlier entries are in the kv engine.
     pub(super) fn read(&self, data: &[u8]) -> Result<Executed, RegionError> {
         let (version, mut keys) = entry::split_version(data).ok_or_else(malformed)?;
         self.check_version(version)?;

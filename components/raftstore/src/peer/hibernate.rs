@@ -106,7 +106,7 @@ impl Peer {
             if is_present(follower.id) {
                 self.hibernation.agreed.contains(&follower.id)
             } else {
-                // Otherwise the leader would later take this follower for a good transferee.
+                // Otherwise the leader would later consider this follower a good transferee.
                 !is_responsive(context, follower)
             }
         };

@@ -22,7 +22,7 @@
 //!   do alone.
 //! - *A term still has at most one leader.* After the tombstone is on disk, peer 1 neither leads nor campaigns. Peer 2
 //!   knows every term in which peer 1 has led, and campaigns only in later ones.
-//! - *Late responses do no harm.* They count only while peer 2 takes peer 1 for a member, which ends when peer 2
+//! - *Late responses do no harm.* They count only while peer 2 considers peer 1 a member, which ends when peer 2
 //!   applies the removal. No other peer can change the group before that.
 //!
 //! The store keeps no state for this, so a crash loses nothing. If the store of peer 1 never comes back, an operator

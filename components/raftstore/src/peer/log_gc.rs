@@ -56,7 +56,7 @@ impl LogGc {
         self.log_kept.get_or_insert((index, ticks));
     }
 
-    /// Prolongs this time, because the snapshot is on its way. The transport limits the time of a transfer.
+    /// Prolongs this time, because the snapshot is in flight. The transport limits the time of a transfer.
     pub(crate) fn keep_log_longer(&mut self, ticks: u32) {
         if let Some((_, left)) = &mut self.log_kept {
             *left = ticks;

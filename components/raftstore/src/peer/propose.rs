@@ -265,7 +265,7 @@ pub(super) fn is_responsive(context: &Context, follower: &FollowerStatus) -> boo
 }
 
 /// Whether this store has, or had, or knows of a region with this id. The scheduler never gives out an id twice,
-/// so a second region with the id is a mistake.
+/// so a second region with the id is an error.
 fn is_known(context: &Context, id: RegionId) -> bool {
     context.router.delegate(id).is_some()
         || !matches!(state::region_state(&*context.engines.kv, id), Ok(None))

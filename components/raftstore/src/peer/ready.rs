@@ -3,9 +3,9 @@
 //! ```text
 //! 1. propose the writes of this iteration     as one entry
 //! 2. end the lease, if necessary         before a message that transfers the leadership leaves
-//! 3. send `messages`                     they travel while the disk works
+//! 3. send `messages`                     in parallel with the log write
 //! 4. save entries, term and vote         into the next write, which all regions share
-//! 5. send `messages_after_persist`       when the disk has what they confirm
+//! 5. send `messages_after_persist`       once what they acknowledge is persisted
 //! 6. hand over committed entries         to the apply worker; Raft returns only those on this disk
 //! 7. serve confirmed reads              after the earlier entries are applied
 //! ```
@@ -108,7 +108,7 @@ impl Peer {
             && out.unpersisted.contains(self.region_id())
     }
 
-    /// Ends the applying of entries before a snapshot replaces the log and the data.
+    /// Stops applying entries before a snapshot replaces the log and the data.
     fn stop_for_snapshot(&mut self, ready: Ready, out: &mut Outgoing) {
         let covered = ready.snapshot.as_ref().map(|snapshot| (snapshot.index(), snapshot.term()));
         let (index, term) = covered.unwrap_or_default();

@@ -277,7 +277,7 @@ impl Peer {
         }
     }
 
-    /// Handles the report that a snapshot is still on its way.
+    /// Handles the report that a snapshot is still in flight.
     pub(crate) fn on_snapshot_progress(&mut self, context: &Context, to: NodeId) {
         self.node.report_snapshot_progress(to);
         self.log_gc.keep_log_longer(context.ticks.snapshot_max);

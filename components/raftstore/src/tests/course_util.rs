@@ -11,7 +11,7 @@ use crate::peer;
 
 #[test]
 fn check_key_in_region() {
-    // Whether the region contains the key, and whether it does so after its first key. The original has a
+    // Whether the region contains the key, and whether it does so after its first key. Go TinyKV has a
     // third check, which includes the end key; this store does not need it.
     for (key, start, end, inside, strictly_inside) in [
         (&[][..], &[][..], &[][..], true, false),

@@ -86,7 +86,7 @@ pub(crate) struct Machine {
     pub(crate) kv: Disk,
     pub(crate) raft_disk: Disk,
     pub(crate) process: Option<Process>,
-    /// The reason why the process has stopped by itself.
+    /// The reason why the process has stopped on its own.
     pub(crate) stopped: Option<String>,
     /// Whether the apply worker, or the region worker, is paused.
     pub(crate) is_apply_paused: bool,

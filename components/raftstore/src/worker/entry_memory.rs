@@ -52,7 +52,7 @@ fn share_cache(peers: &mut Peers, hibernation: &Hibernation, config: &Config) {
     }
 }
 
-/// Limits the entries that are on their way to a follower, or to the apply worker. Others wait in the log.
+/// Limits the entries that are in flight to a follower, or to the apply worker. Others wait in the log.
 fn share_in_flight(peers: &mut Peers, hibernation: &Hibernation, config: &Config) {
     let Config { in_flight_total, in_flight_size_max, applying_size_max, .. } = *config;
     let mut behind = BTreeMap::<u64, u64>::new();

@@ -80,7 +80,7 @@ impl Cluster {
     }
 
     /// Checks that the epoch in a request is not older than the known one. It can be newer, if the heartbeat is
-    /// still on its way.
+    /// still in flight.
     pub fn check_is_current(&self, region: &Region) -> Result<()> {
         let known = self.regions.at(&region.start_key).ok_or(Error::RegionNotFound(None))?;
         let asked = region.region_epoch.unwrap_or_default();

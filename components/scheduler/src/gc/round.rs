@@ -123,7 +123,7 @@ impl Round {
         }
     }
 
-    /// Notes that the locks of the transaction are resolved.
+    /// Records that the locks of the transaction are resolved.
     pub fn resolved(&mut self) {
         let before = self.locks.len();
         let ended = self.locks.last().map(|lock| lock.lock_version);
@@ -132,7 +132,7 @@ impl Round {
         self.commit_ts = None;
     }
 
-    /// Notes that a step has failed. The round continues at the start of the page.
+    /// Records that a step has failed. The round continues at the start of the page.
     pub fn failed(&mut self) {
         self.locks = Vec::new();
         self.commit_ts = None;

@@ -117,11 +117,11 @@ impl Fixture {
         .unwrap();
     }
 
-    /// Ends the scheduler without an orderly stop.
+    /// Ends the scheduler without a graceful stop.
     pub(crate) fn crash_without_shutdown(self) {
         let Fixture { serving, stop, .. } = self;
         serving.abort();
-        // Dropping it would stop the scheduler in an orderly way.
+        // Dropping it would stop the scheduler gracefully.
         std::mem::forget(stop);
     }
 

@@ -149,7 +149,7 @@ error_responses! {
         tinykvext::CountRangeDeletesResponse
     ];
     (_, other_error) => Ok(Self { other_error, ..Self::default() }), [proto::coprocessor::Response];
-    // TiKV's Go client would take a raw pair with an error for a row.
+    // TiKV's Go client would mistake a raw pair with an error for a row.
     (_, text) => Err(Status::invalid_argument(text)), [
         tikvpb::RawScanResponse, tikvpb::RawBatchScanResponse, tikvpb::RawBatchGetResponse,
         tikvpb::SplitRegionResponse, kvrpcpb::CheckTxnStatusResponse

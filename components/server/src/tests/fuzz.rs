@@ -157,7 +157,7 @@ async fn status(response: http::Response<Body>) -> u32 {
     let (head, mut body) = response.into_parts();
     let mut status = head.headers.get("grpc-status").cloned();
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        let frame = frame.expect("a response comes to its end");
+        let frame = frame.expect("the response body is readable");
         status = status.or(frame.trailers_ref().and_then(|end| end.get("grpc-status").cloned()));
     }
     let status = status.expect("every response ends with a status");

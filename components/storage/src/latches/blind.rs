@@ -1,7 +1,7 @@
 //! Blind writes: they read nothing, so several may be in flight on the same key concurrently.
 //!
-//! With a latch, a hot raw key would accept only one put per Raft round trip. So a put is only counted. A
-//! compare-and-swap takes the latch, which stops later puts, and waits for those that are counted:
+//! With a latch, a hot raw key would accept only one put per Raft round trip. So a put only registers as in flight. A
+//! compare-and-swap takes the latch, which blocks later puts, and waits for those in flight:
 //!
 //! ```text
 //!   put 1   |--- write ---|

@@ -13,10 +13,10 @@
 //! | `lock` | user key | [`Lock`] | an active transaction writes this key |
 //! | `write` | user key, commit timestamp | [`Write`] | a transaction has changed the key at the commit timestamp |
 //!
-//! The encodings are those of the original TinyKV, see [`key`], [`lock`] and [`mod@write`]. Keys
+//! The encodings are those of Go TinyKV, see [`key`], [`lock`] and [`mod@write`]. Keys
 //! contain the inverted timestamp, so the newest version of a user key comes first.
 //!
-//! A *short value* is an addition to the original. It is stored inline in the lock, and then in the commit
+//! A *short value* is an addition to Go TinyKV. It is stored inline in the lock, and then in the commit
 //! record, so it needs no entry in `default`.
 //!
 //! # What a read at a timestamp sees

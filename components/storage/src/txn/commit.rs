@@ -87,7 +87,7 @@ impl Commit {
                 KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts })
             }
             (None, None) => {
-                // The key was never prewritten. The original succeeds in this case, and its tests
+                // The key was never prewritten. Go TinyKV succeeds in this case, and its tests
                 // require it. A client that commits only prewritten keys does not come here,
                 // because a lock disappears only when a record replaces it.
                 util::mark!("a commit found neither a lock nor a record");

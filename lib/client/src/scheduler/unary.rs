@@ -181,7 +181,7 @@ impl SchedulerClient {
     }
 }
 
-/// Regions. Keys are in region key encoding.
+/// Regions. Keys are encoded like region boundaries.
 impl SchedulerClient {
     /// Returns the region that contains a key.
     pub async fn region(&self, key: &[u8]) -> Result<Option<RegionAndLeader>> {
@@ -244,7 +244,7 @@ impl SchedulerClient {
         Ok(pairs.map(pair).collect())
     }
 
-    /// Returns the ids for the right part of a split: one for the region, and one for each peer.
+    /// Returns the ids for the right half of a split: one for the region, and one for each peer.
     pub async fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>)> {
         const NAME: &str = "allocate ids for a split";
         let asked = call!(self, NAME, ask_split, AskSplitRequest { region: Some(region.clone()) });

@@ -90,14 +90,14 @@ impl Share {
         &self.taken[resource as usize]
     }
 
-    /// Notes that a piece of a response waits for the client. Returns the period.
+    /// Records that a piece of a response waits for the client. Returns the period.
     pub(super) fn wait(&self) -> usize {
         let period = self.period.load(Ordering::Relaxed);
         self.unread[period % 3].fetch_add(1, Ordering::Relaxed);
         period
     }
 
-    /// Notes that the piece no longer waits.
+    /// Records that the piece no longer waits.
     pub(super) fn end_wait(&self, period: usize) {
         self.unread[period % 3].fetch_sub(1, Ordering::Relaxed);
     }

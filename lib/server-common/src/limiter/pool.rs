@@ -23,7 +23,7 @@ pub(super) struct Pool {
     /// How often a request was rejected because of this limit.
     rejected: AtomicU64,
     max: usize,
-    /// The minimum that each connection can take. `None` in a pool that is too small to be shared out: there, the
+    /// The minimum that each connection can take. `None` in a pool that is too small to be divided: there, the
     /// first connection may take everything.
     guaranteed: Option<usize>,
 }
@@ -50,8 +50,8 @@ impl Pool {
         self.rejected.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes an amount for a connection, if the limit and the share of the connection allow it. `own` is what the
-    /// connection has taken. `reserve` is added to the limit.
+    /// Takes an amount for a connection, if the limit and the share of the connection allow it. `own` is the
+    /// connection's current usage. `reserve` is added to the limit.
     pub(super) fn take(&self, more: usize, own: Option<&AtomicUsize>, reserve: usize) -> bool {
         let sum = self.taken.fetch_add(more, Ordering::Relaxed).checked_add(more);
         let free = sum.and_then(|sum| self.max.saturating_add(reserve).checked_sub(sum));

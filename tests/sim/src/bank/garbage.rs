@@ -204,7 +204,7 @@ impl Environment {
         Some((response, codec::boundary::first_key(&region?.end_key).into()))
     }
 
-    /// Runs the GC worker of a store, which never ends by itself.
+    /// Runs the GC worker of a store, which never ends on its own.
     pub(super) async fn collect(self: Rc<Self>, router: Router) {
         let page = self.pick(&[2, 5, 20, 20]).expect("not empty");
         let mut gc_worker = GcWorker::new(router).with_page(page);

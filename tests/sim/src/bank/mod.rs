@@ -13,8 +13,9 @@
 //! The client library and the handlers are the production code. Applications mix all modes of transactions on the same
 //! accounts. They are futures in one thread. One that crashes is dropped at any point, and its requests continue.
 //!
-//! Calm phases and storms alternate. A calm phase has short delays and no faults of stores, so the next storm meets many
-//! running transactions. Regions change, and garbage is collected, in both.
+//! Calm phases alternate with *storms*, in which the nemesis injects faults. A calm phase has short delays and no
+//! faults of stores, so the next storm hits many running transactions. Regions change, and garbage is collected, in
+//! both.
 //!
 //! At the end, all faults are repaired, all clients finish, and the remaining locks are resolved. A
 //! final audit reads all accounts. Then the simulation compares the records on the disks with the
@@ -78,7 +79,7 @@ const STORMS: u32 = 8;
 const PHASE_COMMITS: usize = 80;
 
 /// One in this many events is followed by the checks of its store, in a calm phase and in a storm. These checks read
-/// whole regions. The rules of transactions are checked forevery read and every record.
+/// whole regions. The rules of transactions are checked for every read and every record.
 const CHECK_PERIODS: [u64; 2] = [61, 7];
 
 /// The maximum number of election timeouts for each step of the final phase.

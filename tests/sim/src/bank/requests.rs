@@ -16,10 +16,10 @@ use util::reply::{Abandoned, Reply};
 
 use super::environment::Environment;
 
-/// The percentage of responses that are lost in a storm.
+/// The percentage of responses that are lost while faults are injected.
 const LOST: u64 = 8;
 
-/// The maximum number of outdated regions that clients keep.
+/// The maximum number of stale regions in the clients' region cache.
 const REMEMBERED: usize = 16;
 
 /// The number of attempts before a client gives up, in the phase with faults.
@@ -150,7 +150,7 @@ impl Environment {
     }
 
     /// Sends a request and waits for the response. The request may be late, the store may cancel it at its deadline,
-    /// the response may be lost, and the connection may break while the request is still on its way.
+    /// the response may be lost, and the connection may break while the request is still in flight.
     pub(super) async fn send<T: 'static>(
         self: &Rc<Self>,
         store: u64,
@@ -178,7 +178,7 @@ impl Environment {
         response
     }
 
-    /// Returns the target for a key, which is usually correct.
+    /// Routes a key. Sometimes the route is deliberately stale, or names a follower.
     fn target(&self, key: &Bytes) -> Option<Target> {
         let key = encode_user_key(key);
         let mut remembered = self.remembered.borrow_mut();

@@ -1,4 +1,5 @@
 //! The nemesis: adds faults of machines, disks and the network.
+//! A *storm* is a phase in which it injects faults; a *calm* phase has none.
 //!
 //! No fault destroys the last copy of data. Disks keep what they have synced, and a region loses at
 //! most one replica to a snapshot that is corrupted after the store has accepted it.
@@ -24,7 +25,7 @@ pub(super) enum Fault {
     Crash,
     /// Several machines crash at the same time, perhaps all.
     CrashSeveral,
-    /// One store stops in an orderly way.
+    /// One store stops gracefully.
     Stop,
     /// A disk fails at a later write, which may be in the middle of a step, and the store stops.
     FailDisk,
@@ -110,7 +111,8 @@ impl Simulation {
         self.stores().into_iter().try_for_each(|store| self.start(store))
     }
 
-    /// Ends a calm phase with a fault. Half of the storms keep the short delays, so that their faults meet many requests.
+    /// Ends a calm phase with a fault. Half of the storms keep the short delays, so that their faults hit many
+    /// requests.
     pub(crate) fn begin_storm(&mut self) -> Verdict {
         self.is_calm = false;
         if self.rng.chance(1, 2) {

@@ -5,7 +5,7 @@ use sim::bank::{Counts, Run, run};
 use sim::store::LINES;
 use sim::swarm::each_seed;
 
-/// Enough seeds forevery event.
+/// Enough seeds for every event.
 const SEEDS: u64 = 40;
 
 fn run_or_panic(seed: u64) -> Run {

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use sim::store::{Counts, LINES, Run, Scenario, run_in};
 use sim::swarm::each_seed;
 
-/// Enough seeds forevery fault.
+/// Enough seeds for every fault.
 const SEEDS: u64 = 60;
 
 fn run_or_panic(seed: u64) -> Run {

@@ -1,8 +1,8 @@
-//! Simulated Raft groups: the first seeds, of which some run twice.
+//! Simulated Raft groups: the first seeds. Some run twice, to check determinism.
 
 use sim::raft::{Counts, LINES, STEPS, run};
 
-/// Enough seeds forevery fault.
+/// Enough seeds for every fault.
 const SEEDS: u64 = 200;
 
 fn run_or_panic(seed: u64) -> sim::raft::Run {

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use sim::store::{LINES, Scenario, SchedulerCounts, run_in};
 use sim::swarm::each_seed;
 
-/// Enough seeds forevery disruption.
+/// Enough seeds for every disruption.
 const SEEDS: u64 = 20;
 
 #[test]

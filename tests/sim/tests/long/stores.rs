@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use sim::store::{Counts, LINES, Run, run};
 use sim::swarm::each_seed;
 
-/// Enough seeds forevery fault.
+/// Enough seeds for every fault.
 const SEEDS: u64 = 200;
 
 fn run_or_panic(seed: u64) -> Run {

@@ -60,7 +60,7 @@ impl Process {
         drop(self);
     }
 
-    /// Waits until the process has ended by itself. Returns its exit status and its log.
+    /// Waits until the process has ended on its own. Returns its exit status and its log.
     pub fn finish(mut self) -> (ExitStatus, Vec<String>) {
         let status = self.process.wait();
         (status, self.process.log().lines().map(str::to_owned).collect())

@@ -34,7 +34,7 @@ use super::settings::Settings;
 use crate::property::Verdict;
 use crate::trace::Trace;
 
-/// The probability that a worker of a broken store stops in a step, in thousandths.
+/// The probability that a worker stalls during a step after `halt_often`, in thousandths.
 const FREQUENT_HALTS: [u64; 4] = [100, 500, 500, 500];
 
 /// The effect of an event.
@@ -44,9 +44,9 @@ pub enum EventOutcome {
     Peers(u64),
     /// The data or the log of this store may have changed.
     Data(u64),
-    /// A store has stopped because of a planned disk failure, as if it had crashed.
+    /// A store has stopped because of an injected disk failure, as if it had crashed.
     Crashed(u64),
-    /// An alarm of the test is due.
+    /// A timer that the test has set with `alarm` has fired.
     Alarm(u64),
     /// No observable change.
     Nothing,
@@ -55,7 +55,7 @@ pub enum EventOutcome {
 /// The commands of the scheduler that are not sent yet, each with its store and region.
 type Commands = Arc<Mutex<Vec<(u64, Header, Admin)>>>;
 
-/// Whole stores in simulated time. The module comment of `cluster.rs` explains its use.
+/// A cluster of stores in simulated time. The module comment of `cluster.rs` explains its use.
 pub struct SimulatedCluster {
     pub(super) settings: Settings,
     pub(crate) rng: Rng,
@@ -67,10 +67,10 @@ pub struct SimulatedCluster {
     scheduler: Arc<Scripted>,
     pub(super) commands: Commands,
     directory: TempDir,
-    /// The hash of the events so far, and their recording.
+    /// The trace of the events so far, and its hash.
     pub trace: Trace,
     log: Logger,
-    /// The log lines that are not in the recording yet.
+    /// The log lines that are not in the trace yet.
     pub(super) log_lines: Option<Capture>,
     /// The counts of the events so far.
     pub counts: Counts,
@@ -186,7 +186,7 @@ impl SimulatedCluster {
         self.machines[&store].paused_until
     }
 
-    /// Returns whether a worker is halted in the middle of a step.
+    /// Returns whether a worker is stalled in the middle of a step.
     pub fn is_halted(&self, store: u64, worker: Worker) -> bool {
         self.machines[&store].is_halted()[worker as usize]
     }
@@ -208,7 +208,7 @@ impl SimulatedCluster {
         Some(&self.running(store)?.router)
     }
 
-    /// Returns the peers of a running store, unless its raft thread is stopped during a step.
+    /// Returns the peers of a running store, unless its raft thread is stalled during a step.
     pub fn peers(&self, store: u64) -> Option<&RaftWorker> {
         self.running(store)?.raft.idle()
     }
@@ -247,7 +247,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Stops a store in an orderly way.
+    /// Stops a store gracefully.
     pub fn stop(&mut self, store: u64) -> raftstore::Result<()> {
         self.trace.fault(store, || format!("store {store} stops"));
         self.trace.record(|recording| recording.stop_peers(store));
@@ -277,7 +277,7 @@ impl SimulatedCluster {
         self.machine(store).paused_until = until;
     }
 
-    /// Counts an interruption together with the activities of the store.
+    /// Records, for coverage, what the store was doing when it was interrupted.
     fn note(&mut self, interruption: Interruption, store: u64) {
         if let Some(running) = &self.machines[&store].running {
             self.counts.pairs.note(interruption, running);
@@ -345,19 +345,19 @@ impl SimulatedCluster {
         machine.has_disk_fault = true;
     }
 
-    /// Sets the probabilities with which the workers of all stores halt; see [`Settings::halts`].
+    /// Sets the probabilities with which the workers of all stores stall; see [`Settings::halts`].
     pub fn set_halts(&mut self, halts: [u64; 4]) {
         for machine in self.machines.values_mut() {
             machine.halts = halts;
         }
     }
 
-    /// Makes all workers of a store stop often during their steps.
+    /// Makes all workers of a store stall often during their steps.
     pub fn halt_often(&mut self, store: u64) {
         self.machine(store).halts = FREQUENT_HALTS;
     }
 
-    /// Returns whether a disk of the store has a planned failure.
+    /// Returns whether a disk of the store has a pending injected failure.
     pub fn has_disk_fault(&self, store: u64) -> bool {
         self.machines[&store].has_disk_fault
     }
@@ -397,8 +397,8 @@ impl SimulatedCluster {
         super::snapshot_files::files(self.machines[&store].directory()).into_iter().next()
     }
 
-    /// Repairs all faults, and restores the normal delays. Stores that are down stay down, and
-    /// stores with a planned disk failure crash now.
+    /// Heals all faults, and restores the normal delays. Stores that are down stay down, and
+    /// stores with a pending disk failure crash now.
     pub fn heal(&mut self) {
         self.calm();
         self.scheduler.remove_down_peers();

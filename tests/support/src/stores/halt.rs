@@ -1,9 +1,9 @@
-//! Workers that stop during a step, for as long as the simulation decides.
+//! Workers that stall (*halt*) during a step, for as long as the simulation decides.
 //!
-//! A real thread may stop at any call to a disk, for seconds, while all others continue. A snapshot
+//! A real thread may stall at any disk operation, for seconds, while all others continue. A snapshot
 //! may then be installed only partly, a batch may be written without a report, or a store may have
 //! sent its entries and not written them. To simulate this, a worker may run on a thread of its
-//! own. The thread continues until it has made a given number of calls to a disk, and then waits
+//! own. The thread continues until it has made a given number of disk operations, and then waits
 //! for its next step.
 //!
 //! ```text
@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Only one of these threads runs at a time, so a run still depends only on its seed. If a store
-//! crashes, its stopped workers never make their next call: their threads unwind.
+//! crashes, its stalled workers never make their next call: their threads unwind.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use util::worker::{Alarm, Thread};
 /// The faults in one step of a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StepFaults {
-    /// The worker stops after this number of calls to a disk.
+    /// The worker stops after this number of disk operations.
     pub(crate) halts_after: Option<u64>,
     /// A read fails after this number of successful reads.
     pub(crate) read_fails_after: Option<u64>,

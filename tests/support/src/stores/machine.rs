@@ -194,7 +194,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Stops the store in an orderly way: it completes accepted work, and syncs its disks.
+    /// Stops the store gracefully: it completes accepted work, and syncs its disks.
     pub(crate) fn stop(&mut self) -> Result<()> {
         let Some(running) = self.running.take() else { return Ok(()) };
         let Running { raft, apply, region, scheduler, .. } = running;

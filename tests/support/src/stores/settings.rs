@@ -55,7 +55,7 @@ pub struct Settings {
     /// The time for a call to the scheduler, and for its response.
     pub scheduler: Range<Duration>,
 
-    /// The probability that a worker stops at a call to a disk during a step, in thousandths: raft
+    /// The probability that a worker stalls at a disk operation during a step, in thousandths: raft
     /// thread, apply worker, region worker, scheduler worker.
     pub halts: [u64; 4],
     /// The maximum duration of such a stop.

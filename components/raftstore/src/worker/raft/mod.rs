@@ -65,7 +65,7 @@ enum StoreTick {
     ShareLogSpace,
 }
 
-/// How far a store is on its way to a stop.
+/// The phase of a store's shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Serving,

@@ -49,8 +49,8 @@ impl Leaders {
     }
 }
 
-/// Checks that no key has two leases. Both arguments are stores with the regions for which they
-/// have a valid lease.
+/// Checks that no key has two leases. Each argument is a store id, with the regions for which that store
+/// has a valid lease.
 pub(crate) fn check_leases(of: (u64, &[ReadDelegate]), others: (u64, &[ReadDelegate])) -> Verdict {
     for one in of.1 {
         for other in others.1 {

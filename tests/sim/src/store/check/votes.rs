@@ -1,4 +1,4 @@
-//! The scheduler moves a voter only by a replacement, so a region keeps its number of votes.
+//! The scheduler moves a voter only by joint consensus, so a region keeps its number of voters.
 
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::Region;
@@ -9,7 +9,7 @@ use super::{Property, Verdict};
 pub(crate) static PROPERTY: Property =
     Property { name: "no move changes the number of votes", source: "docs/learners.md" };
 
-/// Checks that a single change brings a region closer to its number of `replicas`.
+/// Checks that a simple conf change brings a region closer to its number of `replicas`.
 pub(crate) fn check(region: &Region, command: &Admin, replicas: usize) -> Verdict {
     let Admin::ChangePeer { change, peer } = command else { return Ok(()) };
     let voters = region.voters().count();
