@@ -20,7 +20,7 @@ impl Playground {
             .args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"])
             .args(flags);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the program can be started");
+        let mut child = command.spawn().expect("the playground can be started");
         let input = child.stdin.take().expect("the input is a pipe");
         let lines = BufReader::new(child.stdout.take().expect("the output is a pipe")).lines();
         let mut playground = Playground { child, input, lines, address: String::new() };
@@ -73,7 +73,7 @@ impl Playground {
 
 impl Drop for Playground {
     fn drop(&mut self) {
-        // An error means that the playground has already ended. If it were killed, its servers would go on.
+        // An error means that the playground has already ended. If it were killed, its servers would keep running.
         let _ = writeln!(self.input, "quit");
         let _ = self.child.wait();
     }

@@ -10,9 +10,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The reason why a call has failed.
 ///
-/// The first four reject a request of the driver, and guarantee that *nothing was
-/// proposed*. After the next two, the node has dropped a message or a request. The last two are
-/// problems of the node itself.
+/// `NotLeader`, `Transferring`, `ConfChangePending` and `Busy` guarantee that *nothing was proposed*. After
+/// `Malformed` and `Impossible`, the node has dropped a message or a request. `Config` and `Storage` are problems of
+/// the node itself.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Only a leader accepts proposals and reads.
@@ -21,7 +21,7 @@ pub enum Error {
         /// The leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// The leader transfers its leadership, and accepts no proposals until the transfer is over.
+    /// A leader transfer is in progress, and the leader accepts no proposals until the transfer is over.
     #[error("the leader transfers its leadership to node {to}")]
     Transferring {
         /// The transferee.

@@ -1,7 +1,7 @@
 //! Joint consensus: one voter replaces another atomically (paper, section 6).
 //!
-//! With two single changes, a group of three has four voters in between. If the old and the new
-//! voter fail together, because they share a zone, the other two are no majority of four. In a
+//! With two simple (single-server) changes, a group of three has four voters in between. If the old and the new
+//! voter fail together, because they share a zone, the other two are not a majority of four. In a
 //! *joint configuration*, each decision needs a majority of the old voters and a majority of the
 //! new voters, and the other two are both:
 //!
@@ -9,14 +9,14 @@
 //!   1 2 3 ── AddNode 4, replaces 3 ──► 1 2 3 and 1 2 4 ── AddLearnerNode 3 ──► 1 2 4, learner 3
 //! ```
 //!
-//! Both changes take effect when they are applied, one at a time, like single changes. They are safe
+//! Both changes take effect when they are applied, one at a time, like simple changes. They are safe
 //! for the same reason: all quorums of two consecutive configurations intersect. The *members* are
 //! the voters of both sides, so only the code that counts them knows of this module. The driver
 //! proposes the second change, and the leader accepts no other change before it.
 //!
 //! The outgoing voter is demoted and not removed, because a node that has not applied the second
-//! change may still need its vote. If the demoted node has the longest log, it rejects that node
-//! and does not campaign either. It then [sends its commit index](crate::learners).
+//! change may still need its vote. If the demoted node has the longest log, it rejects that
+//! node's vote request and does not campaign either. It then [sends its commit index](crate::learners).
 //!
 //! Left out: replacing several voters in one change.
 

@@ -25,7 +25,7 @@ use crate::storage::Storage;
 use crate::unstable::entry_bytes;
 use crate::{Error, Index, NodeId};
 
-/// The role of at most one node in each term.
+/// The state of a leader.
 #[derive(Clone, Debug)]
 pub struct Leader {
     /// The replication progress of each member, including the leader.
@@ -201,7 +201,7 @@ impl Leader {
         self.is_dirty = true;
         if !core.counts_after_write() {
             self.update_own_match(core, position.index);
-            // The leader's own copy is the longest, so it decides only in a group of one.
+            // The leader's own match index is the highest, so it advances the commit index only in a group of one.
             if core.members.len() == 1 {
                 self.advance_commit(core);
             }
@@ -209,7 +209,7 @@ impl Leader {
         position
     }
 
-    /// Counts the leader's own copies that are on disk.
+    /// Advances the leader's own match index to its last persisted entry.
     pub(crate) fn on_persisted(&mut self, core: &mut Core<impl Storage>) {
         let stabled = core.log.stabled();
         self.update_own_match(core, stabled);
@@ -224,7 +224,7 @@ impl Leader {
 
     /// Commits the entries that a majority has, if they include an entry of this term.
     ///
-    /// A majority of copies is not sufficient for an entry of an earlier term: a leader that is
+    /// Replication on a majority is not sufficient for an entry of an earlier term: a leader that is
     /// elected later may still overwrite the entry (paper, Figure 8). When an entry of this term is
     /// on a majority, all entries before it are safe as well.
     pub(crate) fn maybe_commit(&mut self, core: &mut Core<impl Storage>) {
@@ -322,7 +322,7 @@ impl Leader {
         self.all_mut().filter(move |progress| progress.id != own)
     }
 
-    /// Sends a heartbeat to all followers. The round has a number if the leader needs the
+    /// Sends a heartbeat to all followers. The *round* gets a sequence number if the leader needs the
     /// responses.
     fn broadcast_heartbeat(&mut self, core: &mut Core<impl Storage>) {
         self.heartbeat_elapsed = 0;

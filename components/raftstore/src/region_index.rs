@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_touch() {
+    fn neighbours_must_be_adjacent() {
         let index = index();
         let right = |id, start, end| index.right_neighbour(&region(id, start, end)).map(|r| r.id);
         let left = |id, start, end| index.left_neighbour(&region(id, start, end)).map(|r| r.id);

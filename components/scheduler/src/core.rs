@@ -23,7 +23,7 @@ use crate::schedule::operator::{Kind, Operator};
 use crate::schedule::{ClusterView, Context, merge_checker};
 use crate::waits::Waits;
 
-/// The cluster, the operators and the schedulers.
+/// The cluster state, the operators, and the schedulers in PD's sense, such as balance-region.
 #[derive(Debug)]
 pub struct Core {
     /// The known cluster.
@@ -32,9 +32,9 @@ pub struct Core {
     pub controller: Controller,
     /// The schedulers.
     pub coordinator: Coordinator,
-    /// The reserved ids.
+    /// The id allocator, with the ids reserved in the metadata.
     pub ids: Ids,
-    /// The transactions that wait for locks.
+    /// The wait-for graph of transactions, for deadlock detection.
     pub waits: Waits,
     config: Config,
     rng: Rng,
@@ -69,7 +69,7 @@ impl Core {
         self.config = config;
     }
 
-    /// Adds a store, or replaces the record of a known store.
+    /// Adds a store, or replaces the metadata of a known store.
     pub fn put_store(&mut self, store: metapb::Store, now: Instant) {
         self.ids.seen(store.id);
         self.cluster.stores.put(store, now);
@@ -125,7 +125,7 @@ impl Core {
         Ok(())
     }
 
-    /// Returns why a store cannot be emptied now, or why a drained store must not be stopped yet.
+    /// Returns why a store cannot be taken offline now, or why a drained store must not be stopped yet.
     pub fn obstacle(&self, store: &Store, now: Instant) -> Option<String> {
         if let Some(error) = self.cluster.obstacle(store, now) {
             return Some(error.to_string());

@@ -59,7 +59,7 @@ pub(crate) struct SchedulerAdapter {
     cut_off: CutOff,
 }
 
-/// After this time, a report of waits and its response are out of date.
+/// After this time, a report of lock waits and its response are out of date.
 const WAITS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// After this time without a response of the scheduler, the transport uses the last known address of a store.
@@ -81,7 +81,7 @@ impl SchedulerAdapter {
             .enable_all()
             .build()?;
         let addresses: Vec<&str> = settings.scheduler.split(',').map(str::trim).collect();
-        // The certificate of a store does not permit batches, which could read data.
+        // The certificate of a store does not permit `BatchCommands`, which could read data.
         let config = tinykv_client::Config {
             batched: false,
             security: security.clone(),
@@ -144,7 +144,7 @@ impl SchedulerAdapter {
         })))
     }
 
-    /// Cuts the store off from the scheduler and from other stores.
+    /// Returns the switch that simulates a network partition from the scheduler and from other stores.
     pub(crate) fn cut_off(&self) -> CutOff {
         self.cut_off.clone()
     }
@@ -206,7 +206,7 @@ impl SchedulerAdapter {
         self.runtime.block_on(async { tokio::time::timeout(limit, work).await.ok() })
     }
 
-    /// Reports the waits for locks, and returns those at other stores. Returns `None` if the scheduler
+    /// Reports this store's wait-for edges, and returns those of other stores. Returns `None` if the scheduler
     /// does not respond, which the heartbeats already log.
     pub(crate) async fn exchange_waits(
         &self,
@@ -270,14 +270,14 @@ fn cut_off() -> SchedulerError {
     SchedulerError("the store is cut off".to_owned())
 }
 
-/// Tells the store that reports were lost.
+/// Tells the store that region heartbeats were lost.
 fn report_again(router: &Mutex<Option<Router>>) {
     if let Some(router) = &*router.lock() {
         router.report_again();
     }
 }
 
-/// Sends the next step of the scheduler to the region as a command.
+/// Sends the next step of an operator to the region as a command.
 fn execute(router: &Mutex<Option<Router>>, command: &RegionHeartbeatResponse) {
     let Some(router) = router.lock().clone() else { return };
     let admin = if let Some(change) = &command.change_peer {

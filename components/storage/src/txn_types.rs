@@ -13,7 +13,7 @@ pub enum WriteKind {
     /// The transaction was rolled back, and must not come back.
     Rollback,
     /// Only prevents other transactions from writing the key. Readers ignore it. Go TinyKV
-    /// TinyKV does not have this kind.
+    /// does not have this kind.
     Lock,
 }
 

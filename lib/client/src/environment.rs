@@ -59,7 +59,7 @@ pub trait Environment: Send + Sync + 'static {
         context: Context,
     ) -> impl Future<Output = Result<R::Response, Failure>> + Send;
 
-    /// Forgets the connection to a store that has moved or does not respond.
+    /// Drops the cached connection to a store that has moved or does not respond.
     fn forget_store(&self, store: StoreId);
 }
 

@@ -1,7 +1,7 @@
 //! `+`, `-`, `*`, `/` and the sign.
 //!
-//! The result of an integer operation is exact. If it does not fit, the operation fails. The
-//! original has two exceptions, which are the same here: subtracting the smallest integer always
+//! The result of an integer operation is exact. If it does not fit, the operation fails.
+//! Go TinyKV has two exceptions, which are the same here: subtracting the smallest integer always
 //! fails, and the product of -1 and the smallest integer does not fail. If the first argument is
 //! NULL, the second one is not evaluated.
 

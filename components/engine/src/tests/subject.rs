@@ -1,11 +1,11 @@
-//! The engines for the tests.
+//! The engines that the conformance suite runs on.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::{Engine, Faults, Faulty, Layout, Memory};
 
-/// A type of engine.
+/// An engine under test.
 pub(super) trait Subject {
     /// Opens an engine in `dir`. It is empty unless this type keeps its content.
     fn open(&self, dir: &Path, layout: Layout) -> Arc<dyn Engine>;

@@ -2,7 +2,7 @@
 //!
 //! Go TinyKV writes every read to the log: when the entry is applied, all earlier writes are in the kv engine. Clients
 //! of a store read without an entry ([`crate::peer::read`]). The tests of the course and the simulation still read
-//! through the log, because such a read finds bugs that lease reads and ReadIndex miss.
+//! through the log, because such a read finds bugs that lease reads and `ReadIndex` miss.
 //!
 //! An entry contains the keys that the client is going to read, so that they are checked like those of a write.
 //! The response is a snapshot of the region as it is at the entry.

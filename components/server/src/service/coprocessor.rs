@@ -1,9 +1,9 @@
 //! The handler of `Coprocessor`: runs query plans on their own threads.
 //!
-//! A plan may read a million rows, and on the thread of the other requests it would block them. So plans run on the
-//! threads for blocking work, at most as many at a time as the machine has cores. A limited number of plans wait;
-//! the region is *busy* for further ones. One connection cannot take all these slots: its further plans wait for its
-//! own. If the client disconnects, its plan stops after at most a few hundred rows.
+//! A plan may read a million rows, and on the thread of the other requests it would block them. So plans run in
+//! tokio's blocking pool, at most as many at a time as the machine has cores. A limited number of plans
+//! queue; further ones get a *busy* region error. One connection cannot take all these slots: its further plans
+//! queue behind its earlier ones. If the client disconnects, its plan stops after at most a few hundred rows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -20,7 +20,7 @@ pub enum Keys<'a> {
     One(&'a [u8]),
     /// Several keys.
     Many(&'a [Bytes]),
-    /// The keys from a start up to an end, without the end. An empty end means no end.
+    /// The half-open range `[start, end)`. An empty end is unbounded.
     Range(&'a [u8], &'a [u8]),
 }
 

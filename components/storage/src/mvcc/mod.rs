@@ -16,7 +16,7 @@
 //! The encodings are those of Go TinyKV, see [`key`], [`lock`] and [`mod@write`]. Keys
 //! contain the inverted timestamp, so the newest version of a user key comes first.
 //!
-//! A *short value* is an addition to Go TinyKV. It is stored inline in the lock, and then in the commit
+//! A *short value* is an extension of that format. It is stored inline in the lock, and then in the commit
 //! record, so it needs no entry in `default`.
 //!
 //! # What a read at a timestamp sees

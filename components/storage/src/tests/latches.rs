@@ -210,7 +210,7 @@ fn collect(waiting: &mut Vec<Waiter>, holding: &mut Vec<(Vec<Bytes>, LatchGuard)
     for (index, (waiter, _)) in holding.iter().enumerate() {
         for key in waiter {
             let holder = *holders.entry(key).or_insert(index);
-            assert_eq!(holder, index, "seed {seed}: two hold {key:?}");
+            assert_eq!(holder, index, "seed {seed}: two commands hold {key:?}");
         }
     }
 }

@@ -89,7 +89,7 @@ impl Application {
         let before = environment.last_ts();
         let start_ts = Cell::new(0);
         let work = async |txn: &mut Transaction<Link>| {
-            // The client may run a function again only if the run before is not committed.
+            // The client may run a function again only if the previous attempt is not committed.
             environment.report_rollback(start_ts.replace(txn.start().get()), transfer);
             self.work(txn, transfer, mode).await
         };

@@ -29,7 +29,7 @@ pub(super) struct Read {
 /// A transaction whose client has asked for the commit.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transaction {
-    /// The newest timestamp at that moment.
+    /// The newest timestamp when the client began to commit.
     pub(super) asked_at: u64,
     /// The reads that must still be true at the commit.
     pub(super) reads: Vec<Read>,

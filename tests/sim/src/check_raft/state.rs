@@ -1,4 +1,4 @@
-//! A state of the model, which consists of a few numbers.
+//! A state of the model, in which machines and histories are interned as numbers.
 
 use super::message_set::MessageSet;
 use super::scope::Limits;

@@ -1,4 +1,4 @@
-//! The clients of the simulated group. They write commands, read the register in two ways, and
+//! The clients of the simulated group. They write commands, read the register by `ReadIndex` or under a lease, and
 //! record the results.
 
 use raft::RawNode;

@@ -154,7 +154,7 @@ impl Simulation {
         }
     }
 
-    /// Saves a state machine, and compacts its log if the log is long.
+    /// Persists a state machine, and compacts its log if the log is long.
     pub(crate) fn save(&mut self) -> Verdict {
         match self.some_machine(Machine::is_up) {
             Some(place) => self.save_at(place),
@@ -182,7 +182,7 @@ impl Simulation {
         super::check::expect_normal(result.map_err(Into::into)).map(|_| ())
     }
 
-    /// Sends a report of the transport: a peer is unreachable, or the result of a snapshot. The
+    /// Calls `report_unreachable` or `report_snapshot` on a leader, as the transport would. The
     /// report may be wrong.
     pub(crate) fn report(&mut self) -> Verdict {
         let Some(place) = self.some_machine(Machine::leads) else { return self.deliver() };

@@ -1,16 +1,16 @@
-//! The nemesis: adds and repairs faults of the network.
+//! The nemesis: injects and heals network faults.
 
 use std::collections::VecDeque;
 
 use super::machine::MACHINES_MAX;
 use super::simulation::Simulation;
 
-/// A change of the network.
+/// A network fault, or its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disturbance {
     /// Repairs all links.
     Heal,
-    /// Splits the machines into two groups of any size that cannot exchange messages. If
+    /// Partitions the machines into two groups of any size that cannot exchange messages. If
     /// `is_one_way` is set, only one direction is cut.
     Split { is_one_way: bool },
     /// Isolates a machine, or only prevents it from sending or from receiving.

@@ -1,4 +1,5 @@
 //! The nemesis: adds faults of machines, disks and the network.
+//!
 //! A *storm* is a phase in which it injects faults; a *calm* phase has none.
 //!
 //! No fault destroys the last copy of data. Disks keep what they have synced, and a region loses at

@@ -17,7 +17,7 @@ const CHUNK_BYTES: usize = 64;
 /// The corruption of the files of one snapshot during the transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Corruption {
-    /// Nothing.
+    /// No corruption.
     None,
     /// One bit of one chunk changes.
     Flipped(u64),
