@@ -11,7 +11,7 @@ use util::units::{ByteSize, Period};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Length of a tick, the unit of Raft's timeouts. Shorter ticks detect failures sooner, and cost more processor
+    /// Length of a tick, the unit of Raft's timeouts. Shorter ticks detect failures sooner, and cost more CPU
     /// time when the store is idle.
     pub tick: Period,
     /// Ticks between two heartbeats of a leader. A higher value means less traffic, and leases that are renewed less

@@ -515,7 +515,7 @@ impl<'a> Survivors<'a> {
                 state::initial_raft_state()
             };
             let hard_state = raft_state.hard_state.get_or_insert_default();
-            hard_state.term = hard_state.term + TERM_INCREMENT;
+            hard_state.term += TERM_INCREMENT;
             hard_state.vote = 0;
             state::put_raft_state(&mut log, id, &raft_state);
         }

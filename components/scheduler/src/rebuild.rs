@@ -160,7 +160,8 @@ fn stores(
     let mut stores: BTreeMap<StoreId, Store> =
         copy.stores.iter().map(|store| (store.store_id(), store.clone())).collect();
     // A store may have joined after the copy. If it is present, it registers again at its start.
-    let members = replicas.iter().flat_map(|region| &region.peers).map(|peer| peer.on_store());
+    let members =
+        replicas.iter().flat_map(|region| &region.peers).map(proto::metapb::Peer::on_store);
     for id in members.filter(|id| !present.contains(id)) {
         stores.entry(id).or_insert_with(|| Store { id: id.get(), ..Store::default() });
     }

@@ -226,7 +226,7 @@ impl Window {
             if self.physical + 1 >= self.end {
                 return Err(TsoError::Exhausted);
             }
-            self.physical = self.physical + 1;
+            self.physical += 1;
             self.logical = 0;
         }
         self.logical += count;

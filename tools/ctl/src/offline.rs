@@ -42,7 +42,6 @@ pub(crate) fn regions(dir: &Path, form: Form) -> Result<Output> {
 /// Shows the state of one region on the store.
 pub(crate) fn region(dir: &Path, id: RegionId, form: Form) -> Result<Output> {
     let engines = Engines::open_read_only(dir, &engine::Config::default())?;
-    let id = id;
     let Some(local) = state::region_state(&*engines.kv, id)? else {
         let what = format!("the store in {} has no region {id}", dir.display());
         return Err(CtlError::not_found(what).hint("without a region id, all regions are listed"));

@@ -355,7 +355,7 @@ const PEER_CACHE_MAX: usize = 16;
 
 /// Adds the region to an error of its Raft node.
 pub(crate) fn at(region: RegionId) -> impl Fn(raft::Error) -> Error {
-    move |source| Error::Raft { region: region, source }
+    move |source| Error::Raft { region, source }
 }
 
 /// Whether a message may create its receiver: a vote request, or a heartbeat that expects no entries.

@@ -44,7 +44,7 @@ impl Dispatcher {
             let Err(rejected) = self.workers.region.try_send(task) else { continue };
             match rejected.into_task() {
                 task @ (RegionTask::Install(_) | RegionTask::DeleteLog { .. }) => {
-                    out.region.push(task)
+                    out.region.push(task);
                 }
                 RegionTask::Hash { .. } => self.is_hashing = false,
                 task @ (RegionTask::BuildSnapshot(_)

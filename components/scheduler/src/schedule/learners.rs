@@ -36,7 +36,7 @@ impl ClusterView<'_> {
                 || self.is_leaving(peer.on_store())
                 || store.is_some_and(|store| store.is_disconnected(self.now) || !store.has_space())
         };
-        learners(region).find(has_failed).map(|peer| peer.on_store())
+        learners(region).find(has_failed).map(Peer::on_store)
     }
 
     /// Returns the store of a learner that has failed or is surplus. A voter must never be removed instead.
@@ -44,6 +44,6 @@ impl ClusterView<'_> {
         let has_surplus =
             region.meta.replacement.is_some() || region.meta.peers.len() > self.cluster.replicas();
         let surplus = learners(region).last().filter(|_| has_surplus);
-        self.failed_learner(region).or(surplus.map(|peer| peer.on_store()))
+        self.failed_learner(region).or(surplus.map(Peer::on_store))
     }
 }

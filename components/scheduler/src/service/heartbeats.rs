@@ -20,7 +20,7 @@ pub async fn serve(
 ) {
     let mut bound = None;
     while let Ok(Some(request)) = requests.message().await {
-        let store = request.leader.as_ref().map_or(StoreId::INVALID, |leader| leader.on_store());
+        let store = request.leader.as_ref().map_or(StoreId::INVALID, proto::metapb::Peer::on_store);
         if let Err(status) = check(&state, &request, store) {
             // The store receives the reason, and then the stream ends.
             let _ = responses.send(Err(status)).await;

@@ -103,7 +103,7 @@ impl Simulation {
         let second = self.second;
         let alive = &self.alive;
         self.lags.retain(|_, until| *until > second);
-        for &store_id in alive.iter().filter(|&&id| (second + id) % 10 == 0) {
+        for &store_id in alive.iter().filter(|&&id| (second + id).is_multiple_of(10)) {
             let stats = StoreStats { store_id, ..StoreStats::default() };
             let is_gone =
                 self.core.cluster.stores.get(StoreId::new(store_id)).unwrap().is_tombstone();

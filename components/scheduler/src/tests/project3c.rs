@@ -1,11 +1,10 @@
 //! The tests of lesson 3C. `docs/course.md` lists the course's names.
 
-use proto::{RegionId, StoreId};
-
 mod heartbeats {
     use std::sync::Arc;
 
     use bytes::Bytes;
+    use proto::StoreId;
     use proto::metapb::{self, Peer, Region, RegionEpoch};
     use util::Rng;
     use util::clock::Instant;
@@ -318,6 +317,7 @@ mod heartbeats {
 
 mod balance_region {
     use proto::metapb::StoreState;
+    use proto::{RegionId, StoreId};
 
     use crate::schedule::operator::Kind;
     use crate::tests::fixture::{Fixture, assert_moves};

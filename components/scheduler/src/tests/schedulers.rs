@@ -185,6 +185,7 @@ mod replica_checker {
     /// Go TinyKV does not do this.
     #[test]
     fn a_peer_on_a_lost_store_is_replaced_before_one_on_a_leaving_store() {
+        const THIRD: StoreId = StoreId::new(3);
         let mut fixture = Fixture::new(3);
         for store in 1..=5 {
             fixture.set_regions(store, store);
@@ -207,7 +208,6 @@ mod replica_checker {
         let region = fixture.region(1, &[3]);
         fixture.set_replicas(1);
         let operator = fixture.repair(&region).unwrap();
-        const THIRD: StoreId = StoreId::new(3);
         let [Step::AddPeer { .. }, Step::TransferLeader { .. }, Step::RemovePeer { store: THIRD }] =
             operator.steps()
         else {

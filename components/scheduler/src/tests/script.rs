@@ -42,7 +42,6 @@ use util::clock::Instant;
 
 use super::fixture::done;
 use crate::cluster::region::RegionInfo;
-use crate::cluster::stores::Store;
 use crate::core::Core;
 use crate::id::Ids;
 use crate::schedule::config::Config;

@@ -75,8 +75,8 @@ impl Queue {
             if count > 0 && total + bytes > BATCH_BYTES {
                 break;
             }
-            count = count + 1;
-            total = total + bytes;
+            count += 1;
+            total += bytes;
         }
         waiting.bytes -= total;
         waiting.messages.drain(..count).map(|(message, _)| message).collect()

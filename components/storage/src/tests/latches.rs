@@ -24,8 +24,8 @@ impl Wake for WakeCounter {
 }
 
 /// Returns the latches if the command has them now.
-fn granted(acquire: &mut Acquire, wakes: &Arc<WakeCounter>) -> Option<LatchGuard> {
-    let waker = Waker::from(Arc::clone(wakes));
+fn granted(acquire: &mut Acquire, counter: &Arc<WakeCounter>) -> Option<LatchGuard> {
+    let waker = Waker::from(Arc::clone(counter));
     match Pin::new(acquire).poll(&mut Context::from_waker(&waker)) {
         Poll::Ready(guard) => Some(guard),
         Poll::Pending => None,

@@ -189,7 +189,7 @@ fn puts_run_concurrently_around_compare_and_swap() {
     let swaps = Cell::new(0);
     let mut requests = Vec::new();
     let settle = |requests: &mut Vec<Request<'_>>| {
-        (0..4).for_each(|_| requests.retain_mut(Request::continues))
+        (0..4).for_each(|_| requests.retain_mut(Request::continues));
     };
     for number in [PUT, PUT, SWAP, PUT, PUT, PUT] {
         requests.push(Request::new(request(&kv, number, &swaps)));

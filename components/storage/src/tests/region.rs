@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Cf, Engine, Layout, Memory, Op, WriteBatch};
-use proto::RegionId;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Region, RegionEpoch};
 use raftstore::RegionSnapshot;

@@ -128,7 +128,7 @@ impl Pass {
             }
             self.visit(reader, key, record, &mut batch)?;
             is_valid = cursor.next()?;
-            read = read + 1;
+            read += 1;
         }
         self.leave_key(&mut batch);
         self.is_finished = true;

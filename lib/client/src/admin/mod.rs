@@ -90,7 +90,7 @@ impl Admin {
                     match self.try_region_state(to.on_store(), RegionId::new(region.id)).await {
                         Ok(state) if state.leader == Some(to) => return Ok(()),
                         Ok(_) => {
-                            operation.record_failure(at(to.on_store()), &"it does not lead yet")
+                            operation.record_failure(at(to.on_store()), &"it does not lead yet");
                         }
                         Err(failure) => operation.record_failure(at(to.on_store()), &failure),
                     }

@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_decoder_panic_or_read_too_far(bytes in almost()) {
+    fn fuzzed_bytes_neither_panic_nor_overrun_a_decoder(bytes in almost()) {
         survives(&bytes, number::decode_u64);
         survives(&bytes, number::decode_u64_desc);
         survives(&bytes, number::decode_i64);

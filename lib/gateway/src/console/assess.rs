@@ -474,7 +474,7 @@ mod tests {
             cluster.stores[3].state = StoreState::Leaving;
         });
         let filling = but(cluster(ALL, &[], &[ALL, ALL]), |cluster| {
-            change(cluster).lagging = vec![StoreId::new(5)]
+            change(cluster).lagging = vec![StoreId::new(5)];
         });
         let drained = but(cluster(ALL, &[], &[ALL]), |cluster| cluster.stores[1].is_drained = true);
         let electing = but(cluster(ALL, &[], &[ALL, ALL]), |cluster| {

@@ -178,10 +178,10 @@ impl StoreState {
 impl Region {
     /// Copies the members from the region's metadata.
     pub(super) fn set_members(&mut self, region: &metapb::Region) {
-        self.stores = region.peers.iter().map(|peer| peer.on_store()).collect();
-        self.peers = region.peers.iter().map(|peer| peer.peer_id()).collect();
+        self.stores = region.peers.iter().map(proto::metapb::Peer::on_store).collect();
+        self.peers = region.peers.iter().map(proto::metapb::Peer::peer_id).collect();
         let learners = region.peers.iter().filter(|peer| region.is_learner(peer.id));
-        self.learners = learners.map(|peer| peer.on_store()).collect();
+        self.learners = learners.map(proto::metapb::Peer::on_store).collect();
         let store_of = |id: u64| region.peer(id.into()).map_or(0, |peer| peer.on_store().get());
         self.joint = region.joint().map(|joint| [joint.outgoing, joint.incoming].map(store_of));
     }

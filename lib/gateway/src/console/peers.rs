@@ -65,7 +65,7 @@ pub(super) async fn peers(
 ) -> RegionSample {
     let admin = client.admin();
     let ask = async |store: &StoreId| {
-        if unresponsive.contains(&store) {
+        if unresponsive.contains(store) {
             return None;
         }
         let after = last_seen.get(store).copied().unwrap_or_default();

@@ -93,9 +93,9 @@ fn judge(region: &mut Region, reports: &Reports) -> bool {
         })
     };
     let voters = known.voters().filter(|peer| keeps_up(peer.on_store(), peer.peer_id()));
-    let mut counted: Vec<StoreId> = voters.map(|peer| peer.on_store()).collect();
+    let mut counted: Vec<StoreId> = voters.map(proto::metapb::Peer::on_store).collect();
     for (store, report) in reports {
-        if counted.contains(&store) {
+        if counted.contains(store) {
             counted.retain(|other| !report.unreachable_stores.contains(&other.get()));
         }
     }

@@ -52,7 +52,7 @@ async fn record(client: Client, history: Arc<Mutex<History>>, heat: SharedHeat) 
         period.tick().await;
         // While the scheduler does not respond, the stores are the same as before.
         if let Ok(Ok(found)) = timeout(SCHEDULER_MAX, scheduler.stores(false)).await {
-            stores = found.iter().map(|store| store.store_id()).collect();
+            stores = found.iter().map(proto::metapb::Store::store_id).collect();
         }
         let responses = stores.iter().map(async |store| {
             let response = timeout(STORE_MAX, admin.store_load(*store)).await.ok()?.ok()?;

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_decode_to_no_more_parts_than_were_counted() {
+    fn fuzzed_bytes_decode_to_no_more_parts_than_were_counted() {
         let mut rng = Rng::new(1);
         for _ in 0..cases(10_000) {
             let mut bytes = tree(3, &mut rng);

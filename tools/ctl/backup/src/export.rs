@@ -75,8 +75,8 @@ async fn write_lines(
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(keys),
             written => written.map_err(|error| rejected(&error))?,
         }
-        keys = keys + page.pairs.len() as u64;
-        count = count + 1;
+        keys += page.pairs.len() as u64;
+        count += 1;
         if count % PROGRESS_EVERY == 0 {
             progress(Report::Status(format!("{keys} keys")));
         }

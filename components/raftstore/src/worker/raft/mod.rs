@@ -171,7 +171,7 @@ impl RaftWorker {
             match task {
                 StoreTick::Report => self.report(),
                 StoreTick::ShareLogSpace => {
-                    entry_memory::share_log_space(&mut self.peers, &self.context.config)
+                    entry_memory::share_log_space(&mut self.peers, &self.context.config);
                 }
                 StoreTick::CollectSnapshots => self.out.region.push(RegionTask::CollectSnapshots),
             }

@@ -45,8 +45,8 @@ fn timestamps_ids_and_metadata_survive_leader_changes() {
     let mut changes = 0;
     for seed in (1..=SEEDS).chain(REGRESSION_SEEDS) {
         let (more, others) = run(seed);
-        given = given + more;
-        changes = changes + others;
+        given += more;
+        changes += others;
     }
     let is_enough = given > 50 * SEEDS && changes > 3 * SEEDS;
     assert!(is_enough, "insufficient coverage: {given} responses, {changes} changes");

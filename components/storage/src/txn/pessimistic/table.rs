@@ -125,10 +125,10 @@ impl LockTable {
         for change in changes {
             match change {
                 LockChange::Put { key, lock, checked_ts } => {
-                    self.put(reader, &key, lock, checked_ts)
+                    self.put(reader, &key, lock, checked_ts);
                 }
                 LockChange::Release(release) => {
-                    self.release(release.start_ts, release.for_update_ts, || release.keys)
+                    self.release(release.start_ts, release.for_update_ts, || release.keys);
                 }
                 LockChange::Remove { key } => drop(self.entries().remove(&key)),
             }
