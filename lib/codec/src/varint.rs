@@ -104,7 +104,7 @@ const SINGLE_MIN: u8 = 0x08;
 /// First bytes from `f8` to `ff` mean that one to eight bytes of a number above 239 follow.
 const SINGLE_MAX: u8 = 0xf7;
 
-/// Returns the size of the encoding of [`encode_comparable`], 1 to 9.
+/// Returns the size of the encoding of `encode_comparable`, 1 to 9.
 pub fn comparable_len(value: i64) -> usize {
     if single(value).is_some() { 1 } else { 1 + significant_bytes(value) }
 }
@@ -122,7 +122,7 @@ pub fn encode_comparable(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(&value.to_be_bytes()[8 - count..]);
 }
 
-/// Decodes a number that [`encode_comparable`] has written, and advances `input`.
+/// Decodes a number that `encode_comparable` has written, and advances `input`.
 #[cfg(any(test, feature = "testing"))]
 pub fn decode_comparable(input: &mut &[u8]) -> Result<i64> {
     let (first, rest) = input.split_first().ok_or(Error::Truncated)?;

@@ -200,7 +200,8 @@ impl Stores {
     }
 
     /// Makes the balance-leader scheduler ignore a store, until [`unblock`](Stores::unblock).
-    pub fn block(&mut self, id: StoreId) -> Result<()> {
+    #[cfg(test)]
+    pub(crate) fn block(&mut self, id: StoreId) -> Result<()> {
         let store = self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?;
         if store.is_blocked {
             return Err(Error::invalid(format!("store {id} is blocked already")));

@@ -4,8 +4,8 @@
 //! |---|---|---|
 //! | [`tinykv`] | a TinyKV cluster, used through the crate `client` | all |
 //! | [`etcd`] | etcd with three members | get, put, scan |
-//! | [`bare`] | a server that serves etcd's API and stores nothing: the cost of the transport | get, put |
-//! | [`http`] | a TinyKV cluster with raw keys, used through a gateway | get, put |
+//! | `bare` | a server that serves etcd's API and stores nothing: the cost of the transport | get, put |
+//! | `http` | a TinyKV cluster with raw keys, used through a gateway | get, put |
 //!
 //! All systems get the same keys and values, from the same clients in the same thread.
 
