@@ -53,7 +53,7 @@ impl Site {
         let settings = Settings { scheduler, store, is_one_of_many: true, ..Settings::default() };
         let cluster = Cluster::start(stores, &settings);
         // A raw write that the client has given up could overtake the next one.
-        let config = Config { store_attempt: TIMEOUT, ..Config::default() };
+        let config = Config { store_timeout: TIMEOUT, ..Config::default() };
         let connect = async || Ok(Client::connect_with(cluster.address(), config.clone()).await?);
         let client = until("the scheduler", connect).await;
         Site { cluster, client }

@@ -75,7 +75,7 @@ impl Addresses {
     }
 
     async fn ask(&self, id: StoreId) -> Result<String, Failure> {
-        // The failure says nothing about the region, whose other stores may be known.
+        // This failure must not invalidate the region, whose other stores may be cached.
         let found = Box::pin(self.scheduler.store(id)).await;
         let store = found.map_err(|error| Failure::Unreachable(error.to_string()))?;
         let store = store.filter(|store| store.state() != StoreState::Tombstone);

@@ -65,8 +65,8 @@ impl Backoff {
         Duration::from_micros(self.rng.range(half..whole + 1))
     }
 
-    /// Resets the counters after a response of a region, because the next region may be another one. The
-    /// counter for locks remains: a request that finds a lock also gets a response.
+    /// Resets the counters after a region has responded, because the next request may go to another region. The
+    /// lock counter is kept: a request that finds a lock also gets a response.
     pub(crate) fn on_response(&mut self) {
         let lock = self.counts[Reason::Lock as usize];
         self.reset();

@@ -11,8 +11,8 @@
 //!          a, c ◄── [1, 3] ◄────────────────────────────────────┘
 //! ```
 //!
-//! Callers see no difference from a unary RPC. The response or the status is the same, and a broken stream says as
-//! much about the request as a failed unary RPC would:
+//! Callers see no difference from a unary RPC. The response or the status is the same, and a broken stream leaves
+//! the outcome as uncertain as a failed unary RPC does:
 //!
 //! | event | requests that were sent | requests in the queue |
 //! |---|---|---|

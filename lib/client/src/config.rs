@@ -17,12 +17,12 @@ pub struct Config {
     /// Timeout to connect to a server.
     pub connect: Duration,
     /// Timeout of one attempt of a request to the scheduler.
-    pub scheduler_attempt: Duration,
+    pub scheduler_timeout: Duration,
     /// Timeout of all attempts of a request to the scheduler, including the search for the leader.
     pub scheduler_total: Duration,
     /// Timeout of one attempt of a request to a store. It has to be longer than an election, because a store
     /// responds to some requests only after the election.
-    pub store_attempt: Duration,
+    pub store_timeout: Duration,
     /// Timeout of all attempts of a read, a raw write, a lock or a prewrite, including the wait for locks.
     pub operation_total: Duration,
     /// Timeout of all attempts to commit the primary key, or to learn the outcome of a one-phase commit. It is longer
@@ -81,9 +81,9 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             connect: Duration::from_secs(2),
-            scheduler_attempt: Duration::from_secs(3),
+            scheduler_timeout: Duration::from_secs(3),
             scheduler_total: Duration::from_secs(10),
-            store_attempt: Duration::from_secs(5),
+            store_timeout: Duration::from_secs(5),
             operation_total: Duration::from_secs(20),
             commit_total: Duration::from_secs(40),
             transact_total: Duration::from_mins(1),

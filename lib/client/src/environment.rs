@@ -1,4 +1,4 @@
-//! What a client needs from outside: timers, tasks, the scheduler and the stores.
+//! The client's external dependencies: timers, tasks, the scheduler and the stores.
 //!
 //! Transactions have no other side effects. So the simulation runs the same code as applications do, with a simulated
 //! clock and network.
@@ -67,13 +67,13 @@ pub trait Environment: Send + Sync + 'static {
 pub struct Network {
     pub(crate) scheduler: SchedulerClient,
     stores: Stores,
-    store_attempt: Duration,
+    store_timeout: Duration,
 }
 
 impl Network {
     pub(crate) fn new(scheduler: SchedulerClient, config: &Config) -> Self {
         let stores = Stores::new(scheduler.clone(), config.clone());
-        Network { scheduler, stores, store_attempt: config.store_attempt }
+        Network { scheduler, stores, store_timeout: config.store_timeout }
     }
 
     /// Sends a store-level request (one without a region) once.
@@ -85,7 +85,7 @@ impl Network {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let limit = self.store_attempt;
+        let limit = self.store_timeout;
         let result = match self.stores.get(store).await {
             Ok(stub) => match timeout(limit, call(Stub::clone(&stub))).await {
                 Ok(Ok(response)) => Ok(response.into_inner()),
@@ -141,10 +141,10 @@ impl Environment for Network {
         mut context: Context,
     ) -> Result<R::Response, Failure> {
         context.max_execution_duration_ms =
-            u64::try_from(self.store_attempt.as_millis()).unwrap_or(u64::MAX);
+            u64::try_from(self.store_timeout.as_millis()).unwrap_or(u64::MAX);
         let stub = self.stores.get(StoreId::new(context.peer.unwrap_or_default().store_id)).await?;
-        let exchanged = timeout(self.store_attempt, exchange(&stub, request, &context)).await;
-        exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(self.store_attempt)))
+        let exchanged = timeout(self.store_timeout, exchange(&stub, request, &context)).await;
+        exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(self.store_timeout)))
     }
 
     fn forget_store(&self, store: StoreId) {

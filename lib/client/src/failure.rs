@@ -264,7 +264,7 @@ pub(crate) fn is_marked_not_done(status: &Status) -> bool {
     status.metadata().contains_key(proto::NOT_DONE)
 }
 
-/// Why a request failed that the store executed.
+/// A key error: why a request that the store executed has failed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyFailure {
     /// Another transaction has locked the key. The client resolves the lock, and tries again.

@@ -236,7 +236,7 @@ impl Entry {
     }
 }
 
-/// Returns the index of a peer. Only the store id counts, because a region has one peer on each store.
+/// Returns the index of a peer. Compares only the store id, because a region has one peer on each store.
 fn index_of(peers: &[Peer], leader: &Peer) -> Option<usize> {
     peers.iter().position(|peer| peer.store_id == leader.store_id)
 }
@@ -294,7 +294,7 @@ mod tests {
         let cache = RegionCache::default();
         cache.insert(region(2, "", "", 1), None);
         for _ in 0..3 {
-            let route = cache.find(b"a").expect("a peer has not been tried");
+            let route = cache.find(b"a").expect("an untried peer must remain");
             cache.mark_unresponsive(&route);
             cache.mark_unresponsive(&route);
             cache.next_peer(&route);
@@ -302,7 +302,7 @@ mod tests {
         assert_eq!(at(&cache, "a"), None);
         assert!(cache.reinstate(b"a").is_some());
         cache.mark_unresponsive(&cache.find(b"a").unwrap());
-        assert!(at(&cache, "a").is_some(), "the other peers get another chance");
+        assert!(at(&cache, "a").is_some(), "the other peers must be retried");
     }
 
     #[test]
@@ -322,7 +322,7 @@ mod tests {
         cache.next_peer(&old);
         assert_eq!(at(&cache, "a"), Some((2, 2)));
         cache.next_peer(&old);
-        assert_eq!(at(&cache, "a"), Some((2, 2)), "another caller has selected it already");
+        assert_eq!(at(&cache, "a"), Some((2, 2)), "a stale route must not advance the peer");
         cache.set_leader(&old, &Peer { id: 23, store_id: 3 });
         assert_eq!(at(&cache, "a"), Some((2, 3)));
 
@@ -331,15 +331,15 @@ mod tests {
         assert_eq!((at(&cache, "a"), at(&cache, "z")), (Some((4, 3)), Some((2, 3))));
         cache.suspect(&old);
         cache.set_leader(&old, &Peer { id: 21, store_id: 1 });
-        assert_eq!(at(&cache, "z"), Some((2, 3)), "the route has another epoch");
+        assert_eq!(at(&cache, "z"), Some((2, 3)), "a route with another epoch must be ignored");
         let new = cache.find(b"z").unwrap();
         cache.update(&new, vec![region(2, "", "", 1)]);
-        assert_eq!(at(&cache, "z"), Some((2, 3)), "the store is outdated");
+        assert_eq!(at(&cache, "z"), Some((2, 3)), "an outdated store must not change the cache");
 
         let mut young = region(5, "", "", 3);
         young.peers.truncate(1);
         let only = cache.insert(young, None).unwrap();
         cache.next_peer(&only);
-        assert_eq!(at(&cache, "a"), None, "it may have more peers now");
+        assert_eq!(at(&cache, "a"), None, "a single-peer region must become suspect");
     }
 }

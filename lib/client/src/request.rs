@@ -100,7 +100,7 @@ impl Operation {
         self.is_in_flight = is_in_flight;
     }
 
-    /// Forgets an unknown outcome, because a later response has revealed it.
+    /// Clears the unknown-outcome flag, because a later response has revealed the outcome.
     pub(crate) fn set_known(&mut self) {
         self.is_unknown = false;
         self.is_in_flight = false;

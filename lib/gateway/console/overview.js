@@ -70,7 +70,7 @@ const STATES = {
   stalled: "no progress",
   unresponsive: "no response",
   stopped: "stopped",
-  leaving: "being emptied",
+  leaving: "being removed",
 };
 
 /** The actions of the clients that write and read keys. */

@@ -29,10 +29,10 @@ use crate::login;
 use crate::problem::Problem;
 use crate::tokens::{Credential, Tokens};
 
-/// The header that keeps responses from the pages of other sites.
+/// The header that blocks cross-origin reads of responses.
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
-/// What the guard needs to know about the port.
+/// The access rules of a port.
 #[derive(Clone)]
 pub(crate) struct Guard {
     /// Whether the port is on a loopback address, where DNS rebinding is possible.

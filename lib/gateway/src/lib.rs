@@ -24,7 +24,7 @@ pub use config::Config;
 pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
 pub use console::assess::{Assessment, Level, Problem};
 pub use console::garbage::describe_garbage;
-pub use console::{assess_cluster, obstacle_to_serve, obstacle_to_stop, serve_playground};
+pub use console::{assess_cluster, serve_blocker, serve_playground, stop_blocker};
 pub use server::{GatewayError, run, serve_console};
 
 /// Returns all routes of a cluster's gateway.

@@ -5,9 +5,9 @@
 //! | `not-done` | the cluster changed nothing |
 //! | `done` | the writes exist already: another request has committed the transaction |
 //! | `unknown` | the write succeeded, failed, or may still succeed |
+//!
 //! Only an unknown outcome has the status 504. So a client that checks only the status cannot mistake it for a
 //! rejection.
-//! a rejection.
 
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
@@ -99,7 +99,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
         | Cause::Malformed(_) => (
             StatusCode::BAD_GATEWAY,
             "cluster-error",
-            "check the settings `scheduler` and `keys` of the gateway",
+            "check the setting `scheduler` of the gateway",
         ),
     }
 }

@@ -160,7 +160,7 @@ pub(crate) async fn serve(
     let guarding = Guard::new(address, tokens.clone(), stopping.clone(), logger.clone());
     let routes = routes.merge(login::routes(tokens)).layer(from_fn_with_state(guarding, guard));
     let limiter = Limiter::of_connections(config.limits.connections as usize);
-    let listener = Listener::new(listener, security.acceptor_of_pages(logger.clone()), limiter);
+    let listener = Listener::new(listener, security.http_acceptor(logger.clone()), limiter);
     let late = async {
         stopping.asked().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;

@@ -20,7 +20,7 @@ const LIFETIME: Duration = Duration::from_hours(12);
 /// Maximum number of sessions of one token. A further one ends the oldest.
 const SESSIONS_MAX: usize = 16;
 
-/// What a request presents instead of a certificate.
+/// The credential that a request presents instead of a certificate.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Credential {
     Token(String),

@@ -45,7 +45,7 @@ const TLS_HANDSHAKE: u8 = 22;
 #[derive(Clone, Debug)]
 pub struct Peer {
     address: SocketAddr,
-    shown: Arc<Presented>,
+    presented: Arc<Presented>,
 }
 
 /// The credentials that a client has presented.
@@ -63,28 +63,28 @@ impl Peer {
 
     /// The identity of the other end. It is known before the first request arrives.
     pub fn identity(&self) -> Option<&Identity> {
-        self.shown.identity.get()
+        self.presented.identity.get()
     }
 
     /// Records that a token has authorized a request on this connection. This gives no rights to other requests.
     pub fn note_token(&self) {
-        self.shown.has_token.store(true, Ordering::Relaxed);
+        self.presented.has_token.store(true, Ordering::Relaxed);
     }
 
     /// Whether the other end has a role, or has presented a valid token.
     pub fn is_identified(&self) -> bool {
         self.identity().is_some_and(|identity| !identity.roles().is_empty())
-            || self.shown.has_token.load(Ordering::Relaxed)
+            || self.presented.has_token.load(Ordering::Relaxed)
     }
 }
 
-/// What a port serves.
+/// The protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port {
     /// gRPC. Every client needs a certificate or a token.
     Grpc,
     /// HTTP/1.1, such as the status port. A client without a certificate is anonymous.
-    Pages,
+    Http,
 }
 
 /// Accepts connections for one port.
@@ -109,7 +109,7 @@ impl Acceptor {
 
     /// Accepts a connection. Returns immediately; the handshake begins with the first read or write.
     pub fn accept(&self, stream: TcpStream, address: SocketAddr) -> Accepted {
-        let peer = Peer { address, shown: Arc::default() };
+        let peer = Peer { address, presented: Arc::default() };
         let opening = Box::pin(open(self.clone(), stream, peer.clone()));
         Accepted { peer, state: State::Opening(opening) }
     }
@@ -143,7 +143,7 @@ impl Acceptor {
             // While no token exists, clients without a certificate fail the handshake.
             Port::Grpc if !self.security.expects_tokens() => &ports.grpc,
             Port::Grpc => &ports.grpc_with_tokens,
-            Port::Pages => &ports.pages,
+            Port::Http => &ports.http,
         };
         let acceptor = TlsAcceptor::from(Arc::clone(config));
         let accepted = acceptor.accept(stream).into_fallible().await;
@@ -190,7 +190,7 @@ async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<S
     };
     match timeout_at(deadline, acceptor.handshake(stream, &first[..count])).await {
         Ok(Ok((stream, identity))) => {
-            peer.shown.identity.set(identity).expect("a connection is opened once");
+            peer.presented.identity.set(identity).expect("a connection is opened once");
             Ok(stream)
         }
         Ok(Err(Rejected { mut stream, response, reason })) => {

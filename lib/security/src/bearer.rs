@@ -79,13 +79,13 @@ struct Watch {
     permission: Permission,
     checks: Interval,
     /// How many more checks the body survives without a valid token.
-    notice: u32,
+    grace: u32,
 }
 
 impl<B> Watched<B> {
-    pub(crate) fn new(body: B, permission: Option<Permission>, notice: u32) -> Self {
+    pub(crate) fn new(body: B, permission: Option<Permission>, grace: u32) -> Self {
         let checks = || interval_at(Instant::now() + CHECK_PERIOD, CHECK_PERIOD);
-        let watch = |permission| Watch { permission, checks: checks(), notice };
+        let watch = |permission| Watch { permission, checks: checks(), grace };
         Watched { body, watch: permission.map(watch) }
     }
 }
@@ -108,17 +108,17 @@ where
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, Self::Error>>> {
-        if let Some(Watch { permission, checks, notice }) = &mut self.watch {
+        if let Some(Watch { permission, checks, grace }) = &mut self.watch {
             while checks.poll_tick(context).is_ready() {
                 if permission.security.is_valid(&permission.hash) {
                     continue;
                 }
-                let Some(left) = notice.checked_sub(1) else {
+                let Some(left) = grace.checked_sub(1) else {
                     let reason = "the token has expired, or was revoked";
                     let error = io::Error::new(io::ErrorKind::PermissionDenied, reason);
                     return Poll::Ready(Some(Err(error.into())));
                 };
-                *notice = left;
+                *grace = left;
             }
         }
         Pin::new(&mut self.body).poll_frame(context).map_err(Into::into)

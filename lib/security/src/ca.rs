@@ -1,6 +1,6 @@
 //! Issues the certificates of a cluster: the functions behind `tinykv-ctl cert`.
 //!
-//! A certificate CA (CA) is a directory:
+//! A certificate authority (CA) is a directory:
 //!
 //! ```text
 //! ca.pem                  certificate of the CA; every process of the cluster gets a copy

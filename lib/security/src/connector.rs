@@ -44,18 +44,18 @@ pub struct Connector {
     security: Security,
     target: Target,
     /// The client certificate for etcd, if it differs from that of `security`.
-    shown: Security,
+    presented: Security,
 }
 
 impl Connector {
     pub(crate) fn new(security: Security, target: Target) -> Self {
-        Connector { security, target, shown: Security::default() }
+        Connector { security, target, presented: Security::default() }
     }
 
     /// Trusts the same CAs, but presents another certificate to etcd.
     #[must_use]
-    pub fn showing(self, shown: Security) -> Self {
-        Connector { shown, ..self }
+    pub fn presenting(self, presented: Security) -> Self {
+        Connector { presented, ..self }
     }
 
     /// Connects to a URL, of which only scheme, host and port matter. The caller sets the timeout.
@@ -70,9 +70,9 @@ impl Connector {
             (Target::Etcd, _) if url.scheme_str() != Some("https") => None,
             (Target::Etcd, Some(credentials)) => {
                 let mut config = ClientConfig::clone(&credentials.etcd);
-                let shown = self.shown.credentials().unwrap_or(credentials);
+                let presented = self.presented.credentials().unwrap_or(credentials);
                 config.client_auth_cert_resolver =
-                    Arc::clone(&shown.etcd.client_auth_cert_resolver);
+                    Arc::clone(&presented.etcd.client_auth_cert_resolver);
                 Some(Arc::new(config))
             }
             (Target::Etcd, None) => {

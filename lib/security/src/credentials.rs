@@ -44,7 +44,7 @@ const HTTP1: &[u8] = b"http/1.1";
 #[error("{0}")]
 pub struct CredentialsError(pub(crate) String);
 
-/// What a process does with its certificate.
+/// How a process uses its certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
     /// It accepts connections, and also connects to other servers.
@@ -68,15 +68,15 @@ pub(crate) struct Credentials {
     pub(crate) ends: Duration,
 }
 
-/// What a process needs to accept connections.
+/// The TLS server configurations of a process.
 #[derive(Debug)]
 pub(crate) struct Ports {
     /// For ports that serve gRPC.
     pub(crate) grpc: Arc<ServerConfig>,
-    /// For the same ports, if clients may have a token instead of a certificate.
+    /// For gRPC ports, if clients may have a token instead of a certificate.
     pub(crate) grpc_with_tokens: Arc<ServerConfig>,
     /// For ports that serve HTTP/1.1.
-    pub(crate) pages: Arc<ServerConfig>,
+    pub(crate) http: Arc<ServerConfig>,
     pub(crate) rules: Arc<Rules>,
 }
 
@@ -196,7 +196,7 @@ impl Credentials {
             ports: Some(Ports {
                 grpc: server(true, HTTP2),
                 grpc_with_tokens: server(false, HTTP2),
-                pages: server(false, HTTP1),
+                http: server(false, HTTP1),
                 rules,
             }),
             cluster: client(cluster),

@@ -146,8 +146,8 @@ impl Security {
 
     /// Accepts connections for a port that serves HTTP. A client without a certificate is anonymous, and has no
     /// role.
-    pub fn acceptor_of_pages(&self, log: Logger) -> Acceptor {
-        Acceptor::new(self.clone(), Port::Pages, log)
+    pub fn http_acceptor(&self, log: Logger) -> Acceptor {
+        Acceptor::new(self.clone(), Port::Http, log)
     }
 
     /// Connects to stores and schedulers.

@@ -1,4 +1,4 @@
-//! What a rejected client is told, in a protocol that it understands.
+//! Tells a rejected client the reason, in a protocol that it understands.
 //!
 //! | the client sent | the server sends | what users see |
 //! |---|---|---|

@@ -55,7 +55,7 @@ fn fits(pattern: &str, value: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == value };
     let Some(mut value) = value.strip_prefix(start) else { return false };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    // The earliest place for each part leaves the most room for the next ones.
+    // Matching each part as early as possible leaves the most room for the next ones.
     for part in middle.split('*') {
         let Some(place) = value.find(part) else { return false };
         value = &value[place + part.len()..];

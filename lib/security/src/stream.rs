@@ -18,7 +18,7 @@ enum Kind {
     Encrypted(Box<TlsStream<TcpStream>>),
 }
 
-/// What both kinds can do.
+/// The traits that plain and TLS streams share.
 trait Transport: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Transport for T {}
 

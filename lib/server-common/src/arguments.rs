@@ -136,7 +136,7 @@ struct Common {
     settings: Vec<String>,
 }
 
-/// What the binary has to do.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Action<C> {
     /// Run with these settings.

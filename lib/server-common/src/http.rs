@@ -321,7 +321,7 @@ mod tests {
     async fn start(connections: usize) -> (SocketAddr, JoinSet<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let acceptor = Security::default().acceptor_of_pages(Logger::root(Discard, o!()));
+        let acceptor = Security::default().http_acceptor(Logger::root(Discard, o!()));
         let timeouts = Timeouts { idle: SHORT, header: SHORT, reader: SHORT };
         let listener = Listener::new(listener, acceptor, Limiter::of_connections(connections));
         let slow = async || {

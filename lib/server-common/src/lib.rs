@@ -1,4 +1,4 @@
-//! What the servers share: settings, startup, shutdown, the status port, and limits on connections and requests.
+//! Shared server code: settings, startup, shutdown, the status port, and limits on connections and requests.
 //!
 //! ```text
 //!   defaults, file, variables, flags ──► arguments ──► Settings ──► the server

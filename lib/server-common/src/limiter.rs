@@ -72,7 +72,7 @@ const OPENED_MIN: usize = 1024;
 const GUARANTEED_CALLS: usize = 4096;
 const GUARANTEED_BYTES: usize = 16 << 10;
 
-/// Limits below these are not shared out: the first connection may take everything.
+/// Limits below these have no per-connection shares: the first connection may take everything.
 const DIVIDED_MIN: usize = 64;
 const DIVIDED_BYTES_MIN: usize = 1 << 20;
 
@@ -207,7 +207,7 @@ impl Limiter {
         }
     }
 
-    /// Returns a permit for an RPC whose request has not arrived. It has no slot until
+    /// Returns a permit for an RPC whose body has not arrived. It has no slot until
     /// [`acquire_slot`](Permit::acquire_slot). `share` is that of the connection.
     pub fn expect_call(self: &Arc<Self>, share: Option<&Arc<Share>>) -> Option<Permit> {
         self.acquire(Resource::Opened, share)
@@ -379,7 +379,7 @@ impl Permit {
         self.limiter.pool(resource)
     }
 
-    /// Returns what the connection has taken of a resource.
+    /// Returns the connection's usage of a resource.
     fn own(&self, resource: Resource) -> Option<&AtomicUsize> {
         self.share.as_ref().map(|share| share.of(resource))
     }
@@ -404,7 +404,7 @@ mod tests {
         let limiter = Limiter::new(1, 10);
         let idle: Vec<Permit> = (0..100).filter_map(|_| limiter.expect_call(None)).collect();
         assert_eq!((idle.len(), limiter.calls()), (100, 0));
-        assert!(idle[7].acquire_slot() && idle[7].acquire_slot(), "one slot");
+        assert!(idle[7].acquire_slot() && idle[7].acquire_slot(), "acquiring is idempotent");
         assert!(!idle[8].acquire_slot() && limiter.calls() == 1);
         drop(idle);
         assert_eq!((limiter.calls(), limiter.pool(Resource::Opened).taken()), (0, 0));

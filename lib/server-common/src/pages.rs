@@ -92,7 +92,7 @@ impl Pages {
 
     /// Serves the pages until the future is dropped.
     pub async fn serve(self, listener: TcpListener) {
-        let acceptor = self.security.acceptor_of_pages(self.logger.clone());
+        let acceptor = self.security.http_acceptor(self.logger.clone());
         serve(listener, acceptor, routes(Arc::new(self))).await;
     }
 
@@ -273,7 +273,7 @@ mod tests {
     async fn valid_requests_are_served_and_others_rejected() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let acceptor = Security::default().acceptor_of_pages(Logger::root(Discard, o!()));
+        let acceptor = Security::default().http_acceptor(Logger::root(Discard, o!()));
         let mut serving = JoinSet::new();
         let echo = |method: Method, uri: Uri, body: Body| async move {
             read_text(body).await.map(|text| format!("{method} {} {text}", uri.path()))
@@ -302,7 +302,7 @@ mod tests {
     async fn idle_connections_do_not_keep_a_probe_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let acceptor = Security::default().acceptor_of_pages(Logger::root(Discard, o!()));
+        let acceptor = Security::default().http_acceptor(Logger::root(Discard, o!()));
         let mut serving = JoinSet::new();
         serving.spawn(serve(listener, acceptor, Router::new().fallback(|| async { "ok" })));
         let mut idle = Vec::new();

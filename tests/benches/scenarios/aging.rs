@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bench::cluster::{REPORTS, Settings};
+use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::latency::Latencies;
 use bench::number::float;
 use bench::output;
@@ -31,7 +31,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let periods = ["gc.life-time", "gc.period", "schedule.split-merge-interval"];
     let periods = periods.map(|name| format!("{name}={}ms", context.arguments.period.as_millis()));
     let periods = periods.each_ref().map(String::as_str);
-    let on = Settings { scheduler: &periods, stores: &REPORTS, tls: false };
+    let on = Settings { scheduler: &periods, stores: &FAST_HEARTBEATS, tls: false };
     let off = Settings { scheduler: &["gc.enabled=false"], ..on };
     let has = |part| context.arguments.parts.contains(&part);
     let mut scenario = Aging { context, table: Table::new(&HEAD), figures: Vec::new() };

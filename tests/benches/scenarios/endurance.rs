@@ -2,7 +2,7 @@
 //! memory of the stores must not grow. The first minute does not count, because the store is still empty. Memory goes
 //! up and down with the memtables, so the scenario compares the peaks of the first and the second half.
 
-use bench::cluster::{REPORTS, Settings};
+use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::number::float;
 use bench::record::Slice;
 
@@ -18,7 +18,7 @@ const GROWTH: f64 = 1.1;
 const MIB: f64 = 1_048_576.0;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let settings = Settings { stores: &REPORTS, ..Settings::default() };
+    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
     let clients = context.clients(&cluster).await?;
     let length = context.arguments.endurance;

@@ -2,7 +2,7 @@
 //! systems get the same rate: half of the slower system's maximum. In the second, each system gets half of its own
 //! maximum.
 
-use bench::cluster::{REPORTS, Settings};
+use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::number::{float, whole};
 use bench::process::StartError;
 use bench::results::{Results, Run};
@@ -20,7 +20,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         }
         Err(error) => return Err(error),
     };
-    let settings = Settings { stores: &REPORTS, ..Settings::default() };
+    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
     let ours = ("tinykv", cluster.address.as_str());
     let theirs = ("etcd", etcd.address.as_str());

@@ -1,7 +1,7 @@
 //! Measures the memory of a store after a million puts of a hundred bytes. Most of it are the memtables; the block
 //! cache is still empty.
 
-use bench::cluster::{REPORTS, Settings};
+use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::fill::fill;
 use bench::number::float;
 
@@ -11,7 +11,7 @@ use super::report::{Report, Table, Target};
 const MIB: f64 = 1_048_576.0;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let settings = Settings { stores: &REPORTS, ..Settings::default() };
+    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
     let empty = cluster.memory()?;
     let system = cluster.system(VALUE_BYTES, true).await?;

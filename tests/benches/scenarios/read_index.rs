@@ -1,7 +1,7 @@
 //! Compares gets without leases with gets under a lease. Without a lease, the leader asks a majority whether it still
 //! leads. Gets that arrive together share one such round.
 
-use bench::cluster::{REPORTS, Settings};
+use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::workload::Workload;
 
 use super::comparison::{compare, ratio, table};
@@ -9,8 +9,8 @@ use super::context::{Context, Result};
 use super::report::{Report, Target};
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let [regions, stores] = REPORTS;
-    let lease = Settings { stores: &REPORTS, ..Settings::default() };
+    let [regions, stores] = FAST_HEARTBEATS;
+    let lease = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
     let without = [regions, stores, "raftstore.lease-reads=false"];
     let read_index = Settings { stores: &without, ..Settings::default() };
     let lease = context.start_cluster(lease).await?;

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use bench::cluster::{REPORTS, Settings};
+use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::fill::fill;
 use bench::keys::key;
 use bench::number::{float, spread};
@@ -77,7 +77,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
 
 async fn measure(context: &Context<'_>) -> Result<Snapshot> {
     let whole = ["raftstore.region-size-max=2TiB", "raftstore.region-size-split=1TiB"];
-    let stores: Vec<&str> = REPORTS.into_iter().chain(whole).collect();
+    let stores: Vec<&str> = FAST_HEARTBEATS.into_iter().chain(whole).collect();
     let settings =
         Settings { scheduler: &["replication.max-replicas=4"], stores: &stores, tls: false };
     let mut cluster = context.start_cluster(settings).await?;

@@ -3,7 +3,7 @@
 //! The scenario counts the synced writes that a store requests from its engines. It does not count the syncs of
 //! RocksDB's own flushes, of which there are a few for tens of megabytes.
 
-use bench::cluster::{REPORTS, Settings};
+use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::keys::key;
 use bench::number::float;
 
@@ -17,7 +17,7 @@ const LOG: &str = "tinykv_engine_raft_write_seconds_count{durability=\"synced\"}
 const DATA: &str = "tinykv_engine_kv_write_seconds_count{durability=\"synced\"}";
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let settings = Settings { stores: &REPORTS, ..Settings::default() };
+    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
     let arguments = context.arguments;
     let keys = context.arguments.keys;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bench::cluster::{REPORTS, Settings};
+use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::drive::{self, Shape};
 use bench::keys::Values;
 use bench::number::{float, spread};
@@ -115,7 +115,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
 async fn measure_cluster(context: &Context<'_>) -> Result<Round> {
     let arguments = context.arguments;
     let scheduler = &["schedule.merge-schedule-limit=0"];
-    let stores = [&REPORTS[..], &["raftstore.region-size-max=2TiB"]].concat();
+    let stores = [&FAST_HEARTBEATS[..], &["raftstore.region-size-max=2TiB"]].concat();
     let cluster =
         context.start_cluster(Settings { scheduler, stores: &stores, tls: false }).await?;
     let mut round = Round::new();

@@ -38,11 +38,11 @@ async fn status_detects_a_down_store_without_heartbeats() {
     let (mut cluster, client) = healthy().await;
     let stores = client.scheduler().stores(false).await.unwrap();
     let index = cluster.index_of(&stores[0].address);
-    assert_eq!(gateway::obstacle_to_stop(client.clone(), StoreId::new(stores[1].id)).await, None);
+    assert_eq!(gateway::stop_blocker(client.clone(), StoreId::new(stores[1].id)).await, None);
     cluster.kill_store(index);
     assert!(!survives(&client).await);
-    assert!(gateway::obstacle_to_stop(client.clone(), StoreId::new(stores[1].id)).await.is_some());
-    assert!(gateway::obstacle_to_serve(client.clone(), StoreId::new(stores[0].id)).await.is_some());
+    assert!(gateway::stop_blocker(client.clone(), StoreId::new(stores[1].id)).await.is_some());
+    assert!(gateway::serve_blocker(client.clone(), StoreId::new(stores[0].id)).await.is_some());
     cluster.start_store(index);
     eventually("health", async || survives(&client).await.then_some(())).await;
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!   for each workload    write the keys that it needs into each system
 //!     for each number of clients
-//!       round 1          tinykv   etcd     bare      the order changes with the round, so that a disturbance
+//!       round 1          tinykv   etcd     bare      the order changes with the round, so that noise
 //!       round 2          etcd     bare     tinykv    on the machine does not always affect the same system
 //!       round 3          bare     tinykv   etcd
 //! ```
@@ -19,7 +19,7 @@ use security::Security;
 use util::clock::Clock;
 
 use crate::arguments::{Named, Options, Peer};
-use crate::cluster::{Cluster, ClusterError, REPORTS, Settings};
+use crate::cluster::{Cluster, ClusterError, FAST_HEARTBEATS, Settings};
 use crate::drive::{DriveError, Shape, run};
 use crate::fill::{FillError, fill};
 use crate::keys::Values;
@@ -77,7 +77,7 @@ struct NamedSystem {
     first: usize,
     /// Whether the keys exist. Only the first system of a cluster keeps this up to date.
     has_keys: bool,
-    /// Whether the accounts of the bank exist; as above.
+    /// Whether the accounts of the bank exist. Only the first system of a cluster keeps this up to date.
     has_bank: bool,
 }
 
@@ -124,7 +124,7 @@ impl Bench<'_> {
         for (name, tls) in [("tinykv", false)].into_iter().chain(encrypted) {
             let Some(stores) = self.options.playground else { break };
             output::report("starting a cluster ...");
-            let settings = Settings { stores: &REPORTS, tls, ..Settings::default() };
+            let settings = Settings { stores: &FAST_HEARTBEATS, tls, ..Settings::default() };
             let cluster = Cluster::start(&self.clock, stores.into(), settings).await?;
             let mut started = cluster.into_started();
             let system = self.connect(&mut started).await?;

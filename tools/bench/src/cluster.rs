@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-pub use launcher::REPORTS;
+pub use launcher::FAST_HEARTBEATS;
 use launcher::Server;
 use tempfile::TempDir;
 use tinykv_client::{Client, Config};
@@ -85,7 +85,7 @@ impl<'a> Cluster<'a> {
         Self::start_wrapped(clock, vec![Wrapper::new(); count], settings).await
     }
 
-    /// Does the same with one store for each wrapper.
+    /// Like [`start`](Self::start), with one store for each wrapper.
     pub async fn start_wrapped(
         clock: &Arc<dyn Clock>,
         wrappers: Vec<Wrapper>,

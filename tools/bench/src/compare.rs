@@ -1,7 +1,7 @@
 //! Compares two results: what became faster, and what slower.
 //!
-//! A difference counts only if the rounds of both results do not overlap: the worst round of the better result must
-//! still be better than the best round of the other. With fewer than three rounds, the table does not judge.
+//! A difference is reported only if the rounds of both results do not overlap: the worst round of the better result must
+//! still be better than the best round of the other. With fewer than three rounds, there is no verdict.
 
 use std::fmt::Write as _;
 

@@ -190,7 +190,7 @@ mod tests {
     async fn a_stall_affects_all_waiting_operations_of_an_open_loop() {
         let open = load(Stalling(false), Some(1000)).await.unwrap();
         let planned = open.latency.count;
-        assert_eq!(planned, 400, "all planned operations count, started or not");
+        assert_eq!(planned, 400, "unstarted operations must be recorded too");
         assert!(open.latency.p50_us > 50_000.0, "most of them waited: {:?}", open.latency);
         let closed = load(Stalling(false), None).await.unwrap();
         assert!(closed.latency.max_us >= 300_000.0, "{:?}", closed.latency);

@@ -87,7 +87,7 @@ impl Zipf {
     }
 }
 
-/// Returns a number that is far from the numbers of the neighbours, and always the same: the finalizer of `SplitMix64`.
+/// Hashes a number with the finalizer of `SplitMix64`.
 fn scatter(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::number::{float, tenths};
 
-/// Shorter latencies count as about this long.
+/// Shorter latencies are clamped to about this value.
 const LEAST_NS: u64 = 1_000;
 
-/// Longer latencies count as this long. Operations time out long before.
+/// Longer latencies are clamped to this value. Operations time out long before.
 const MOST_NS: u64 = 300_000_000_000;
 
 /// Significant decimal digits.

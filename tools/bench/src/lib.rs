@@ -10,13 +10,13 @@
 //!
 //! - **All systems have the same load**: the same keys, values and clients, from the same thread. Only the messages
 //!   differ.
-//! - **A stall counts for every operation that it delays**, if operations start at a fixed rate: `pace.rs`.
+//! - **A stall is charged to every operation that it delays**, if operations start at a fixed rate: `pace.rs`.
 //! - **The results contain the tail** of the latencies: p99.99 and the maximum (`latency.rs`).
 //! - **All responses are checked.** A value contains its key, and a wrong value stops the benchmark: `keys.rs`. After
 //!   each run of the workload `bank`, the tool checks the total money.
 //! - **The results show the tool's own CPU time.** On a small machine, the tool competes with the systems that it
 //!   measures. So the results list CPU time for each operation, for the tool and for the servers.
-//! - **A difference counts only if the rounds do not overlap**: `compare.rs`.
+//! - **A difference is reported only if the rounds do not overlap**: `compare.rs`.
 //!
 //! # Structure
 //!

@@ -34,7 +34,7 @@ pub struct Started {
     pub address: String,
     /// The name and the version, for the results.
     pub(crate) about: String,
-    /// What clients need for encrypted connections.
+    /// The TLS settings for clients.
     pub security: Security,
     processes: Vec<Process>,
     /// The data, which is deleted after the processes have ended.

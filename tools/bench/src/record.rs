@@ -67,7 +67,7 @@ pub struct Measurement {
 }
 
 impl Recorder {
-    /// Creates a recorder. Operations that are due before `begin` belong to the warm-up and do not count.
+    /// Creates a recorder. Operations that are due before `begin` belong to the warm-up and are not recorded.
     pub fn new(begin: Instant, end: Instant) -> Self {
         Recorder {
             begin,
@@ -188,8 +188,8 @@ mod tests {
         recorder.record(Kind::Get, at(1100), at(1200), done());
         recorder.record(Kind::Get, at(3900), at(4100), done());
         let measured = recorder.finish();
-        assert_eq!(measured.counts.done, 2, "all that ended during the run");
-        assert_eq!(measured.latency.count, 2, "all that were due during the run");
+        assert_eq!(measured.counts.done, 2, "operations that ended during the run");
+        assert_eq!(measured.latency.count, 2, "operations due during the run");
         assert_eq!(measured.counts.failed, 0);
         assert_eq!(measured.kinds.len(), 0, "there is only one kind");
     }

@@ -375,9 +375,9 @@ pub struct PeerLocation {
 pub struct Move {
     /// Id of the region.
     pub region: RegionId,
-    /// Id of the store that gives up its peer.
+    /// Id of the source store.
     pub from: StoreId,
-    /// Id of the store that gets a peer.
+    /// Id of the target store.
     pub to: StoreId,
 }
 

@@ -1,4 +1,4 @@
-//! Issues the certificates of a cluster. These commands need only the directory of the certificate CA (CA).
+//! Issues the certificates of a cluster. These commands need only the directory of the CA.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::output::{Cell, Output};
 /// The arguments of `cert`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Cert {
-    /// Directory of the certificate CA (CA). New certificates are written into it.
+    /// Directory of the certificate authority (CA). New certificates are written into it.
     #[arg(long, global = true, default_value = "certificates", value_name = "DIR")]
     pub directory: PathBuf,
     /// The command.
@@ -25,7 +25,7 @@ pub struct Cert {
 /// A command on the CA of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum CertCommand {
-    /// Create a certificate CA (CA) for a new cluster. Every process of the cluster needs its file ca.pem.
+    /// Create a certificate authority (CA) for a new cluster. Every process of the cluster needs its file ca.pem.
     Init {
         /// Name of the cluster. Processes reject certificates of clusters with other names.
         cluster: String,

@@ -86,7 +86,7 @@ async fn watch(
     }
 }
 
-/// Returns how many records the stores have removed between two reports.
+/// Returns how many records the stores have removed between two status responses.
 fn removed(first: &GcStatusResponse, last: &GcStatusResponse) -> u64 {
     let since = |store: &GcStats| {
         let old = first.stores.iter().find(|old| old.store_id == store.store_id);

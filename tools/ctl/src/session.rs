@@ -45,7 +45,7 @@ impl Session {
         let total = options.timeout.get();
         let defaults = Config::default();
         let config = Config {
-            scheduler_attempt: defaults.scheduler_attempt.min(total),
+            scheduler_timeout: defaults.scheduler_timeout.min(total),
             scheduler_total: SCHEDULER_MAX.min(total),
             operation_total: total,
             commit_total: total.max(defaults.commit_total),

@@ -38,7 +38,7 @@ pub enum StoreCommand {
         /// Id of the store.
         id: StoreId,
     },
-    /// Move the leaders away from a store and keep them away, so that the store can be stopped for maintenance.
+    /// Evict the leaders from a store, so that the store can be stopped for maintenance.
     ///
     /// The command waits until the store may be stopped without an interruption of the service.
     Drain {
@@ -128,7 +128,7 @@ async fn drain(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) ->
             progress.update(format!("store {id}: leaders left: {}", status.leaders));
         } else {
             let obstacle = if status.obstacle.is_empty() {
-                gateway::obstacle_to_stop(session.client.clone(), id).await
+                gateway::stop_blocker(session.client.clone(), id).await
             } else {
                 Some(status.obstacle.clone())
             };
@@ -142,7 +142,7 @@ async fn drain(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) ->
 /// Waits until a store makes progress, and all its replicas have caught up.
 async fn wait(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) -> Result<Output> {
     loop {
-        let obstacle = gateway::obstacle_to_serve(session.client.clone(), id).await;
+        let obstacle = gateway::serve_blocker(session.client.clone(), id).await;
         let status = status(session, id).await?;
         if state(&status) == StoreState::Tombstone {
             return Err(CtlError::failed(format!("store {id} has been removed")));
@@ -167,12 +167,12 @@ fn state(status: &StoreStatus) -> StoreState {
     status.store.as_ref().map_or(StoreState::Up, proto::metapb::Store::state)
 }
 
-/// Describes the state of a store, such as `up` or `being emptied, down for 3m`.
+/// Describes the state of a store, such as `up` or `being removed, down for 3m`.
 pub(crate) fn describe(status: &StoreStatus) -> String {
     let is_drained = status.store.as_ref().is_some_and(|store| store.is_drained);
     let state = match state(status) {
         StoreState::Tombstone => return "removed".to_owned(),
-        StoreState::Offline => "being emptied",
+        StoreState::Offline => "being removed",
         StoreState::Up if is_drained => "drained",
         StoreState::Up => "up",
     };
@@ -209,8 +209,8 @@ mod tests {
             (StoreState::Up, false, 25, "down for 25s"),
             (StoreState::Up, true, 0, "drained"),
             (StoreState::Up, true, 185, "drained, down for 3m"),
-            (StoreState::Offline, false, 0, "being emptied"),
-            (StoreState::Offline, false, 7260, "being emptied, down for 2h 1m"),
+            (StoreState::Offline, false, 0, "being removed"),
+            (StoreState::Offline, false, 7260, "being removed, down for 2h 1m"),
             (StoreState::Tombstone, false, 7260, "removed"),
         ];
         for (state, is_drained, silent_seconds, expected) in cases {

@@ -8,7 +8,7 @@ use ctl::Session;
 use ctl::args::{Files, Options};
 use ctl::output::Style;
 use gateway::Fault;
-use launcher::{Process, REPORTS, Server};
+use launcher::{FAST_HEARTBEATS, Process, Server};
 use proto::StoreId;
 use server_common::port_owner::{PortOwner, by};
 use tempfile::TempDir;
@@ -155,7 +155,7 @@ impl Cluster {
     async fn start_store(&mut self, number: u16) -> Result<(), PlaygroundError> {
         let data = format!("store{number}");
         let encryption = self.certificates.settings();
-        let settings = REPORTS.into_iter().chain(encryption.iter().map(String::as_str));
+        let settings = FAST_HEARTBEATS.into_iter().chain(encryption.iter().map(String::as_str));
         let zone =
             self.line.zones.map(|zones| format!("labels=zone=z{}", (number - 1) % zones + 1));
         let settings: Vec<&str> = settings.chain(zone.as_deref()).collect();

@@ -131,7 +131,7 @@ fn synopses() -> impl Iterator<Item = &'static str> {
     HELP.lines().filter_map(|line| line.split("  ").next())
 }
 
-/// What can complete the last word of a line.
+/// The candidates for completing the last word of a line.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Completion {
     /// One of these commands.

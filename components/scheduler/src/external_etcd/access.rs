@@ -24,7 +24,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
 /// Checks that no member lets the owner of a certificate of the cluster read a record. A member that is down passes,
 /// because a scheduler must start without it.
 pub async fn check(urls: &[String], etcd: &Security, cluster: &Security) -> Result<(), NodeError> {
-    let connector = etcd.connector_to_etcd().showing(cluster.clone());
+    let connector = etcd.connector_to_etcd().presenting(cluster.clone());
     let mut attempts = JoinSet::new();
     for url in urls {
         let member = Endpoints::new(std::slice::from_ref(url), &connector, Some(CHECK_TIMEOUT))?;

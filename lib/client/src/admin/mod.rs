@@ -4,8 +4,8 @@
 //! the region at the same time, the command fails, and the client sends it again with the new epoch. The
 //! scheduler may later undo a change: it removes surplus peers, and transfers leaders to balance the stores.
 //!
-//! The functions find a region by its start key, which never changes: after a split, the left part keeps the
-//! id, and regions are never merged.
+//! The functions find a region by its start key, which never changes: after a split or a merge, the left region
+//! keeps the id.
 
 mod locks;
 mod progress;
@@ -105,7 +105,7 @@ impl Admin {
     pub async fn add_peer(&self, region: &Region, peer: Peer) -> Result<Region> {
         let id = peer.store_id;
         let store = self.requests.environment.scheduler.store(StoreId::new(id)).await?;
-        let obstacle = match store.map(|store| store.state()) {
+        let blocker = match store.map(|store| store.state()) {
             None => Some("does not exist"),
             Some(StoreState::Tombstone) => Some("has been removed"),
             Some(StoreState::Offline) => Some("is being removed"),
@@ -113,8 +113,8 @@ impl Admin {
                 (!self.responds(StoreId::new(id)).await).then_some("does not respond")
             }
         };
-        if let Some(obstacle) = obstacle {
-            let why = format!("store {id} {obstacle}; choose a store that is up");
+        if let Some(blocker) = blocker {
+            let why = format!("store {id} {blocker}; choose a store that is up");
             return Err(Error::unsent("add the peer", Cause::Invalid(why)));
         }
         self.change_peer("add the peer", ConfChangeType::AddLearnerNode, region, peer).await

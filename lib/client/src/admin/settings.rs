@@ -38,8 +38,8 @@ impl Admin {
         let config = &self.requests.config;
         let url = url(address)?;
         let channel = dial(&url, config).await?;
-        let response = timeout(config.store_attempt, ask(SettingsClient::new(channel))).await;
-        let response = response.map_err(|_| Failure::from_timeout(config.store_attempt))?;
+        let response = timeout(config.store_timeout, ask(SettingsClient::new(channel))).await;
+        let response = response.map_err(|_| Failure::from_timeout(config.store_timeout))?;
         Ok(response.map_err(|status| Failure::from_status(&status))?.into_inner())
     }
 }

@@ -1,6 +1,6 @@
 //! Forwards the RPCs of other clients to the scheduler leader, without decoding them.
 //!
-//! This module is for a proxy. The original client does its own retries, so each request is sent once. After a request
+//! This module is for a proxy. The proxied client does its own retries, so each request is sent once. After a request
 //! fails with `UNAVAILABLE`, the leader is looked up again.
 
 use std::future::poll_fn;

@@ -111,7 +111,7 @@ impl<H: FnMut(Result<RegionHeartbeatResponse>) + Send> Task<H> {
         let (sender, receiver) = mpsc::channel(STREAM_MAX);
         let mut stub = leader.stub.clone();
         let opened = stub.region_heartbeat(ReceiverStream::new(receiver));
-        let mut responses = match timeout(self.members.config().scheduler_attempt, opened).await {
+        let mut responses = match timeout(self.members.config().scheduler_timeout, opened).await {
             Ok(Ok(responses)) => responses.into_inner(),
             Ok(Err(status)) => return broken(describe(&status)),
             Err(_) => return broken("opening the stream timed out".to_owned()),

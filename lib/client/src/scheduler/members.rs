@@ -38,7 +38,7 @@ pub(crate) struct Leader {
     pub(crate) header: Option<RequestHeader>,
     /// The leader's URL.
     pub(crate) url: String,
-    /// Distinguishes this leader from earlier ones.
+    /// The generation, which distinguishes this leader from earlier ones.
     number: u64,
 }
 
@@ -134,7 +134,7 @@ impl Members {
             dial(member, &self.config).await.map_err(|error| unknown(error.to_string()))?;
         let mut stub = Stub::new(channel.clone());
         let asked = stub.get_members(GetMembersRequest::default());
-        let response = timeout(self.config.scheduler_attempt, asked).await;
+        let response = timeout(self.config.scheduler_timeout, asked).await;
         let response = response.map_err(|_| unknown("no response in time".to_owned()))?;
         let response = response.map_err(|status| unknown(describe(&status)))?.into_inner();
         let header = Some(RequestHeader { cluster_id: self.check_cluster(member, &response)? });

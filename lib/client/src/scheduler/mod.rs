@@ -193,7 +193,7 @@ impl SchedulerClient {
     {
         let leader = self.members.leader().await?;
         let reason =
-            match timeout(self.members.config().scheduler_attempt, send(leader.clone())).await {
+            match timeout(self.members.config().scheduler_timeout, send(leader.clone())).await {
                 Ok(Ok(response)) => {
                     let body = response.into_inner();
                     return match header_error(body.header()) {

@@ -141,7 +141,7 @@ impl Task {
             Some(stream) => stream,
             None => self.open().await?,
         };
-        let limit = self.members.config().scheduler_attempt;
+        let limit = self.members.config().scheduler_timeout;
         let last = match timeout(limit, stream.exchange(count)).await {
             Ok(Ok(last)) if last.get() - u64::from(count - 1) > self.latest.get() => Ok(last),
             Ok(Ok(_)) => Err("the timestamp went backwards".to_owned()),
@@ -170,7 +170,7 @@ impl Task {
         let (requests, receiver) = mpsc::channel(1);
         let mut stub = leader.stub.clone();
         let opened = stub.tso(ReceiverStream::new(receiver));
-        let reason = match timeout(self.members.config().scheduler_attempt, opened).await {
+        let reason = match timeout(self.members.config().scheduler_timeout, opened).await {
             Ok(Ok(responses)) => {
                 return Ok(Stream { leader, requests, responses: responses.into_inner() });
             }
@@ -229,7 +229,7 @@ mod tests {
         for (response, expected) in cases {
             assert_eq!(last_of(&response, 1), expected, "{response:?}");
         }
-        assert_eq!(last_of(&of(3, 5, 1), 3), None, "only two fit before it");
+        assert_eq!(last_of(&of(3, 5, 1), 3), None, "the range must fit the millisecond");
         assert_eq!(last_of(&of(3, 5, 2), 3), Timestamp::compose(5, 2));
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use proto::tikvpb::{Mutation, Op};
 
-/// The writes by key. Only the last write of a key counts.
+/// The writes by key. The last write of a key wins.
 #[derive(Debug, Default)]
 pub(crate) struct Buffer {
     writes: BTreeMap<Bytes, Write>,

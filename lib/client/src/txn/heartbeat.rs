@@ -24,7 +24,7 @@ const TTL_MS: u64 = 3000;
 /// The heartbeat interval.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The start of a transaction, from which the time to live of its locks counts.
+/// The start of a transaction, from which the TTL of its locks is measured.
 #[derive(Clone)]
 pub(super) struct Start {
     pub(super) ts: Timestamp,

@@ -30,7 +30,7 @@ const RENEWAL: u64 = 10;
 pub(crate) struct Leases {
     /// The number of transactions with each start timestamp.
     open: BTreeMap<u64, usize>,
-    /// The newest of them at the last tick.
+    /// The newest start timestamp at the last tick.
     seen: u64,
     has_task: bool,
 }

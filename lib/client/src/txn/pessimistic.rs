@@ -4,11 +4,11 @@
 //!   start 10     lock k ──► waits behind another transaction, which commits k at 14
 //!                       ◄── the lock, the value, "committed at 14"
 //!   snapshot 14  nothing was read at 10, so the snapshot moves; this needs no request to the scheduler
-//!   prewrite k   "I know k up to 14"
+//!   prewrite k   for_update_ts = 14
 //! ```
 //!
-//! A store may lose a lock, and a delayed request may then take it again after another commit. So the prewrite says
-//! up to which timestamp the transaction knows each key, and any later commit is a conflict.
+//! A store may lose a lock, and a delayed request may then take it again after another commit. So the prewrite
+//! carries each key's `for_update_ts`, and any later commit is a conflict.
 //!
 //! If a request for a lock fails, or its caller stops waiting, the transaction cannot commit any more. So the
 //! primary key, which is the first locked key, never changes.
@@ -87,7 +87,7 @@ impl<E: Environment> Transaction<E> {
         Ok(())
     }
 
-    /// Locks a key. `may_be_newer` allows a value that the snapshot cannot show.
+    /// Locks a key. `may_be_newer` allows a value that is newer than the snapshot.
     pub(super) async fn acquire(&mut self, key: &Bytes, may_be_newer: bool) -> Result<()> {
         self.locks.check(NAME)?;
         if self.locks.held.contains_key(key) {
@@ -157,7 +157,7 @@ impl<E: Environment> Locks<E> {
         key: &Bytes,
         version: Timestamp,
     ) -> Result<LockedValue, Cause> {
-        let wait = WAIT.min(self.requests.config.store_attempt / 2);
+        let wait = WAIT.min(self.requests.config.store_timeout / 2);
         let op = Op::PessimisticLock.into();
         let mut request = PessimisticLockRequest {
             mutations: vec![Mutation { op, key: key.clone(), ..Mutation::default() }],

@@ -13,7 +13,7 @@
 //!   the store                      rolls the transaction back
 //! ```
 //!
-//! Otherwise TinySQL's readers could roll back a transaction repeatedly.
+//! TinySQL's readers could then roll back a transaction repeatedly.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -93,7 +93,7 @@ pub(super) trait Phase: Send + Sync + 'static {
 pub(super) struct Prewrite {
     pub(super) primary: Bytes,
     pub(super) start: Start,
-    /// The keys with pessimistic locks, each with the timestamp up to which the transaction knows its commits.
+    /// The keys with pessimistic locks, each with its `for_update_ts`.
     pub(super) locked: BTreeMap<Bytes, u64>,
 }
 
@@ -304,8 +304,8 @@ pub(super) async fn run<P: Phase>(
     Ok(())
 }
 
-/// Runs a phase in the background, if it has keys, and returns a signal for its end. If it fails, clients that find the
-/// locks do the rest.
+/// Runs a phase in the background, if it has keys, and returns a completion signal. If the phase fails, clients that
+/// find the locks resolve them.
 pub(super) fn spawn<E: Environment, P: Phase>(
     requests: &Arc<Requests<E>>,
     phase: P,
@@ -326,7 +326,7 @@ pub(super) fn spawn<E: Environment, P: Phase>(
     Some(receiver)
 }
 
-/// What remains after each key was sent once.
+/// The keys to retry and the locks to resolve, after each key was sent once.
 struct Round<I> {
     retry: Vec<I>,
     locks: Vec<LockInfo>,

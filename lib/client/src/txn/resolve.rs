@@ -75,7 +75,7 @@ impl<E: Environment> Requests<E> {
         Ok(())
     }
 
-    /// Resolves the locks of transactions that have ended. Returns a lock of each other one, and its time to live.
+    /// Resolves the locks of finished transactions. Returns one lock of each live transaction, with its TTL.
     pub(super) async fn resolve_ended(
         &self,
         operation: &mut Operation,

@@ -44,7 +44,7 @@ impl<E: Environment> Client<E> {
     /// # }
     /// ```
     ///
-    /// The client may run `work` several times, and only the writes of the last run count. So `work` should
+    /// The client may run `work` several times, and commits only the writes of the last run. So `work` should
     /// have no effects outside the transaction. If it returns an error, the transaction writes nothing.
     /// [`Error::abort`](crate::Error::abort) creates an error from any reason.
     ///

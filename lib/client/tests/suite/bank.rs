@@ -22,7 +22,7 @@ fn account(number: u64) -> String {
 
 fn amount(value: &[u8]) -> u64 {
     let text = std::str::from_utf8(value).expect("balances are text");
-    text.parse().expect("and numbers")
+    text.parse().expect("balances are numbers")
 }
 
 async fn create_accounts(client: &Client) {
@@ -104,13 +104,13 @@ async fn the_total_never_changes() {
     for teller in tellers {
         for (record, is_certain) in teller.await.unwrap() {
             let found = client.begin().await.unwrap().get(record.clone()).await.unwrap();
-            assert!(found.is_some() || !is_certain, "{record} was acknowledged");
+            assert!(found.is_some() || !is_certain, "acknowledged {record} is missing");
             acknowledged += u64::from(is_certain);
         }
     }
     // The run had enough snapshots, transfers and failures.
     assert!(snapshots > 3 && acknowledged > TELLERS * TRANSFERS / 2, "{snapshots} {acknowledged}");
-    assert!(again.load(Ordering::Relaxed) > 0, "there were conflicts");
-    assert!(cluster.state().regions.len() > 3, "regions were split");
-    assert!(cluster.count("kv_check_txn_status") > 0, "a client found a lock");
+    assert!(again.load(Ordering::Relaxed) > 0, "no conflict occurred");
+    assert!(cluster.state().regions.len() > 3, "too few splits occurred");
+    assert!(cluster.count("kv_check_txn_status") > 0, "no client found a lock");
 }

@@ -69,7 +69,7 @@ async fn stuck_transaction_does_not_block_others() {
     let numbers = callers.join_all().await;
     let mut numbers: Vec<u64> = numbers.into_iter().flatten().collect();
     numbers.sort_unstable();
-    assert!(numbers.into_iter().eq(1..=19), "all but one");
+    assert!(numbers.into_iter().eq(1..=19), "all but the stuck one must commit");
 }
 
 /// The counter and `x` only grow. So if all readers see the same order of changes, their pairs of values grow too.
@@ -187,7 +187,7 @@ async fn counter_values_are_unique_under_faults() {
     let written = snapshot.scan("n", "o", 1000).await.unwrap();
     let mut numbers: Vec<u64> = written.iter().map(|(_, value)| number(Some(value))).collect();
     numbers.sort_unstable();
-    assert!(numbers.iter().copied().eq(1..=count(client).await), "each once: {numbers:?}");
+    assert!(numbers.iter().copied().eq(1..=count(client).await), "duplicate or gap: {numbers:?}");
     let mut taken = 0;
     let mut rejected = 0;
     for (name, outcome) in &outcomes {

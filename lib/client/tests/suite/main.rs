@@ -38,7 +38,7 @@ use tinykv_client::Config;
 pub(crate) fn config() -> Config {
     Config {
         connect: Duration::from_millis(500),
-        scheduler_attempt: Duration::from_millis(500),
+        scheduler_timeout: Duration::from_millis(500),
         scheduler_total: Duration::from_secs(10),
         ..Config::default()
     }

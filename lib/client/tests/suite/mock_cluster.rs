@@ -218,7 +218,7 @@ impl MockCluster {
         let wall = u64::try_from(SystemClock.wall().as_millis()).expect("a millisecond fits");
         let mut state = self.state();
         state.latest = state.latest.max(wall << 18) + u64::from(count);
-        let half = |half: u64| i64::try_from(half).expect("a half fits");
+        let half = |half: u64| i64::try_from(half).expect("each part fits an i64");
         schedulerpb::Timestamp {
             physical: half(state.latest >> 18),
             logical: half(state.latest & ((1 << 18) - 1)),
@@ -226,7 +226,7 @@ impl MockCluster {
     }
 }
 
-/// What the store does with a request.
+/// How the store handles a request.
 pub(crate) enum Arrival {
     Rejected(Box<errorpb::Error>),
     /// Serves the request within this encoded range.
@@ -343,7 +343,7 @@ impl State {
 /// Returns short timeouts, for tests that wait for them.
 pub(crate) fn short_timeouts() -> Config {
     Config {
-        store_attempt: Duration::from_secs(1),
+        store_timeout: Duration::from_secs(1),
         operation_total: Duration::from_secs(3),
         commit_total: Duration::from_secs(3),
         ..crate::config()

@@ -30,7 +30,7 @@ pub(crate) struct Model {
     raw: BTreeMap<Bytes, Bytes>,
     rows: BTreeMap<Bytes, Row>,
     pub(crate) pessimistic: BTreeMap<Bytes, LockInfo>,
-    /// The transactions that have released their pessimistic locks, which ends their waits.
+    /// The transactions that have released their pessimistic locks, which cancels their lock waits.
     released: BTreeSet<u64>,
     /// A new timestamp for the current request.
     pub(crate) now: u64,

@@ -124,7 +124,7 @@ async fn concurrent_callers_get_unique_increasing_timestamps() {
         all.extend(task.await.unwrap());
     }
     all.sort_unstable();
-    assert!(all.is_sorted_by(|a, b| a < b), "2000 distinct ones");
+    assert!(all.is_sorted_by(|a, b| a < b), "timestamps must be unique");
     assert!(client.timestamp().await.unwrap() > *all.last().unwrap());
 }
 

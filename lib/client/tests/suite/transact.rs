@@ -39,7 +39,7 @@ async fn many_transactions_that_change_one_key_all_succeed() {
     }
     let mut numbers = visitors.join_all().await;
     numbers.sort_unstable();
-    assert!(numbers.iter().copied().eq(1..=VISITORS as u64), "each counts: {numbers:?}");
+    assert!(numbers.iter().copied().eq(1..=VISITORS as u64), "lost update: {numbers:?}");
     // The first transaction runs once, and may cause a conflict for one other. All others run at most twice.
     let runs = runs.load(Ordering::Relaxed);
     assert!(runs <= 2 * VISITORS, "{runs} runs");

@@ -77,7 +77,7 @@ async fn snapshot_isolation_with_read_your_writes() {
     assert_eq!(read(&client, "a").await, Some("2".into()));
     assert_eq!(read(&client, "b").await, None);
     let old = client.snapshot(start);
-    assert_eq!(old.get("a").await.unwrap(), Some("1".into()), "a snapshot does not move");
+    assert_eq!(old.get("a").await.unwrap(), Some("1".into()), "a snapshot is immutable");
     assert_eq!(old.scan("", "", 10).await.unwrap().len(), 3);
     let nothing = client.begin().await.unwrap().commit().await.unwrap();
     assert_eq!(nothing.at(), None);
@@ -127,7 +127,7 @@ async fn multi_region_commit_is_atomic_and_leaves_no_locks() {
     let committed = txn.commit().await.unwrap();
     committed.settled().await;
     assert_eq!(cluster.state().model.locks(), 0);
-    assert!(cluster.count("kv_prewrite") > 6, "by region, and by size");
+    assert!(cluster.count("kv_prewrite") > 6, "prewrites are split by region and size");
     let pairs = client.begin().await.unwrap().scan("", "", 1000).await.unwrap();
     assert_eq!(pairs.len(), 600);
     assert!(pairs.is_sorted_by(|a, b| a.0 < b.0));

@@ -1,4 +1,4 @@
-//! Actions on stores and regions. Only a playground offers them, because the cluster is there to try things out.
+//! Actions on stores and regions. Only a playground offers them, because its cluster is disposable.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -56,7 +56,7 @@ impl ActionError {
 /// The future of an action.
 pub type ActionFuture<'a> = Pin<Box<dyn Future<Output = Result<(), ActionError>> + Send + 'a>>;
 
-/// What to do with the process of a store.
+/// An action on the process of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
@@ -87,7 +87,7 @@ pub enum Fault {
     CutOff,
 }
 
-/// What to do with the clients that write and read keys.
+/// An action on the load generator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Load {

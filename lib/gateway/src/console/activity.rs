@@ -66,7 +66,7 @@ fn change_of_store(old: &[Store], store: &Store) -> Option<String> {
         (true, false) => "responds again",
         _ if (before.state, store.state) == (Up, Slow) => "became slow",
         _ if (before.state, store.state) == (Slow, Up) => "is as fast as before",
-        _ if (before.state, store.state) == (Up, Leaving) => "is being emptied",
+        _ if (before.state, store.state) == (Up, Leaving) => "is being removed",
         _ if (before.state, store.state) == (Leaving, Up) => "stays in the cluster",
         _ => return None,
     };
@@ -173,7 +173,7 @@ mod tests {
                 cluster(&[(1, Up)], &[]),
                 "Store 1 responds again.",
             ),
-            (cluster(&[(1, Up)], &[]), cluster(&[(1, Leaving)], &[]), "Store 1 is being emptied."),
+            (cluster(&[(1, Up)], &[]), cluster(&[(1, Leaving)], &[]), "Store 1 is being removed."),
             (cluster(&[(1, Up)], &[]), cluster(&[(1, CutOff)], &[]), "Store 1 was cut off."),
             (cluster(&[(1, CutOff)], &[]), cluster(&[(1, Up)], &[]), "Store 1 is connected again."),
             (cluster(&[(1, Up)], &[]), cluster(&[(1, Slow)], &[]), "Store 1 became slow."),

@@ -107,8 +107,8 @@ fn healthy(cluster: &Cluster) -> Assessment {
                  regions are not repaired."
             )
         }),
-        [_] => format!("{} is being emptied; let it run until then.", stores(&leaving)),
-        _ => format!("{} are being emptied; let them run until then.", stores(&leaving)),
+        [_] => format!("{} is being removed; let it run until then.", stores(&leaving)),
+        _ => format!("{} are being removed; let them run until then.", stores(&leaving)),
     };
     assessment(Level::Healthy, "Healthy.", outlook(cluster), advice)
 }
@@ -129,7 +129,7 @@ fn no_store(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
 }
 
 fn no_majority(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
-    // A region whose stores are all present is a matter for `elections` or `lagging_replicas`.
+    // `elections` or `lagging_replicas` reports a region whose stores are all available.
     let lost = |region: &&Region| {
         let is_hit = region.voters().any(|store| absent.contains(store));
         region.spare(absent) < 0 && is_hit
@@ -150,7 +150,7 @@ fn no_majority(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     Some(assessment(Level::Action, title, text, restart(cluster, &needed)))
 }
 
-/// A scheduler that has just started learns of each region from its leader. A region without a leader never reports.
+/// A new scheduler learns of each region from its leader's heartbeat, so it does not know leaderless regions.
 fn unreported(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     let is_known = !cluster.regions.is_empty() && !cluster.regions.iter().any(Region::is_unknown);
     if is_known && !cluster.has_gaps {
@@ -497,7 +497,7 @@ mod tests {
             (
                 leaving,
                 Level::Healthy,
-                "Healthy. The cluster survives the loss of any one store. Store 6 is being emptied; \
+                "Healthy. The cluster survives the loss of any one store. Store 6 is being removed; \
                  let it run until then.",
             ),
             (

@@ -38,7 +38,7 @@ pub(super) struct Store {
     #[serde(skip)]
     pub(super) zone: String,
     pub(super) state: StoreState,
-    /// Whether an administrator keeps leaders away from the store.
+    /// Whether an administrator has drained the store (evicted its leaders).
     #[serde(skip)]
     pub(super) is_drained: bool,
     /// Whether the store may soon stop persisting entries.

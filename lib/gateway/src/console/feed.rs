@@ -1,4 +1,4 @@
-//! Shares one sample of the cluster among all open pages.
+//! Shares one sample of the cluster among all open browser pages. The sample is sent as [`Parts`].
 //!
 //! ```text
 //!   Observer ── every second, while a page is open ──► the latest parts ──► page 1: what changed since its last event

@@ -44,7 +44,7 @@ struct Group {
     last: u64,
     /// The time of the last moment.
     at: u64,
-    /// What changed at the last moment.
+    /// The changes at the last moment.
     changes: Vec<String>,
     peers: Vec<Peer>,
     /// The highest known commit index. An unresponsive leader may have been the only peer that knew it.
@@ -71,7 +71,7 @@ struct MessageLog {
 struct Moment<'a> {
     /// Milliseconds since the Unix epoch. Each moment of a region has a later time than the one before.
     at: u64,
-    /// What has changed since the moment before.
+    /// The changes since the previous moment.
     changes: &'a [String],
     peers: &'a [Peer],
 }

@@ -24,7 +24,7 @@ use super::observer::user_key;
 /// The length of a slot in milliseconds.
 pub(super) const SLOT_MILLIS: u64 = 30_000;
 
-/// Maximum number of slots: those of an hour.
+/// Maximum number of slots: one hour.
 const SLOTS_MAX: u64 = 120;
 
 /// Maximum number of ranges in a slot. The hottest ones are kept.

@@ -22,7 +22,7 @@ use super::parts::Parts;
 /// The time from one point to the next.
 pub(super) const PERIOD: Duration = Duration::from_secs(10);
 
-/// Maximum number of points: those of an hour.
+/// Maximum number of points: one hour.
 const POINTS_MAX: usize = 360;
 
 /// The latency percentile.

@@ -5,17 +5,17 @@ use proto::StoreId;
 use super::cluster::{Cluster, Region, StoreState};
 
 /// Returns why a store must not be stopped now. All drained stores may stop together with it.
-pub(super) fn obstacle_to_stop(cluster: &Cluster, id: StoreId) -> Option<String> {
+pub(super) fn stop_blocker(cluster: &Cluster, id: StoreId) -> Option<String> {
     let mut lost = cluster.unreliable();
     let stopping = cluster.stores.iter().filter(|store| store.is_drained || store.id == id);
     lost.extend(stopping.map(|store| store.id));
-    obstacle(cluster, id, |region| {
+    blocker(cluster, id, |region| {
         (region.spare(&lost) < 0).then(|| format!("region {} would lose its majority", region.id))
     })
 }
 
 /// Returns why a store is not back in service.
-pub(super) fn obstacle_to_serve(cluster: &Cluster, id: StoreId) -> Option<String> {
+pub(super) fn serve_blocker(cluster: &Cluster, id: StoreId) -> Option<String> {
     let store = cluster.stores.iter().find(|store| store.id == id);
     if store.is_none_or(|store| store.state == StoreState::Disconnected) {
         return Some("it sends no heartbeats".to_owned());
@@ -23,14 +23,14 @@ pub(super) fn obstacle_to_serve(cluster: &Cluster, id: StoreId) -> Option<String
     if cluster.unreliable().contains(&id) {
         return Some("it does not respond, or cannot write".to_owned());
     }
-    obstacle(cluster, id, |region| {
+    blocker(cluster, id, |region| {
         let lags = region.lagging_voters().any(|store| store == id);
         lags.then(|| format!("its replica of region {} is not up to date", region.id))
     })
 }
 
-/// Returns the first obstacle in the regions of a store, or why they are not known.
-fn obstacle(
+/// Returns the first blocker among the regions of a store, or why the regions are not known.
+fn blocker(
     cluster: &Cluster,
     id: StoreId,
     of: impl Fn(&Region) -> Option<String>,
@@ -77,11 +77,9 @@ mod tests {
                 regions: Arc::new(vec![region]),
                 ..Cluster::default()
             };
-            let obstacles = [
-                obstacle_to_stop(&cluster, StoreId::new(1)),
-                obstacle_to_serve(&cluster, StoreId::new(3)),
-            ];
-            assert_eq!(obstacles.map(|obstacle| obstacle.is_none()), expected, "case {case}");
+            let blockers =
+                [stop_blocker(&cluster, StoreId::new(1)), serve_blocker(&cluster, StoreId::new(3))];
+            assert_eq!(blockers.map(|blocker| blocker.is_none()), expected, "case {case}");
         }
     }
 }

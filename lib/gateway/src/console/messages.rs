@@ -34,7 +34,7 @@ enum Kind {
     Rejected,
 }
 
-/// Translates a message of a store.
+/// Describes a Raft message that a store has sent.
 pub(super) fn message(from: StoreId, sent: &SentMessage) -> Message {
     use MessageType::{
         MsgAppend, MsgAppendResponse, MsgBeat, MsgCommit, MsgHeartbeat, MsgHeartbeatResponse,

@@ -84,13 +84,13 @@ pub async fn assess_cluster(client: Client) -> assess::Assessment {
 }
 
 /// Samples a cluster, and returns why a store must not be stopped now.
-pub async fn obstacle_to_stop(client: Client, store: StoreId) -> Option<String> {
-    maintenance::obstacle_to_stop(&Observer::new(client).cluster().await, store)
+pub async fn stop_blocker(client: Client, store: StoreId) -> Option<String> {
+    maintenance::stop_blocker(&Observer::new(client).cluster().await, store)
 }
 
 /// Samples a cluster, and returns why a store, or one of its replicas, is not back in service yet.
-pub async fn obstacle_to_serve(client: Client, store: StoreId) -> Option<String> {
-    maintenance::obstacle_to_serve(&Observer::new(client).cluster().await, store)
+pub async fn serve_blocker(client: Client, store: StoreId) -> Option<String> {
+    maintenance::serve_blocker(&Observer::new(client).cluster().await, store)
 }
 
 #[derive(Deserialize)]

@@ -54,7 +54,7 @@ const ACTIVITY_MAX: usize = 50;
 /// Samples a cluster.
 pub(super) struct Observer {
     client: Client,
-    /// What the buttons of the pages do. `None` if there are no buttons.
+    /// The actions behind the buttons. `None` if there are no buttons.
     actions: Option<Arc<dyn Actions>>,
     /// The cluster at the last sample.
     last: Option<Cluster>,
@@ -64,12 +64,12 @@ pub(super) struct Observer {
     scan: Option<Scan>,
     /// Regions that pages show, and that the last scan has not found.
     others: Vec<Region>,
-    /// The stores that were late at the last sample.
+    /// The stores that timed out at the last sample.
     late: BTreeSet<StoreId>,
     activity: VecDeque<Entry>,
     /// The number of the next entry.
     next: u64,
-    /// What the last sample has found, without the groups.
+    /// The parts of the last sample, without the Raft groups.
     found: Parts,
     groups: Groups,
     /// `None` if no page shows charts.
@@ -194,7 +194,7 @@ impl Observer {
         ClusterSample::new(parts, cluster, &self.others)
     }
 
-    /// Returns the cluster now. If the scheduler does not respond, its part is that of the last sample.
+    /// Samples the cluster. If the scheduler does not respond, its data is taken from the last sample.
     pub(super) async fn cluster(&mut self) -> Cluster {
         self.garbage = None;
         let mut cluster = self.describe().await.unwrap_or_else(|| Cluster {

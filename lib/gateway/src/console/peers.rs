@@ -31,7 +31,7 @@ pub(super) struct Peer {
     pub(super) applied: u64,
 }
 
-/// What a sample of a region has found.
+/// A sample of a region.
 pub(super) struct RegionSample {
     pub(super) peers: Vec<Peer>,
     /// The new messages of each store that responds.

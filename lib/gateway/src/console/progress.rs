@@ -1,11 +1,11 @@
-//! Decides which replicas count towards a quorum, from what the stores report now.
+//! Decides which replicas are healthy and count towards a quorum, from the current state of the stores.
 //!
 //! Heartbeats prove nothing: a store with a hung disk sends them, and those of a hibernated region are minutes old. So
-//! the scheduler only says which regions exist. A replica counts if
+//! the scheduler only says which regions exist. A replica is healthy if
 //!
 //! 1. its store has just synced a probe through its Raft log and its apply thread,
 //! 2. it is in the term of the leader, and has applied the entries that the leader expects it to have, and
-//! 3. it and the other replicas that count can reach each other, so that they can elect the next leader.
+//! 3. it and the other healthy replicas can reach each other, so that they can elect the next leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::cluster::{Region, Store, StoreState};
 /// Timeout of a probe, or of one page of a store's replicas.
 const PROBE_MAX: Duration = Duration::from_secs(2);
 
-/// The reports of the replicas of one region, by store.
+/// The progress of the replicas of one region, by store.
 type Reports = BTreeMap<StoreId, ReplicaProgress>;
 
 /// Probes whether a store persists and applies, and records the result. A store that `is_late` has not responded to
@@ -37,7 +37,7 @@ pub(super) async fn probe(admin: &Admin, store: &mut Store, is_late: bool) {
     }
 }
 
-/// Replaces what the scheduler has said of the regions by what their replicas on `stores` say. Returns whether the
+/// Updates the scheduler's region metadata with the state of the replicas on `stores`. Returns whether the
 /// scheduler knows the current range of each region.
 pub(super) async fn confirm(admin: &Admin, stores: &[StoreId], regions: &mut [Region]) -> bool {
     let lists = stores.iter().map(async |&store| (store, list(admin, store).await));

@@ -24,7 +24,7 @@ const REGIONS_MAX: usize = 512;
 /// Maximum number of spans.
 const SPANS_MAX: usize = 256;
 
-/// What a page shows.
+/// The region or range that a page shows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct View {
     /// The region whose peers the page shows. Without it, the page shows a range.
@@ -35,7 +35,7 @@ pub(super) struct View {
     pub(super) to: Option<RegionId>,
 }
 
-/// What a sample of a cluster has found.
+/// A sample of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClusterSample {
     /// The parts for all pages.

@@ -1,8 +1,8 @@
 //! Formats counts and lists of stores and regions for sentences.
 
-/// Returns words such as `One region elects`, `3 regions elect`.
 use proto::StoreId;
 
+/// Returns words such as `One region elects`, `3 regions elect`.
 pub(super) fn count(regions: usize, verb: &str) -> String {
     match regions {
         1 => format!("One region {verb}"),

@@ -80,7 +80,7 @@ impl Condition {
     }
 }
 
-/// Returns whether a reader has the value with this tag already.
+/// Returns whether the client has cached the value with this tag (`If-None-Match`).
 pub(crate) fn is_known(headers: &HeaderMap, tag: &str) -> bool {
     let known = tags(headers, &IF_NONE_MATCH).unwrap_or_default();
     known.iter().any(|known| known == "*" || known.trim_start_matches("W/") == tag)

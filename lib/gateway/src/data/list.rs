@@ -82,7 +82,7 @@ fn first_end(one: Bytes, other: Bytes) -> Bytes {
     }
 }
 
-/// What a list reads from.
+/// The data source of a list.
 pub(crate) enum Origin<'a> {
     Raw,
     /// The state at a timestamp, which is a parameter.
@@ -236,7 +236,7 @@ async fn read_keys(
     Ok(pairs)
 }
 
-/// Reads a page, and returns what remains.
+/// Reads a page, and returns it with the remaining range.
 async fn read(
     request: &ActiveRequest,
     source: &Source<'_>,

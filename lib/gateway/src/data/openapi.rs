@@ -27,7 +27,7 @@ const ABOUT: &str = "Reads and writes the keys of a TinyKV cluster. A cluster ho
                      and raw keys (/v1/raw). Each parameter and member with a key or a value has a second form, whose name \
                      ends with _base64 and which contains URL-safe base64.";
 
-/// What the handler of a route does.
+/// The documentation of a route.
 pub(super) struct Doc {
     pub(super) method: Method,
     id: &'static str,

@@ -82,12 +82,12 @@ impl ActiveRequest {
         Ok((ActiveRequest(Arc::new(permit)), received.into()))
     }
 
-    /// Counts bytes that the gateway needs for the response, until the end of the request.
+    /// Charges bytes that the gateway needs for the response, until the end of the request.
     pub(crate) fn count(&self, bytes: usize) -> Result<(), Problem> {
         if self.0.acquire_bytes(bytes) { Ok(()) } else { Err(Problem::busy()) }
     }
 
-    /// Counts the bytes of a response until the client has received them.
+    /// Charges the bytes of a response until the client has received them.
     pub(crate) fn charge(&self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
         let bytes = bytes.into();
         if !self.0.acquire_bytes(bytes.len()) {
@@ -97,7 +97,7 @@ impl ActiveRequest {
     }
 }
 
-/// Counts bytes until they are dropped, even after the end of their request.
+/// Charges bytes until they are dropped, even after the end of their request.
 pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
     let permit = caller.expect_call()?.for_memory();
     if !permit.acquire_bytes(bytes.len() + KEPT_BYTES) {

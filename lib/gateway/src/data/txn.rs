@@ -135,7 +135,7 @@ pub(super) struct Entry {
     exists: Option<bool>,
 }
 
-/// What a condition expects of its key.
+/// The expected state of a condition's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Expected {
     Value(Bytes),

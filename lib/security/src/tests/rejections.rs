@@ -120,7 +120,7 @@ async fn foreign_ca_is_rejected_by_both_ends() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let home = tempfile::tempdir().unwrap();
-    // Even of the same name.
+    // A foreign CA with the same cluster name.
     let foreign = CertificateAuthority::create(home.path(), "shop", fixture.clock.wall()).unwrap();
     let made = foreign.client("eve", Role::Admin, fixture.clock.wall()).unwrap();
     let client = Fixture::config(home.path(), made);
@@ -296,7 +296,7 @@ async fn http_port_accepts_anonymous_clients_without_a_role() {
     let address = listener.local_addr().unwrap();
     let serve = async {
         let (stream, from) = listener.accept().await.unwrap();
-        let mut page = security.acceptor_of_pages(fixture.log.clone()).accept(stream, from);
+        let mut page = security.http_acceptor(fixture.log.clone()).accept(stream, from);
         page.read_exact(&mut [0; 18]).await.unwrap();
         let name = page.peer().identity().unwrap().name().to_owned();
         page.write_all(name.as_bytes()).await.unwrap();
@@ -319,7 +319,7 @@ async fn a_slow_handshake_ends_and_does_not_delay_other_clients() {
     slow.write_all(&[22, 3, 1, 1, 0]).await.unwrap();
     let client = fixture.client_security(&fixture.client(Role::Client));
     assert_eq!(call(&client, &server.url(), GET).await.as_deref(), Ok("ada"));
-    assert_eq!(fixture.warnings(), [""; 0], "both are still connected");
+    assert_eq!(fixture.warnings(), [""; 0], "no connection has timed out yet");
     assert_eq!(slow.read(&mut [0; 1]).await.unwrap(), 0);
     assert_eq!(idle.read(&mut [0; 1]).await.unwrap(), 0);
     let warnings = fixture.warnings();

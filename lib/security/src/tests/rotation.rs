@@ -48,7 +48,7 @@ async fn every_file_is_replaced_under_load() {
     fixture.store();
     fixture.client(Role::Client);
     serve().await;
-    assert_eq!(renewals(&fixture), 2, "the server and the client");
+    assert_eq!(renewals(&fixture), 2, "server and client must reload");
 
     // A key that does not match the certificate, as in the middle of a copy.
     let key = std::fs::read(&store.key).unwrap();

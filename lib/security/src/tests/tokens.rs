@@ -51,7 +51,7 @@ async fn token_permits_its_role_until_revoked() {
     assert!(fixture.warning().await.contains("the client has no certificate"));
 
     learn(&security, &text, Role::Client, ends);
-    assert_eq!(call(&client, &url, GET).await.as_deref(), Ok("anonymous"), "of the connection");
+    assert_eq!(call(&client, &url, GET).await.as_deref(), Ok("anonymous"), "TLS identity");
     let denied = "7: the token does not permit Raft messages; its roles: client";
     assert_eq!(call(&client, &url, "/tinykvpb.TinyKv/Raft").await, Err(denied.to_owned()));
     assert_eq!(fixture.warnings(), ["request not permitted: "]);

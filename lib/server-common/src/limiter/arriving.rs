@@ -160,7 +160,7 @@ struct Deadline {
     period: Duration,
     /// The end of the current period. `None` if the request has never waited.
     timer: Option<Pin<Box<Sleep>>>,
-    /// What has arrived in the current period.
+    /// The bytes received in the current period.
     bytes: usize,
 }
 
@@ -192,8 +192,8 @@ impl Deadline {
     }
 }
 
-/// The requests of a stream. Its service receives complete messages. The memory of a message counts until the service
-/// asks for the next one, or releases it.
+/// The request body of a stream. Its service receives complete messages. A message's memory is charged until the
+/// service asks for the next one, or releases it.
 pub(super) struct Arriving {
     body: Body,
     permit: Arc<Permit>,
@@ -334,7 +334,7 @@ mod tests {
         assert_eq!(call.bytes(), 6);
         let body = Body::new(Full::<Bytes>::from("ab"));
         let rejected = receive_within(SHORT, body, &call, policy(), &FLAT).await;
-        assert_eq!(rejected.expect_err("one too many").code(), tonic::Code::Aborted);
+        assert_eq!(rejected.expect_err("over the limit").code(), tonic::Code::Aborted);
     }
 
     #[tokio::test]
@@ -348,7 +348,7 @@ mod tests {
             .map(|part| Ok::<_, Status>(Frame::data(part)));
         let received =
             receive_within(PERIOD, Body::new(StreamBody::new(frames)), &call, policy(), &FLAT);
-        assert_eq!(received.await.expect_err("it has too many").code(), tonic::Code::Aborted);
+        assert_eq!(received.await.expect_err("too many parts").code(), tonic::Code::Aborted);
         assert!(call.bytes() < 2 << 20, "{} of 15 MiB have arrived", call.bytes());
     }
 
@@ -364,7 +364,7 @@ mod tests {
         idle.frame().await.expect("one frame").expect("it is complete");
         assert!(tokio::time::timeout(10 * SHORT, idle.frame()).await.is_err());
         let mut stalled = stream(&[&[0, 0, 0, 0, 2, 7]]);
-        let ended = stalled.frame().await.expect("it ends").expect_err("as a failure");
+        let ended = stalled.frame().await.expect("it ends").expect_err("a stall is an error");
         assert_eq!(ended.code(), tonic::Code::Cancelled);
     }
 

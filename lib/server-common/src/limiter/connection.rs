@@ -108,7 +108,7 @@ impl Share {
         }
     }
 
-    /// Begins the next period. Returns whether a piece has waited during the whole last one.
+    /// Begins the next period. Returns whether a piece was pending during the whole last period.
     fn begin_period(&self) -> bool {
         let next = self.period.fetch_add(1, Ordering::Relaxed) + 1;
         self.unread[(next + 1) % 3].load(Ordering::Relaxed) > 0
@@ -143,12 +143,12 @@ pub fn peer_layer() -> MapRequestLayer<fn(Request) -> Request> {
     })
 }
 
-/// The limit on connections, and what each address has taken of it.
+/// The limit on connections, and each address's usage of it.
 #[derive(Debug)]
 pub(super) struct ConnectionPool {
     /// Counts the authenticated connections.
     pub(super) pool: Pool,
-    /// Counts all others, until they are closed.
+    /// Counts the unauthenticated connections, until they are closed.
     pub(super) borrowed: Pool,
     unauthenticated: Mutex<Unauthenticated>,
     addresses: Mutex<BTreeMap<IpAddr, AtomicUsize>>,
@@ -284,13 +284,13 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// The permit of a connection, and the reasons to end it.
+/// Holds the permit of a connection, and closes the connection if it is stalled or evicted.
 pub(crate) struct Watchdog {
     pub(crate) share: Arc<Share>,
     pub(crate) permit: ConnectionPermit,
     period: Duration,
     timer: Pin<Box<Sleep>>,
-    /// How much was read since other tasks have run.
+    /// The bytes read since the connection last yielded.
     read: usize,
     /// How much the client has read in this period.
     written: usize,

@@ -58,8 +58,8 @@ pub(super) fn complete(bytes: &[u8]) -> usize {
     end
 }
 
-/// Returns what messages take in memory when they are decoded, in addition to their length. Messages with too many
-/// parts take more than any limit.
+/// Returns the memory that decoded messages need in addition to their length. For messages with too many parts, the
+/// result exceeds any limit.
 pub(super) fn decoded_bytes(mut bytes: &[u8], lists: &Lists) -> usize {
     let mut parts = 0;
     while parts <= PARTS_MAX

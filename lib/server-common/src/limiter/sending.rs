@@ -27,7 +27,7 @@ const PIECE_BYTES: usize = 128 << 10;
 /// A larger response is encoded on a blocking thread, because that would block the runtime for milliseconds.
 const LARGE_BYTES: usize = 1 << 20;
 
-/// What a body returns when it is polled.
+/// The result of polling a body.
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// The body of a response. It holds the permit until the client has received it.
@@ -132,7 +132,7 @@ impl http_body::Body for Sending {
 struct Piece {
     bytes: Bytes,
     permit: Arc<Permit>,
-    /// The period in which the server passed it on.
+    /// The period in which the server handed the piece to the transport.
     waits_since: Option<usize>,
     /// Tells the response that the client has room for the next piece.
     _taken: Option<oneshot::Sender<()>>,

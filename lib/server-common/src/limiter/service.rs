@@ -28,7 +28,7 @@ pub struct CallPolicy {
 /// How an RPC is admitted. The server decides this before it reads the request. The service finds the permit in the
 /// extensions of the request, and acquires there what its response takes in memory.
 ///
-/// The bytes of requests count as they arrive, and a request that stops arriving ends.
+/// Request bytes are charged as they arrive, and a stalled request times out.
 pub enum Admission {
     /// A streaming RPC, whose service receives one message after the other. The memory of a message is released
     /// when the service has received it.

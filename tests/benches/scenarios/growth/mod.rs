@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bench::cluster::{REPORTS, Settings, Wrapper};
+use bench::cluster::{FAST_HEARTBEATS, Settings, Wrapper};
 use bench::drive::{self, Shape};
 use bench::fill::fill;
 use bench::keys::{Values, key};
@@ -39,7 +39,7 @@ const NO_MERGES: &str = "schedule.merge-schedule-limit=0";
 const USUAL: Settings<'static> = Settings { scheduler: &[NO_MERGES], stores: &[], tls: false };
 
 /// Settings with which a cluster starts sooner.
-const QUICK: Settings<'static> = Settings { stores: &REPORTS, ..USUAL };
+const QUICK: Settings<'static> = Settings { stores: &FAST_HEARTBEATS, ..USUAL };
 
 /// The number of regions that get puts.
 const ACTIVE: u64 = 8;

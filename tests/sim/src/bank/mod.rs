@@ -247,7 +247,7 @@ impl Bank {
         let election = self.environment.election;
         let total = election * *self.rng.pick(&[1, 4, 20]).expect("not empty");
         let config = Config {
-            store_attempt: election * 2,
+            store_timeout: election * 2,
             operation_total: total,
             commit_total: total,
             transact_total: total,

@@ -177,7 +177,7 @@ impl TinyKv {
     }
 }
 
-/// What a transaction does before it commits.
+/// The body of a transaction.
 enum Change<'a> {
     /// Writes keys without reading.
     Write { pairs: &'a [(Bytes, Bytes)] },

@@ -20,7 +20,7 @@ pub enum Kind {
     Raw,
 }
 
-/// Returns whether a cluster has a key of either kind. The restore marker does not count.
+/// Returns whether a cluster has a key of either kind, other than the restore marker.
 pub(crate) async fn has_keys(client: &Client) -> Result<bool> {
     has_keys_at(client, client.scheduler().timestamp().await?).await
 }

@@ -193,7 +193,7 @@ fn incomplete(location: &Location) -> Error {
     Error::rejected(what, advice)
 }
 
-/// What a directory contains, as the names of its files show it.
+/// The state of a directory, judged by its file names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     /// A backup with a manifest.

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! An import can be repeated, because writing the same value again changes nothing. If a key occurs several times, its
-//! last line counts.
+//! last line wins.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Read as _};

@@ -26,7 +26,7 @@ pub trait Files: fmt::Debug + Send + Sync {
     /// Creates a directory that only its owner may read. The parent must exist.
     fn create_directory(&self, directory: &Path) -> io::Result<()>;
 
-    /// Returns what is in a directory, in any order.
+    /// Lists a directory, in any order.
     fn list(&self, directory: &Path) -> io::Result<Vec<Entry>>;
 
     /// Returns the length of a file.
@@ -76,7 +76,7 @@ pub trait Lock: Send + Sync {
 pub struct Entry {
     /// The name, without the path.
     pub name: OsString,
-    /// Whether it is a directory. A symbolic link to a directory does not count.
+    /// Whether it is a directory. `false` for a symbolic link to a directory.
     pub is_directory: bool,
 }
 

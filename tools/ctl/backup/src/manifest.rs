@@ -108,7 +108,7 @@ pub struct Base {
     pub directory: String,
     /// Its timestamp. The incremental backup contains the later changes.
     pub timestamp: u64,
-    /// What identifies it, see [`Manifest::id`].
+    /// Its id, see [`Manifest::id`].
     pub id: String,
 }
 

@@ -27,11 +27,11 @@ pub enum Content<'a> {
     /// All keys, as they are now.
     #[default]
     Present,
-    /// The same, and keeps a service safe point there for a later incremental backup.
+    /// Like `Present`, and keeps a service safe point for a later incremental backup.
     FirstOfChain,
     /// All keys, as they were at a timestamp.
     At(Timestamp),
-    /// What has changed since the backup in this directory, which is in the same parent directory as the new one.
+    /// The changes since the backup in this directory, which is a sibling of the new one.
     Since(&'a Path),
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Plan {
     replaced: Option<u64>,
     /// A timestamp that identifies this run.
     run: u64,
-    /// The losses when the run began.
+    /// The counters of recoveries and range deletes when the run began.
     losses: Losses,
     renewal: JoinSet<()>,
 }
@@ -91,7 +91,7 @@ impl Plan {
             let base =
                 find_base(&location.at(path), client.scheduler().cluster_id(), plan.timestamp)?;
             plan.replaced = Some(base.timestamp);
-            match plan.obstacle(&checked.manifest, &checked.missing) {
+            match plan.blocker(&checked.manifest, &checked.missing) {
                 None => plan.since = Some(base),
                 Some(reason) => progress(Report::Notice(format!("this backup is full: {reason}"))),
             }
@@ -118,8 +118,8 @@ impl Plan {
             corrupt.extend(chain::check(&chain::find(location, base)?.location)?.missing);
         }
         let mut plan = Plan::full(client).await?;
-        let obstacle = plan.obstacle(manifest, &corrupt);
-        if obstacle.is_none() || old.is_past {
+        let blocker = plan.blocker(manifest, &corrupt);
+        if blocker.is_none() || old.is_past {
             plan.timestamp = Timestamp::new(manifest.timestamp);
             plan.since.clone_from(&manifest.since);
         }
@@ -131,7 +131,7 @@ impl Plan {
             held => held?,
         }
         ServiceSafePoint::of_run(client, old.owner, plan.oldest()).release().await;
-        let (checkpoint, notice) = if let Some(reason) = obstacle {
+        let (checkpoint, notice) = if let Some(reason) = blocker {
             (plan.checkpoint(), format!("this backup restarts, and is full: {reason}"))
         } else {
             let files = manifest.files.len();
@@ -146,7 +146,7 @@ impl Plan {
     }
 
     /// Returns why this backup cannot build on the files of an earlier one.
-    fn obstacle(&self, earlier: &Manifest, corrupt: &[Corrupt]) -> Option<String> {
+    fn blocker(&self, earlier: &Manifest, corrupt: &[Corrupt]) -> Option<String> {
         if earlier.recovery.is_none() {
             return Some("an older version has written the earlier files".to_owned());
         }

@@ -17,7 +17,7 @@
 //! # Guarantees
 //!
 //! - A backup counts as complete only after it has been read back and verified. Older ones are deleted later.
-//! - A corrupt backup is not used as a base, and does not count as one of those that are kept.
+//! - A corrupt backup is not used as a base, and does not count towards `keep`.
 //! - The base of another backup is never deleted, whatever the name of that backup is.
 //! - Only a directory with such a name is deleted, and only if it contains nothing but a backup of the same cluster.
 //!   Links are not followed.
@@ -289,7 +289,7 @@ impl Series {
         {
             match verifier.check(&self.location.join(&name), kept < VERIFIED_MAX) {
                 Ok(()) => kept += 1,
-                Err(error) => progress(Report::Notice(format!("{name} does not count: {error}"))),
+                Err(error) => progress(Report::Notice(format!("{name} is unusable: {error}"))),
             }
         }
         Ok(old)
@@ -333,7 +333,7 @@ impl Series {
         Ok(unneeded.len())
     }
 
-    /// Returns why a directory neither counts as a backup of a cluster nor may be deleted, or `None` if it is one.
+    /// Returns why a directory is not a backup of this cluster and must not be deleted, or `None` if it is one.
     fn why_left_alone(&self, name: &str, cluster: u64) -> Option<String> {
         let location = self.location.join(name);
         match directory::state(&location) {

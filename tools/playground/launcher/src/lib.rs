@@ -4,7 +4,7 @@
 //! The playground, the benchmarks and the tests start their clusters with this crate:
 //!
 //! ```text
-//! let mut store = Server::store(home, "store1", &scheduler.address, &REPORTS)?;
+//! let mut store = Server::store(home, "store1", &scheduler.address, &FAST_HEARTBEATS)?;
 //! store.start(&mut store.command())?;
 //! while !store.is_serving() { ... }        // the caller waits, and decides how long
 //! store.process = None;                    // kills the process, as a crash would
@@ -21,4 +21,4 @@ mod process;
 mod server;
 
 pub use process::Process;
-pub use server::{REPORTS, Server, address, binary};
+pub use server::{FAST_HEARTBEATS, Server, address, binary};

@@ -9,7 +9,7 @@ use crate::process::Process;
 
 /// Settings of stores that send heartbeats every second instead of every ten. The scheduler then adds replicas to a new
 /// cluster within seconds.
-pub const REPORTS: [&str; 2] =
+pub const FAST_HEARTBEATS: [&str; 2] =
     ["raftstore.region-heartbeat-period=1s", "raftstore.store-heartbeat-period=1s"];
 
 /// Any free port of this machine.
