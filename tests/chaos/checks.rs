@@ -14,7 +14,7 @@ use crate::site::STORES;
 /// Time limit for everything that must happen.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The same for the writes to all regions. It is shorter than the time after which a repair could hide a stuck region.
+/// Time limit for the writes to all regions. It is too short for a repair to hide a stuck region.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
@@ -40,7 +40,7 @@ impl Run {
         tokio::time::sleep(POLL_PERIOD).await;
     }
 
-    /// Lets a fault last.
+    /// Waits while a fault is active.
     pub(crate) async fn let_pass(&mut self, duration: Duration) {
         let end = SystemClock.now() + duration;
         while SystemClock.now() < end {

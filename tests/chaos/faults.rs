@@ -23,7 +23,7 @@ pub(crate) enum Fault {
     /// No fault of its own: checks that the cluster survives what `status` claims.
     Challenge,
     Kill,
-    /// A store is away for so long that its replicas are being replaced.
+    /// A store is down for so long that its replicas are being replaced.
     Outage,
     Terminate,
     Pause,
@@ -42,7 +42,7 @@ pub(crate) enum Fault {
     OldDirectory,
     ClonedDirectory,
     /// Thousands of overlapping range deletes.
-    TrimStorm,
+    RangeDeletes,
     /// A store dies while the regions hibernate.
     KillWhileIdle,
 }
@@ -66,7 +66,7 @@ impl Fault {
         Fault::FullDisk,
         Fault::OldDirectory,
         Fault::ClonedDirectory,
-        Fault::TrimStorm,
+        Fault::RangeDeletes,
         Fault::KillWhileIdle,
     ];
 
@@ -101,7 +101,7 @@ impl Run {
             Fault::AlmostFullDisk => self.fill_disk(victim).await,
             Fault::OldDirectory => self.restore_old_directory(victim).await,
             Fault::ClonedDirectory => self.start_clone(victim).await,
-            Fault::TrimStorm => self.trim_storm().await,
+            Fault::RangeDeletes => self.flood_range_deletes().await,
             Fault::KillWhileIdle => self.kill_while_idle(victim).await,
         }
     }
@@ -209,7 +209,7 @@ impl Run {
         self.site.is_faulty[victim] = false;
     }
 
-    /// No store counts as faulty, so none may hang.
+    /// No store is marked as faulty, so none may hang.
     async fn slow_down_flushes(&mut self) {
         (0..STORES).for_each(|index| self.site.set_disk(index, DiskFault::SlowFlush));
         self.let_pass(Duration::from_secs(15)).await;
@@ -292,7 +292,7 @@ impl Run {
     }
 
     /// The other clients pause, because their writes would flush the memtable that collects the range tombstones.
-    async fn trim_storm(&mut self) {
+    async fn flood_range_deletes(&mut self) {
         const DELETES: u32 = 10_000;
         self.load.set_phase(Phase::Idle);
         let raw = self.site.client.raw();

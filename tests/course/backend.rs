@@ -1,4 +1,4 @@
-//! What a cluster runs on: real threads and disks, or simulated time. The tests know only [`Backend`].
+//! The backend of a cluster: real threads and disks, or simulated time. The tests know only [`Backend`].
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -81,7 +81,7 @@ impl Cluster {
             assert!(self.now() < LIMIT, "A test ends within {LIMIT:?}, but this one still waits.");
         });
         let violations = self.scheduler().violations();
-        assert!(violations.is_empty(), "Reports contradict each other: {}.", violations[0]);
+        assert!(violations.is_empty(), "Heartbeats contradict each other: {}.", violations[0]);
     }
 
     /// Drops the remaining tasks, which would keep the cluster alive.

@@ -4,11 +4,11 @@
 //! minute of faults takes a moment and can be replayed from its seed, and on real threads and disks.
 //! A test and its clients are futures in one thread.
 //!
-//! Stricter than Go TinyKV: scans use log reads, read index and lease reads. Contradictory reports
+//! Stricter than Go TinyKV: scans use log reads, read index and lease reads. Contradictory heartbeats
 //! to the scheduler fail a test. In simulated time, a crash also loses unsynced writes.
 //!
 //! Looser: after an epoch mismatch, a client looks up the region again instead of retrying for five
-//! seconds. A client pauses before it tries the next store, and waits for the report of a new region as
+//! seconds. A client pauses before it tries the next store, and waits for the heartbeat of a new region as
 //! long as for a response. A membership change that begins on an unreliable network gets five more
 //! seconds after the network has healed. The keys of several clients are deleted concurrently.
 

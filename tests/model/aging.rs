@@ -61,7 +61,7 @@ impl Fixture<'_> {
         self.compare().await;
     }
 
-    /// Runs GC while the commit record that decides the outcome of a lock is garbage.
+    /// Runs GC while the commit record of a lock's primary key is garbage.
     async fn collect_primary(&mut self, primary: &'static str, secondary: &'static str) {
         self.abandon(primary, secondary).await;
         self.write_keys(vec![Key::Txn(primary.into())]).await;

@@ -1,4 +1,4 @@
-//! What the cluster must contain. The model knows nothing of logs, epochs or the files of a backup.
+//! The expected content of the cluster. The model knows nothing of logs, epochs or the files of a backup.
 //!
 //! A store stops only when its replicas are up to date. So its disk is a copy of some keys of the model, and of two
 //! copies the later one is newer.

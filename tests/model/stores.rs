@@ -162,7 +162,7 @@ impl Fixture<'_> {
         let running = self.stores_in(State::Running);
         let mut left = members(&region);
         left.retain(|store| survivors.contains(store) && running.contains(store));
-        // Among several survivors, an election could decide about the entry.
+        // Among several survivors, an election could commit or discard the entry.
         let is_alone = left.len() == 1 && !has_majority(&members(&region), survivors);
         let last = is_alone.then(|| left[0]);
         if let Some(store) = last {

@@ -1,6 +1,6 @@
 //! An allocator that counts the allocations of each thread, and uses the allocator of the system.
 
-#![expect(unsafe_code, reason = "an allocator cannot be written without")]
+#![expect(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

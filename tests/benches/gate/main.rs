@@ -66,7 +66,11 @@ fn raft(figures: &mut Figures) {
             let count = allocations::count();
             let bytes = group.run(ENTRIES, batch);
             let count = allocations::count() - count;
-            assert_eq!(bytes, (3 * ENTRIES * ENTRY_BYTES) as u64, "all three applied all of it");
+            assert_eq!(
+                bytes,
+                (3 * ENTRIES * ENTRY_BYTES) as u64,
+                "every node must apply every entry"
+            );
             let name = format!("raft, batches of {batch}, messages {how}");
             let messages = group.traffic().messages - traffic.messages;
             let readys = group.traffic().readys - traffic.readys;

@@ -1,7 +1,7 @@
 //! Checks that the cost of a cluster follows its live data, and not its history.
 //!
-//! Each measurement has a new cluster, and runs alone. Disk and memory are sums of all stores. Under load they go up and
-//! down with compactions, so the scenario compares their means.
+//! Each measurement has a new cluster, and runs alone. Disk and memory are sums of all stores. Under load they
+//! fluctuate with compactions, so the scenario compares their means.
 
 use std::time::Duration;
 

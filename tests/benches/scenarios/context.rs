@@ -1,4 +1,4 @@
-//! What all scenarios share: their settings, their errors, and the start of clusters and loads.
+//! Shared by all scenarios: their settings, their errors, and the start of clusters and loads.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Runs puts for ten minutes. The throughput must not fall while memtables are flushed and files are compacted, and the
-//! memory of the stores must not grow. The first minute does not count, because the store is still empty. Memory goes
+//! memory of the stores must not grow. The first minute is ignored, because the store is still empty. Memory goes
 //! up and down with the memtables, so the scenario compares the peaks of the first and the second half.
 
 use bench::cluster::{FAST_HEARTBEATS, Settings};
@@ -81,7 +81,7 @@ fn last_by_second(figures: &[f64]) -> f64 {
     }
 }
 
-/// Returns the maximum of the second half divided by that of the first half. The first figure does not count.
+/// Returns the maximum of the second half divided by that of the first half. The first figure is ignored.
 fn growth(figures: &[f64]) -> f64 {
     let most = |part: &[f64]| part.iter().copied().fold(0.0, f64::max);
     let (first, second) = figures.split_at(figures.len() / 2);

@@ -1,4 +1,4 @@
-//! Measures the memory of a store after a million puts of a hundred bytes. Most of it are the memtables; the block
+//! Measures the memory of a store after a million puts of a hundred bytes. Memtables use most of it; the block
 //! cache is still empty.
 
 use bench::cluster::{FAST_HEARTBEATS, Settings};

@@ -158,7 +158,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     assert!(rejected.to_string().contains("a restore is unfinished"), "{rejected}");
     client.raw().delete("half").await.unwrap();
 
-    // Files that were completed in another generation of `recover` do not count.
+    // Files that were completed in another generation of `recover` are restored again.
     let mut txn = client.begin().await.unwrap();
     let value = txn.get(mark::KEY).await.unwrap().unwrap();
     let (id, _) = str::from_utf8(&value).unwrap().split_once(' ').unwrap();

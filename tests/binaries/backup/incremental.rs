@@ -104,7 +104,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     }
     for (pairs, manifest) in &saved[1..] {
         assert!(manifest.deleted() > 100, "{}", manifest.deleted());
-        assert!(manifest.pairs() < pairs.len() as u64, "only changes");
+        assert!(manifest.pairs() < pairs.len() as u64, "only changes must be saved");
     }
 
     // Without the service safe point, GC removes the records of the deletes.
@@ -198,9 +198,9 @@ async fn retention_keeps_data_despite_empty_or_corrupt_backups() {
         txn.delete(key).unwrap();
     }
     txn.commit().await.unwrap().settled().await;
-    assert_eq!(save().await.deleted, 0, "a full one");
+    assert_eq!(save().await.deleted, 0, "an empty full backup must delete nothing");
     let empty = save().await;
-    assert_eq!((empty.deleted, empty.manifest.pairs()), (0, 0), "an incremental one");
+    assert_eq!((empty.deleted, empty.manifest.pairs()), (0, 0), "empty incremental backup");
 
     change(&client, 1).await;
     let full = save().await;
@@ -210,12 +210,12 @@ async fn retention_keeps_data_despite_empty_or_corrupt_backups() {
     let intact = fs::read(&file).unwrap();
     fs::write(&file, &intact[1..]).unwrap();
     let full = save().await;
-    assert!(full.manifest.since.is_none(), "the last one lacks a byte");
+    assert!(full.manifest.since.is_none(), "a truncated base must force a full backup");
     let file = full.path.join(full.manifest.files[0].name());
     let mut content = fs::read(&file).unwrap();
     content[9] ^= 1;
     fs::write(&file, content).unwrap();
-    assert!(save().await.manifest.since.is_none(), "the last one has a flipped bit");
+    assert!(save().await.manifest.since.is_none(), "a corrupt base must force a full backup");
 }
 
 #[tokio::test(flavor = "multi_thread")]

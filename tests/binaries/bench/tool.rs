@@ -49,8 +49,8 @@ fn a_benchmark_prints_tables_and_writes_files_that_can_be_compared() {
     assert_eq!(rows.lines().count(), 1 + 2 * 3, "{rows}");
     for row in rows.lines().skip(1) {
         let cells: Vec<&str> = row.split(',').collect();
-        assert!(cells[6].parse::<u64>().unwrap() > 0, "operations finished: {row}");
-        assert_eq!(cells[18..20], ["0", "0"], "and none failed: {row}");
+        assert!(cells[6].parse::<u64>().unwrap() > 0, "no operation finished: {row}");
+        assert_eq!(cells[18..20], ["0", "0"], "operations failed: {row}");
     }
     assert_eq!(std::fs::read_to_string(&html).unwrap().matches("<svg").count(), 4);
 

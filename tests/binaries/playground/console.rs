@@ -54,7 +54,7 @@ impl Playground {
     }
 }
 
-/// Reads events until one of them has a response.
+/// Reads events until `find` matches one.
 fn wait_for<T>(events: &mut impl Iterator<Item = String>, find: impl Fn(&str) -> Option<T>) -> T {
     events.find_map(|event| find(&event)).expect("the events do not end")
 }

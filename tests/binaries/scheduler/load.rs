@@ -89,7 +89,7 @@ impl Load {
         let mut given = std::mem::take(&mut *self.shared.given.lock());
         given.sort_unstable();
         let twice = given.windows(2).find(|pair| pair[1].0 - pair[0].0 < u64::from(COUNT));
-        assert_eq!(twice, None, "{COUNT} at a time");
+        assert_eq!(twice, None, "batches of {COUNT} timestamps must not overlap");
         given.len()
     }
 }

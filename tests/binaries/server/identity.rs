@@ -30,7 +30,7 @@ async fn an_older_copy_is_rejected_until_it_is_recovered() {
     cluster.replace_machine(0);
     fs::rename(copy, &data).unwrap();
 
-    // Neither a restart of the scheduler nor those of the store make the copy acceptable.
+    // The copy stays rejected after restarts of the scheduler and of the store.
     cluster.kill_scheduler();
     cluster.start_scheduler();
     for _ in 0..3 {

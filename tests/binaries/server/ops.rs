@@ -280,7 +280,7 @@ async fn ten_thousand_concurrent_requests_are_served_or_rejected() {
     }
     let resident = node.metric("tinykv_process_resident_bytes");
     assert!(resident < 512e6, "{resident}");
-    until("room again", async || node.metric("tinykv_calls_under_way") < 0.5).await;
+    until("free slots", async || node.metric("tinykv_calls_under_way") < 0.5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -307,8 +307,8 @@ async fn the_memory_of_requests_is_limited() {
             }
         }
     }
-    assert!(rejected < CALLS, "some are done");
-    until("room again", async || node.metric("tinykv_calls_held_bytes") < 0.5).await;
+    assert!(rejected < CALLS, "some requests must succeed");
+    until("free memory", async || node.metric("tinykv_calls_held_bytes") < 0.5).await;
     let mut client = TinyKvClient::new(channel);
     let response = client.raw_put(put("later".to_owned(), Bytes::from_static(b"v"))).await;
     assert_eq!(response.unwrap().into_inner().error, "");
@@ -336,7 +336,7 @@ async fn disconnected_clients_leave_nothing_behind() {
         // One request has its response. The others are at different stages when the connection closes.
         assert!(calls.join_next().await.expect("there are some").expect("no request panics"));
     }
-    until("nothing left of them", async || {
+    until("all permits to be released", async || {
         node.metric("tinykv_engine_kv_snapshots") < 0.5
             && node.metric("tinykv_calls_under_way") < 0.5
             && node.metric("tinykv_process_descriptors") <= before + 1.0

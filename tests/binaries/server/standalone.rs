@@ -115,7 +115,7 @@ async fn acknowledged_writes_survive_a_kill() {
         let expected = (round != 7).then(|| bytes("value"));
         assert_eq!(raw_get(&mut client, &format!("key{round}")).await, expected, "key{round}");
     }
-    assert_eq!(raw_get(&mut client, "empty").await, Some(Bytes::new()), "an empty value is one");
+    assert_eq!(raw_get(&mut client, "empty").await, Some(Bytes::new()), "an empty value exists");
     assert_eq!(raw_get(&mut client, "missing").await, None);
     assert_eq!(kv_get(&mut client, "b", 11).await, Some(bytes("b10")));
     assert_eq!(kv_get(&mut client, "b", 10).await, None);
@@ -205,7 +205,7 @@ async fn every_transactional_rpc_works() {
     };
     assert_eq!(client.kv_batch_rollback(rollback).await.unwrap().into_inner().error, None);
     let late = client.kv_prewrite(prewrite(Op::Put, &["e"], 40)).await.unwrap().into_inner();
-    assert_eq!(late.errors.len(), 1, "it must not come back");
+    assert_eq!(late.errors.len(), 1, "a late prewrite must fail");
 }
 
 #[tokio::test]
@@ -315,7 +315,7 @@ async fn a_failed_disk_stops_the_node_and_loses_nothing() {
             Err(status) => break status,
         }
         acknowledged += 1;
-        assert!(acknowledged < 100, "the limit was reached long ago");
+        assert!(acknowledged < 100, "writes must fail at the file size limit");
     };
     assert!(acknowledged > 10, "{acknowledged}");
     assert!(matches!(failure.code(), Code::Internal | Code::Unavailable), "{failure}");

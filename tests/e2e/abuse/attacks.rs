@@ -77,7 +77,7 @@ impl Attack {
         Attack::EtcdKeys,
     ];
 
-    /// Returns the tolerated slowdown of other clients. Attacks that make the store work also use CPU time, as any busy
+    /// Returns the tolerated slowdown of other clients. Attacks that load the store also use CPU time, as any busy
     /// client does.
     pub(crate) fn slowdown(self) -> f64 {
         match self {

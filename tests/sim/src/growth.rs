@@ -1,7 +1,7 @@
 //! The real scheduler with a large cluster, which loses one of five zones and then grows to twice its first size.
 //!
 //! The stores are a model without Raft or clients. A command takes one tick. Each store sends one snapshot and receives
-//! one at a time, at the default rate. Regions report only their changes.
+//! one at a time, at the default rate. Regions send heartbeats only after changes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -247,14 +247,14 @@ impl Simulation {
         self.phase.moves += 1;
     }
 
-    /// No report is lost, so the scheduler knows each region as it is.
+    /// No heartbeat is lost, so the scheduler knows each region as it is.
     fn region(&self, id: u64) -> RegionInfo {
         RegionInfo::clone(self.core.cluster.regions.get(RegionId::new(id)).expect("no region ends"))
     }
 
     fn report(&mut self, region: RegionInfo) {
         let (_, command) =
-            self.core.region_heartbeat(region, self.now()).expect("no report is stale");
+            self.core.region_heartbeat(region, self.now()).expect("no heartbeat is stale");
         self.commands.extend(command);
     }
 }

@@ -190,7 +190,7 @@ mod tests {
         let mut theirs = 0;
         let mut table = Table::new("ours", "theirs").in_rounds(3);
         table.compare("counting", 1, || ours += 1, || theirs += 1);
-        assert_eq!((ours, theirs), (4, 4), "and once to warm up");
+        assert_eq!((ours, theirs), (4, 4), "three rounds and one warm-up");
         let text = table.to_string();
         assert!(text.starts_with("| | ours, ns | theirs, ns | ours / theirs |"), "{text}");
         assert!(text.contains("| counting |"), "{text}");

@@ -1,6 +1,6 @@
 //! Compares two results: what became faster, and what slower.
 //!
-//! A difference is reported only if the rounds of both results do not overlap: the worst round of the better result must
+//! A difference is reported only if the rounds do not overlap: the worst round of the better result must
 //! still be better than the best round of the other. With fewer than three rounds, there is no verdict.
 
 use std::fmt::Write as _;

@@ -3,7 +3,6 @@
 //! Both are driven in the same way: the leader gets a batch of proposals, and the driver handles the `Ready`s of all
 //! nodes until they have applied the batch. Everything is measured twice: with messages that are moved between the
 //! nodes, and with messages that are encoded and decoded.
-//! node, and with each message encoded, and decoded from the bytes, as on a real wire.
 //!
 //! raft-rs is measured with its defaults, and as it is fastest here (`batch_append`, and messages of up
 //! to a mebibyte). The ratios come from alternating rounds (`test_support::rounds`).
@@ -71,7 +70,7 @@ fn cost(who: &str, group: &mut impl Group, batch: usize) -> String {
     let bytes = group.run(ENTRIES, batch);
     let allocations = allocations::count() - allocations;
     let traffic = group.traffic();
-    assert_eq!(bytes, (3 * ENTRIES * ENTRY_BYTES) as u64, "all three applied all of it");
+    assert_eq!(bytes, (3 * ENTRIES * ENTRY_BYTES) as u64, "every node must apply every entry");
     #[expect(clippy::cast_precision_loss, reason = "counts are small")]
     let each = |count: u64| count as f64 / ENTRIES as f64;
     format!(

@@ -35,7 +35,7 @@ use super::watch::Watch;
 
 const NO_MERGES: &str = "schedule.merge-schedule-limit=0";
 
-/// Settings for the rows in which the period of reports matters.
+/// Settings for the rows in which the heartbeat period matters.
 const USUAL: Settings<'static> = Settings { scheduler: &[NO_MERGES], stores: &[], tls: false };
 
 /// Settings with which a cluster starts sooner.

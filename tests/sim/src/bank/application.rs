@@ -133,8 +133,8 @@ impl Application {
         }
         let mut reads = Vec::new();
         let mut is_guarded = false;
-        for (place, key) in transfer.accounts.iter().enumerate() {
-            let access = mode.access[place.min(1)];
+        for (idx, key) in transfer.accounts.iter().enumerate() {
+            let access = mode.access[idx.min(1)];
             let read = self.read(txn, key, access).await?;
             is_guarded = match access {
                 Access::Get => mode.options.serializable,

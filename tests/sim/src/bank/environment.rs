@@ -36,7 +36,7 @@ use super::transfer::Transfer;
 /// The faults of clients and their requests are this many times rarer in a calm phase.
 const CALM: u64 = 30;
 
-/// What a task belongs to.
+/// The owner of a task.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Owner {
     /// The process of a client. All its tasks end when it crashes.
@@ -72,7 +72,7 @@ pub(super) struct Environment {
     jobs: Jobs,
     /// The factor by which the time of clients is faster.
     speed: u32,
-    is_stormy: Cell<bool>,
+    is_faulty: Cell<bool>,
     stalls: Arc<AtomicU64>,
     pub(super) is_scheduler_down: Cell<bool>,
     /// The number of responses that arrive before one that a test wants to lose.
@@ -103,7 +103,7 @@ impl Environment {
             executor: Executor::default(),
             jobs: Jobs::default(),
             speed,
-            is_stormy: Cell::new(false),
+            is_faulty: Cell::new(false),
             stalls: Arc::default(),
             is_scheduler_down: Cell::new(false),
             responses_until_loss: Cell::new(None),
@@ -147,11 +147,11 @@ impl Environment {
         Link { owner, time: Arc::clone(&self.time), jobs: Arc::clone(&self.jobs) }
     }
 
-    /// Begins a storm or a calm phase.
-    pub(super) fn set_stormy(&self, is_stormy: bool) {
-        self.is_stormy.set(is_stormy);
-        self.stalls.store(if is_stormy { 8 } else { 0 }, Ordering::Relaxed);
-        self.is_scheduler_down.set(is_stormy && self.chance(1, 16));
+    /// Begins a fault phase or a calm phase.
+    pub(super) fn set_faulty(&self, is_faulty: bool) {
+        self.is_faulty.set(is_faulty);
+        self.stalls.store(if is_faulty { 8 } else { 0 }, Ordering::Relaxed);
+        self.is_scheduler_down.set(is_faulty && self.chance(1, 16));
     }
 
     /// Drops all tasks and jobs, which would keep the environment alive.
@@ -253,7 +253,7 @@ impl Environment {
         self.executor.spawn(Owner::Store, async { work.await.unwrap_or_default() });
     }
 
-    /// Ends the waits for locks that time out or are in a deadlock.
+    /// Aborts the lock waiters that have timed out or are deadlocked.
     async fn tick_waits(self: Rc<Self>, store: u64, kv: Arc<Kv>) {
         loop {
             self.time.sleep(WAIT_TICK).await;
@@ -266,20 +266,20 @@ impl Environment {
         }
     }
 
-    /// Returns whether a fault occurs that has this probability in a storm.
+    /// Returns whether a fault occurs that has this probability in a fault phase.
     pub(super) fn fault(&self, numerator: u64, denominator: u64) -> bool {
-        let factor = if self.is_stormy.get() { 1 } else { CALM };
+        let factor = if self.is_faulty.get() { 1 } else { CALM };
         !self.is_healed.get() && self.chance(numerator, denominator * factor)
     }
 
     /// Returns the delay of a message.
     pub(super) fn delay(&self) -> Duration {
         let calm = Duration::from_millis(2) * self.speed;
-        let most = if self.is_stormy.get() { self.election / 5 } else { calm };
+        let most = if self.is_faulty.get() { self.election / 5 } else { calm };
         random_duration(&mut self.rng.borrow_mut(), most)
     }
 
-    /// Returns the delay of something that is late.
+    /// Returns the delay of a late message.
     pub(super) fn long_delay(&self) -> Duration {
         random_duration(&mut self.rng.borrow_mut(), self.election * 8)
     }

@@ -4,8 +4,8 @@
 //! for a few elections at most, so the safe point overtakes running transactions. Some stores never
 //! get the safe point from the scheduler, and learn it only from logs and snapshots.
 //!
-//! The primary key of some transfers is a *receipt*, a new key behind all accounts. Range deletes
-//! remove the receipts, and with them the records that decide about the locks on accounts.
+//! The primary key of some transfers is a *receipt*, a new key after all accounts. Range deletes
+//! remove the receipts, and with them the commit records that decide the locks on accounts.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -186,7 +186,7 @@ impl Environment {
         }
     }
 
-    /// Sends a request to the region of a key. Returns the response, and the first key behind the region.
+    /// Sends a request to the region of a key. Returns the response, and the first key after the region.
     async fn ask<R: Clone, T: 'static, F: Future<Output = storage::Result<T>> + 'static>(
         self: &Rc<Self>,
         key: Bytes,

@@ -13,9 +13,8 @@
 //! The client library and the handlers are the production code. Applications mix all modes of transactions on the same
 //! accounts. They are futures in one thread. One that crashes is dropped at any point, and its requests continue.
 //!
-//! Calm phases alternate with *storms*, in which the nemesis injects faults. A calm phase has short delays and no
-//! faults of stores, so the next storm hits many running transactions. Regions change, and garbage is collected, in
-//! both.
+//! Calm phases alternate with fault phases, in which the nemesis injects faults. A calm phase has short delays and no
+//! store faults, so the next fault phase hits many running transactions. Regions change, and GC runs, in both.
 //!
 //! At the end, all faults are repaired, all clients finish, and the remaining locks are resolved. A
 //! final audit reads all accounts. Then the simulation compares the records on the disks with the
@@ -72,14 +71,14 @@ pub use self::counts::Counts;
 /// The maximum number of accounts. A transaction uses up to four.
 const ACCOUNTS_MAX: usize = 16;
 
-/// The number of storms, each after a calm phase.
-const STORMS: u32 = 8;
+/// The number of fault phases, each after a calm phase.
+const FAULT_PHASES: u32 = 8;
 
 /// A phase ends after this many commits, or at its time limit.
 const PHASE_COMMITS: usize = 80;
 
-/// One in this many events is followed by the checks of its store, in a calm phase and in a storm. These checks read
-/// whole regions. The rules of transactions are checked for every read and every record.
+/// A store is checked after one in this many events, in a calm phase and in a fault phase. These checks read whole
+/// regions. The rules of transactions are checked for every read and every record.
 const CHECK_PERIODS: [u64; 2] = [61, 7];
 
 /// The maximum number of election timeouts for each step of the final phase.
@@ -170,14 +169,14 @@ impl Bank {
         if self.rng.chance(7, 8) {
             self.environment.begin_request(Rc::clone(&self.environment).remove_repeatedly());
         }
-        let length = self.simulation.params.length / STORMS;
-        for _ in 0..STORMS {
+        let length = self.simulation.params.length / FAULT_PHASES;
+        for _ in 0..FAULT_PHASES {
             self.simulation.begin_calm()?;
             self.phase(false, length * 4)?;
-            self.simulation.begin_storm()?;
+            self.simulation.begin_faults()?;
             self.phase(true, length / 2)?;
         }
-        self.environment.set_stormy(false);
+        self.environment.set_faulty(false);
         // Meanwhile the clients do nothing, as if all of them were slow.
         self.simulation.recover()?;
         self.environment.is_healed.set(true);
@@ -190,9 +189,9 @@ impl Bank {
         self.verify()
     }
 
-    fn phase(&mut self, is_stormy: bool, limit: Duration) -> Verdict {
-        self.environment.set_stormy(is_stormy);
-        self.simulation.check_period = CHECK_PERIODS[usize::from(is_stormy)];
+    fn phase(&mut self, is_faulty: bool, limit: Duration) -> Verdict {
+        self.environment.set_faulty(is_faulty);
+        self.simulation.check_period = CHECK_PERIODS[usize::from(is_faulty)];
         let end = self.simulation.cluster.now() + limit;
         let enough = self.archive.committed() + PHASE_COMMITS;
         while self.simulation.cluster.now() < end && self.archive.committed() < enough {

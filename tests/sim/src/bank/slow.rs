@@ -1,4 +1,4 @@
-//! A storage whose thread sometimes stops. Between the snapshot of a command and its write,
+//! A storage whose thread sometimes stalls. Between the snapshot of a command and its write,
 //! anything may happen to the region.
 
 use std::sync::Arc;
@@ -17,9 +17,9 @@ pub(super) struct SlowStorage {
     pub(super) inner: Replicated,
     pub(super) time: Arc<Time>,
     pub(super) rng: Mutex<Rng>,
-    /// The percentage of calls that stop.
+    /// The percentage of calls that stall.
     pub(super) stalls: Arc<AtomicU64>,
-    /// The maximum duration of a stop.
+    /// The maximum duration of a stall.
     pub(super) most: Duration,
 }
 

@@ -43,7 +43,7 @@ impl Bank {
     fn until(&mut self, mut is_done: impl FnMut(&Bank) -> bool) {
         let end = self.now() + 120 * SECOND;
         while !is_done(self) {
-            assert!(self.now() < end, "the wait does not end");
+            assert!(self.now() < end, "timed out");
             self.step().unwrap();
         }
     }

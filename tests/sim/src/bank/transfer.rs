@@ -57,10 +57,10 @@ impl Transfer {
         let (written, guarded) = reads.split_at(reads.len() - usize::from(self.guards_last));
         let mut balances: Vec<_> =
             written.iter().map(|read| balance(read.value.as_ref())).collect();
-        for place in 1..balances.len() {
+        for idx in 1..balances.len() {
             let amount = self.amount.min(balances[0]);
             balances[0] -= amount;
-            balances[place] += amount;
+            balances[idx] += amount;
         }
         let accounts = written.iter().zip(balances).map(|(read, balance)| match balance {
             INITIAL => Mutation::Delete(read.key.clone()),

@@ -5,8 +5,8 @@ use super::scope::Limits;
 /// A possible next event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Step {
-    /// The place of the machine on which the event occurs.
-    pub(crate) place: u8,
+    /// The index of the machine on which the event occurs.
+    pub(crate) idx: u8,
     pub(crate) event: Event,
     /// Whether the power fails during the event, after the first messages have left and before the
     /// write.

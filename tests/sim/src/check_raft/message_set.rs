@@ -12,12 +12,12 @@ pub(crate) struct MessageSet([u64; WORDS]);
 
 impl MessageSet {
     pub(crate) fn insert(&mut self, message_id: u32) {
-        let (word, bit) = place(message_id);
+        let (word, bit) = idx(message_id);
         self.0[word] |= bit;
     }
 
     pub(crate) fn remove(&mut self, message_id: u32) {
-        let (word, bit) = place(message_id);
+        let (word, bit) = idx(message_id);
         self.0[word] &= !bit;
     }
 
@@ -32,17 +32,17 @@ impl MessageSet {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = u32> + use<> {
-        self.0.into_iter().zip(0..).flat_map(|(mut word, place)| {
+        self.0.into_iter().zip(0..).flat_map(|(mut word, idx)| {
             std::iter::from_fn(move || {
                 let bit = (word != 0).then(|| word.trailing_zeros())?;
                 word &= word - 1;
-                Some(64 * place + bit)
+                Some(64 * idx + bit)
             })
         })
     }
 }
 
-fn place(message_id: u32) -> (usize, u64) {
+fn idx(message_id: u32) -> (usize, u64) {
     (message_id as usize / 64, 1 << (message_id % 64))
 }
 

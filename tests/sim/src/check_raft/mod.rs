@@ -3,8 +3,8 @@
 //! ```text
 //!   Start ──► a state ──► all states after one step ──► all states after two steps ──► ...
 //!                 │
-//!                 ├─ Situation      the machines, and what they have observed of each other
-//!                 └─ Possibilities  messages in transit, and how often other events may still occur
+//!                 ├─ ClusterState   the machines, and what they have observed of each other
+//!                 └─ EnabledEvents  messages in transit, and how often other events may still occur
 //! ```
 //!
 //! A *step* is one event on one machine: a message arrives, a node campaigns, a leader receives a

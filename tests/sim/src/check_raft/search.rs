@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::event::Step;
 use super::scope::Scope;
-use super::state::{Possibilities, Situation, State};
+use super::state::{ClusterState, EnabledEvents, State};
 use super::state_space::StateSpace;
 use super::table::Map;
 use crate::raft::Violation;
@@ -59,14 +59,14 @@ struct Origin {
 /// observe.
 #[derive(Default)]
 struct Known {
-    possible: Map<Situation, Vec<Possibilities>>,
+    enabled: Map<ClusterState, Vec<EnabledEvents>>,
 }
 
 impl Known {
     /// Returns whether `state` is redundant.
     fn includes(&self, state: &State) -> bool {
-        let known = self.possible.get(&state.situation);
-        known.is_some_and(|known| known.iter().any(|known| known.include(&state.possible)))
+        let known = self.enabled.get(&state.cluster);
+        known.is_some_and(|known| known.iter().any(|known| known.include(&state.enabled)))
     }
 
     /// Adds `state`. Returns `false` if it is redundant.
@@ -74,15 +74,15 @@ impl Known {
         if self.includes(state) {
             return false;
         }
-        let known = self.possible.entry(state.situation).or_default();
-        known.retain(|known| !state.possible.include(known));
-        known.push(state.possible);
+        let known = self.enabled.entry(state.cluster).or_default();
+        known.retain(|known| !state.enabled.include(known));
+        known.push(state.enabled);
         true
     }
 
     /// Returns whether `state` has not become redundant since it was added.
     fn has(&self, state: &State) -> bool {
-        self.possible.get(&state.situation).is_some_and(|known| known.contains(&state.possible))
+        self.enabled.get(&state.cluster).is_some_and(|known| known.contains(&state.enabled))
     }
 }
 
@@ -106,9 +106,9 @@ pub fn search(
     let mut depth = 0;
     while !level.is_empty() {
         let mut next_level = Vec::new();
-        for (place, (from, state)) in level.iter().enumerate() {
+        for (idx, (from, state)) in level.iter().enumerate() {
             let is_enough = origins.len() >= states_max || space.is_full();
-            if is_enough || (place % 1024 == 0 && is_over()) {
+            if is_enough || (idx % 1024 == 0 && is_over()) {
                 return Ok(Report { states: origins.len() + 1, depth, is_complete: false });
             }
             space.steps(state, &mut steps);
@@ -118,7 +118,7 @@ pub fn search(
                     let Some(mut next) = next.filter(|next| !known.includes(next)) else {
                         return Ok(None);
                     };
-                    space.respond(&mut next, state, step.place, &mut responses)?;
+                    space.respond(&mut next, state, step.idx, &mut responses)?;
                     Ok(Some(next))
                 });
                 match next {
@@ -146,7 +146,7 @@ pub fn search(
 fn path(origins: &[Origin], last: &Origin) -> Vec<Step> {
     let mut steps = vec![last.step];
     let mut state = last.from as usize;
-    while let Some(origin) = state.checked_sub(1).map(|place| &origins[place]) {
+    while let Some(origin) = state.checked_sub(1).map(|idx| &origins[idx]) {
         steps.push(origin.step);
         state = origin.from as usize;
     }

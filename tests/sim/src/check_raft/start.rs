@@ -12,7 +12,7 @@ use super::history::History;
 use super::machine::Machine;
 use super::message_set::MessageSet;
 use super::scope::{FOUNDERS, Scope, Start};
-use super::state::{MACHINES_MAX, Possibilities, Situation, State};
+use super::state::{ClusterState, EnabledEvents, MACHINES_MAX, State};
 use super::state_space::StateSpace;
 
 impl StateSpace {
@@ -22,15 +22,15 @@ impl StateSpace {
         let members = Members::of(1..=FOUNDERS);
         let initial = MachineState { index: FIRST_INDEX, members, ..MachineState::default() };
         let mut machines = [0; MACHINES_MAX];
-        for (place, id) in (1..=scope.machines).enumerate() {
-            machines[place] = space.machines.number(Machine::first(id.into(), initial, scope)?);
+        for (idx, id) in (1..=scope.machines).enumerate() {
+            machines[idx] = space.machines.number(Machine::first(id.into(), initial, scope)?);
         }
         let mut history = History::default();
         history.committed.start(Position { term: FIRST_TERM, index: FIRST_INDEX });
         let history = space.histories.number(history);
-        let situation = Situation { machines, history, changes: 0 };
-        let possible = Possibilities { left: scope.limits, in_transit: MessageSet::default() };
-        let mut state = State { situation, possible };
+        let cluster = ClusterState { machines, history, changes: 0 };
+        let enabled = EnabledEvents { left: scope.limits, in_transit: MessageSet::default() };
+        let mut state = State { cluster, enabled };
         space.first = machines[0];
         match scope.start {
             Start::Fresh => {}
@@ -46,12 +46,12 @@ impl StateSpace {
                 space.apply_event(&mut state, 0, Event::Apply)?;
             }
         }
-        state.possible.left = scope.limits;
-        let present = &state.situation.machines[..usize::from(scope.machines)];
+        state.enabled.left = scope.limits;
+        let present = &state.cluster.machines[..usize::from(scope.machines)];
         let terms = present.iter().map(|machine| space.machines.get(*machine).disk_term());
         space.last_term = terms.max().unwrap_or_default() + scope.terms;
         let mut unchanged = state;
-        unchanged.possible.in_transit = MessageSet::default();
+        unchanged.enabled.in_transit = MessageSet::default();
         space.respond(&mut state, &unchanged, 0, &mut Vec::new())?;
         Ok((space, state))
     }
@@ -60,50 +60,50 @@ impl StateSpace {
     fn lead(&mut self, state: &mut State) -> Verdict {
         self.apply_event(state, 0, Event::Campaign)?;
         self.exchange(state, 0, |_| true, |_| false)?;
-        state.possible.in_transit = MessageSet::default();
+        state.enabled.in_transit = MessageSet::default();
         Ok(())
     }
 
-    /// Elects the node at `place` with the vote of node 3. The node crashes before any other node
+    /// Elects the node at `idx` with the vote of node 3. The node crashes before any other node
     /// learns of it.
-    fn elect_and_crash(&mut self, state: &mut State, place: u8) -> Verdict {
-        let id = NodeId::from(place) + 1;
+    fn elect_and_crash(&mut self, state: &mut State, idx: u8) -> Verdict {
+        let id = NodeId::from(idx) + 1;
         let is_leader = |machine: &Machine| machine.node.raft().is_leader();
-        while !is_leader(self.machines.get(state.situation.machines[usize::from(place)])) {
-            self.apply_event(state, place, Event::Campaign)?;
+        while !is_leader(self.machines.get(state.cluster.machines[usize::from(idx)])) {
+            self.apply_event(state, idx, Event::Campaign)?;
             let is_between =
                 |message: &Message| [(id, 3), (3, id)].contains(&(message.from, message.to));
-            self.exchange(state, place, is_between, is_leader)?;
+            self.exchange(state, idx, is_between, is_leader)?;
         }
-        state.possible.left.crashes = 1;
-        self.apply_event(state, place, Event::Crash)?;
-        state.possible.in_transit = MessageSet::default();
+        state.enabled.left.crashes = 1;
+        self.apply_event(state, idx, Event::Crash)?;
+        state.enabled.in_transit = MessageSet::default();
         Ok(())
     }
 
-    fn apply_event(&mut self, state: &mut State, place: u8, event: Event) -> Verdict {
-        let step = Step { place, event, is_cut_short: false };
+    fn apply_event(&mut self, state: &mut State, idx: u8, event: Event) -> Verdict {
+        let step = Step { idx, event, is_cut_short: false };
         *state = self.after(state, step)?.unwrap_or(*state);
         Ok(())
     }
 
     /// Delivers the messages for which `passes` returns true, until nothing changes any more, or
-    /// until `is_ready` returns true for the machine at `place`.
+    /// until `is_ready` returns true for the machine at `idx`.
     fn exchange(
         &mut self,
         state: &mut State,
-        place: u8,
+        idx: u8,
         passes: impl Fn(&Message) -> bool,
         is_ready: impl Fn(&Machine) -> bool,
     ) -> Verdict {
         loop {
             let before = *state;
-            for message_id in before.possible.in_transit.iter() {
+            for message_id in before.enabled.in_transit.iter() {
                 if passes(self.messages.get(message_id)) {
                     let arrives = self.arrives(message_id);
                     *state = self.after(state, arrives)?.unwrap_or(*state);
                 }
-                let machine = state.situation.machines[usize::from(place)];
+                let machine = state.cluster.machines[usize::from(idx)];
                 if is_ready(self.machines.get(machine)) {
                     return Ok(());
                 }

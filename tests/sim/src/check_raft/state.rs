@@ -10,13 +10,13 @@ pub(crate) const MACHINES_MAX: usize = 4;
 /// the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct State {
-    pub(crate) situation: Situation,
-    pub(crate) possible: Possibilities,
+    pub(crate) cluster: ClusterState,
+    pub(crate) enabled: EnabledEvents,
 }
 
 /// The state of the machines, and their history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Situation {
+pub(crate) struct ClusterState {
     pub(crate) machines: [u32; MACHINES_MAX],
     pub(crate) history: u32,
     /// The number of membership changes that were proposed.
@@ -25,15 +25,15 @@ pub(crate) struct Situation {
 
 /// The events that may still occur.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Possibilities {
+pub(crate) struct EnabledEvents {
     pub(crate) left: Limits,
     /// The messages that were sent and can still have an effect.
     pub(crate) in_transit: MessageSet,
 }
 
-impl Possibilities {
+impl EnabledEvents {
     /// Returns whether all events that `other` allows are allowed here as well.
-    pub(crate) fn include(&self, other: &Possibilities) -> bool {
+    pub(crate) fn include(&self, other: &EnabledEvents) -> bool {
         self.left.include(other.left) && self.in_transit.includes(&other.in_transit)
     }
 }

@@ -17,7 +17,7 @@ use super::history::History;
 use super::machine::{Effect, Machine};
 use super::message_set::{MESSAGES_MAX, MessageSet};
 use super::scope::Scope;
-use super::state::{Situation, State};
+use super::state::{ClusterState, State};
 use super::table::{Map, Table};
 
 /// The effect of an event on a machine.
@@ -71,33 +71,33 @@ impl StateSpace {
     }
 
     pub(crate) fn arrives(&self, message_id: u32) -> Step {
-        let place = u8::try_from(self.messages.get(message_id).to - 1).expect("nodes are few");
-        Step { place, event: Event::Arrives(message_id), is_cut_short: false }
+        let idx = u8::try_from(self.messages.get(message_id).to - 1).expect("nodes are few");
+        Step { idx, event: Event::Arrives(message_id), is_cut_short: false }
     }
 
     /// Returns all possible next steps in `state`.
     pub(crate) fn steps(&self, state: &State, steps: &mut Vec<Step>) {
-        let State { situation, possible } = state;
+        let State { cluster, enabled } = state;
         steps.clear();
-        steps.extend(possible.in_transit.iter().map(|message_id| self.arrives(message_id)));
-        for place in 0..self.scope.machines {
-            let machine = self.machines.get(situation.machines[usize::from(place)]);
+        steps.extend(enabled.in_transit.iter().map(|message_id| self.arrives(message_id)));
+        for idx in 0..self.scope.machines {
+            let machine = self.machines.get(cluster.machines[usize::from(idx)]);
             let raft = machine.node.raft();
             let mut may = |holds: bool, event: Event| {
-                let mut left = possible.left;
+                let mut left = enabled.left;
                 if holds && left.take(event) {
-                    steps.push(Step { place, event, is_cut_short: false });
+                    steps.push(Step { idx, event, is_cut_short: false });
                 }
             };
             // All nodes are equal in the beginning, so it is sufficient that node 1 campaigns
             // first.
-            let has_begun = place == 0 || situation.machines[0] != self.first;
+            let has_begun = idx == 0 || cluster.machines[0] != self.first;
             let is_leader = raft.is_leader();
             let may_campaign = !is_leader && raft.term() < self.last_term && has_begun;
             may(may_campaign, Event::Campaign);
             may(is_leader, Event::Command);
-            let has_change = usize::from(situation.changes) < self.scope.changes.len();
-            may(is_leader && has_change, Event::Change(situation.changes));
+            let has_change = usize::from(cluster.changes) < self.scope.changes.len();
+            may(is_leader && has_change, Event::Change(cluster.changes));
             (1..=self.scope.machines)
                 .for_each(|transferee| may(is_leader, Event::Transfer(transferee)));
             may(is_leader, Event::Beat);
@@ -107,7 +107,7 @@ impl StateSpace {
             may(true, Event::Crash);
         }
         // With asynchronous writes, any crash loses the writes in progress.
-        if possible.left.crashes > 0 && !self.scope.async_persist {
+        if enabled.left.crashes > 0 && !self.scope.async_persist {
             for whole in 0..steps.len() {
                 if steps[whole].event != Event::Crash {
                     steps.push(Step { is_cut_short: true, ..steps[whole] });
@@ -118,30 +118,30 @@ impl StateSpace {
 
     /// Returns the state after `step`, or `None` if the step changes nothing.
     pub(crate) fn after(&mut self, state: &State, step: Step) -> Verdict<Option<State>> {
-        let place = usize::from(step.place);
-        let machine = state.situation.machines[place];
+        let idx = usize::from(step.idx);
+        let machine = state.cluster.machines[idx];
         let number = match self.known_outcomes.get(&(machine, step)) {
             Some(number) => *number,
             None => self.compute_outcome(machine, step)?,
         };
         let Some(outcome) = &self.outcomes[number as usize] else { return Ok(None) };
-        let State { mut situation, mut possible } = *state;
-        situation.machines[place] = outcome.machine;
-        situation.changes += u8::from(matches!(step.event, Event::Change(_)));
-        possible.left.take(step.event);
-        possible.left.crashes -= u8::from(step.is_cut_short);
-        outcome.sent.iter().for_each(|message_id| possible.in_transit.insert(*message_id));
+        let State { mut cluster, mut enabled } = *state;
+        cluster.machines[idx] = outcome.machine;
+        cluster.changes += u8::from(matches!(step.event, Event::Change(_)));
+        enabled.left.take(step.event);
+        enabled.left.crashes -= u8::from(step.is_cut_short);
+        outcome.sent.iter().for_each(|message_id| enabled.in_transit.insert(*message_id));
         if outcome.is_later || !outcome.sent.is_empty() {
-            self.remove_obsolete(&situation, &mut possible.in_transit);
+            self.remove_obsolete(&cluster, &mut enabled.in_transit);
         }
         if let Some(Observation { node, commit_before, is_new_leader }) =
             outcome.observation.as_deref()
         {
-            let key = (situation.history, number);
-            situation.history = if let Some(known) = self.known_histories.get(&key) {
+            let key = (cluster.history, number);
+            cluster.history = if let Some(known) = self.known_histories.get(&key) {
                 *known
             } else {
-                let history = self.histories.get(situation.history);
+                let history = self.histories.get(cluster.history);
                 let history = history.after(node, *commit_before, *is_new_leader)?;
                 let history = self.histories.number(history);
                 self.known_histories.insert(key, history);
@@ -149,37 +149,37 @@ impl StateSpace {
             };
         }
         if outcome.is_settled {
-            self.check_quorums(&situation, outcome.machine)?;
+            self.check_quorums(&cluster, outcome.machine)?;
         }
         if self.scope.has_leases {
-            self.check_leases(&situation)?;
+            self.check_leases(&cluster)?;
         }
-        let next = State { situation, possible };
+        let next = State { cluster, enabled };
         Ok((next != *state).then_some(next))
     }
 
     /// Delivers all messages that only cause a response and do not change their receiver. This
     /// prevents no other event, so the search need not try the states without it. The same was
-    /// already done in `before`, from which `state` follows by an event at `place`. Records the
+    /// already done in `before`, from which `state` follows by an event at `idx`. Records the
     /// steps.
     pub(crate) fn respond(
         &mut self,
         state: &mut State,
         before: &State,
-        place: u8,
+        idx: u8,
         steps: &mut Vec<Step>,
     ) -> Verdict {
         steps.clear();
-        let new = state.possible.in_transit.without(&before.possible.in_transit);
+        let new = state.enabled.in_transit.without(&before.enabled.in_transit);
         let mut waiting: Vec<Step> =
             new.iter().map(|message_id| self.arrives(message_id)).collect();
-        let old = before.possible.in_transit.iter().map(|message_id| self.arrives(message_id));
-        waiting.extend(old.filter(|arrives| arrives.place == place));
+        let old = before.enabled.in_transit.iter().map(|message_id| self.arrives(message_id));
+        waiting.extend(old.filter(|arrives| arrives.idx == idx));
         while let Some(arrives) = waiting.pop() {
             steps.push(arrives);
             match self.after(state, arrives)? {
-                Some(next) if next.situation == state.situation => {
-                    let new = next.possible.in_transit.without(&state.possible.in_transit);
+                Some(next) if next.cluster == state.cluster => {
+                    let new = next.enabled.in_transit.without(&state.enabled.in_transit);
                     waiting.extend(new.iter().map(|message_id| self.arrives(message_id)));
                     *state = next;
                 }
@@ -216,17 +216,17 @@ impl StateSpace {
         } else {
             None
         };
-        let place = u32::try_from(self.outcomes.len()).expect("fewer than fit into memory");
+        let idx = u32::try_from(self.outcomes.len()).expect("ids fit a u32");
         self.outcomes.push(outcome.filter(|o| o.machine != number || !o.sent.is_empty()));
-        self.known_outcomes.insert((number, step), place);
-        Ok(place)
+        self.known_outcomes.insert((number, step), idx);
+        Ok(idx)
     }
 
     /// Removes the messages that can no longer have an effect.
-    fn remove_obsolete(&self, situation: &Situation, in_transit: &mut MessageSet) {
+    fn remove_obsolete(&self, cluster: &ClusterState, in_transit: &mut MessageSet) {
         for message_id in in_transit.iter() {
             let message = self.messages.get(message_id);
-            let receiver = self.machines.get(situation.machines[slot(message.to)]);
+            let receiver = self.machines.get(cluster.machines[slot(message.to)]);
             if is_over(message, receiver.disk_term()) {
                 in_transit.remove(message_id);
             }
@@ -234,19 +234,19 @@ impl StateSpace {
     }
 
     /// Checks the quorums of a state machine that has applied everything up to its commit index.
-    fn check_quorums(&self, situation: &Situation, machine: u32) -> Verdict {
+    fn check_quorums(&self, cluster: &ClusterState, machine: u32) -> Verdict {
         let machine = self.machines.get(machine);
-        let history = self.histories.get(situation.history);
+        let history = self.histories.get(cluster.history);
         let Some(committed) = history.committed.at(machine.state.index) else { return Ok(()) };
         quorum_holds::check(machine.id(), committed, machine.state.voters(), |id| {
-            self.machines.get(situation.machines[slot(id)]).node.storage().holds(committed)
+            self.machines.get(cluster.machines[slot(id)]).node.storage().holds(committed)
         })
     }
 
     /// Checks the leases. The model has no time, so a lease ends only when its leader gives it up.
-    fn check_leases(&self, situation: &Situation) -> Verdict {
-        let last_term = self.histories.get(situation.history).elections.last_term();
-        for machine in &situation.machines[..usize::from(self.scope.machines)] {
+    fn check_leases(&self, cluster: &ClusterState) -> Verdict {
+        let last_term = self.histories.get(cluster.history).elections.last_term();
+        for machine in &cluster.machines[..usize::from(self.scope.machines)] {
             let machine = self.machines.get(*machine);
             if let Some(lease) = machine.lease {
                 lease::check(machine.id(), &DriverLease { term: lease.term, sent: 0 }, last_term)?;

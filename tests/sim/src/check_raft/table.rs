@@ -22,7 +22,7 @@ impl<T: Debug> Table<T> {
 
     /// Returns the number of `item`, and adds the item if it is new.
     pub(crate) fn number(&mut self, item: T) -> u32 {
-        let next = u32::try_from(self.items.len()).expect("fewer than fit into memory");
+        let next = u32::try_from(self.items.len()).expect("ids fit a u32");
         let number = *self.numbers.entry(digest(&item)).or_insert(next);
         if number == next {
             self.items.push(item);
@@ -53,11 +53,11 @@ const IGNORED: [&str; 7] = [
 
 /// Returns a hash of the debug output of `item`, without the [`IGNORED`] fields.
 ///
-/// A new field of a node therefore counts, unless it is added to [`IGNORED`]. A field that counts
-/// without need costs time. A field that is ignored by mistake would hide runs.
+/// A new field of a node is therefore hashed, unless it is added to [`IGNORED`]. A needlessly hashed
+/// field costs time. A field that is ignored by mistake would hide runs.
 fn digest(item: &impl Debug) -> u64 {
     let mut digest = Digest { hash: Mixer::default(), is_ignored: false };
-    write!(digest, "{item:?}").expect("a hash takes everything");
+    write!(digest, "{item:?}").expect("hashing cannot fail");
     digest.hash.finish()
 }
 

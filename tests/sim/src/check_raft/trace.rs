@@ -15,9 +15,9 @@ impl StateSpace {
             // The last step has violated a property, so it leads to no state.
             let Ok(Some(next)) = self.after(&state, *step) else { break };
             let before = std::mem::replace(&mut state, next);
-            let machine = state.situation.machines[usize::from(step.place)];
+            let machine = state.cluster.machines[usize::from(step.idx)];
             trace.push(format!("    {}", self.machines.get(machine).node.status()));
-            let is_well = self.respond(&mut state, &before, step.place, &mut responses).is_ok();
+            let is_well = self.respond(&mut state, &before, step.idx, &mut responses).is_ok();
             trace.extend(
                 responses.iter().map(|step| {
                     format!("  {}, and responds immediately", self.describe_step(*step))
@@ -48,6 +48,6 @@ impl StateSpace {
             Event::Crash => "crashes and restarts".into(),
         };
         let end = if step.is_cut_short { ", and crashes before the write" } else { "" };
-        format!("node {} {what}{end}", step.place + 1)
+        format!("node {} {what}{end}", step.idx + 1)
     }
 }

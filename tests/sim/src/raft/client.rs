@@ -22,19 +22,19 @@ impl Simulation {
     pub(crate) fn propose(&mut self) -> Verdict {
         let anywhere = self.rng.chance(1, 16);
         let wanted = |machine: &Machine| machine.is_up() && (anywhere || machine.leads());
-        let Some(place) = self.some_machine(wanted) else { return self.deliver() };
-        self.propose_at(place).map(|_| ())
+        let Some(idx) = self.some_machine(wanted) else { return self.deliver() };
+        self.propose_at(idx).map(|_| ())
     }
 
     /// Proposes a command at a machine, and returns whether the node has accepted it.
-    pub(crate) fn propose_at(&mut self, place: usize) -> Verdict<bool> {
-        self.finish_if_busy(place)?;
+    pub(crate) fn propose_at(&mut self, idx: usize) -> Verdict<bool> {
+        self.finish_if_busy(idx)?;
         let name = self.new_id();
         let weight = self.below(64);
-        let position = self.call(place, |node| node.propose(command(name, weight)))?;
-        self.trace.event(name, || format!("node {}: propose {name} at {position:?}", place + 1));
-        self.machines[place].proposals.extend(position);
-        self.after_input(place)?;
+        let position = self.call(idx, |node| node.propose(command(name, weight)))?;
+        self.trace.event(name, || format!("node {}: propose {name} at {position:?}", idx + 1));
+        self.machines[idx].proposals.extend(position);
+        self.after_input(idx)?;
         Ok(position.is_some())
     }
 
@@ -46,17 +46,17 @@ impl Simulation {
                 && machine.pending_reads.len() < READS_MAX
                 && (anywhere || machine.leads())
         };
-        let Some(place) = self.some_machine(wanted) else { return self.deliver() };
-        self.finish_if_busy(place)?;
+        let Some(idx) = self.some_machine(wanted) else { return self.deliver() };
+        self.finish_if_busy(idx)?;
         let name = self.new_id();
         let floor = self.checks.client.begin();
         let context = name.to_be_bytes().to_vec();
-        let taken = self.call(place, |node| node.read_index(context))?;
-        self.trace.event(name, || format!("node {}: read {name} from {floor}", place + 1));
+        let taken = self.call(idx, |node| node.read_index(context))?;
+        self.trace.event(name, || format!("node {}: read {name} from {floor}", idx + 1));
         if taken.is_some() {
-            self.machines[place].pending_reads.push(PendingRead { name, floor });
+            self.machines[idx].pending_reads.push(PendingRead { name, floor });
         }
-        self.after_input(place)
+        self.after_input(idx)
     }
 
     /// Reads under a lease. Like a thread that reads without the driver, the machine checks only
@@ -80,8 +80,8 @@ impl Simulation {
     }
 
     /// Acknowledges writes and serves reads after the state machine has applied entries.
-    pub(crate) fn respond(&mut self, place: usize) -> Verdict {
-        let machine = &mut self.machines[place];
+    pub(crate) fn respond(&mut self, idx: usize) -> Verdict {
+        let machine = &mut self.machines[idx];
         let index = machine.state.index;
         while let Some(position) = machine.proposals.pop_front_if(|p| p.index <= index) {
             if self.checks.committed.at(position.index) == Some(position) {
@@ -97,7 +97,7 @@ impl Simulation {
             self.counts.reads += 1;
             self.checks.client.read(id, read.floor, index)?;
         }
-        durable::check_applied(id, self.machines[place].disk(), index)
+        durable::check_applied(id, self.machines[idx].disk(), index)
     }
 
     /// Removes pending reads of nodes without a leader, because they never receive a response.

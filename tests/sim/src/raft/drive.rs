@@ -18,23 +18,23 @@ const WRITES_MAX: usize = 32;
 
 impl Simulation {
     /// Returns whether the driver must first finish a `Ready`, because writes are not asynchronous.
-    fn is_busy(&self, place: usize) -> bool {
-        !self.params.async_persist && !self.machines[place].writing.is_empty()
+    fn is_busy(&self, idx: usize) -> bool {
+        !self.params.async_persist && !self.machines[idx].writing.is_empty()
     }
 
-    pub(crate) fn finish_if_busy(&mut self, place: usize) -> Verdict {
-        if self.is_busy(place) { self.finish_writes(place, 1) } else { Ok(()) }
+    pub(crate) fn finish_if_busy(&mut self, idx: usize) -> Verdict {
+        if self.is_busy(idx) { self.finish_writes(idx, 1) } else { Ok(()) }
     }
 
     /// Takes the next `Ready`, if there is one, and carries out the steps that need no waiting.
-    pub(crate) fn take_ready(&mut self, place: usize) -> Verdict {
-        if self.is_busy(place) {
+    pub(crate) fn take_ready(&mut self, idx: usize) -> Verdict {
+        if self.is_busy(idx) {
             return Ok(());
         }
-        if self.machines[place].writing.len() >= WRITES_MAX {
-            self.finish_writes(place, WRITES_MAX / 2)?;
+        if self.machines[idx].writing.len() >= WRITES_MAX {
+            self.finish_writes(idx, WRITES_MAX / 2)?;
         }
-        let machine = &mut self.machines[place];
+        let machine = &mut self.machines[idx];
         let Some(node) = machine.node.as_mut().filter(|node| node.has_ready()) else {
             return Ok(());
         };
@@ -44,13 +44,13 @@ impl Simulation {
         // The driver must ask for the lease before it sends the messages, because a message may end
         // the lease.
         let lease = node.lease();
-        self.observe(place)?;
-        self.update_lease(place, lease)?;
+        self.observe(idx)?;
+        self.update_lease(idx, lease)?;
         for message in std::mem::take(&mut ready.messages) {
             self.trace.work(4, || format!("leaves: {message}"));
             self.send(message)?;
         }
-        let machine = &mut self.machines[place];
+        let machine = &mut self.machines[idx];
         for read in std::mem::take(&mut ready.read_states) {
             let name = u64::from_be_bytes(*read.context.first_chunk().unwrap_or(&[0; 8]));
             if let Some(known) =
@@ -65,16 +65,16 @@ impl Simulation {
         }
         machine.writing.push_back(ready);
         // Most disks are fast.
-        if self.rng.chance(1, 2) { self.finish_writes(place, 1) } else { Ok(()) }
+        if self.rng.chance(1, 2) { self.finish_writes(idx, 1) } else { Ok(()) }
     }
 
-    fn update_lease(&mut self, place: usize, lease: Option<raft::Lease>) -> Verdict {
-        let machine = &mut self.machines[place];
+    fn update_lease(&mut self, idx: usize, lease: Option<raft::Lease>) -> Verdict {
+        let machine = &mut self.machines[idx];
         machine.lease = lease.and_then(|lease| {
             let sent = machine.sent_at(lease.round)?;
             Some(DriverLease { term: lease.term, sent })
         });
-        let machine = &self.machines[place];
+        let machine = &self.machines[idx];
         match self.running_lease(machine) {
             Some(current) => lease::check(machine.id, &current, self.checks.elections.last_term()),
             None => Ok(()),
@@ -82,18 +82,18 @@ impl Simulation {
     }
 
     pub(crate) fn write_on_some_machine(&mut self) -> Verdict {
-        let Some(place) = self.some_machine(|m| m.is_up() && !m.writing.is_empty()) else {
+        let Some(idx) = self.some_machine(|m| m.is_up() && !m.writing.is_empty()) else {
             return self.deliver();
         };
         let count = 1 + self.below(4);
-        self.finish_writes(place, count)
+        self.finish_writes(idx, count)
     }
 
     /// Completes up to `count` writes of a machine, and reports them together.
-    pub(crate) fn finish_writes(&mut self, place: usize, count: usize) -> Verdict {
+    pub(crate) fn finish_writes(&mut self, idx: usize, count: usize) -> Verdict {
         let mut number = 0;
         for _ in 0..count {
-            let machine = &mut self.machines[place];
+            let machine = &mut self.machines[idx];
             let (Some(mut ready), Some(node)) = (machine.writing.pop_front(), &mut machine.node)
             else {
                 break;
@@ -102,8 +102,8 @@ impl Simulation {
             if ready.must_sync || !self.params.is_lazy {
                 write(node, &ready, &mut self.checks.entries)?;
             }
-            self.trace.event(ready.number, || format!("node {} wrote {number}", place + 1));
-            let machine = &mut self.machines[place];
+            self.trace.event(ready.number, || format!("node {} wrote {number}", idx + 1));
+            let machine = &mut self.machines[idx];
             if let Some(snapshot) = ready.snapshot.take() {
                 // The snapshot contains the entries that were not applied yet.
                 machine.applying.clear();
@@ -118,60 +118,60 @@ impl Simulation {
         if number == 0 {
             return Ok(());
         }
-        self.call(place, |node| node.on_persisted(number))?;
-        self.after_input(place)
+        self.call(idx, |node| node.on_persisted(number))?;
+        self.after_input(idx)
     }
 
     pub(crate) fn apply_on_some_machine(&mut self) -> Verdict {
-        let Some(place) = self.some_machine(|m| m.is_up() && !m.applying.is_empty()) else {
+        let Some(idx) = self.some_machine(|m| m.is_up() && !m.applying.is_empty()) else {
             return self.deliver();
         };
         let count = 1 + self.rng.below(self.params.apply_max);
-        self.apply(place, count)
+        self.apply(idx, count)
     }
 
     /// Lets the state machine process up to `count` jobs.
-    pub(crate) fn apply(&mut self, place: usize, count: u64) -> Verdict {
-        self.finish_if_busy(place)?;
+    pub(crate) fn apply(&mut self, idx: usize, count: u64) -> Verdict {
+        self.finish_if_busy(idx)?;
         for _ in 0..count {
-            match self.machines[place].applying.pop_front() {
-                Some(Job::Entry(entry)) => self.apply_entry(place, &entry)?,
-                Some(Job::Snapshot(snapshot)) => self.install(place, &snapshot)?,
+            match self.machines[idx].applying.pop_front() {
+                Some(Job::Entry(entry)) => self.apply_entry(idx, &entry)?,
+                Some(Job::Snapshot(snapshot)) => self.install(idx, &snapshot)?,
                 None => break,
             }
         }
-        let state = self.machines[place].state;
-        self.machines[place].disk_mut().offer(state);
-        self.call(place, |node| {
+        let state = self.machines[idx].state;
+        self.machines[idx].disk_mut().offer(state);
+        self.call(idx, |node| {
             node.on_applied(state.index);
             Ok(())
         })?;
-        self.check_quorums(place)?;
-        self.respond(place)?;
-        self.after_input(place)
+        self.check_quorums(idx)?;
+        self.respond(idx)?;
+        self.after_input(idx)
     }
 
-    fn apply_entry(&mut self, place: usize, entry: &Entry) -> Verdict {
-        let machine = &self.machines[place];
+    fn apply_entry(&mut self, idx: usize, entry: &Entry) -> Verdict {
+        let machine = &self.machines[idx];
         durable::check_applied(machine.id, machine.disk(), entry.index)?;
         self.trace
-            .event(entry.index, || format!("node {} applies {}", place + 1, Position::of(entry)));
+            .event(entry.index, || format!("node {} applies {}", idx + 1, Position::of(entry)));
         let change = match entry.entry_type() {
             EntryType::EntryConfChange => ConfChange::decode(entry.data.clone()).ok(),
             EntryType::EntryNormal => None,
         };
         self.counts.applied += 1;
-        let machine = &mut self.machines[place];
+        let machine = &mut self.machines[idx];
         machine.state.apply(entry, change.as_ref());
         let state = machine.state;
         let is_first = self.checks.applied.reached(machine.id, state)?;
         if let Some(change) = change {
             // After a snapshot has arrived, the node uses its members, even if earlier changes are
             // still being applied.
-            let raft = self.machines[place].node.as_ref().map(RawNode::raft);
+            let raft = self.machines[idx].node.as_ref().map(RawNode::raft);
             let replaced = raft.filter(|raft| raft.log().first_index() > entry.index + 1);
             let expected = replaced.map_or(state.members.to_vec(), |raft| raft.members().to_vec());
-            let members = self.call(place, |node| node.apply_conf_change(&change))?;
+            let members = self.call(idx, |node| node.apply_conf_change(&change))?;
             let members = members.unwrap_or_default().nodes;
             CORE.require(members == expected, || {
                 format!("the core has the members {members:?} instead of {expected:?}")
@@ -185,20 +185,20 @@ impl Simulation {
         Ok(())
     }
 
-    fn install(&mut self, place: usize, snapshot: &Snapshot) -> Verdict {
+    fn install(&mut self, idx: usize, snapshot: &Snapshot) -> Verdict {
         self.counts.snapshots += 1;
-        let machine = &mut self.machines[place];
+        let machine = &mut self.machines[idx];
         machine.state = State::of_snapshot(snapshot);
         machine.saved = machine.state;
         let state = machine.state;
-        self.trace.event(6, || format!("node {} installs {state:?}", place + 1));
+        self.trace.event(6, || format!("node {} installs {state:?}", idx + 1));
         self.checks.applied.reached(machine.id, state).map(|_| ())
     }
 
     /// Checks the quorums of a state machine that has applied everything up to its commit index.
     /// Only such a state machine knows the members for that index.
-    fn check_quorums(&self, place: usize) -> Verdict {
-        let machine = &self.machines[place];
+    fn check_quorums(&self, idx: usize) -> Verdict {
+        let machine = &self.machines[idx];
         if machine.state.index != machine.observed.commit {
             return Ok(());
         }

@@ -30,9 +30,9 @@ impl Simulation {
         self.params.loss_percent = 0;
         self.params.duplicate_percent = 0;
         self.params.reorder_window = 1;
-        for place in 0..self.machines.len() {
-            if self.machines[place].phase == Phase::Down {
-                self.start(place)?;
+        for idx in 0..self.machines.len() {
+            if self.machines[idx].phase == Phase::Down {
+                self.start(idx)?;
             }
         }
         self.trace.fault(11, || "all faults are repaired".into());
@@ -62,16 +62,16 @@ impl Simulation {
             if is_done(self) {
                 return Ok(());
             }
-            for place in 0..self.machines.len() {
-                if self.machines[place].is_up() {
-                    self.save_at(place)?;
+            for idx in 0..self.machines.len() {
+                if self.machines[idx].is_up() {
+                    self.save_at(idx)?;
                 }
             }
             self.stop_removed_members();
             self.now += 2000;
-            for place in 0..self.machines.len() {
-                if self.machines[place].is_up() {
-                    self.tick(place)?;
+            for idx in 0..self.machines.len() {
+                if self.machines[idx].is_up() {
+                    self.tick(idx)?;
                 }
             }
         }
@@ -87,15 +87,15 @@ impl Simulation {
     /// Delivers all messages, and completes all writes and applies.
     fn run_until_idle(&mut self) -> Verdict {
         for _ in 0..MESSAGES_MAX {
-            for place in 0..self.machines.len() {
-                self.take_ready(place)?;
-                while !self.machines[place].writing.is_empty() {
-                    self.finish_writes(place, usize::MAX)?;
+            for idx in 0..self.machines.len() {
+                self.take_ready(idx)?;
+                while !self.machines[idx].writing.is_empty() {
+                    self.finish_writes(idx, usize::MAX)?;
                 }
-                while !self.machines[place].applying.is_empty() {
-                    self.apply(place, u64::MAX)?;
+                while !self.machines[idx].applying.is_empty() {
+                    self.apply(idx, u64::MAX)?;
                 }
-                self.take_ready(place)?;
+                self.take_ready(idx)?;
             }
             let is_quiet = |machine: &Machine| {
                 machine.writing.is_empty()
@@ -113,16 +113,15 @@ impl Simulation {
 
     /// Returns the machine that all members consider the leader.
     fn common_leader(&self) -> Option<usize> {
-        let place =
-            self.members().find(|machine| machine.leads()).map(|machine| slot(machine.id))?;
-        let term = self.machines[place].observed.term;
+        let idx = self.members().find(|machine| machine.leads()).map(|machine| slot(machine.id))?;
+        let term = self.machines[idx].observed.term;
         let agrees = |machine: &Machine| {
             machine.node.as_ref().is_some_and(|node| {
                 let leader = node.raft().leader();
-                node.raft().term() == term && leader == Some(self.machines[place].id)
+                node.raft().term() == term && leader == Some(self.machines[idx].id)
             })
         };
-        self.members().all(agrees).then_some(place)
+        self.members().all(agrees).then_some(idx)
     }
 
     /// Returns whether a member does not know all members.
@@ -139,10 +138,10 @@ impl Simulation {
     /// Proposes commands at the leader, until there are enough. Returns `false`, because the wait
     /// for the proposals is not over.
     fn propose_some(&mut self, wanted: &mut Vec<Position>) -> bool {
-        let Some(place) = self.common_leader() else { return false };
+        let Some(idx) = self.common_leader() else { return false };
         while wanted.len() < PROPOSALS {
             let name = self.new_id();
-            let node = self.machines[place].node.as_mut();
+            let node = self.machines[idx].node.as_mut();
             let position = node.and_then(|node| node.propose(name.to_be_bytes().to_vec()).ok());
             match position {
                 Some(position) => wanted.push(position),

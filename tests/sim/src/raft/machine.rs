@@ -12,7 +12,7 @@ use super::state::State;
 /// The maximum number of machines in one run. An id is never used again.
 pub(crate) const MACHINES_MAX: usize = 12;
 
-/// Returns the place of the machine with this id in arrays.
+/// Returns the array index of the machine with this id.
 pub(crate) fn slot(id: NodeId) -> usize {
     usize::try_from(id - 1).expect("machines are few")
 }

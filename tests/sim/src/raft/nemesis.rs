@@ -7,7 +7,7 @@ use super::simulation::Simulation;
 
 /// A network fault, or its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Disturbance {
+enum NetworkFault {
     /// Repairs all links.
     Heal,
     /// Partitions the machines into two groups of any size that cannot exchange messages. If
@@ -26,14 +26,14 @@ enum Disturbance {
     Unclog { machine: usize },
 }
 
-/// The planned disturbances.
+/// The scheduled network faults.
 #[derive(Default)]
 pub(crate) struct Nemesis {
-    plan: VecDeque<Disturbance>,
+    plan: VecDeque<NetworkFault>,
 }
 
 impl Simulation {
-    /// Carries out the next planned disturbance, or plans new ones if there is none.
+    /// Injects the next scheduled fault, or schedules new ones if there is none.
     pub(crate) fn disturb(&mut self) {
         self.drop_leaderless_reads();
         if self.nemesis.plan.is_empty() {
@@ -43,30 +43,30 @@ impl Simulation {
         self.counts.disturbances += 1;
         self.trace.fault(10, || format!("the network: {next:?}"));
         match next {
-            Disturbance::Heal => self.network.heal(),
-            Disturbance::Split { is_one_way } => self.split(is_one_way),
-            Disturbance::Isolate { cuts_out, cuts_in } => self.isolate(cuts_out, cuts_in),
-            Disturbance::SeparateTwo => self.separate_two(),
-            Disturbance::CutLinks => self.cut_links(),
-            Disturbance::Clog { machine } => self.network.set_clogged(machine, true),
-            Disturbance::Unclog { machine } => self.network.set_clogged(machine, false),
+            NetworkFault::Heal => self.network.heal(),
+            NetworkFault::Split { is_one_way } => self.split(is_one_way),
+            NetworkFault::Isolate { cuts_out, cuts_in } => self.isolate(cuts_out, cuts_in),
+            NetworkFault::SeparateTwo => self.separate_two(),
+            NetworkFault::CutLinks => self.cut_links(),
+            NetworkFault::Clog { machine } => self.network.set_clogged(machine, true),
+            NetworkFault::Unclog { machine } => self.network.set_clogged(machine, false),
         }
     }
 
     fn plan(&mut self) {
         let plan = match self.rng.below(8) {
-            0 => vec![Disturbance::Split { is_one_way: false }, Disturbance::Heal],
-            1 => vec![Disturbance::Split { is_one_way: true }, Disturbance::Heal],
-            2 => vec![Disturbance::Isolate { cuts_out: true, cuts_in: true }, Disturbance::Heal],
+            0 => vec![NetworkFault::Split { is_one_way: false }, NetworkFault::Heal],
+            1 => vec![NetworkFault::Split { is_one_way: true }, NetworkFault::Heal],
+            2 => vec![NetworkFault::Isolate { cuts_out: true, cuts_in: true }, NetworkFault::Heal],
             3 => {
                 let cuts_out = self.rng.chance(1, 2);
-                let cut = Disturbance::Isolate { cuts_out, cuts_in: !cuts_out };
-                vec![cut, Disturbance::Heal]
+                let cut = NetworkFault::Isolate { cuts_out, cuts_in: !cuts_out };
+                vec![cut, NetworkFault::Heal]
             }
-            4 => vec![Disturbance::CutLinks, Disturbance::Heal],
+            4 => vec![NetworkFault::CutLinks, NetworkFault::Heal],
             // The machine without a leader campaigns, and the machines that can reach both must
             // decide.
-            5 | 6 => vec![Disturbance::SeparateTwo, Disturbance::Heal],
+            5 | 6 => vec![NetworkFault::SeparateTwo, NetworkFault::Heal],
             // The links of one machine after the other are blocked, and then opened in another
             // order. The messages in between arrive late and together.
             _ => {
@@ -76,8 +76,8 @@ impl Simulation {
                 machines.truncate(count);
                 let clog = machines.clone();
                 self.rng.shuffle(&mut machines);
-                let clog = clog.into_iter().map(|machine| Disturbance::Clog { machine });
-                let unclog = machines.into_iter().map(|machine| Disturbance::Unclog { machine });
+                let clog = clog.into_iter().map(|machine| NetworkFault::Clog { machine });
+                let unclog = machines.into_iter().map(|machine| NetworkFault::Unclog { machine });
                 clog.chain(unclog).collect()
             }
         };

@@ -25,8 +25,8 @@ struct Link {
     queue: VecDeque<Message>,
     is_cut: bool,
     is_clogged: bool,
-    /// The place of the link in `ready`.
-    place: Option<usize>,
+    /// The index of the link in `ready`.
+    idx: Option<usize>,
 }
 
 /// All links.
@@ -70,8 +70,8 @@ impl Network {
         let number = *rng.pick(&self.ready)?;
         let link = &mut self.links[number];
         let window = (link.queue.len() as u64).min(params.reorder_window);
-        let place = usize::try_from(rng.below(window)).expect("a window is small");
-        let message = link.queue.remove(place).expect("a ready link has messages");
+        let idx = usize::try_from(rng.below(window)).expect("a window is small");
+        let message = link.queue.remove(idx).expect("a ready link has messages");
         // One random number decides about loss and repetition, in hundredths of a percent.
         let dice = rng.below(10_000);
         let loss = dice / 100;
@@ -91,8 +91,8 @@ impl Network {
         if self.kept.len() < KEPT_MAX {
             self.kept.push(message);
         } else {
-            let place = usize::try_from(rng.below(KEPT_MAX as u64)).expect("few are kept");
-            self.kept[place] = message;
+            let idx = usize::try_from(rng.below(KEPT_MAX as u64)).expect("few are kept");
+            self.kept[idx] = message;
         }
     }
 
@@ -138,16 +138,16 @@ impl Network {
     fn settle(&mut self, number: usize) {
         let link = &mut self.links[number];
         let is_ready = !link.is_clogged && !link.queue.is_empty();
-        match (is_ready, link.place) {
+        match (is_ready, link.idx) {
             (true, None) => {
-                link.place = Some(self.ready.len());
+                link.idx = Some(self.ready.len());
                 self.ready.push(number);
             }
-            (false, Some(place)) => {
-                link.place = None;
-                self.ready.swap_remove(place);
-                if let Some(moved) = self.ready.get(place) {
-                    self.links[*moved].place = Some(place);
+            (false, Some(idx)) => {
+                link.idx = None;
+                self.ready.swap_remove(idx);
+                if let Some(moved) = self.ready.get(idx) {
+                    self.links[*moved].idx = Some(idx);
                 }
             }
             (true, Some(_)) | (false, None) => {}

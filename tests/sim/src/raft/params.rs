@@ -183,14 +183,14 @@ impl Params {
 
     /// Draws the action of the next step.
     pub(crate) fn draw_action(&self, rng: &mut Rng) -> Action {
-        let mut place = rng.below(self.weights.iter().sum());
+        let mut idx = rng.below(self.weights.iter().sum());
         for ((action, ..), weight) in ACTIONS.iter().zip(self.weights) {
-            if place < weight {
+            if idx < weight {
                 return *action;
             }
-            place -= weight;
+            idx -= weight;
         }
-        unreachable!("the place is below the sum of all weights")
+        unreachable!("the draw is below the sum of all weights")
     }
 }
 

@@ -96,11 +96,11 @@ impl Simulation {
         }
     }
 
-    /// Returns the place of a random machine for which `fits` returns true.
+    /// Returns the index of a random machine for which `fits` returns true.
     pub(crate) fn some_machine(&mut self, fits: impl Fn(&Machine) -> bool) -> Option<usize> {
         let first = self.below(MACHINES_MAX);
         let places = (first..MACHINES_MAX).chain(0..first);
-        places.into_iter().find(|place| fits(&self.machines[*place]))
+        places.into_iter().find(|idx| fits(&self.machines[*idx]))
     }
 
     pub(crate) fn below(&mut self, bound: usize) -> usize {
@@ -132,9 +132,9 @@ impl Simulation {
     }
 
     fn receive(&mut self, message: Message) -> Verdict {
-        let place = slot(message.to);
-        self.finish_if_busy(place)?;
-        let Some(node) = &mut self.machines[place].node else { return Ok(()) };
+        let idx = slot(message.to);
+        self.finish_if_busy(idx)?;
+        let Some(node) = &mut self.machines[idx].node else { return Ok(()) };
         self.counts.messages += 1;
         let word = message.term << 8 | message.from << 4 | message.to;
         self.trace.add(word, |recording| record_message(recording, &message, false));
@@ -145,56 +145,56 @@ impl Simulation {
         self.checks.vote_requests.arrives(&message, last.unwrap_or_default());
         let result = node.step(message);
         expect_normal(result)?;
-        self.after_input(place)
+        self.after_input(idx)
     }
 
     /// Advances the time. Machines whose tick is due receive it now or later.
     pub(crate) fn pass_time(&mut self) -> Verdict {
         self.now += 1 + self.rng.below(self.params.pace);
         self.trace.set_time(Duration::from_micros(self.now));
-        for place in 0..MACHINES_MAX {
-            let machine = &self.machines[place];
+        for idx in 0..MACHINES_MAX {
+            let machine = &self.machines[idx];
             if machine.is_up() && machine.next_tick <= self.now && self.rng.chance(7, 8) {
-                self.tick(place)?;
+                self.tick(idx)?;
             }
         }
         Ok(())
     }
 
     /// Performs one tick. Missed ticks are skipped.
-    pub(crate) fn tick(&mut self, place: usize) -> Verdict {
-        self.finish_if_busy(place)?;
+    pub(crate) fn tick(&mut self, idx: usize) -> Verdict {
+        self.finish_if_busy(idx)?;
         let now = self.now;
-        let machine = &mut self.machines[place];
+        let machine = &mut self.machines[idx];
         machine.next_tick = (now / machine.period + 1) * machine.period;
-        self.trace.work(2, || format!("node {} ticks at {now}", place + 1));
-        self.call(place, RawNode::tick)?;
-        self.take_ready(place)
+        self.trace.work(2, || format!("node {} ticks at {now}", idx + 1));
+        self.call(idx, RawNode::tick)?;
+        self.take_ready(idx)
     }
 
     /// Calls a node that runs, and checks what the call has changed.
     pub(crate) fn call<T>(
         &mut self,
-        place: usize,
+        idx: usize,
         call: impl FnOnce(&mut RawNode<Disk>) -> Result<T>,
     ) -> Verdict<Option<T>> {
-        let Some(node) = &mut self.machines[place].node else { return Ok(None) };
+        let Some(node) = &mut self.machines[idx].node else { return Ok(None) };
         let value = expect_normal(call(node))?;
-        self.observe(place)?;
+        self.observe(idx)?;
         Ok(value)
     }
 
     /// Counts a call, after which the driver may take a `Ready`.
-    pub(crate) fn after_input(&mut self, place: usize) -> Verdict {
-        self.observe(place)?;
-        let machine = &mut self.machines[place];
+    pub(crate) fn after_input(&mut self, idx: usize) -> Verdict {
+        self.observe(idx)?;
+        let machine = &mut self.machines[idx];
         machine.inputs += 1;
-        if machine.inputs >= machine.batch { self.take_ready(place) } else { Ok(()) }
+        if machine.inputs >= machine.batch { self.take_ready(idx) } else { Ok(()) }
     }
 
     /// Compares a node with its last observed state, and checks the changes.
-    pub(crate) fn observe(&mut self, place: usize) -> Verdict {
-        let machine = &mut self.machines[place];
+    pub(crate) fn observe(&mut self, idx: usize) -> Verdict {
+        let machine = &mut self.machines[idx];
         let Some(node) = &machine.node else { return Ok(()) };
         node.check_invariants();
         let raft = node.raft();
@@ -275,8 +275,8 @@ impl Simulation {
     }
 
     /// Starts a machine from its disk and from the last saved state of its state machine.
-    pub(crate) fn start(&mut self, place: usize) -> Verdict {
-        let machine = &mut self.machines[place];
+    pub(crate) fn start(&mut self, idx: usize) -> Verdict {
+        let machine = &mut self.machines[idx];
         let mut disk = std::mem::take(&mut machine.disk);
         // The machine first installs a snapshot that was written and not installed.
         if let Some(state) = disk.snapshot_state().filter(|s| s.index > machine.saved.index) {
@@ -299,8 +299,8 @@ impl Simulation {
         // The disk may contain a commit index that no other node knows, because the crash came
         // immediately after the write.
         machine.observed.commit = machine.state.index;
-        self.trace.event(3, || format!("node {} starts: {}", place + 1, node.status()));
-        self.observe(place)
+        self.trace.event(3, || format!("node {} starts: {}", idx + 1, node.status()));
+        self.observe(idx)
     }
 
     /// Sends a message of a node, after some checks.

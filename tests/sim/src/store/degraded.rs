@@ -27,7 +27,7 @@ const TIMEOUTS_MAX: u32 = 60;
 
 /// The ways in which a store can be broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Malfunction {
+pub(super) enum StoreFault {
     /// The store is down.
     Down,
     /// The store crashes and restarts repeatedly.
@@ -38,17 +38,17 @@ pub(super) enum Malfunction {
     CannotReceive,
     /// The store can neither send nor receive messages.
     Isolated,
-    /// The workers of the store stop often, sometimes for long.
+    /// The workers of the store stall often, sometimes for long.
     Stalling,
 }
 
-const MALFUNCTIONS: [Malfunction; 6] = [
-    Malfunction::Down,
-    Malfunction::Restarting,
-    Malfunction::CannotSend,
-    Malfunction::CannotReceive,
-    Malfunction::Isolated,
-    Malfunction::Stalling,
+const STORE_FAULTS: [StoreFault; 6] = [
+    StoreFault::Down,
+    StoreFault::Restarting,
+    StoreFault::CannotSend,
+    StoreFault::CannotReceive,
+    StoreFault::Isolated,
+    StoreFault::Stalling,
 ];
 
 /// The number of times that each region must respond during the phase.
@@ -75,12 +75,12 @@ impl Simulation {
         self.cluster.calm();
         for store in self.stores() {
             if rng.chance(1, 3) {
-                let malfunction = *rng.pick(&MALFUNCTIONS).expect("there are some");
-                self.cluster.trace.event(malfunction as u64, || {
-                    format!("degraded phase: store {store} is {malfunction:?}")
-                });
-                self.malfunctions.insert(store, malfunction);
-                self.break_store(store, malfunction);
+                let fault = *rng.pick(&STORE_FAULTS).expect("there are some");
+                self.cluster
+                    .trace
+                    .event(fault as u64, || format!("degraded phase: store {store} is {fault:?}"));
+                self.store_faults.insert(store, fault);
+                self.break_store(store, fault);
             }
         }
         for store in self.stores() {
@@ -90,24 +90,24 @@ impl Simulation {
             self.wait_for_majorities(&mut rng)?;
         }
         self.cluster.counts.degraded_phases += 1;
-        self.malfunctions.clear();
+        self.store_faults.clear();
         Ok(())
     }
 
-    fn break_store(&mut self, store: u64, malfunction: Malfunction) {
-        if malfunction == Malfunction::Stalling {
-            self.cluster.halt_often(store);
+    fn break_store(&mut self, store: u64, fault: StoreFault) {
+        if fault == StoreFault::Stalling {
+            self.cluster.stall_often(store);
         }
-        if malfunction == Malfunction::Down && self.cluster.is_up(store) {
+        if fault == StoreFault::Down && self.cluster.is_up(store) {
             self.crash_one(store);
         }
         for other in self.stores() {
             if other != store {
                 let network = self.cluster.network();
-                if matches!(malfunction, Malfunction::CannotSend | Malfunction::Isolated) {
+                if matches!(fault, StoreFault::CannotSend | StoreFault::Isolated) {
                     network.set_cut(store, other, true);
                 }
-                if matches!(malfunction, Malfunction::CannotReceive | Malfunction::Isolated) {
+                if matches!(fault, StoreFault::CannotReceive | StoreFault::Isolated) {
                     network.set_cut(other, store, true);
                 }
             }
@@ -138,7 +138,7 @@ impl Simulation {
                 AVAILABILITY.require(waited < timeout * TIMEOUTS_MAX, || {
                     format!(
                         "{region:?} has not responded since {since:?}, with the broken stores {:?}",
-                        self.malfunctions
+                        self.store_faults
                     )
                 })?;
                 self.ask(region, &round);
@@ -147,7 +147,7 @@ impl Simulation {
                 return Ok(());
             }
             for store in self.stores() {
-                if self.malfunctions.get(&store) == Some(&Malfunction::Restarting)
+                if self.store_faults.get(&store) == Some(&StoreFault::Restarting)
                     && rng.chance(1, 10)
                     && self.cluster.is_up(store)
                 {
@@ -170,12 +170,17 @@ impl Simulation {
     fn ask(&mut self, region: &Region, round: &Round) {
         let id = region.region_id();
         for store in self.stores() {
-            let Some(view) = self.view(store, id).filter(|view| view.leader == Some(view.peer))
+            let Some(delegate) =
+                self.delegate(store, id).filter(|delegate| delegate.leader == Some(delegate.peer))
             else {
                 continue;
             };
-            let header =
-                Header { region: id, peer: Some(view.peer), epoch: view.region.epoch(), term: 0 };
+            let header = Header {
+                region: id,
+                peer: Some(delegate.peer),
+                epoch: delegate.region.epoch(),
+                term: 0,
+            };
             let responded = Arc::clone(&round.responded);
             let reply = Reply::from_fn(move |response: CommandResult| {
                 if response.0.is_ok() {
@@ -198,7 +203,7 @@ impl Simulation {
         let live_regions = self.live_stores();
         for peer in &region.peers {
             if live_regions.contains(&peer.store_id)
-                && !self.malfunctions.contains_key(&peer.store_id)
+                && !self.store_faults.contains_key(&peer.store_id)
                 && let Some(known) = self.data_of(peer, region.region_id())?
             {
                 well.push((*peer, known));

@@ -3,7 +3,7 @@
 //!
 //! | subject | default | hard scenario |
 //! |---|---|---|
-//! | workers | perform a step atomically, and report the result later | may also stop at any call to a disk, for seconds |
+//! | workers | perform a step atomically, and report the result later | may also stall at any disk operation, for seconds |
 //! | stores | have equal settings, except for their clocks | have their own ticks, limits and sizes, and other ones after a restart |
 //! | disks | fail to write or to sync | fail to read as well |
 //! | snapshots | old ones are deleted | are kept for hours, which is the default setting, and space is scarce |
@@ -59,13 +59,13 @@ impl Hard {
         let settings = &mut params.settings;
         let tick = settings.config.tick.get();
         let election = tick * settings.config.election_ticks;
-        settings.halts = [
+        settings.stalls = [
             pick(&mut rng, &[0, 2, 10, 30]),
             pick(&mut rng, &[0, 20, 100, 300]),
             pick(&mut rng, &[0, 50, 200, 500]),
             pick(&mut rng, &[0, 0, 20, 100]),
         ];
-        settings.halt = election * small(pick(&mut rng, &[1, 4, 4, 16]));
+        settings.stall = election * small(pick(&mut rng, &[1, 4, 4, 16]));
         if rng.chance(1, 4) {
             settings.apply = micros(1..whole_micros(election * 2));
         }
@@ -219,10 +219,12 @@ impl Simulation {
         }
     }
 
-    /// Returns the region as its leader knows it. If several peers believe to be the leader, the
-    /// latest term counts.
+    /// Returns the read delegate of a region's leader. If several peers believe that they lead, the
+    /// latest term wins.
     pub(super) fn leader_delegate(&self, region: RegionId) -> Option<ReadDelegate> {
-        let views = self.stores().into_iter().filter_map(|store| self.view(store, region));
-        views.filter(|view| view.leader == Some(view.peer)).max_by_key(|view| view.term)
+        let delegates = self.stores().into_iter().filter_map(|store| self.delegate(store, region));
+        delegates
+            .filter(|delegate| delegate.leader == Some(delegate.peer))
+            .max_by_key(|delegate| delegate.term)
     }
 }

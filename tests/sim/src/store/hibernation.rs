@@ -32,8 +32,9 @@ impl Simulation {
                 simulation.cluster.scheduler().clear_operator(region.region_id());
             }
             let hibernated_peers = simulation.hibernated_peers().into_iter();
-            let leaders = hibernated_peers.filter(|view| view.leader == Some(view.peer));
-            hibernated.extend(leaders.map(|view| view.region.id));
+            let leaders =
+                hibernated_peers.filter(|delegate| delegate.leader == Some(delegate.peer));
+            hibernated.extend(leaders.map(|delegate| delegate.region.id));
             let awake =
                 simulation.newest()?.into_values().find(|one| !hibernated.contains(&one.id));
             Ok(awake.map(|region| format!("{region:?}")))
@@ -44,10 +45,10 @@ impl Simulation {
             .fault(lost, || format!("store {lost} is cut off while regions hibernate"));
         self.cluster.network().partition(&[lost], &stores);
         self.pass(self.slowest_election() * TIMEOUTS)?;
-        for view in self.hibernated_peers() {
-            let is_lost = view.leader.is_some_and(|leader| leader.store_id == lost);
-            PROPERTY.require(is_lost == (view.peer.store_id == lost), || {
-                format!("store {lost} is cut off, but this peer is hibernated: {view:?}")
+        for delegate in self.hibernated_peers() {
+            let is_lost = delegate.leader.is_some_and(|leader| leader.store_id == lost);
+            PROPERTY.require(is_lost == (delegate.peer.store_id == lost), || {
+                format!("store {lost} is cut off, but this peer is hibernated: {delegate:?}")
             })?;
         }
         self.cluster.network().heal();
@@ -55,11 +56,11 @@ impl Simulation {
     }
 
     fn hibernated_peers(&self) -> Vec<ReadDelegate> {
-        let mut views = Vec::new();
+        let mut delegates = Vec::new();
         for store in self.live_stores() {
             let regions = self.cluster.peers(store).map(RaftWorker::hibernated).unwrap_or_default();
-            views.extend(regions.into_iter().filter_map(|region| self.view(store, region)));
+            delegates.extend(regions.into_iter().filter_map(|region| self.delegate(store, region)));
         }
-        views
+        delegates
     }
 }

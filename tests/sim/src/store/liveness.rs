@@ -118,22 +118,24 @@ impl Simulation {
             return Some(format!("the merge of {region:?} has not ended"));
         }
         let id = region.region_id();
-        let views: Vec<_> =
-            region.peers.iter().map(|peer| (peer, self.view(peer.store_id, id))).collect();
-        let leader =
-            views.iter().filter_map(|(_, view)| view.as_ref()).max_by_key(|view| view.term);
-        let leader = leader.and_then(|view| view.leader);
-        for (peer, view) in &views {
-            let Some(view) = view else {
+        let delegates: Vec<_> =
+            region.peers.iter().map(|peer| (peer, self.delegate(peer.store_id, id))).collect();
+        let leader = delegates
+            .iter()
+            .filter_map(|(_, delegate)| delegate.as_ref())
+            .max_by_key(|delegate| delegate.term);
+        let leader = leader.and_then(|delegate| delegate.leader);
+        for (peer, delegate) in &delegates {
+            let Some(delegate) = delegate else {
                 return Some(format!("{peer:?} of {region:?} does not exist"));
             };
-            if *view.region != *region {
+            if *delegate.region != *region {
                 return Some(format!(
-                    "{peer:?} of {region:?} has another state of the region: {view:?}"
+                    "{peer:?} of {region:?} has another state of the region: {delegate:?}"
                 ));
             }
-            if view.leader.is_none() || view.leader != leader {
-                return Some(format!("{peer:?} of {region:?} has another leader: {view:?}"));
+            if delegate.leader.is_none() || delegate.leader != leader {
+                return Some(format!("{peer:?} of {region:?} has another leader: {delegate:?}"));
             }
         }
         None

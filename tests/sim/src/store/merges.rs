@@ -1,4 +1,4 @@
-//! Random merges, and faults that aim at them.
+//! Random merges, and faults that target them.
 //!
 //! A merge needs all peers of two regions, and takes a few ticks. Random operators would rarely
 //! start one, and random faults would rarely meet one. So the simulation stays with one source for
@@ -51,7 +51,7 @@ impl Simulation {
         };
         let region = RegionId::new(id);
         if self.rng.chance(1, 20) {
-            // Any region may be no neighbour, or on other stores.
+            // A random region may not be adjacent, or may be on other stores.
             let any = self.rng.pick(&regions).unwrap_or(target);
             self.prepare_merge(source, any);
         } else if let Some(Peer { store_id, .. }) = unmatched(target, source) {

@@ -1,6 +1,6 @@
 //! The nemesis: adds faults of machines, disks and the network.
 //!
-//! A *storm* is a phase in which it injects faults; a *calm* phase has none.
+//! It injects faults in *fault phases*; a *calm* phase has none.
 //!
 //! No fault destroys the last copy of data. Disks keep what they have synced, and a region loses at
 //! most one replica to a snapshot that is corrupted after the store has accepted it.
@@ -63,10 +63,10 @@ const FAULTS: [Fault; 11] = [
 impl Simulation {
     /// Adds one fault.
     pub(super) fn disturb(&mut self) -> Verdict {
-        let mut place = self.rng.below(self.params.faults.iter().sum());
+        let mut idx = self.rng.below(self.params.faults.iter().sum());
         let fault = FAULTS.iter().zip(self.params.faults).find(|(_, weight)| {
-            let is_here = place < *weight;
-            place = place.saturating_sub(*weight);
+            let is_here = idx < *weight;
+            idx = idx.saturating_sub(*weight);
             is_here
         });
         let Some((fault, _)) = fault else { return Ok(()) };
@@ -104,7 +104,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Repairs all faults, and adds none until the next storm.
+    /// Repairs all faults, and adds none until the next fault phase.
     pub(crate) fn begin_calm(&mut self) -> Verdict {
         self.cluster.trace.fault(12, || "a calm phase begins".to_owned());
         self.is_calm = true;
@@ -112,15 +112,15 @@ impl Simulation {
         self.stores().into_iter().try_for_each(|store| self.start(store))
     }
 
-    /// Ends a calm phase with a fault. Half of the storms keep the short delays, so that their faults hit many
+    /// Ends a calm phase with a fault. Half of the fault phases keep the short delays, so that their faults hit many
     /// requests.
-    pub(crate) fn begin_storm(&mut self) -> Verdict {
+    pub(crate) fn begin_faults(&mut self) -> Verdict {
         self.is_calm = false;
         if self.rng.chance(1, 2) {
             let per_store = std::mem::take(&mut self.cluster.settings_mut().per_store);
             *self.cluster.settings_mut() = Settings { per_store, ..self.params.settings.clone() };
         }
-        self.cluster.set_halts(self.params.settings.halts);
+        self.cluster.set_stalls(self.params.settings.stalls);
         self.disturb()
     }
 
@@ -174,7 +174,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Plans the restart of a store, soon or later.
+    /// Schedules the restart of a store, soon or later.
     pub(super) fn schedule_restart(&mut self, store: u64) {
         self.workload.forget(store);
         let after = if self.rng.chance(1, 2) { self.some_time(1) } else { self.some_time(10) };
@@ -250,8 +250,8 @@ impl Simulation {
     fn corrupt_a_file(&mut self) {
         let store = self.some_store();
         let which = self.rng.next_u64();
-        let place = self.rng.next_u64();
-        if self.cluster.corrupt_built_file(store, which, place) {
+        let idx = self.rng.next_u64();
+        if self.cluster.corrupt_built_file(store, which, idx) {
             self.cluster.counts.snapshots_corrupted += 1;
         }
     }
@@ -270,7 +270,7 @@ impl Simulation {
         let mut stores = self.stores();
         self.rng.shuffle(&mut stores);
         for store in stores {
-            if self.cluster.is_halted(store, Worker::Region) {
+            if self.cluster.is_stalled(store, Worker::Region) {
                 // The store verifies the files immediately before it installs them, and not again
                 // after that.
                 continue;
@@ -282,12 +282,12 @@ impl Simulation {
                     && !self.corrupted_regions.contains(region)
             });
             let Some((region, file)) = self.rng.pick(&files) else { continue };
-            let place = self.rng.next_u64();
-            self.cluster.trace.event(place, || format!("{} changes", file.display()));
+            let idx = self.rng.next_u64();
+            self.cluster.trace.event(idx, || format!("{} changes", file.display()));
             self.cluster.scheduler().clear_operator((*region).into());
             self.corrupted_regions.insert(*region);
             self.cluster.counts.corrupted_on_disk +=
-                u64::from(snapshot_files::flip_a_bit(file, place));
+                u64::from(snapshot_files::flip_a_bit(file, idx));
             return Ok(());
         }
         if tries > 1 {

@@ -24,10 +24,10 @@ impl Simulation {
 
     /// Starts a random operator for this region.
     pub(super) fn operate_on(&mut self, region: &Region) {
-        let mut place = self.rng.below(self.params.operators.iter().sum());
+        let mut idx = self.rng.below(self.params.operators.iter().sum());
         let kind = self.params.operators.iter().position(|weight| {
-            let is_here = place < *weight;
-            place = place.saturating_sub(*weight);
+            let is_here = idx < *weight;
+            idx = idx.saturating_sub(*weight);
             is_here
         });
         let operator = match kind {

@@ -1,13 +1,13 @@
 //! Runs the real scheduler, [`scheduler::core::Core`], with the simulated stores.
 //!
 //! ```text
-//!   stores ── reports ──► Scripted, which keeps them ──► Core ── commands ──► stores
-//!                                                          ▲
-//!         time: the report period of a store is ten seconds ┘
+//!   stores ── heartbeats ──► Scripted, which queues them ──► Core ── commands ──► stores
+//!                                                              ▲
+//!          time: the heartbeat period of a store is ten seconds ┘
 //! ```
 //!
-//! The scheduler measures time in seconds and minutes: stores report every ten seconds, and count
-//! as disconnected after twenty. A simulated store reports every twenty ticks. Therefore the
+//! The scheduler measures time in seconds and minutes: stores send a heartbeat every ten seconds, and
+//! are disconnected after twenty. A simulated store sends one every twenty ticks. Therefore the
 //! simulation scales the time of the scheduler, so that this period takes ten seconds.
 //!
 //! Instead of random operators, there are events to which the scheduler must react: a store fails
@@ -48,10 +48,10 @@ use super::simulation::Simulation;
 /// The number of replicas of a region.
 const REPLICAS: usize = 3;
 
-/// The report period of a store, in the scheduler's time.
+/// The heartbeat period of a store, in the scheduler's time.
 const STORE_REPORT: Duration = Duration::from_secs(10);
 
-/// The time after which a store without reports counts as down. Two minutes are a long time for a
+/// The time after which a store without heartbeats counts as down. Two minutes are a long time for a
 /// simulated store.
 const DOWN_MAX: Duration = Duration::from_mins(2);
 
@@ -114,7 +114,7 @@ impl fmt::Display for SchedulerCounts {
 pub(crate) struct RealScheduler {
     core: Core,
     rng: Rng,
-    /// The report period of a store, in microseconds of the simulated time.
+    /// The heartbeat period of a store, in microseconds of the simulated time.
     report: u64,
     /// The approximate number of regions.
     regions: usize,
@@ -180,7 +180,7 @@ impl RealScheduler {
     fn receive(&mut self, report: Report, now: Instant) -> Option<Command> {
         match report {
             Report::Store(stats) => {
-                // A tombstone continues to report until its machine is switched off.
+                // A tombstone continues to send heartbeats until its machine is switched off.
                 drop(self.core.store_heartbeat(*stats, now));
                 None
             }
@@ -202,7 +202,7 @@ impl RealScheduler {
                     is_asleep: heartbeat.is_asleep,
                     ..RegionHeartbeatRequest::default()
                 };
-                // The scheduler rejects an outdated report.
+                // The scheduler rejects a stale heartbeat.
                 let known = self.core.region_heartbeat(RegionInfo::from_heartbeat(request), now);
                 known.ok().and_then(|(_, command)| command)
             }
@@ -253,7 +253,7 @@ fn misplaced(region: &Region, staying: &BTreeSet<u64>) -> Option<String> {
 }
 
 impl Simulation {
-    /// Passes all new reports to the scheduler, and sends its commands.
+    /// Passes all new heartbeats to the scheduler, and sends its commands.
     pub(super) fn deliver_reports(&mut self) -> Verdict {
         let Some(mut real_scheduler) = self.real_scheduler.take() else { return Ok(()) };
         let now = real_scheduler.clock(self.cluster.now());
@@ -292,7 +292,7 @@ impl Simulation {
     /// with faults.
     fn send(&mut self, real_scheduler: &mut RealScheduler, command: &Command) -> Verdict {
         let Some((header, admin)) = admin(&command.message) else { return Ok(()) };
-        // A later report of the same batch may have changed the region. The store then rejects the command.
+        // A later heartbeat of the same batch may have changed the region. The store then rejects the command.
         let region = real_scheduler.core.cluster.regions.get(header.region);
         if let Some(region) = region.filter(|region| region.epoch() == header.epoch) {
             votes::check(&region.meta, &admin, REPLICAS)?;
@@ -366,12 +366,12 @@ impl Simulation {
         {
             self.split(&region);
         }
-        let place = real_scheduler.rng.below(60);
+        let idx = real_scheduler.rng.below(60);
         let stores = self.params.stores;
         let store = 1 + real_scheduler.rng.below(stores);
         let staying = real_scheduler.staying(stores);
         let may_go = staying.len() > REPLICAS && staying.contains(&store);
-        match place {
+        match idx {
             0 if may_go && self.survives(&real_scheduler, store)? => {
                 self.cluster.trace.fault(store, || format!("store {store} fails permanently"));
                 real_scheduler.lost.insert(store);
@@ -444,9 +444,12 @@ impl Simulation {
             if let Some(missing) = misplaced(region, &staying) {
                 return Ok(Some(missing));
             }
-            let views =
-                region.peers.iter().filter_map(|peer| self.view(peer.store_id, region.region_id()));
-            let Some(leader) = views.max_by_key(|view| view.term).and_then(|view| view.leader)
+            let delegates = region
+                .peers
+                .iter()
+                .filter_map(|peer| self.delegate(peer.store_id, region.region_id()));
+            let Some(leader) =
+                delegates.max_by_key(|delegate| delegate.term).and_then(|delegate| delegate.leader)
             else {
                 return Ok(Some(format!("{region:?} has no leader")));
             };

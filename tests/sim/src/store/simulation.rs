@@ -10,7 +10,7 @@ use test_support::stores::{EventOutcome, SimulatedCluster};
 use util::Rng;
 
 use super::check::{Checks, STORES, cover, leaders, region_states};
-use super::degraded::Malfunction;
+use super::degraded::StoreFault;
 use super::hard::Hard;
 use super::params::Params;
 use super::real_scheduler::RealScheduler;
@@ -49,7 +49,7 @@ pub(crate) struct Simulation {
     /// The additional state of the hard scenario.
     pub(super) hard: Option<Hard>,
     /// The stores that stay broken during the degraded phase.
-    pub(super) malfunctions: BTreeMap<u64, Malfunction>,
+    pub(super) store_faults: BTreeMap<u64, StoreFault>,
     /// The region that is to be merged into its left neighbour.
     pub(super) merge_source: Option<u64>,
     /// The target of a merge that a store is missing.
@@ -100,7 +100,7 @@ impl Simulation {
             corrupted_regions: BTreeSet::new(),
             real_scheduler,
             hard,
-            malfunctions: BTreeMap::new(),
+            store_faults: BTreeMap::new(),
             merge_source: None,
             missed_target: None,
             merge_steps: BTreeSet::new(),
@@ -130,7 +130,7 @@ impl Simulation {
 
     pub(super) fn start(&mut self, store: u64) -> Verdict {
         if !self.live_stores().contains(&store)
-            || self.malfunctions.get(&store) == Some(&Malfunction::Down)
+            || self.store_faults.get(&store) == Some(&StoreFault::Down)
         {
             return Ok(());
         }
@@ -249,10 +249,10 @@ impl Simulation {
 
     fn leases(&mut self, store: u64) -> Vec<ReadDelegate> {
         let now = self.cluster.clock_of(store);
-        let mut views =
+        let mut delegates =
             self.cluster.router(store).map(raftstore::Router::delegates).unwrap_or_default();
-        views.retain(|view| view.lease_until.is_some_and(|until| now < until));
-        views
+        delegates.retain(|delegate| delegate.lease_until.is_some_and(|until| now < until));
+        delegates
     }
 
     /// Checks the region states of a store, and the data of one of its regions.
@@ -312,7 +312,7 @@ impl Simulation {
     }
 
     /// Returns the read delegate of a region on a store.
-    pub(super) fn view(&self, store: u64, region: RegionId) -> Option<ReadDelegate> {
+    pub(super) fn delegate(&self, store: u64, region: RegionId) -> Option<ReadDelegate> {
         self.cluster.router(store)?.delegate(region)
     }
 }

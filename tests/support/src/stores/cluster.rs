@@ -34,8 +34,8 @@ use super::settings::Settings;
 use crate::property::Verdict;
 use crate::trace::Trace;
 
-/// The probability that a worker stalls during a step after `halt_often`, in thousandths.
-const FREQUENT_HALTS: [u64; 4] = [100, 500, 500, 500];
+/// The probability that a worker stalls during a step after `stall_often`, in thousandths.
+const FREQUENT_STALLS: [u64; 4] = [100, 500, 500, 500];
 
 /// The effect of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +120,7 @@ impl SimulatedCluster {
         for id in 1..=stores {
             let skew = self.settings.skew;
             let rate = self.rng.range(1000 - skew..1001 + skew);
-            let machine = Machine::new(id, self.directory.path(), rate, self.settings.halts);
+            let machine = Machine::new(id, self.directory.path(), rate, self.settings.stalls);
             if !self.settings.per_store.is_empty() {
                 machine.watch();
             }
@@ -187,8 +187,8 @@ impl SimulatedCluster {
     }
 
     /// Returns whether a worker is stalled in the middle of a step.
-    pub fn is_halted(&self, store: u64, worker: Worker) -> bool {
-        self.machines[&store].is_halted()[worker as usize]
+    pub fn is_stalled(&self, store: u64, worker: Worker) -> bool {
+        self.machines[&store].is_stalled()[worker as usize]
     }
 
     /// Returns the batches that the kv engines have written since the last call.
@@ -345,16 +345,16 @@ impl SimulatedCluster {
         machine.has_disk_fault = true;
     }
 
-    /// Sets the probabilities with which the workers of all stores stall; see [`Settings::halts`].
-    pub fn set_halts(&mut self, halts: [u64; 4]) {
+    /// Sets the probabilities with which the workers of all stores stall; see [`Settings::stalls`].
+    pub fn set_stalls(&mut self, stalls: [u64; 4]) {
         for machine in self.machines.values_mut() {
-            machine.halts = halts;
+            machine.stalls = stalls;
         }
     }
 
     /// Makes all workers of a store stall often during their steps.
-    pub fn halt_often(&mut self, store: u64) {
-        self.machine(store).halts = FREQUENT_HALTS;
+    pub fn stall_often(&mut self, store: u64) {
+        self.machine(store).stalls = FREQUENT_STALLS;
     }
 
     /// Returns whether a disk of the store has a pending injected failure.
@@ -381,10 +381,10 @@ impl SimulatedCluster {
     }
 
     /// Changes one bit of a snapshot file that the store has built. `which` selects the file and
-    /// `place` the bit. Returns whether there was a file.
-    pub fn corrupt_built_file(&mut self, store: u64, which: u64, place: u64) -> bool {
+    /// `idx` the bit. Returns whether there was a file.
+    pub fn corrupt_built_file(&mut self, store: u64, which: u64, idx: u64) -> bool {
         self.trace.fault(which, || format!("a bit of a snapshot file on store {store} changes"));
-        super::snapshot_files::corrupt_built_file(self.machines[&store].directory(), which, place)
+        super::snapshot_files::corrupt_built_file(self.machines[&store].directory(), which, idx)
     }
 
     /// Returns the data files of snapshots that a store has received, each with its region.
@@ -412,14 +412,14 @@ impl SimulatedCluster {
             }
         }
         self.network.heal();
-        let Settings { skew, queues, per_store, halt, config, .. } = self.settings.clone();
-        self.settings = Settings { queues, skew, halt, per_store, ..Settings::calm(config) };
+        let Settings { skew, queues, per_store, stall, config, .. } = self.settings.clone();
+        self.settings = Settings { queues, skew, stall, per_store, ..Settings::calm(config) };
         for machine in self.machines.values_mut() {
             machine.repair_disks();
             machine.outbox.set_broken(false);
             machine.paused_until = Duration::ZERO;
             machine.slowness = [1; 4];
-            machine.halts = [0; 4];
+            machine.stalls = [0; 4];
         }
     }
 

@@ -13,10 +13,10 @@ use util::worker::Inline;
 
 use super::cluster::{EventOutcome, SimulatedCluster};
 use super::ends;
-use super::halt::{StepFaults, WorkerSlot};
 use super::settings::{draw, random_duration};
 use super::slow::Progress;
 use super::snapshot_files::{self, Corruption};
+use super::stall::{StepFaults, WorkerSlot};
 use super::trace::{record_message, record_peers};
 use super::{STORES, snapshot_epoch};
 use crate::property::Verdict;
@@ -146,14 +146,14 @@ impl SimulatedCluster {
         let mut result = Ok(());
         let (progress, happened) = match worker {
             Worker::Raft => {
-                // A worker that was stopped first completes its previous step.
+                // A worker that has stalled first completes its previous step.
                 let is_tick =
                     running.raft.idle().is_some() && std::mem::take(&mut running.owes_tick);
                 let iteration = move |raft: &mut RaftWorker| {
                     if is_tick { raft.tick(clock) } else { raft.run_once(clock) }
                 };
                 let ended = running.raft.step(faults, iteration);
-                let progress = if ended.is_some() { Progress::Work } else { Progress::Halt };
+                let progress = if ended.is_some() { Progress::Work } else { Progress::Stall };
                 result = ended.unwrap_or(Ok(()));
                 (progress, EventOutcome::Peers(store))
             }
@@ -179,13 +179,13 @@ impl SimulatedCluster {
         let machine = self.machine(store);
         let incarnation = machine.incarnation;
         let slowness = machine.slowness[3];
-        let halts = machine.halts[0];
+        let stalls = machine.stalls[0];
         let Some(running) = &mut machine.running else { return };
         let WorkerSlot::Idle(raft) = &mut running.raft else { return };
         let Some(write) = raft.take_write() else { return };
         running.write = Some(write);
-        let delay = if halts > 0 && self.rng.chance(halts, 1000) {
-            random_duration(&mut self.rng, self.settings.halt)
+        let delay = if stalls > 0 && self.rng.chance(stalls, 1000) {
+            random_duration(&mut self.rng, self.settings.stall)
         } else {
             draw(&mut self.rng, &self.settings.raft) * slowness
         };
@@ -202,15 +202,15 @@ impl SimulatedCluster {
     /// Returns the faults for the next step of a worker.
     fn faults_for(&mut self, store: u64, worker: Worker) -> StepFaults {
         let machine = &self.machines[&store];
-        let halts = machine.halts[worker as usize];
-        let is_halted = machine.is_halted()[worker as usize];
-        let halts = if is_halted { halts.max(500) } else { halts };
-        let halts_after = (halts > 0 && self.rng.chance(halts, 1000)).then(|| {
+        let stalls = machine.stalls[worker as usize];
+        let is_stalled = machine.is_stalled()[worker as usize];
+        let stalls = if is_stalled { stalls.max(500) } else { stalls };
+        let stalls_after = (stalls > 0 && self.rng.chance(stalls, 1000)).then(|| {
             let most = *self.rng.pick(&[2, 8, 64]).expect("not empty");
             self.rng.below(most)
         });
         let fault = self.machines[&store].read_fault.filter(|(of, _)| *of == worker);
-        StepFaults { halts_after, read_fails_after: fault.map(|(_, after)| after) }
+        StepFaults { stalls_after, read_fails_after: fault.map(|(_, after)| after) }
     }
 
     fn tick(&mut self, store: u64) -> Verdict<EventOutcome> {
@@ -304,10 +304,10 @@ impl SimulatedCluster {
             running.scheduler.has_work(),
         ];
         let is_due = running.is_due;
-        let is_halted = machine.is_halted();
+        let is_stalled = machine.is_stalled();
         for worker in Worker::ALL {
-            let place = worker as usize;
-            if !has_work[place] || is_due[place] {
+            let idx = worker as usize;
+            if !has_work[idx] || is_due[idx] {
                 continue;
             }
             let (range, slowness) = match worker {
@@ -316,8 +316,8 @@ impl SimulatedCluster {
                 Worker::Region => (&self.settings.region, slowness[2]),
                 Worker::Scheduler => (&self.settings.scheduler, 1),
             };
-            let mut delay = if is_halted[place] {
-                random_duration(&mut self.rng, self.settings.halt)
+            let mut delay = if is_stalled[idx] {
+                random_duration(&mut self.rng, self.settings.stall)
             } else {
                 draw(&mut self.rng, range) * slowness
             };
@@ -328,7 +328,7 @@ impl SimulatedCluster {
             delay = delay.min(self.settings.config.tick.get() * 200);
             self.push(self.now + delay, Event::Work { store, incarnation, worker });
             if let Some(running) = &mut self.machine(store).running {
-                running.is_due[place] = true;
+                running.is_due[idx] = true;
             }
         }
     }

@@ -17,10 +17,10 @@ use util::Rng;
 use util::clock::{Clock as _, Instant, ManualClock};
 
 use super::events::Worker;
-use super::halt::{self, WorkerSlot};
 use super::outbox::Outbox;
 use super::settings::{StoreSettings, whole_micros};
 use super::slow::Slow;
+use super::stall::{self, WorkerSlot};
 
 /// A machine, whether its store runs or not.
 pub(crate) struct Machine {
@@ -28,7 +28,7 @@ pub(crate) struct Machine {
     pub(crate) kv: Arc<Faulty>,
     pub(crate) raft: Arc<Faulty>,
     pub(crate) faults: [Arc<Faults>; 2],
-    /// Whether a disk has a planned failure. The store may then stop with an error.
+    /// Whether a disk has a pending injected failure. The store may then stop with an error.
     pub(crate) has_disk_fault: bool,
     pub(crate) outbox: Arc<Outbox>,
     directory: PathBuf,
@@ -44,8 +44,8 @@ pub(crate) struct Machine {
     pub(crate) paused_until: Duration,
     /// The factor by which each worker is slower: raft thread, apply worker, region worker, writes of the log.
     pub(crate) slowness: [u32; 4],
-    /// The probability that a worker stops in a step, in thousandths.
-    pub(crate) halts: [u64; 4],
+    /// The probability that a worker stalls in a step, in thousandths.
+    pub(crate) stalls: [u64; 4],
     /// The worker whose reads fail, and the number of successful reads before each failure.
     pub(crate) read_fault: Option<(Worker, u64)>,
 }
@@ -66,7 +66,7 @@ pub(crate) struct Running {
     pub(crate) next_tick: Duration,
     /// The length of a tick.
     pub(crate) tick: Duration,
-    /// Whether a tick was due while the raft thread was stopped.
+    /// Whether a tick was due while the raft thread was stalled.
     pub(crate) owes_tick: bool,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Start {
 
 impl Machine {
     /// Creates an empty machine. Its snapshot files are in `directory`.
-    pub(crate) fn new(id: u64, directory: &Path, rate: u64, halts: [u64; 4]) -> Self {
+    pub(crate) fn new(id: u64, directory: &Path, rate: u64, stalls: [u64; 4]) -> Self {
         let faults = [Faults::none(), Faults::none()];
         Machine {
             id,
@@ -98,21 +98,21 @@ impl Machine {
             paused_until: Duration::ZERO,
             slowness: [1; 4],
             read_fault: None,
-            halts,
+            stalls,
         }
     }
 
-    /// Enables stops of workers and failed reads at the disks.
+    /// Enables worker stalls and failed reads at the disks.
     pub(crate) fn watch(&self) {
-        self.faults.iter().for_each(|faults| halt::watch(faults));
+        self.faults.iter().for_each(|faults| stall::watch(faults));
     }
 
-    /// Returns which workers are stopped during a step.
-    pub(crate) fn is_halted(&self) -> [bool; 4] {
+    /// Returns which workers are stalled during a step.
+    pub(crate) fn is_stalled(&self) -> [bool; 4] {
         self.running.as_ref().map_or([false; 4], |running| {
             let Running { raft, apply, region, scheduler, .. } = running;
-            let is_halted = [apply.is_halted(), region.is_halted(), scheduler.is_halted()];
-            [raft.idle().is_none(), is_halted[0], is_halted[1], is_halted[2]]
+            let is_stalled = [apply.is_stalled(), region.is_stalled(), scheduler.is_stalled()];
+            [raft.idle().is_none(), is_stalled[0], is_stalled[1], is_stalled[2]]
         })
     }
 

@@ -18,7 +18,6 @@
 mod cluster;
 mod counts;
 mod events;
-mod halt;
 mod machine;
 mod network;
 mod outbox;
@@ -28,6 +27,7 @@ pub mod settings;
 mod slow;
 mod snapshot_epoch;
 pub mod snapshot_files;
+mod stall;
 mod trace;
 
 use engine::Engines;

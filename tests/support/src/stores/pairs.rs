@@ -22,20 +22,20 @@ pub(crate) enum Interruption {
 
 const INTERRUPTIONS: [&str; 4] = ["a crash", "a disk failure", "an orderly stop", "a pause"];
 
-/// The activities of a store. The first ones are workers that are stopped after some writes of one
+/// The activities of a store. The first ones are workers that are stalled after some writes of one
 /// step.
 const STATES: [&str; 21] = [
-    "the raft thread is stopped",
+    "the raft thread is stalled",
     "a write of the log is in progress",
     "a write of the log is not reported to the peers yet",
-    "the apply worker is stopped before its write",
-    "the apply worker is stopped after its write",
-    "the apply worker is stopped after its second write",
-    "the region worker is stopped before its first write",
-    "the region worker is stopped after one write",
-    "the region worker is stopped after two writes",
-    "the region worker is stopped after three writes",
-    "the region worker is stopped after four writes",
+    "the apply worker is stalled before its write",
+    "the apply worker is stalled after its write",
+    "the apply worker is stalled after its second write",
+    "the region worker is stalled before its first write",
+    "the region worker is stalled after one write",
+    "the region worker is stalled after two writes",
+    "the region worker is stalled after three writes",
+    "the region worker is stalled after four writes",
     "a call to the scheduler is in progress",
     "applied entries are not reported to the peers yet",
     "a completed region task is not reported to the peers yet",
@@ -94,16 +94,16 @@ fn states(running: &Running) -> [bool; STATES.len()] {
     }
     states[1] = running.write.is_some();
     states[2] = running.write.is_none() && raft.idle().is_some_and(RaftWorker::is_writing);
-    let mut others = vec![scheduler.is_halted(), apply.has_reports(), region.has_reports()];
+    let mut others = vec![scheduler.is_stalled(), apply.has_reports(), region.has_reports()];
     let files: Vec<Stage> = snapshots.list().into_iter().map(|(_, stage)| stage).collect();
     let has = |wanted: &[Stage]| files.iter().any(|stage| wanted.contains(stage));
     others.push(has(&[Stage::Building, Stage::Built, Stage::Sending]));
     others.extend([has(&[Stage::Receiving]), has(&[Stage::Received]), has(&[Stage::Installing])]);
-    let views = router.delegates();
-    others.push(views.iter().any(|view| view.lease_until.is_some()));
+    let delegates = router.delegates();
+    others.push(delegates.iter().any(|delegate| delegate.lease_until.is_some()));
     let statuses = raft.idle().map(RaftWorker::statuses).unwrap_or_default();
     others.push(statuses.iter().any(|(_, _, status)| status.applied < status.committed));
-    others.push(views.iter().any(|view| view.region.is_uninitialized()));
+    others.push(delegates.iter().any(|delegate| delegate.region.is_uninitialized()));
     let first = STATES.len() - others.len();
     states[first..].copy_from_slice(&others);
     states

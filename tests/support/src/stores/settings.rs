@@ -57,9 +57,9 @@ pub struct Settings {
 
     /// The probability that a worker stalls at a disk operation during a step, in thousandths: raft
     /// thread, apply worker, region worker, scheduler worker.
-    pub halts: [u64; 4],
-    /// The maximum duration of such a stop.
-    pub halt: Duration,
+    pub stalls: [u64; 4],
+    /// The maximum duration of a stall.
+    pub stall: Duration,
     /// The settings of single stores, which replace the ones above.
     pub per_store: BTreeMap<u64, StoreSettings>,
 }
@@ -131,8 +131,8 @@ impl Settings {
             apply: micros(20..200),
             region: micros(100..1000),
             scheduler: micros(100..1000),
-            halts: [0; 4],
-            halt: Duration::ZERO,
+            stalls: [0; 4],
+            stall: Duration::ZERO,
             per_store: BTreeMap::new(),
         }
     }

@@ -9,12 +9,12 @@
 //! ```
 //!
 //! Until it has delivered its reports, the worker does nothing else, like a thread that is busy. In
-//! the hard scenario it may also [stop](super::halt) during a step.
+//! the hard scenario it may also [stall](super::stall) during a step.
 
 use raftstore::Completion;
 use util::worker::{self, Inline, Queue, Runner, Tasks};
 
-use super::halt::{StepFaults, WorkerSlot};
+use super::stall::{StepFaults, WorkerSlot};
 
 /// The capacity of the reports. It is larger than the reports of one step, which has one for each
 /// waiting batch and for each peer that is destroyed.
@@ -32,12 +32,12 @@ pub(crate) struct Slow<R: Runner> {
 pub(crate) enum Progress {
     Work,
     Report,
-    Halt,
+    Stall,
 }
 
 impl<R: Runner> Slow<R> {
     /// Creates the worker and its queue. `report_to` sets the queue for the worker's reports, and
-    /// returns the original one.
+    /// returns the previous one.
     pub(crate) fn new(
         capacity: usize,
         mut runner: R,
@@ -51,15 +51,15 @@ impl<R: Runner> Slow<R> {
 
     /// Returns whether the worker has work to do or results to report.
     pub(crate) fn has_work(&self) -> bool {
-        self.is_halted() || self.waiting() > 0 || !self.reports.is_empty()
+        self.is_stalled() || self.waiting() > 0 || !self.reports.is_empty()
     }
 
-    /// Returns whether the worker is stopped during a step.
-    pub(crate) fn is_halted(&self) -> bool {
+    /// Returns whether the worker is stalled during a step.
+    pub(crate) fn is_stalled(&self) -> bool {
         self.worker.idle().is_none()
     }
 
-    /// Returns the number of writes in the stopped step.
+    /// Returns the number of writes in the stalled step.
     pub(crate) fn written(&self) -> Option<usize> {
         self.worker.written()
     }
@@ -87,7 +87,7 @@ impl<R: Runner> Slow<R> {
             return if self.worker.step(faults, work).is_some() {
                 Progress::Work
             } else {
-                Progress::Halt
+                Progress::Stall
             };
         }
         while let Some(report) = self.reports.try_take() {

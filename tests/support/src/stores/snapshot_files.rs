@@ -50,12 +50,12 @@ pub fn of(message: &RaftMessage) -> Option<(SnapKey, RaftSnapshotData)> {
 }
 
 /// Changes one bit of a file in `directory` that is waiting to be sent. Returns whether there was one.
-pub(crate) fn corrupt_built_file(directory: &Path, which: u64, place: u64) -> bool {
+pub(crate) fn corrupt_built_file(directory: &Path, which: u64, idx: u64) -> bool {
     let mut files = files(directory);
     files.retain(|path| {
         name(path).starts_with("gen_") && path.extension().is_some_and(|ending| ending == "sst")
     });
-    files.get(index(which, files.len())).is_some_and(|path| flip_a_bit(path, place))
+    files.get(index(which, files.len())).is_some_and(|path| flip_a_bit(path, idx))
 }
 
 /// Returns the complete data files in `directory` that came from other stores, each with its region.
@@ -81,11 +81,11 @@ fn name(path: &Path) -> String {
 }
 
 /// Changes one bit of a file. Returns whether the file exists and is not empty.
-pub fn flip_a_bit(path: &Path, place: u64) -> bool {
+pub fn flip_a_bit(path: &Path, idx: u64) -> bool {
     let Ok(mut bytes) = fs::read(path) else { return false };
     let length = bytes.len();
-    let Some(byte) = bytes.get_mut(index(place >> 3, length)) else { return false };
-    *byte ^= 1 << (place % 8);
+    let Some(byte) = bytes.get_mut(index(idx >> 3, length)) else { return false };
+    *byte ^= 1 << (idx % 8);
     fs::write(path, bytes).is_ok()
 }
 
@@ -107,9 +107,9 @@ pub(crate) fn transfer_files(
             Corruption::CutOff(count) if count == number => {
                 return Err(Error::Invalid("the connection was cut".to_owned()));
             }
-            Corruption::Flipped(place) if place % chunks.len() as u64 == number => {
+            Corruption::Flipped(idx) if idx % chunks.len() as u64 == number => {
                 let mut bytes = chunk.to_vec();
-                let bit = (place >> 16) % (bytes.len() as u64 * 8);
+                let bit = (idx >> 16) % (bytes.len() as u64 * 8);
                 bytes[usize::try_from(bit / 8).expect("a chunk is small")] ^= 1 << (bit % 8);
                 incoming.push(&bytes)?;
             }

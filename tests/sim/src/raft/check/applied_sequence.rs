@@ -22,19 +22,19 @@ pub(crate) struct Applied {
 impl Applied {
     /// Sets the state from which all state machines start.
     pub(crate) fn start(&mut self, first: State) {
-        let place = usize::try_from(first.index).expect("logs are short");
-        self.states = vec![first; place + 1];
+        let idx = usize::try_from(first.index).expect("logs are short");
+        self.states = vec![first; idx + 1];
     }
 
     /// Checks that node `id` may reach `state`. Returns whether it is the first node to do so.
     pub(crate) fn reached(&mut self, id: NodeId, state: State) -> Verdict<bool> {
-        let place = usize::try_from(state.index).expect("logs are short");
-        match self.states.get(place) {
+        let idx = usize::try_from(state.index).expect("logs are short");
+        match self.states.get(idx) {
             Some(known) if *known == state => Ok(false),
             Some(known) => Err(PROPERTY.violated(format!(
                 "node {id} has the state {state:?}, but another node had {known:?} at this index"
             ))),
-            None if place == self.states.len() => {
+            None if idx == self.states.len() => {
                 self.states.push(state);
                 Ok(true)
             }

@@ -25,8 +25,8 @@ pub(crate) struct Committed {
 impl Committed {
     /// Starts the list after `first`, which all nodes have from the beginning.
     pub(crate) fn start(&mut self, first: Position) {
-        let place = usize::try_from(first.index).expect("logs are short");
-        self.terms = vec![(first.term, first.term); place + 1];
+        let idx = usize::try_from(first.index).expect("logs are short");
+        self.terms = vec![(first.term, first.term); idx + 1];
     }
 
     /// Checks that a node in the term `term` may advance its commit index from `before` to `now`.
@@ -53,12 +53,12 @@ impl Committed {
     }
 
     fn agree(&mut self, index: Index, found: Term, term: Term) -> Verdict {
-        let place = usize::try_from(index).expect("logs are short");
-        if place == self.terms.len() {
+        let idx = usize::try_from(index).expect("logs are short");
+        if idx == self.terms.len() {
             self.terms.push((found, term));
             return Ok(());
         }
-        match self.terms.get(place) {
+        match self.terms.get(idx) {
             Some((known, _)) => PROPERTY.require(*known == found, || {
                 format!("{index}@{found} is committed on this node, but {index}@{known} on another")
             }),
@@ -71,8 +71,8 @@ impl Committed {
 
     /// Returns the last position that was committed in a term before `term`.
     pub(crate) fn last_before(&self, term: Term) -> Position {
-        let place = self.terms.iter().rposition(|(_, by)| *by < term).unwrap_or_default();
-        Position { term: self.terms[place].0, index: place as Index }
+        let idx = self.terms.iter().rposition(|(_, by)| *by < term).unwrap_or_default();
+        Position { term: self.terms[idx].0, index: idx as Index }
     }
 
     /// Returns the position of the committed entry at `index`.

@@ -19,12 +19,12 @@ pub(crate) struct Elections {
 impl Elections {
     /// Checks that `id` may become leader of `term`.
     pub(crate) fn elected(&mut self, id: NodeId, term: Term) -> Verdict {
-        let place = usize::try_from(term).expect("terms are few");
-        if self.leaders.len() <= place {
-            self.leaders.resize(place + 1, 0);
+        let idx = usize::try_from(term).expect("terms are few");
+        if self.leaders.len() <= idx {
+            self.leaders.resize(idx + 1, 0);
         }
-        let known = self.leaders[place];
-        self.leaders[place] = id;
+        let known = self.leaders[idx];
+        self.leaders[idx] = id;
         PROPERTY.require(known == 0, || {
             format!("nodes {known} and {id} are both leaders of term {term}")
         })

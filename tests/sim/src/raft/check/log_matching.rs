@@ -42,11 +42,11 @@ impl Entries {
     }
 
     fn remember(&mut self, index: Index, seen: Seen) -> Verdict {
-        let place = usize::try_from(index).expect("logs are short");
-        if self.by_index.len() <= place {
-            self.by_index.resize_with(place + 1, Vec::new);
+        let idx = usize::try_from(index).expect("logs are short");
+        if self.by_index.len() <= idx {
+            self.by_index.resize_with(idx + 1, Vec::new);
         }
-        let known = &mut self.by_index[place];
+        let known = &mut self.by_index[idx];
         let Some(first) = known.iter().find(|known| known.term == seen.term) else {
             known.push(seen);
             return Ok(());

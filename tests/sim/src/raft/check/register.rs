@@ -54,7 +54,7 @@ mod tests {
         client.wrote(7);
         let floor = client.begin();
         client.wrote(9);
-        assert!(client.read(1, floor, 8).is_ok(), "9 was shown after it began");
+        assert!(client.read(1, floor, 8).is_ok(), "9 became visible after the read began");
         assert!(client.read(1, client.begin(), 8).is_err());
     }
 }

@@ -20,11 +20,11 @@ pub(crate) struct Votes {
 impl Votes {
     /// Checks that `voter` may vote for `candidate` in `term`. A candidate votes for itself.
     pub(crate) fn granted(&mut self, voter: NodeId, candidate: NodeId, term: Term) -> Verdict {
-        let place = usize::try_from(term).expect("terms are few");
-        if self.granted.len() <= place {
-            self.granted.resize(place + 1, [0; MACHINES_MAX]);
+        let idx = usize::try_from(term).expect("terms are few");
+        if self.granted.len() <= idx {
+            self.granted.resize(idx + 1, [0; MACHINES_MAX]);
         }
-        let known = &mut self.granted[place][slot(voter)];
+        let known = &mut self.granted[idx][slot(voter)];
         let before = std::mem::replace(known, candidate);
         PROPERTY.require(before == 0 || before == candidate, || {
             format!("node {voter} voted for {before} and for {candidate} in term {term}")

@@ -70,8 +70,8 @@ impl VoteRequests {
         let question = VoteRequest { kind, candidate: message.to, term: message.term };
         let questions = &mut self.may[slot(message.from)];
         let found = questions.iter().position(|known| *known == question);
-        if let Some(place) = found {
-            questions.swap_remove(place);
+        if let Some(idx) = found {
+            questions.swap_remove(idx);
         }
         PROPERTY.require(found.is_some(), || {
             format!("the candidate's log does not allow this vote: {message}")

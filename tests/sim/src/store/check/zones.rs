@@ -127,7 +127,7 @@ fn verify(key: usize, values: &BTreeMap<u64, Cluster>) -> Verdict {
     }
     for (start, end, value) in backward {
         let before = forward.partition_point(|zone| zone.0 < start);
-        let Some((_, last, other)) = before.checked_sub(1).map(|place| forward[place]) else {
+        let Some((_, last, other)) = before.checked_sub(1).map(|idx| forward[idx]) else {
             continue;
         };
         PROPERTY.require(end >= last, || {

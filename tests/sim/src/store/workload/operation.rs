@@ -64,10 +64,10 @@ impl Workload {
         }
         let key = self.some_key();
         let Some(target) = self.pick_target(cluster, &name(key)) else { return Ok(()) };
-        let mut place = self.rng.below(self.rates.weights.iter().sum());
+        let mut idx = self.rng.below(self.rates.weights.iter().sum());
         let kind = self.rates.weights.iter().position(|weight| {
-            let is_here = place < *weight;
-            place = place.saturating_sub(*weight);
+            let is_here = idx < *weight;
+            idx = idx.saturating_sub(*weight);
             is_here
         });
         match kind {
@@ -96,9 +96,9 @@ impl Workload {
         if let Some(known) = &known
             && self.rng.chance(1, 16)
         {
-            let place = usize::try_from(self.rng.below(8)).expect("below eight");
-            if place < self.remembered.len() {
-                self.remembered[place] = known.clone();
+            let idx = usize::try_from(self.rng.below(8)).expect("below eight");
+            if idx < self.remembered.len() {
+                self.remembered[idx] = known.clone();
             } else {
                 self.remembered.push(known.clone());
             }
@@ -119,14 +119,14 @@ impl Workload {
                 // All stores that believe to be the leader, also if they no longer are.
                 let mut leaders = Vec::new();
                 for store in cluster.stores() {
-                    let views = cluster.router(store).map(raftstore::Router::delegates);
-                    leaders.extend(views.into_iter().flatten().filter(|view| {
-                        view.region.contains(key) && view.leader == Some(view.peer)
+                    let delegates = cluster.router(store).map(raftstore::Router::delegates);
+                    leaders.extend(delegates.into_iter().flatten().filter(|delegate| {
+                        delegate.region.contains(key) && delegate.leader == Some(delegate.peer)
                     }));
                 }
-                let view = self.rng.pick(&leaders)?;
-                let region = (*view.region).clone();
-                Some(Target::new(region, view.peer.store_id, Some(view.peer)))
+                let delegate = self.rng.pick(&leaders)?;
+                let region = (*delegate.region).clone();
+                Some(Target::new(region, delegate.peer.store_id, Some(delegate.peer)))
             }
             _ => {
                 let (region, leader) = known?;

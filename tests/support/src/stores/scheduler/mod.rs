@@ -1,14 +1,14 @@
 //! A simulated scheduler that only follows the instructions of a test.
 //!
 //! All stores share one [`Scripted`]. It may be called from any thread. It allocates ids, accepts
-//! the reports of leaders if they are newer than what it knows, and executes [`Operator`]s. For
+//! the heartbeats of leaders if they are newer than what it knows, and executes [`Operator`]s. For
 //! every heartbeat of a region, it sends the command of the region's operator to the store, until
 //! the region is as requested. So the same change is proposed repeatedly, as with a real scheduler.
 //!
 //! A test attaches a [`Handler`] for each store, which receives the commands. [`through_router`]
 //! returns a handler that uses the router of the store.
 //!
-//! If two reports contradict each other, the stores have violated a property.
+//! If two heartbeats contradict each other, the stores have violated a property.
 //! [`Scripted::violations`] returns these violations.
 
 mod operator;
@@ -28,7 +28,7 @@ use util::Rng;
 use util::reply::Reply;
 
 pub use operator::Operator;
-use regions::{InvalidReport, Regions};
+use regions::{InvalidHeartbeat, Regions};
 
 /// Receives the command of an operator for the region in the header.
 pub type Handler = Arc<dyn Fn(Header, Admin) + Send + Sync>;
@@ -45,7 +45,7 @@ pub fn through_router(router: Router) -> Handler {
     })
 }
 
-/// A report that the real scheduler has not received yet.
+/// A heartbeat that the real scheduler has not received yet.
 #[derive(Debug)]
 pub enum Report {
     /// The heartbeat of a region.
@@ -64,7 +64,7 @@ struct State {
     is_bootstrapped: bool,
     stores: BTreeMap<u64, Store>,
     regions: Regions,
-    /// The leader of each region, and the term of its report.
+    /// The leader of each region, and the term of its heartbeat.
     leaders: BTreeMap<u64, (u64, Peer)>,
     pending: BTreeMap<u64, Vec<Peer>>,
     operators: BTreeMap<u64, Operator>,
@@ -73,7 +73,7 @@ struct State {
     removes_down_peers: bool,
     /// The peers that were removed because they were down.
     down: BTreeSet<u64>,
-    /// The reports for the real scheduler, if there is one.
+    /// The heartbeats for the real scheduler, if there is one.
     reports: Option<Vec<Report>>,
 }
 
@@ -121,7 +121,7 @@ impl Scripted {
         self.state().down.len() as u64
     }
 
-    /// From now on keeps all reports for the real scheduler, which makes the decisions.
+    /// From now on keeps all heartbeats for the real scheduler, which makes the decisions.
     pub fn keep_reports(&self) {
         self.state().reports = Some(Vec::new());
     }
@@ -136,7 +136,7 @@ impl Scripted {
         self.state().regions.has_merges = true;
     }
 
-    /// Returns the reports since the last call.
+    /// Returns the heartbeats since the last call.
     pub fn take_reports(&self) -> Vec<Report> {
         self.state().reports.as_mut().map(std::mem::take).unwrap_or_default()
     }
@@ -151,22 +151,22 @@ impl Scripted {
         self.state().operators.get(&region.get()).copied()
     }
 
-    /// Returns the region that contains `key`, according to the last reports.
+    /// Returns the region that contains `key`, according to the last heartbeats.
     pub fn region_by_key(&self, key: &[u8]) -> Option<Region> {
         self.state().regions.holder(key).cloned()
     }
 
-    /// Returns the region with this id, according to the last reports.
+    /// Returns the region with this id, according to the last heartbeats.
     pub fn region_by_id(&self, id: RegionId) -> Option<Region> {
         self.state().regions.get(id.get()).cloned()
     }
 
-    /// Returns all regions according to the last reports, in the order of their keys.
+    /// Returns all regions according to the last heartbeats, in the order of their keys.
     pub fn regions(&self) -> Vec<Region> {
         self.state().regions.iter().cloned().collect()
     }
 
-    /// Returns a random region whose leader has reported.
+    /// Returns a random region whose leader is known.
     pub fn random_region(&self, rng: &mut Rng) -> Option<Region> {
         let state = self.state();
         let known: Vec<&Region> =
@@ -174,7 +174,7 @@ impl Scripted {
         rng.pick(&known).map(|region| (*region).clone())
     }
 
-    /// Returns the leader of a region, according to the report with the highest term.
+    /// Returns the leader of a region, according to the heartbeat with the highest term.
     pub fn leader(&self, region: RegionId) -> Option<Peer> {
         self.state().leaders.get(&region.get()).map(|(_, leader)| *leader)
     }
@@ -189,20 +189,20 @@ impl Scripted {
         self.state().stores.values().cloned().collect()
     }
 
-    /// Returns the contradictions between reports.
+    /// Returns the contradictions between heartbeats.
     pub fn violations(&self) -> Vec<String> {
         self.state().violations.clone()
     }
 }
 
 impl State {
-    /// Handles a report. Returns the command of the region's operator, and the handler for it.
+    /// Handles a heartbeat. Returns the command of the region's operator, and the handler for it.
     fn handle_heartbeat(
         &mut self,
         heartbeat: &RegionHeartbeat,
-    ) -> Result<Option<(Handler, Header, Admin)>, InvalidReport> {
+    ) -> Result<Option<(Handler, Header, Admin)>, InvalidHeartbeat> {
         let RegionHeartbeat { region, leader, term, down_peers, pending_peers, .. } = heartbeat;
-        // A deposed leader may report late. The leader with the highest term counts.
+        // A deposed leader may send a late heartbeat. The leader with the highest term wins.
         let known = self.leaders.get(&region.id).map_or(0, |(term, _)| *term);
         if *term >= known {
             self.pending.insert(region.id, pending_peers.clone());
@@ -214,7 +214,7 @@ impl State {
                     "a term has at most one leader, but stores {} and {} lead region {} in term {term}",
                     other.store_id, leader.store_id, region.id
                 );
-                return Err(InvalidReport::Contradiction(what));
+                return Err(InvalidHeartbeat::Contradiction(what));
             }
         }
         self.regions.report(region)?;
@@ -258,7 +258,7 @@ impl SchedulerClient for Scripted {
         state.stores.insert(store.id, store.clone());
         match state.regions.report(region) {
             Ok(()) => Ok(true),
-            Err(InvalidReport::Stale(why) | InvalidReport::Contradiction(why)) => {
+            Err(InvalidHeartbeat::Stale(why) | InvalidHeartbeat::Contradiction(why)) => {
                 Err(SchedulerError(why))
             }
         }
@@ -282,7 +282,7 @@ impl SchedulerClient for Scripted {
         if let Some(reports) = &mut state.reports {
             reports.push(Report::Region(Box::new(heartbeat)));
         }
-        if let Err(InvalidReport::Contradiction(what)) = &outcome {
+        if let Err(InvalidHeartbeat::Contradiction(what)) = &outcome {
             state.violations.push(what.clone());
         }
         // The handler may call the scheduler again, so it is called without the lock.
@@ -290,7 +290,7 @@ impl SchedulerClient for Scripted {
         match outcome {
             Ok(Some((handler, header, admin))) => handler(header, admin),
             Ok(None) => {}
-            Err(InvalidReport::Stale(why) | InvalidReport::Contradiction(why)) => {
+            Err(InvalidHeartbeat::Stale(why) | InvalidHeartbeat::Contradiction(why)) => {
                 return Err(SchedulerError(why));
             }
         }
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_report_of_a_deposed_leader_does_not_replace_the_leader() {
+    fn late_heartbeat_of_a_deposed_leader_is_ignored() {
         let [one, two] = [1, 2].map(|id| Peer { id, store_id: id });
         let scheduler = Scripted::new(10);
         report(&scheduler, 7, two, &[one, two], 2);

@@ -9,12 +9,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 use proto::metapb::Region;
 
-/// The reason why a report is rejected.
+/// The reason why a heartbeat is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum InvalidReport {
-    /// The report is older than the known state. This occurs in normal operation.
+pub(super) enum InvalidHeartbeat {
+    /// The heartbeat is older than the known state. This occurs in normal operation.
     Stale(String),
-    /// The report contradicts the known state: two leaders in one epoch, or an impossible change.
+    /// The heartbeat contradicts the known state: two leaders in one epoch, or an impossible change.
     Contradiction(String),
 }
 
@@ -47,8 +47,8 @@ impl Regions {
         self.by_start.values()
     }
 
-    /// Handles a report.
-    pub(super) fn report(&mut self, region: &Region) -> Result<(), InvalidReport> {
+    /// Handles a heartbeat.
+    pub(super) fn report(&mut self, region: &Region) -> Result<(), InvalidHeartbeat> {
         self.check_range(region)?;
         self.check_peers(region)?;
         let ids: Vec<u64> = self.overlapping(region).map(|other| other.id).collect();
@@ -62,8 +62,8 @@ impl Regions {
         Ok(())
     }
 
-    /// Checks that a report is newer than the regions that it replaces.
-    fn check_range(&self, region: &Region) -> Result<(), InvalidReport> {
+    /// Checks that a heartbeat is newer than the regions that it replaces.
+    fn check_range(&self, region: &Region) -> Result<(), InvalidHeartbeat> {
         for other in self.overlapping(region) {
             let is_same = other.start_key == region.start_key && other.end_key == region.end_key;
             let new = region.epoch();
@@ -74,22 +74,22 @@ impl Regions {
                 new.version <= old.version
             };
             if is_stale {
-                return Err(InvalidReport::Stale(format!(
+                return Err(InvalidHeartbeat::Stale(format!(
                     "{region:?} is not newer than {other:?}"
                 )));
             }
         }
         match self.get(region.id) {
             Some(known) if region.epoch().is_older_than(&known.epoch()) => {
-                Err(InvalidReport::Stale(format!("{region:?} is older than {known:?}")))
+                Err(InvalidHeartbeat::Stale(format!("{region:?} is older than {known:?}")))
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Checks the peers. Between two reports of a region, each step of `conf_ver` adds or removes
+    /// Checks the peers. Between two heartbeats of a region, each step of `conf_ver` adds or removes
     /// one peer.
-    fn check_peers(&self, region: &Region) -> Result<(), InvalidReport> {
+    fn check_peers(&self, region: &Region) -> Result<(), InvalidHeartbeat> {
         let Some(known) = self.get(region.id) else { return Ok(()) };
         let steps = region.epoch().conf_ver - known.epoch().conf_ver;
         let lacks = |region: &Region, peer| !region.peers.contains(peer);
@@ -101,7 +101,7 @@ impl Regions {
         {
             let what =
                 format!("{changed} peers changed in {steps} steps: {known:?} became {region:?}");
-            return Err(InvalidReport::Contradiction(what));
+            return Err(InvalidHeartbeat::Contradiction(what));
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ mod tests {
             for part in order {
                 regions.report(&parts[part]).unwrap();
             }
-            assert!(matches!(regions.report(&whole), Err(InvalidReport::Stale(_))));
+            assert!(matches!(regions.report(&whole), Err(InvalidHeartbeat::Stale(_))));
             assert_eq!(regions.iter().collect::<Vec<_>>(), parts.iter().collect::<Vec<_>>());
             assert_eq!(regions.holder(b"n").map(|region| region.id), Some(2));
         }
@@ -147,10 +147,10 @@ mod tests {
         regions.report(&region(1, ("", ""), (3, 1))).unwrap();
         assert!(matches!(
             regions.report(&region(1, ("", ""), (2, 1))),
-            Err(InvalidReport::Stale(_))
+            Err(InvalidHeartbeat::Stale(_))
         ));
         let mut same_epoch = region(1, ("", ""), (3, 1));
         same_epoch.peers.pop();
-        assert!(matches!(regions.report(&same_epoch), Err(InvalidReport::Contradiction(_))));
+        assert!(matches!(regions.report(&same_epoch), Err(InvalidHeartbeat::Contradiction(_))));
     }
 }

@@ -1,4 +1,4 @@
-//! Workers that stall (*halt*) during a step, for as long as the simulation decides.
+//! Workers that stall during a step, for as long as the simulation decides.
 //!
 //! A real thread may stall at any disk operation, for seconds, while all others continue. A snapshot
 //! may then be installed only partly, a batch may be written without a report, or a store may have
@@ -28,22 +28,22 @@ use util::worker::{Alarm, Thread};
 /// The faults in one step of a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StepFaults {
-    /// The worker stops after this number of disk operations.
-    pub(crate) halts_after: Option<u64>,
+    /// The worker stalls after this number of disk operations.
+    pub(crate) stalls_after: Option<u64>,
     /// A read fails after this number of successful reads.
     pub(crate) read_fails_after: Option<u64>,
 }
 
-/// The place of a worker, which may be stopped during a step.
+/// Holds a worker, which may be stalled during a step.
 pub(crate) enum WorkerSlot<W> {
     Idle(W),
-    Halted(HaltedStep<W>),
+    Stalled(StalledStep<W>),
     /// The state during a change, and after a panic.
     Empty,
 }
 
-/// A step that was stopped, with its own thread.
-pub(crate) struct HaltedStep<W> {
+/// A stalled step, with its own thread.
+pub(crate) struct StalledStep<W> {
     /// Allows further calls to a disk. When this sender is dropped, the thread unwinds.
     go: Option<SyncSender<u64>>,
     /// The number of writes since the step began.
@@ -53,33 +53,33 @@ pub(crate) struct HaltedStep<W> {
 }
 
 enum StepEvent<W> {
-    /// The thread has stopped after this number of writes.
-    Halted(usize),
+    /// The thread has stalled after this number of writes.
+    Stalled(usize),
     /// The step is complete, with its result and the marks that it has reached.
     Done(std::thread::Result<(W, Result<()>)>, BTreeMap<&'static str, u64>),
 }
 
 /// The faults of the current thread.
 #[derive(Default)]
-struct HaltState {
-    halts_after: u64,
-    /// Stops the thread, with the number of writes so far. Returns how many calls may follow, or
+struct StallState {
+    stalls_after: u64,
+    /// Stalls the thread, with the number of writes so far. Returns how many calls may follow, or
     /// `None` if the store is down.
-    halt: Option<Box<dyn Fn(usize) -> Option<u64>>>,
+    stall: Option<Box<dyn Fn(usize) -> Option<u64>>>,
     /// The number of calls before and after writes.
     writes: usize,
     read_fails_after: Option<u64>,
 }
 
 thread_local! {
-    static HALT_STATE: RefCell<HaltState> = RefCell::default();
+    static STALL_STATE: RefCell<StallState> = RefCell::default();
 }
 
 /// Observes every call to a disk.
 #[derive(Debug)]
 struct Guard;
 
-/// Enables stops and failed reads at these disks.
+/// Enables stalls and failed reads at these disks.
 pub(crate) fn watch(faults: &Faults) {
     faults.set_observer(Arc::new(Guard));
 }
@@ -87,7 +87,7 @@ pub(crate) fn watch(faults: &Faults) {
 impl Observer for Guard {
     fn reads(&self) -> bool {
         pass();
-        HALT_STATE.with_borrow_mut(|state| match state.read_fails_after {
+        STALL_STATE.with_borrow_mut(|state| match state.read_fails_after {
             Some(0) => state.read_fails_after.take().is_some(),
             Some(left) => {
                 state.read_fails_after = Some(left - 1);
@@ -98,66 +98,66 @@ impl Observer for Guard {
     }
 
     fn writes(&self) {
-        HALT_STATE.with_borrow_mut(|state| state.writes += 1);
+        STALL_STATE.with_borrow_mut(|state| state.writes += 1);
         pass();
     }
 }
 
-/// Counts a call, and stops the thread if necessary.
+/// Counts a call, and stalls the thread if necessary.
 fn pass() {
-    let (halt, written) = HALT_STATE.with_borrow_mut(|state| {
-        let is_over = state.halts_after == 0;
-        state.halts_after = state.halts_after.saturating_sub(1);
-        (if is_over { state.halt.take() } else { None }, state.writes / 2)
+    let (stall, written) = STALL_STATE.with_borrow_mut(|state| {
+        let is_over = state.stalls_after == 0;
+        state.stalls_after = state.stalls_after.saturating_sub(1);
+        (if is_over { state.stall.take() } else { None }, state.writes / 2)
     });
-    let Some(halt) = halt else { return };
-    // Destructors that run during the unwinding also make calls. They do not stop.
-    let Some(calls) = halt(written) else { resume_unwind(Box::new("the store has crashed")) };
-    HALT_STATE.with_borrow_mut(|state| {
-        state.halts_after = calls;
-        state.halt = Some(halt);
+    let Some(stall) = stall else { return };
+    // Destructors that run during the unwinding also make calls. They do not stall.
+    let Some(calls) = stall(written) else { resume_unwind(Box::new("the store has crashed")) };
+    STALL_STATE.with_borrow_mut(|state| {
+        state.stalls_after = calls;
+        state.stall = Some(stall);
     });
 }
 
 impl<W: Send + 'static> WorkerSlot<W> {
-    /// Returns the worker, unless it is stopped during a step.
+    /// Returns the worker, unless it is stalled during a step.
     pub(crate) fn idle(&self) -> Option<&W> {
         match self {
             WorkerSlot::Idle(worker) => Some(worker),
-            WorkerSlot::Halted(_) | WorkerSlot::Empty => None,
+            WorkerSlot::Stalled(_) | WorkerSlot::Empty => None,
         }
     }
 
-    /// Returns the number of writes in the stopped step.
+    /// Returns the number of writes in the stalled step.
     pub(crate) fn written(&self) -> Option<usize> {
         match self {
-            WorkerSlot::Halted(step) => Some(step.written),
+            WorkerSlot::Stalled(step) => Some(step.written),
             WorkerSlot::Idle(_) | WorkerSlot::Empty => None,
         }
     }
 
-    /// Performs `work`, or continues the stopped step. Returns the result, or `None` if the worker
-    /// is stopped again.
+    /// Performs `work`, or continues the stalled step. Returns the result, or `None` if the worker
+    /// stalls again.
     pub(crate) fn step(
         &mut self,
         faults: StepFaults,
         work: impl FnOnce(&mut W) -> Result<()> + Send + 'static,
     ) -> Option<Result<()>> {
         if let WorkerSlot::Idle(worker) = self
-            && faults.halts_after.is_none()
+            && faults.stalls_after.is_none()
         {
             if faults.read_fails_after.is_none() {
                 return Some(work(worker));
             }
-            HALT_STATE.with_borrow_mut(|state| state.read_fails_after = faults.read_fails_after);
+            STALL_STATE.with_borrow_mut(|state| state.read_fails_after = faults.read_fails_after);
             let done = catch_unwind(AssertUnwindSafe(|| work(worker)));
-            HALT_STATE.with_borrow_mut(|state| state.read_fails_after = None);
+            STALL_STATE.with_borrow_mut(|state| state.read_fails_after = None);
             return Some(done.unwrap_or_else(|panic| resume_unwind(panic)));
         }
         let step = match std::mem::replace(self, WorkerSlot::Empty) {
-            WorkerSlot::Idle(worker) => HaltedStep::begin(worker, faults, work),
-            WorkerSlot::Halted(step) => {
-                step.continue_for(faults.halts_after.unwrap_or(u64::MAX));
+            WorkerSlot::Idle(worker) => StalledStep::begin(worker, faults, work),
+            WorkerSlot::Stalled(step) => {
+                step.continue_for(faults.stalls_after.unwrap_or(u64::MAX));
                 step
             }
             WorkerSlot::Empty => unreachable!("a worker that has panicked does nothing more"),
@@ -165,20 +165,20 @@ impl<W: Send + 'static> WorkerSlot<W> {
         self.receive(step)
     }
 
-    /// Completes the stopped step, and returns the worker.
+    /// Completes the stalled step, and returns the worker.
     pub(crate) fn finish(mut self) -> W {
-        if let WorkerSlot::Halted(_) = self {
+        if let WorkerSlot::Stalled(_) = self {
             drop(self.step(StepFaults::default(), |_| Ok(())));
         }
-        let WorkerSlot::Idle(worker) = self else { unreachable!("nothing has stopped it") };
+        let WorkerSlot::Idle(worker) = self else { unreachable!("no stall is injected") };
         worker
     }
 
-    fn receive(&mut self, mut step: HaltedStep<W>) -> Option<Result<()>> {
+    fn receive(&mut self, mut step: StalledStep<W>) -> Option<Result<()>> {
         match step.news.recv().expect("a thread always sends its result") {
-            StepEvent::Halted(written) => {
+            StepEvent::Stalled(written) => {
                 step.written = written;
-                *self = WorkerSlot::Halted(step);
+                *self = WorkerSlot::Stalled(step);
                 None
             }
             StepEvent::Done(ended, reached) => {
@@ -192,7 +192,7 @@ impl<W: Send + 'static> WorkerSlot<W> {
     }
 }
 
-impl<W: Send + 'static> HaltedStep<W> {
+impl<W: Send + 'static> StalledStep<W> {
     fn begin(
         mut worker: W,
         faults: StepFaults,
@@ -201,14 +201,14 @@ impl<W: Send + 'static> HaltedStep<W> {
         let (go, may_go) = sync_channel(1);
         let (sender, news) = sync_channel(1);
         let body = move || {
-            let halted = sender.clone();
-            let halt = move |written| {
-                halted.send(StepEvent::Halted(written)).ok()?;
+            let stalled = sender.clone();
+            let stall = move |written| {
+                stalled.send(StepEvent::Stalled(written)).ok()?;
                 may_go.recv().ok()
             };
-            HALT_STATE.set(HaltState {
-                halts_after: faults.halts_after.unwrap_or(u64::MAX),
-                halt: Some(Box::new(halt)),
+            STALL_STATE.set(StallState {
+                stalls_after: faults.stalls_after.unwrap_or(u64::MAX),
+                stall: Some(Box::new(stall)),
                 writes: 0,
                 read_fails_after: faults.read_fails_after,
             });
@@ -220,17 +220,17 @@ impl<W: Send + 'static> HaltedStep<W> {
             drop(sender.send(StepEvent::Done(ended, mark::take())));
         };
         let thread =
-            Thread::spawn("halted-worker", &Alarm::ignored(), body).expect("a thread starts");
-        HaltedStep { go: Some(go), written: 0, news, thread: Some(thread) }
+            Thread::spawn("stalled-worker", &Alarm::ignored(), body).expect("a thread starts");
+        StalledStep { go: Some(go), written: 0, news, thread: Some(thread) }
     }
 
     fn continue_for(&self, calls: u64) {
         let go = self.go.as_ref().expect("it exists until the thread has ended");
-        go.send(calls).expect("a stopped thread waits for this message");
+        go.send(calls).expect("a stalled thread waits for this message");
     }
 }
 
-impl<W> HaltedStep<W> {
+impl<W> StalledStep<W> {
     fn join(&mut self) {
         self.go = None;
         if let Some(thread) = self.thread.take() {
@@ -239,7 +239,7 @@ impl<W> HaltedStep<W> {
     }
 }
 
-impl<W> Drop for HaltedStep<W> {
+impl<W> Drop for StalledStep<W> {
     fn drop(&mut self) {
         self.join();
     }
@@ -271,10 +271,10 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_stops_between_two_writes_and_continues() {
+    fn worker_stalls_between_two_writes_and_continues() {
         let disk = disk();
         let mut slot = WorkerSlot::Idle(Arc::clone(&disk));
-        let faults = StepFaults { halts_after: Some(2), ..StepFaults::default() };
+        let faults = StepFaults { stalls_after: Some(2), ..StepFaults::default() };
         assert!(slot.step(faults, write_two).is_none());
         assert_eq!((slot.idle().is_some(), slot.written()), (false, Some(1)));
         assert!(has(&disk, "first") && !has(&disk, "second"));
@@ -283,10 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_worker_of_a_crashed_store_writes_nothing_more() {
+    fn stalled_worker_of_a_crashed_store_writes_nothing_more() {
         let disk = disk();
         let mut slot = WorkerSlot::Idle(Arc::clone(&disk));
-        let faults = StepFaults { halts_after: Some(2), ..StepFaults::default() };
+        let faults = StepFaults { stalls_after: Some(2), ..StepFaults::default() };
         assert!(slot.step(faults, write_two).is_none());
         drop(slot);
         assert!(has(&disk, "first") && !has(&disk, "second"));
@@ -305,7 +305,7 @@ mod tests {
         let faults = StepFaults { read_fails_after: Some(1), ..StepFaults::default() };
         assert!(slot.step(faults, read).is_some_and(|ended| ended.is_err()));
         assert!(!has(&disk, "key"));
-        let faults = StepFaults { halts_after: Some(0), read_fails_after: Some(1) };
+        let faults = StepFaults { stalls_after: Some(0), read_fails_after: Some(1) };
         assert!(slot.step(faults, read).is_none());
         assert!(slot.step(StepFaults::default(), read).is_some_and(|ended| ended.is_err()));
     }
