@@ -40,9 +40,9 @@ pub struct Options {
     /// The maximum memory of a request, including its response. A region returns one response for
     /// all its rows, so this is several times the maximum size of a region.
     pub memory_bytes: usize,
-    /// Returns the same responses as Go TinyKV where it is wrong, to compare both: sketches that
-    /// count nothing, a top N that sorts strings by length, wrong defaults of floats, and integers
-    /// whose bits are read as floats.
+    /// Reproduces Go TinyKV's bugs, for differential tests: all-zero count-min sketches, a top N
+    /// that sorts strings by length, wrong defaults of floats, and integers whose bits are read as
+    /// floats.
     pub go_compat: bool,
 }
 
@@ -109,7 +109,7 @@ fn select(
     let mut memory = Memory::new(options.memory_bytes, budget);
     let dag: DagRequest = payload::decode(&request.data, &payload::PLAN, "no plan", &mut memory)
         .map_err(Failure::Before)?;
-    *session = Session::new(dag.flags).in_original_mode(options.go_compat);
+    *session = Session::new(dag.flags).with_go_compat(options.go_compat);
     let mut run = || {
         let plan = Plan::build(&dag, options.go_compat)?;
         let ranges = ranges(reader, request, cancellation)?;
@@ -152,9 +152,9 @@ fn ranges<'a>(
 }
 
 fn failed_plan(error: Error, session: Session) -> storage::Result<Response> {
-    let shown = tipb::Error { code: error.code(), msg: error.to_string() };
+    let reported = tipb::Error { code: error.code(), msg: error.to_string() };
     let warnings = session.into_warnings();
-    let response = SelectResponse { error: Some(shown), warnings, ..SelectResponse::default() };
+    let response = SelectResponse { error: Some(reported), warnings, ..SelectResponse::default() };
     rejected(error, response.encode_to_vec().into())
 }
 

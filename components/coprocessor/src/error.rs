@@ -126,7 +126,7 @@ pub enum Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Interrupt {
     /// The request took too long.
-    #[error("the request took longer than it may")]
+    #[error("the request exceeded its deadline")]
     Deadline,
     /// The client has disconnected.
     #[error("the request was cancelled")]

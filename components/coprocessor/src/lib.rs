@@ -39,8 +39,8 @@
 //!   of memory fails the whole request.
 //! - *The size of batches has no effect on the result.* Rows, errors and warnings are the same as
 //!   if the rows were processed one after the other.
-//! - *No request stops the process.* The crate checks plans, payloads, ranges and rows. The error
-//!   for an invalid one contains its name.
+//! - *No request crashes the process.* The crate validates plans, payloads, ranges and rows, and
+//!   the error names the invalid part.
 //! - *The same data leads to the same response.* The crate uses no clock, no random numbers, and no
 //!   order of a hash map. The caller determines when a request is cancelled ([`Cancellation`]).
 //!

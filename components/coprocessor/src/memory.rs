@@ -29,14 +29,13 @@ impl<'a> Memory<'a> {
         self.reserve(0)
     }
 
-    /// Counts bytes that the request keeps. Fails if they are too many.
+    /// Accounts for bytes that the request retains. Fails if a limit is exceeded.
     pub(crate) fn take(&mut self, bytes: usize) -> Result<()> {
         self.used = self.used.saturating_add(bytes);
         self.reserve(0)
     }
 
-    /// Makes sure that there is memory for `bytes` more, without counting them: for something that is not
-    /// complete, or that is dropped soon.
+    /// Checks that `bytes` more would fit, without accounting for them. For temporary buffers.
     pub(crate) fn reserve(&mut self, bytes: usize) -> Result<()> {
         let bytes = self.used.saturating_add(bytes);
         if bytes > self.limit {

@@ -1,8 +1,8 @@
 //! Decoding the payload of a request, whose size is limited first.
 //!
 //! An empty message takes two bytes on the wire and more than a hundred in memory, so a payload of a few
-//! MiB could become gigabytes. Therefore this module first walks over the payload, and adds up what its
-//! messages will take. It allocates nothing before the sum is known to be small enough.
+//! MiB could become gigabytes. Therefore this module first walks over the payload, and computes its
+//! decoded size. It allocates nothing before that size is known to be within the limit.
 //!
 //! A [`Shape`] says for a type of message how large it is, and which of its fields contain messages.
 //!
@@ -166,7 +166,7 @@ fn balanced(message: &[u8], shape: &Shape, depth: usize) -> Result<Vec<u8>, Prob
     Ok(out)
 }
 
-/// Joins operands, of which there is one more than operators.
+/// Builds a balanced tree from n operators and n + 1 operands.
 fn tree(operators: &[Vec<u8>], operands: &[&[u8]], depth: usize) -> Result<Vec<u8>, Problem> {
     let Some(root) = operators.first() else { return balanced(operands[0], &EXPR, depth) };
     let mut out = root.clone();

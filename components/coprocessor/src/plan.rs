@@ -117,11 +117,11 @@ pub(crate) struct Order {
 }
 
 impl Plan {
-    /// Builds a plan. With `is_original`, the defaults of floats are as wrong as in Go TinyKV.
-    pub(crate) fn build(request: &DagRequest, is_original: bool) -> Result<Self> {
+    /// Builds a plan. `go_compat` reproduces Go TinyKV's wrong defaults of floats.
+    pub(crate) fn build(request: &DagRequest, go_compat: bool) -> Result<Self> {
         let (first, rest) =
             request.executors.split_first().ok_or_else(|| Error::invalid("an empty plan"))?;
-        let scan = Scan::build(first, is_original)?;
+        let scan = Scan::build(first, go_compat)?;
         let types: Vec<Type> = scan.columns.iter().map(|column| column.ty).collect();
         let mut builder = Builder::new(&types);
         let (conditions, rest) = match rest.split_first() {
@@ -140,7 +140,9 @@ impl Plan {
             }
             [_, extra, ..] => {
                 let extra = kind_of(extra)?.as_str_name();
-                return Err(Error::invalid(format!("{extra} has no place in this plan")));
+                return Err(Error::invalid(format!(
+                    "{extra} is not allowed at this position of the plan"
+                )));
             }
         };
         let plan = Plan { scan, conditions, last };
@@ -179,7 +181,7 @@ impl Plan {
     fn check_columns(&self) -> Result<()> {
         let is_number = |column: &Column| column.ty.kind == Kind::Int;
         if !self.scan.columns.iter().filter(|column| column.is_handle).all(is_number) {
-            return Err(Error::invalid("a handle that is no integer"));
+            return Err(Error::invalid("a non-integer handle"));
         }
         let has_columns = !self.scan.columns.is_empty();
         let counts = matches!(self.last, Last::Groups { .. }) && self.scan.access == Access::Table;
@@ -188,11 +190,11 @@ impl Plan {
 }
 
 impl Scan {
-    fn build(executor: &Executor, is_original: bool) -> Result<Self> {
+    fn build(executor: &Executor, go_compat: bool) -> Result<Self> {
         match kind_of(executor)? {
             ExecType::TypeTableScan => {
                 let scan = body(executor.tbl_scan.as_ref(), "table scan")?;
-                let columns = table_columns(&scan.columns, is_original)?;
+                let columns = table_columns(&scan.columns, go_compat)?;
                 Ok(Scan { access: Access::Table, columns, is_descending: scan.desc })
             }
             ExecType::TypeIndexScan => {
@@ -221,15 +223,13 @@ impl Scan {
 
 /// Returns the columns of a table with their defaults. If several are marked as the handle, the
 /// last one is.
-pub(crate) fn table_columns(infos: &[ColumnInfo], is_original: bool) -> Result<Vec<Column>> {
+pub(crate) fn table_columns(infos: &[ColumnInfo], go_compat: bool) -> Result<Vec<Column>> {
     check_count(infos.len(), "columns")?;
     let handle = infos.iter().rev().find(|info| info.pk_handle).map(|info| info.column_id);
     let column = |info: &ColumnInfo| {
         let default = info.default_val.as_deref().filter(|bytes| !bytes.is_empty());
         let default = match default {
-            Some(mut bytes) => {
-                row::encode_default(Datum::decode(&mut bytes)?.as_ref(), is_original)
-            }
+            Some(mut bytes) => row::encode_default(Datum::decode(&mut bytes)?.as_ref(), go_compat),
             None => None,
         };
         let is_handle = handle == Some(info.column_id) || info.column_id == HANDLE_ID;
@@ -290,7 +290,10 @@ impl Last {
                 })
             }
             ExecType::TypeTableScan | ExecType::TypeIndexScan | ExecType::TypeSelection => {
-                Err(Error::invalid(format!("{} has no place in this plan", kind.as_str_name())))
+                Err(Error::invalid(format!(
+                    "{} is not allowed at this position of the plan",
+                    kind.as_str_name()
+                )))
             }
         }
     }

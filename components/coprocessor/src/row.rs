@@ -41,7 +41,7 @@ pub(crate) struct Row<'a> {
     listed: usize,
 }
 
-/// What a row contains for a column.
+/// The content of a column in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cell<'a> {
     /// The bytes of the value.
@@ -236,13 +236,13 @@ pub fn encode(columns: &[(i64, Datum)]) -> Vec<u8> {
 }
 
 /// Returns the encoding of a default for rows without the column.
-pub(crate) fn encode_default(value: DatumRef<'_>, is_original: bool) -> Option<Vec<u8>> {
+pub(crate) fn encode_default(value: DatumRef<'_>, go_compat: bool) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     match value {
         DatumRef::Null => return None,
         // Go TinyKV writes the bits of a float like an unsigned integer, and then reads them as
         // a float.
-        DatumRef::Real(value) if is_original => encode_uint(&mut out, value.to_bits()),
+        DatumRef::Real(value) if go_compat => encode_uint(&mut out, value.to_bits()),
         DatumRef::Int(_) | DatumRef::Uint(_) | DatumRef::Real(_) | DatumRef::Bytes(_) => {
             encode_value(&mut out, &value.to_datum());
         }

@@ -33,12 +33,12 @@ impl Collector {
     pub(super) fn new(
         request: &AnalyzeColumnsReq,
         memory: &mut Memory<'_>,
-        is_original: bool,
+        go_compat: bool,
     ) -> Result<Self> {
         let depth = request.cmsketch_depth();
         let width = request.cmsketch_width();
         let has_counts = depth > 0 && width > 0;
-        let counts = has_counts.then(|| CountSketch::new(depth, width, memory, is_original));
+        let counts = has_counts.then(|| CountSketch::new(depth, width, memory, go_compat));
         let hashes_max = usize::try_from(request.sketch_size)
             .map_err(|_| Error::invalid("a sketch of a negative size"))?;
         Ok(Collector {
@@ -56,7 +56,7 @@ impl Collector {
     /// Adds a value.
     pub(super) fn push(&mut self, value: &[u8], memory: &mut Memory<'_>) -> Result<()> {
         self.count += 1;
-        // The flag does not count.
+        // The flag byte is excluded from the size.
         self.total_size += i64::try_from(value.len()).unwrap_or(i64::MAX) - 1;
         // Clients hash the encoded value as a string.
         self.buffer.clear();
@@ -76,7 +76,8 @@ impl Collector {
             self.samples.push(value.to_vec());
         } else if self.samples_max > 0 && self.rng.below(self.count) < self.samples_max {
             let position = self.rng.below(self.samples_max);
-            let position = usize::try_from(position).expect("it is below the number of samples");
+            let position =
+                usize::try_from(position).expect("the position is below the sample count");
             let mut sample = self.samples.remove(position);
             memory.release(sample.len());
             memory.take(value.len())?;

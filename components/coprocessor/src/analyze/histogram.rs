@@ -8,7 +8,7 @@
 //!                                              [1 2 3 4] [5 6 7 8] [9]
 //! ```
 //!
-//! All copies of a value are in the same bucket. The histogram only compares for equality, so the
+//! All occurrences of a value are in the same bucket. The histogram only compares for equality, so the
 //! scan must return the values in order.
 
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub(crate) struct Histogram {
 struct Bucket {
     /// The number of values in this bucket and all buckets before it.
     count: i64,
-    /// The number of copies of the upper bound.
+    /// The number of occurrences of the upper bound.
     repeats: i64,
     lower: Vec<u8>,
     upper: Vec<u8>,
@@ -127,9 +127,9 @@ mod tests {
     use super::*;
 
     /// Count, repeats, and both bounds of a bucket.
-    type Shown = (i64, i64, u8, u8);
+    type BucketSummary = (i64, i64, u8, u8);
 
-    fn built(buckets_max: i64, values: &[u8]) -> (i64, Vec<Shown>) {
+    fn built(buckets_max: i64, values: &[u8]) -> (i64, Vec<BucketSummary>) {
         let mut histogram = Histogram::new(buckets_max);
         let mut memory = Memory::new(1 << 20, &Unlimited);
         for value in values {
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn neighbours_are_merged_when_there_are_too_many() {
-        let cases: [(i64, &[u8], i64, &[Shown]); 5] = [
+        let cases: [(i64, &[u8], i64, &[BucketSummary]); 5] = [
             (2, &[1, 2, 3, 4, 5], 5, &[(4, 1, 1, 4), (5, 1, 5, 5)]),
             (4, &[1, 2, 3, 4, 5, 6, 7, 8, 9], 9, &[(4, 1, 1, 4), (8, 1, 5, 8), (9, 1, 9, 9)]),
             (2, &[1, 1, 2, 3, 3, 3, 4], 4, &[(6, 3, 1, 3), (7, 1, 4, 4)]),

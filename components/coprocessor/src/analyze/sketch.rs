@@ -59,7 +59,7 @@ impl DistinctSketch {
 #[derive(Debug)]
 pub(crate) struct CountSketch {
     rows: Vec<Vec<u32>>,
-    /// Whether the sketch counts nothing, as in Go TinyKV.
+    /// Whether the counters stay zero, which reproduces a bug of Go TinyKV.
     is_broken: bool,
 }
 
@@ -68,14 +68,14 @@ impl CountSketch {
         depth: i32,
         width: i32,
         memory: &mut Memory<'_>,
-        is_original: bool,
+        go_compat: bool,
     ) -> Result<Self> {
         let (Ok(depth), Ok(width)) = (usize::try_from(depth), usize::try_from(width)) else {
             return Err(Error::invalid("a sketch of a negative size"));
         };
         let row_bytes = size_of::<Vec<u32>>() + width.saturating_mul(size_of::<u32>());
         memory.take(depth.saturating_mul(row_bytes))?;
-        Ok(CountSketch { rows: vec![vec![0; width]; depth], is_broken: is_original })
+        Ok(CountSketch { rows: vec![vec![0; width]; depth], is_broken: go_compat })
     }
 
     /// Counts a value.
@@ -87,7 +87,8 @@ impl CountSketch {
         for row in &mut self.rows {
             let width = row.len() as u64;
             if let Some(position) = hash.checked_rem(width) {
-                let position = usize::try_from(position).expect("it is below the length of a row");
+                let position =
+                    usize::try_from(position).expect("the position is below the sketch width");
                 row[position] = row[position].wrapping_add(1);
             }
             hash = hash.wrapping_add(step);
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn estimates_are_those_of_the_original() {
+    fn estimates_match_go_tinykv() {
         let of = |hashes_max: usize, values: &mut dyn Iterator<Item = i64>| {
             let hashes = values.map(|value| {
                 let mut encoded = Vec::new();

@@ -143,7 +143,7 @@ impl IndexDecoder<'_> {
                 Datum::Int(handle) => handle,
                 Datum::Uint(handle) => handle.cast_signed(),
                 Datum::Null | Datum::Real(_) | Datum::Bytes(_) => {
-                    return Err(Error::invalid("an index entry whose handle is no integer"));
+                    return Err(Error::invalid("an index entry whose handle is not an integer"));
                 }
             }
         };

@@ -15,8 +15,8 @@
 //! The result must not depend on the size of batches. Three cases need care:
 //!
 //! - *An error after the last required row.* With LIMIT 1, a lock on the second row must not be
-//!   reported. Therefore the source returns the rows before an error first, and the error counts
-//!   only if more rows are required.
+//!   reported. Therefore the source returns the rows before an error first, and the error is
+//!   returned only if more rows are required.
 //! - *The first of two errors.* If two expressions fail on different rows of a batch, the error of
 //!   the earlier row must be returned, and not the one that was evaluated first.
 //! - *The order of warnings*, for the same reason.

@@ -8,7 +8,7 @@
 //!
 //! ANALYZE reads at the maximum timestamp, so all locks are older. If it had to wait for all of
 //! them, it could not run while clients write. Therefore at this timestamp only a lock on the
-//! primary key of its transaction counts, because the client can resolve it. The changes of other
+//! primary key of its transaction blocks the read, because the client can resolve it. The changes of other
 //! keys are not committed before their primary key.
 
 use bytes::Bytes;
@@ -36,11 +36,11 @@ pub(crate) struct ReadContext<'a> {
 /// Tells a request when to stop.
 pub trait Cancellation {
     /// Returns why the request must stop, or `None`.
-    fn is_over(&self) -> Option<Interrupt>;
+    fn interrupt_reason(&self) -> Option<Interrupt>;
 }
 
 impl<F: Fn() -> Option<Interrupt>> Cancellation for F {
-    fn is_over(&self) -> Option<Interrupt> {
+    fn interrupt_reason(&self) -> Option<Interrupt> {
         self()
     }
 }
@@ -175,7 +175,7 @@ impl<'a> Ranges<'a> {
     /// Checks regularly whether the request is cancelled.
     fn check_cancelled(&mut self) -> Result<()> {
         if self.since_check == 0
-            && let Some(interrupt) = self.context.cancellation.is_over()
+            && let Some(interrupt) = self.context.cancellation.interrupt_reason()
         {
             return Err(interrupt.into());
         }

@@ -111,7 +111,7 @@ impl<'p> Sink<'p> {
         memory: &mut Memory<'_>,
     ) -> Result<()> {
         let outcome = self.consume(batch, &[row], session, memory, true)?;
-        assert_eq!(outcome, Outcome::Done, "a single row has no order");
+        assert_eq!(outcome, Outcome::Done, "a single row never needs row-by-row evaluation");
         Ok(())
     }
 
@@ -133,7 +133,7 @@ impl<'p> Sink<'p> {
                 *left -= rows.len().min(*left);
             }
             Kind::Top { order, top } => {
-                top.set_by_length(session.is_original());
+                top.set_by_length(session.go_compat());
                 let mut bytes = 0;
                 let evaluate = |item: &'p Order| {
                     let value = item.expr.evaluate(batch, rows, session)?;

@@ -48,7 +48,7 @@ impl Top {
         self.by_length = by_length;
     }
 
-    /// Returns whether no rows are required.
+    /// Returns whether the limit is zero.
     pub(super) fn is_none(&self) -> bool {
         self.limit == 0
     }

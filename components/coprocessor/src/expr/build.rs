@@ -41,7 +41,7 @@ impl<'a> Builder<'a> {
     pub(crate) fn build(&mut self, expr: &tipb::Expr) -> Result<Expr> {
         self.count_node()?;
         let tp = ExprType::try_from(expr.tp)
-            .map_err(|_| Error::invalid(format!("there is no kind of expression {}", expr.tp)))?;
+            .map_err(|_| Error::invalid(format!("unknown expression type {}", expr.tp)))?;
         let value = expr.val.as_deref().unwrap_or_default();
         match tp {
             ExprType::Null => Ok(Expr { node: Node::Null, ty: Type::NULL }),
@@ -63,7 +63,7 @@ impl<'a> Builder<'a> {
                 Ok(Expr::column(column, self.columns[column]))
             }
             ExprType::ScalarFunc => self.build_call(expr),
-            ExprType::ValueList => Err(Error::invalid("a list of values that is no argument")),
+            ExprType::ValueList => Err(Error::invalid("a value list outside a function call")),
             ExprType::MysqlBit
             | ExprType::MysqlDecimal
             | ExprType::MysqlDuration
@@ -90,9 +90,10 @@ impl<'a> Builder<'a> {
             | ExprType::VarSamp
             | ExprType::Variance
             | ExprType::JsonArrayAgg
-            | ExprType::JsonObjectAgg => {
-                Err(Error::invalid(format!("{} is not served as an expression", tp.as_str_name())))
-            }
+            | ExprType::JsonObjectAgg => Err(Error::invalid(format!(
+                "{} is not a supported expression type",
+                tp.as_str_name()
+            ))),
         }
     }
 

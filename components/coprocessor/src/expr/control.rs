@@ -1,8 +1,7 @@
 //! IF and IFNULL.
 //!
 //! The second argument of IF is always evaluated, and the third one only if the condition is false.
-//! An error in the second argument counts even if the condition is false. Go TinyKV does the
-//! same.
+//! As in Go TinyKV, an error in the second argument is returned even if the condition is false.
 
 use std::borrow::Cow;
 

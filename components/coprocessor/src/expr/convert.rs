@@ -22,7 +22,7 @@ impl Expr {
             Class::Int => panic!("integers are not converted to integers"),
             Class::Real => {
                 let reals = self.reals(batch, rows, session)?;
-                let convert = if session.is_original() { bits_of_real } else { round_real };
+                let convert = if session.go_compat() { bits_of_real } else { round_real };
                 map(batch.rows, rows, &reals, |value| Ok(value.map(convert)))
             }
             Class::Bytes => {
@@ -43,7 +43,7 @@ impl Expr {
         match class {
             Class::Int => {
                 let ints = self.ints(batch, rows, session)?;
-                let convert = match (session.is_original(), self.ty.is_unsigned) {
+                let convert = match (session.go_compat(), self.ty.is_unsigned) {
                     (true, _) => real_of_bits,
                     (false, true) => real_of_unsigned,
                     (false, false) => real_of_int,

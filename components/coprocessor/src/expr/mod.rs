@@ -186,7 +186,7 @@ impl Expr {
         match &self.node {
             Node::Null => Ok(Values::Same(None)),
             Node::Int(value) => Ok(Values::Same(Some(*value))),
-            Node::Blob(_) if session.is_original() => Ok(Values::Same(Some(0))),
+            Node::Blob(_) if session.go_compat() => Ok(Values::Same(Some(0))),
             Node::Column(offset) if self.own_class() == Class::Int => {
                 Ok(Values::Borrowed(batch.columns[*offset].ints()))
             }
@@ -207,7 +207,7 @@ impl Expr {
         rows: &[usize],
         session: &mut Session,
     ) -> Result<Values<'a, i64>> {
-        if self.own_class() == Class::Int || session.is_original() {
+        if self.own_class() == Class::Int || session.go_compat() {
             return self.ints(batch, rows, session);
         }
         let values = self.reals(batch, rows, session)?;
@@ -225,7 +225,7 @@ impl Expr {
         match &self.node {
             Node::Null => Ok(Values::Same(None)),
             Node::Real(value) => Ok(Values::Same(Some(*value))),
-            Node::Blob(_) if session.is_original() => Ok(Values::Same(Some(0.0))),
+            Node::Blob(_) if session.go_compat() => Ok(Values::Same(Some(0.0))),
             Node::Column(offset) if self.own_class() == Class::Real => {
                 Ok(Values::Borrowed(batch.columns[*offset].reals()))
             }
@@ -278,7 +278,7 @@ impl Expr {
 
     /// When emulating Go TinyKV, rejects the conversion of a function's result, as it does.
     fn reject_other(&self, asked: &'static str, session: &Session) -> Result<()> {
-        if session.is_original() && matches!(self.node, Node::Call(..)) {
+        if session.go_compat() && matches!(self.node, Node::Call(..)) {
             return Err(Error::WrongKind(asked));
         }
         Ok(())

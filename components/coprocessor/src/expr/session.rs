@@ -16,7 +16,7 @@ const WARNINGS_MAX: usize = 65_535;
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     flags: u64,
-    is_original: bool,
+    go_compat: bool,
     warnings: Vec<tipb::Error>,
 }
 
@@ -26,16 +26,16 @@ impl Session {
         Session { flags, ..Session::default() }
     }
 
-    /// Sets whether to return the same results as Go TinyKV where it is wrong, to compare both.
+    /// Sets whether to reproduce Go TinyKV's bugs, for differential tests.
     #[must_use]
-    pub(crate) fn in_original_mode(mut self, is_original: bool) -> Self {
-        self.is_original = is_original;
+    pub(crate) fn with_go_compat(mut self, go_compat: bool) -> Self {
+        self.go_compat = go_compat;
         self
     }
 
-    /// Returns whether to return the same results as Go TinyKV.
-    pub(crate) fn is_original(&self) -> bool {
-        self.is_original
+    /// Returns whether to reproduce Go TinyKV's bugs.
+    pub(crate) fn go_compat(&self) -> bool {
+        self.go_compat
     }
 
     /// Returns whether functions get strings of type CHAR padded to their declared width.

@@ -45,7 +45,7 @@ pub(super) fn with_rows() -> Fixture {
 
 pub(super) fn rejection(response: &Response) -> &str {
     assert!(response.locked.is_none());
-    assert!(!response.other_error.is_empty(), "it is rejected");
+    assert!(!response.other_error.is_empty(), "the request must be rejected");
     &response.other_error
 }
 
@@ -61,8 +61,8 @@ fn invalid_plans_are_rejected_with_their_names() {
         (vec![step(ExecType::TypeIndexScan)], "the index scan is missing"),
         (vec![Executor { tp: 99, ..Executor::default() }], "there is no executor 99"),
         (vec![id(), Executor { tp: 99, ..Executor::default() }], "there is no executor 99"),
-        (vec![id(), id()], "TypeTableScan has no place in this plan"),
-        (vec![id(), limit(), limit()], "TypeLimit has no place in this plan"),
+        (vec![id(), id()], "TypeTableScan is not allowed at this position of the plan"),
+        (vec![id(), limit(), limit()], "TypeLimit is not allowed at this position of the plan"),
         (vec![id(), step(ExecType::TypeSelection)], "the selection is missing"),
         (vec![id(), step(ExecType::TypeLimit)], "the limit is missing"),
         (vec![id(), step(ExecType::TypeTopN)], "the top N is missing"),
@@ -113,20 +113,17 @@ fn invalid_columns_and_expressions_are_rejected_with_their_names() {
     let cases: Vec<(Vec<Executor>, &str)> = vec![
         (vec![index(vec![]), aggregate(parse("count(1)"))], "a scan without columns"),
         (vec![scan_of(bits)], "a column of 65 bits"),
-        (vec![scan_of(text_handle)], "a handle that is no integer"),
+        (vec![scan_of(text_handle)], "a non-integer handle"),
         (vec![scan_of(broken_default)], "invalid encoded key flag 10"),
         (vec![id(), selection(language::column(2))], "there is no column 2"),
         (vec![id(), selection(untyped)], "builtinintisnullsig has no type"),
         (vec![id(), selection(parse("IfInt(id, id)"))], "builtinifintsig does not take 2"),
-        (vec![id(), selection(parse("list(1)"))], "a list of values that is no argument"),
+        (vec![id(), selection(parse("list(1)"))], "a value list outside a function call"),
         (
             vec![id(), selection(Expr { tp: 102, ..Expr::default() })],
-            "MysqlDecimal is not served as an expression",
+            "MysqlDecimal is not a supported expression type",
         ),
-        (
-            vec![id(), selection(Expr { tp: 7, ..Expr::default() })],
-            "there is no kind of expression 7",
-        ),
+        (vec![id(), selection(Expr { tp: 7, ..Expr::default() })], "unknown expression type 7"),
         (
             vec![id(), selection(Expr { sig: 102, ..parse("IntIsNull(id)") })],
             "[expression:1305]FUNCTION 102 does not exist",
@@ -260,7 +257,7 @@ fn corrupt_index_entries_are_rejected() {
         (entry(&[0x0a]), b"0", "invalid encoded key flag 10"),
         (entry(&handle), b"0", "insufficient bytes"),
         (entry(&[&[5][..], &handle[1..]].concat()), b"12345678", "not of its column's type"),
-        (entry(&[&handle[..], &[0]].concat()), b"0", "whose handle is no integer"),
+        (entry(&[&handle[..], &[0]].concat()), b"0", "whose handle is not an integer"),
         (prefix[..18].to_vec(), b"0", "insufficient bytes"),
     ];
     for (key, value, text) in cases {

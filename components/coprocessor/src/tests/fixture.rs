@@ -206,7 +206,7 @@ pub(super) fn rows_of(response: &Response, width: usize) -> Vec<Vec<Datum>> {
 }
 
 /// Returns a value in the notation of the scripts.
-pub(super) fn shown(value: &DatumRef<'_>) -> String {
+pub(super) fn format_datum(value: &DatumRef<'_>) -> String {
     match value {
         DatumRef::Null => "null".to_owned(),
         DatumRef::Int(value) => value.to_string(),

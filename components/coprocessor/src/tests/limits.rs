@@ -27,7 +27,7 @@ use crate::{ANALYZE, DAG, Interrupt, Options, respond, row, table};
 fn a_cancelled_request_returns_the_reason() {
     let fixture = with_rows();
     for (interrupt, text) in [
-        (Interrupt::Deadline, "coprocessor: the request took longer than it may"),
+        (Interrupt::Deadline, "coprocessor: the request exceeded its deadline"),
         (Interrupt::Cancelled, "coprocessor: the request was cancelled"),
     ] {
         let data = dag(vec![table_scan(&["id"])]).encode_to_vec().into();
@@ -64,7 +64,7 @@ fn oversized_response_is_rejected() {
     }
     let limit = Executor { limit: Some(Limit { limit: 3 }), ..step(ExecType::TypeLimit) };
     let response = fixture.select(&dag(vec![table_scan(&["id"]), limit]), all(), 100);
-    assert_eq!(response.other_error, "", "a part of it is small enough");
+    assert_eq!(response.other_error, "", "a partial scan must fit into the limit");
 }
 
 #[test]

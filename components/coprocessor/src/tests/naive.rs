@@ -175,7 +175,7 @@ impl Folding {
                     let of = |datum: &Datum| match datum {
                         Datum::Int(value) => *value,
                         Datum::Uint(value) => value.cast_signed(),
-                        other => panic!("{other:?} is no integer"),
+                        other => panic!("{other:?} is not an integer"),
                     };
                     let sum = before.as_ref().map_or(0, of).checked_add(of(value));
                     let sum = sum.ok_or("[types:1690]BIGINT value is out of range in ")?;

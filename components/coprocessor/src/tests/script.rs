@@ -7,7 +7,7 @@
 //! | command | output |
 //! |---|---|
 //! | `int 7`, `uint 7`, `float 1.5`, `bytes ab`, and all but `float` with `-desc` | the encoding that sorts |
-//! | `float-bits 7ff8000000000001` | the same for a float with these bits |
+//! | `float-bits 7ff8000000000001` | the sortable encoding of a float with these bits |
 //! | `varint 7`, `uvarint 7`, `comparable 7`, `compact ab` | the short encodings |
 //! | `key 1 "'ab'" null`, `value 1 "'ab'"` | datums |
 //! | `record 41 1`, `index-prefix 41 1`, `index 41 1 10 handle=4` | keys |
@@ -24,14 +24,14 @@ use std::path::Path;
 use codec::{bytes, number, varint};
 use goldenscript::{Argument, ArgumentConsumer, Command, Context, Runner};
 
-use super::fixture::shown;
+use super::fixture::format_datum;
 use super::language::datum;
 use crate::datum::Datum;
 use crate::error::hex;
 use crate::{row, table};
 
 #[test]
-fn encodings_are_those_of_the_original() {
+fn encodings_match_go_tinykv() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts/encodings");
     goldenscript::run(&mut Script, path).unwrap();
 }
@@ -139,7 +139,7 @@ fn decoded(mut bytes: &[u8], only_cut: bool) -> String {
         let datum = if only_cut {
             Datum::cut(&mut bytes).map(|datum| hex(datum, ""))
         } else {
-            Datum::decode(&mut bytes).map(|datum| shown(&datum.as_ref()))
+            Datum::decode(&mut bytes).map(|datum| format_datum(&datum.as_ref()))
         };
         match datum {
             Ok(text) => writeln!(out, "{text}").unwrap(),

@@ -18,7 +18,7 @@
 //! | `... desc=1 rows="1,4" between=2,4 none=1 all=1 at=10 flags=2` | the ranges, the timestamp and the flags |
 //! | `analyze-index 1 buckets=256 depth=2 width=4`, `analyze id a buckets=256 samples=5` | collects statistics |
 //! | `raw 103 HEX` | sends a request of a type with this payload |
-//! | `original on` | returns the same responses as Go TinyKV from now on |
+//! | `go-compat on` | reproduces Go TinyKV's bugs from now on |
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -35,7 +35,7 @@ use proto::tipb::{
 };
 use storage::Locked;
 
-use super::fixture::{self, Fixture, TABLE, all_rows, column, one_row, range, shown};
+use super::fixture::{self, Fixture, TABLE, all_rows, column, format_datum, one_row, range};
 use super::language::{Parser, datum};
 use super::script::unhex;
 use crate::datum::Datum;
@@ -49,7 +49,7 @@ const FLAGS: u64 = 0xe2;
 fn plans_have_the_expected_responses() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts/plans");
     let count = test_support::scripts::run_all(&directory, || Script { fixture: Fixture::new() });
-    assert!(count > 5, "the scripts are there");
+    assert!(count > 5, "the scripts must be found");
 }
 
 struct Script {
@@ -127,7 +127,7 @@ impl Runner for Script {
                 self.fixture.lock(key, primary, ts, ttl.unwrap_or(3000));
                 String::new()
             }
-            "original" => {
+            "go-compat" => {
                 self.fixture.options.go_compat = true;
                 String::new()
             }
@@ -385,7 +385,7 @@ fn text_of(response: &Response, width: usize) -> String {
         return out;
     }
     for row in fixture::rows_of(response, width) {
-        let row: Vec<String> = row.iter().map(|value| shown(&value.as_ref())).collect();
+        let row: Vec<String> = row.iter().map(|value| format_datum(&value.as_ref())).collect();
         writeln!(out, "{}", row.join(" ")).unwrap();
     }
     let decoded = SelectResponse::decode(response.data.clone()).unwrap();
