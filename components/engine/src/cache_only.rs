@@ -1,6 +1,6 @@
 //! Reads for a thread that must not wait for the disk.
 //!
-//! The mode belongs to the thread, so the code between the caller and the engine need not know of it.
+//! The mode is thread-local, so the code between the caller and the engine need not know of it.
 
 use std::cell::Cell;
 

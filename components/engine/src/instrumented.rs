@@ -115,8 +115,8 @@ mod tests {
         let engine = Instrumented::new(Arc::clone(&memory), clock, &registry, "kv");
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, Bytes::from_static(b"k"), Bytes::from_static(b"v"));
-        engine.write(&batch, Durability::Synced).expect("it is memory");
-        let found = memory.get(Cf::Default, b"k").expect("it is memory");
+        engine.write(&batch, Durability::Synced).expect("an in-memory write cannot fail");
+        let found = memory.get(Cf::Default, b"k").expect("an in-memory read cannot fail");
         assert_eq!(found.as_deref(), Some(&b"v"[..]));
         let text = registry.text();
         for line in [

@@ -95,7 +95,7 @@ fn label(path: &Path) -> Result<String> {
 /// Writes the name and the format of the engine durably.
 pub(super) fn write_label(path: &Path, layout: Layout) -> Result<()> {
     let write = || {
-        // The rename keeps a crash from leaving data without a label.
+        // The atomic rename ensures that a crash never leaves data without this file.
         let new = path.join(ENGINE).with_extension("tmp");
         let mut file = File::create(&new)?;
         file.write_all(format!("{} {FORMAT}\n", layout.name()).as_bytes())?;

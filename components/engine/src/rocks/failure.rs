@@ -1,4 +1,4 @@
-//! Translates errors of RocksDB.
+//! Maps RocksDB errors to engine errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use rocksdb::ErrorKind;
 use crate::Error;
 use crate::cache_only::HAS_MISSED;
 
-/// Translates an error of a read.
+/// Maps a read error.
 pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
     if error.kind() == ErrorKind::Incomplete && HAS_MISSED.get().is_some() {
         HAS_MISSED.set(Some(true));
@@ -16,12 +16,12 @@ pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
     translate(path, "reading", error)
 }
 
-/// Translates an error of a write, a sync or a flush.
+/// Maps the error of a write, a sync or a flush.
 pub(super) fn on_write(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error {
     translate(path, doing, error)
 }
 
-/// Translates an error of an ingestion. A corrupt file does not mean that the engine is corrupt.
+/// Maps an ingestion error. A corrupt file does not mean that the engine is corrupt.
 pub(super) fn on_ingest(path: &Path, file: &Path, error: &rocksdb::Error) -> Error {
     if error.kind() == ErrorKind::Corruption {
         let reason = format!("{error}; fetch the file again from where it came from");
@@ -30,7 +30,7 @@ pub(super) fn on_ingest(path: &Path, file: &Path, error: &rocksdb::Error) -> Err
     translate(path, "ingesting files", error)
 }
 
-/// Translates an error of opening. A missing file means corruption, and a lock means another process.
+/// Maps an open error. A missing file means corruption, and a lock means another process.
 pub(super) fn on_open(path: &Path, error: &rocksdb::Error) -> Error {
     let message = error.to_string();
     if message.contains("lock file") || message.contains("lock hold") {

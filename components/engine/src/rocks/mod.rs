@@ -1,7 +1,7 @@
 //! The implementation on RocksDB. Only this module uses RocksDB.
 //!
-//! [`open`](Rocks::open) contains the decisions: what a directory must contain, and what happens if
-//! the end of the log is corrupt. The other files translate calls.
+//! [`open`](Rocks::open) contains the policy: what a directory must contain, and what happens if
+//! the WAL tail is corrupt. The other files are thin wrappers.
 
 mod cursor;
 mod directory;
@@ -45,7 +45,7 @@ static AFTER_ALL_KEYS: [u8; MAX_KEY_BYTES + 1] = [0xff; MAX_KEY_BYTES + 1];
 /// An engine on RocksDB.
 pub struct Rocks {
     opened: Arc<Opened>,
-    /// Up to where the log is on disk. Only engines that must not lose synced writes keep it.
+    /// The synced position of the WAL. Only engines that must not lose synced writes keep it.
     synced: Option<SyncedPosition>,
     poison: Poison,
     deleted: Mutex<reclaim::DeletedRanges>,
@@ -79,8 +79,8 @@ impl Rocks {
         &self.opened.path
     }
 
-    /// Writes with a sync, and records up to where the log is on disk. If other threads wrote at
-    /// the same time, only the writes before this one are certainly covered.
+    /// Writes with a sync, and records the synced position of the WAL. If other threads wrote
+    /// concurrently, only the writes before this one are certainly covered.
     fn write_synced(&self, batch: rocksdb::WriteBatch) -> Result<()> {
         let mut options = WriteOptions::default();
         options.set_sync(true);

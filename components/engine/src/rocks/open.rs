@@ -1,4 +1,4 @@
-//! Opening an engine, also if the end of its log is corrupt.
+//! Opening an engine, including recovery from a corrupt WAL tail.
 //!
 //! After a crash, the log may end with an incomplete record, or with unsynced records of which only
 //! some are on disk. This is normal. Corruption before the last synced position is not normal, because
@@ -27,7 +27,7 @@ use super::{Opened, Rocks, directory, options, physical_name};
 use crate::poison::Poison;
 use crate::{Config, Engines, Error, Layout, Result};
 
-/// What to do if the directory contains no engine.
+/// The behavior if the directory contains no engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
     /// Create the directory, its missing parents, and an empty engine.
@@ -36,12 +36,12 @@ pub enum OpenMode {
     MustExist,
 }
 
-/// What to do if the log is corrupt. The documentation of the module gives the reasons.
+/// The recovery mode for a corrupt WAL. The documentation of the module gives the reasons.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recovery {
     /// Keep everything before the first bad record.
     PointInTime,
-    /// The same, but fail if synced writes would be lost.
+    /// Like `PointInTime`, but fail if synced writes would be lost.
     Strict,
 }
 
@@ -82,7 +82,7 @@ impl Rocks {
     }
 }
 
-/// What engines share that are opened together.
+/// The resources shared by engines that are opened together.
 pub(super) struct Opener<'a> {
     config: &'a Config,
     cache: Cache,
@@ -133,7 +133,7 @@ impl Attempt<'_> {
         DB::open_cf_descriptors(&self.options(), self.path, self.descriptors())
     }
 
-    /// Determines up to where the log is readable, without changing anything. Fails if synced
+    /// Determines how far the WAL is readable, without changing anything. Fails if synced
     /// writes are missing.
     fn check_synced_position(&self) -> Result<()> {
         let synced_position = synced::read(self.path)?;

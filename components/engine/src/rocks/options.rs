@@ -1,4 +1,4 @@
-//! Translates the settings to options of RocksDB.
+//! Maps the settings to RocksDB options.
 
 use std::thread::available_parallelism;
 
@@ -9,7 +9,7 @@ use rocksdb::{
 
 use crate::{Cf, Compression, Config, Layout, RocksConfig};
 
-/// Bits of the Bloom filter for each key. One of a hundred reads of a missing key reads a file.
+/// Bloom filter bits per key, for a false positive rate of 1 %.
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 
 /// The number of keys in a file that share a prefix (restart interval). A point read compares with

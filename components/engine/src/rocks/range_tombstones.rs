@@ -1,6 +1,6 @@
 //! Keeps the cost of overlapping range deletes linear.
 //!
-//! The first read after a range delete cuts all range tombstones of the memtable into disjoint fragments, and each
+//! The first read after a range delete splits all range tombstones of the memtable into disjoint fragments, and each
 //! fragment lists every tombstone that covers it. So n overlapping tombstones cost n² in memory and in time. That is the
 //! usual case: a queue, or a Raft log, is trimmed by deleting from its start again and again.
 //!

@@ -1,4 +1,4 @@
-//! The position up to which the log is on disk, in a file outside the log.
+//! The synced position of the WAL, stored in a separate file.
 //!
 //! If the end of a write-ahead log is corrupt, its reader cannot know whether the missing records
 //! had been synced. Unsynced records may be lost, but synced ones must not: a peer that loses an

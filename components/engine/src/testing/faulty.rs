@@ -36,7 +36,7 @@ pub struct Faulty {
     poison: Poison,
 }
 
-/// What survives a power failure, and what it may lose.
+/// The durable state, and the unsynced writes that a power failure may lose.
 #[derive(Debug)]
 struct Disk {
     durable: Memory,
@@ -395,7 +395,7 @@ impl Faults {
     fn before_read(&self) -> Result<()> {
         let is_hit = self.observer.get().is_some_and(|observer| observer.reads());
         if is_hit || self.settings().reads_fail {
-            let reason = "the disk was told to fail".to_owned();
+            let reason = "injected disk failure".to_owned();
             return Err(Error::Corrupt { path: PathBuf::from("faulty"), reason });
         }
         Ok(())
@@ -409,7 +409,7 @@ fn count_down(left: &mut Option<u64>, doing: &'static str, kind: io::ErrorKind) 
         None => Ok(()),
         Some(0) => {
             *left = None;
-            let source = io::Error::new(kind, "the disk was told to fail");
+            let source = io::Error::new(kind, "injected disk failure");
             Err(Error::io(Path::new("faulty"), doing, source))
         }
         Some(count) => {

@@ -205,7 +205,10 @@ fn exhausted_cursor_needs_a_seek(case: &Case<'_>) {
     case.put(Cf::Default, "a", "1");
     let snapshot = case.engine.snapshot().unwrap();
     let mut cursor = snapshot.cursor(Cf::Default, KeyRange::ALL).unwrap();
-    assert!(!cursor.next().unwrap() && !cursor.prev().unwrap(), "it has no position yet");
+    assert!(
+        !cursor.next().unwrap() && !cursor.prev().unwrap(),
+        "a cursor is invalid before the first seek"
+    );
     assert!(cursor.seek_to_first().unwrap());
     assert!(!cursor.next().unwrap());
     assert!(!cursor.prev().unwrap(), "only a seek makes the cursor valid again");
@@ -351,17 +354,26 @@ fn a_bad_file_changes_nothing(case: &Case<'_>) {
     let cut = case.dir.join("cut");
     std::fs::write(&cut, &content[..content.len() / 2]).unwrap();
     let mixed = [good.clone(), cut.clone()];
-    assert!(case.engine.ingest(Cf::Write, &mixed).is_err(), "a good file and half a file");
+    assert!(
+        case.engine.ingest(Cf::Write, &mixed).is_err(),
+        "one truncated file must fail the whole ingestion"
+    );
     assert!(good.exists() && cut.exists(), "the files stay where they were");
-    assert!(case.engine.ingest(Cf::Write, &[cut]).is_err(), "half a file");
-    assert!(case.engine.ingest(Cf::Write, &[case.dir.join("nothing")]).is_err(), "no file");
-    assert!(case.engine.sst_writer(Cf::Write, &good).is_err(), "the file exists");
+    assert!(case.engine.ingest(Cf::Write, &[cut]).is_err(), "a truncated file must be rejected");
+    assert!(
+        case.engine.ingest(Cf::Write, &[case.dir.join("nothing")]).is_err(),
+        "a missing file must be rejected"
+    );
+    assert!(
+        case.engine.sst_writer(Cf::Write, &good).is_err(),
+        "an existing file must not be overwritten"
+    );
 
     let mut writer = case.engine.sst_writer(Cf::Write, &case.dir.join("order")).unwrap();
     writer.put(b"b", b"").unwrap();
-    assert!(writer.put(b"a", b"").is_err(), "keys out of order");
+    assert!(writer.put(b"a", b"").is_err(), "unordered keys must be rejected");
     let writer = case.engine.sst_writer(Cf::Write, &case.dir.join("empty")).unwrap();
-    assert!(writer.finish().is_err(), "a file without a key");
+    assert!(writer.finish().is_err(), "an empty file must be rejected");
 
     assert_eq!(case.keys(Cf::Write, KeyRange::ALL), ["b"]);
     assert_eq!(case.get(Cf::Write, "b").as_deref(), Some("old"));
@@ -375,7 +387,7 @@ fn checkpoint_is_independent(case: &Case<'_>) {
     let dir = case.dir.join("deep/checkpoint");
     std::fs::create_dir(case.dir.join("deep")).unwrap();
     case.engine.checkpoint(&dir).unwrap();
-    assert!(case.engine.checkpoint(&dir).is_err(), "the directory exists");
+    assert!(case.engine.checkpoint(&dir).is_err(), "an existing directory must be rejected");
     case.put(Cf::Default, "a", "2");
     let copy = case.subject.open_checkpoint(&dir, Layout::Kv);
     assert_eq!(copy.get(Cf::Default, b"a").unwrap().as_deref(), Some(&b"1"[..]));

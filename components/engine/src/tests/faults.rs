@@ -65,7 +65,7 @@ fn ingested_files_survive_a_crash() {
     let restarted = engine.crash(1);
     assert!(has(&restarted, "before") && has(&restarted, "file") && !has(&restarted, "after"));
     let engine = restarted.crash(0);
-    assert!(has(&engine, "before") && has(&engine, "file"), "what a crash kept is durable");
+    assert!(has(&engine, "before") && has(&engine, "file"), "surviving writes must be durable");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_failed_sync_poisons_the_engine() {
         assert!(error.is_poisoned(), "{error}");
         assert!(error.to_string().contains("while syncing"), "the first reason: {error}");
     }
-    assert!(has(&engine.crash(0), "first"), "what was synced before the failure stays");
+    assert!(has(&engine.crash(0), "first"), "synced writes must survive");
 }
 
 #[test]

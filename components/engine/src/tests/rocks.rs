@@ -103,7 +103,7 @@ fn a_directory_that_cannot_be_used_is_rejected_with_advice() {
         let message = error.to_string();
         assert!(message.contains(advice) && message.contains(path.to_str().unwrap()), "{message}");
     }
-    assert!(!dir("missing").exists(), "a tool creates nothing by a mistyped path");
+    assert!(!dir("missing").exists(), "MustExist must not create the directory");
 }
 
 #[test]

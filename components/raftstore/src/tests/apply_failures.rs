@@ -39,7 +39,7 @@ fn after_a_failure_clients_wait_until_the_raft_thread_has_ended() {
             "panicked"
         } else {
             faults.fail_write_after(0);
-            "told to fail"
+            "injected disk failure"
         };
         let entries = vec![fixture.write(&[("a", "2")]), fixture.write(&[("b", "2")])];
         let mut waiters = fixture.begin(entries);

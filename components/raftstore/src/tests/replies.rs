@@ -148,7 +148,7 @@ fn removed_peer_responds_to_pending_commands() {
     wait_for_another(&mut cluster);
     cluster.change(FIRST, RemoveNode, peer(1));
     cluster.net.heal();
-    cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(1, FIRST));
+    cluster.tick_until("the peer is destroyed", |cluster| cluster.has_tombstone(1, FIRST));
     let outcomes = responses.all_once();
     assert_stale(&outcomes[..3]);
     assert!(
@@ -237,7 +237,7 @@ fn disk_failure_stops_the_store_with_a_reason() {
         send(&cluster, &responses, 1, 1, Command::Admin(split));
         cluster.settle();
         let why = cluster.machines[&1].stopped.clone().expect(what);
-        assert!(why.contains("told to fail"), "{what}: {why}");
+        assert!(why.contains("injected disk failure"), "{what}: {why}");
         cluster.at(1).process = None;
         let outcomes = responses.all_once();
         let was_done = matches!(outcomes[0], Ok(CommandResponse::Written));
@@ -279,16 +279,16 @@ fn peer_status_is_returned_only_for_existing_peers() {
     cluster.converge(FIRST);
     let ask = |cluster: &mut Cluster, store: u64, region: RegionId| {
         let (reply, mut looked) = Reply::new();
-        cluster.process(store).expect("it runs").router.peer_status(region, reply);
+        cluster.process(store).expect("the store runs").router.peer_status(region, reply);
         cluster.settle();
         let PeerStatusResult(look) = looked.try_take().expect("a response");
         look
     };
-    let leader = ask(&mut cluster, 1, FIRST).expect("it is there");
+    let leader = ask(&mut cluster, 1, FIRST).expect("the peer exists");
     assert_eq!((leader.peer, leader.leader), (peer(1), Some(peer(1))));
     assert_eq!((leader.raft.applied, leader.last_term), (leader.raft.last_index, leader.raft.term));
     assert_eq!(leader.raft.followers.len(), 2);
-    let follower = ask(&mut cluster, 2, FIRST).expect("it is there");
+    let follower = ask(&mut cluster, 2, FIRST).expect("the peer exists");
     assert_eq!((follower.peer, follower.leader), (peer(2), Some(peer(1))));
     assert_eq!(
         (follower.raft.applied, &follower.raft.followers[..]),
