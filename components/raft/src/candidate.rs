@@ -29,7 +29,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// Returns what follows when a candidate has won this stage.
+    /// Returns the transition after a candidate has won this stage.
     pub(crate) fn won(self) -> Transition {
         match self {
             Stage::PreVote => Transition::Campaign(CampaignReason::Election),

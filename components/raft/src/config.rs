@@ -54,8 +54,8 @@ pub struct Config {
     pub restart_wait_ticks: u32,
     /// Whether the driver writes while the node continues, and reports each write with
     /// [`on_persisted`](crate::RawNode::on_persisted). The leader's own entries and the candidate's
-    /// own vote then count only after the report. Otherwise the driver must finish each `Ready`
-    /// before its next call, and they count immediately.
+    /// own vote then count toward a quorum only after that call. Otherwise the driver must finish
+    /// each `Ready` before its next call, and they count immediately.
     pub async_persist: bool,
 
     // Limits.

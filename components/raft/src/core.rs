@@ -70,7 +70,7 @@ pub(crate) enum CampaignReason {
 
 /// The reason why a node must not campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub(crate) enum CampaignBlocker {
     /// The node is not a member of the group, or does not know yet that it is one.
     NotMember,
     /// A leader may still have a lease that relies on this node, perhaps from before a restart.
@@ -235,18 +235,18 @@ impl<S: Storage> Core<S> {
 
     /// Returns the reason why this node must not campaign now, if there is one. `forced` means that
     /// the leader requested the campaign and has given up its lease.
-    pub(crate) fn obstacle(&self, forced: bool) -> Result<Option<Obstacle>> {
+    pub(crate) fn campaign_blocker(&self, forced: bool) -> Result<Option<CampaignBlocker>> {
         if !self.is_member() {
-            return Ok(Some(Obstacle::NotMember));
+            return Ok(Some(CampaignBlocker::NotMember));
         }
         if self.is_in_lease() && !forced {
-            return Ok(Some(Obstacle::InLease));
+            return Ok(Some(CampaignBlocker::InLease));
         }
         if self.log.is_installing_snapshot() {
-            return Ok(Some(Obstacle::Installing));
+            return Ok(Some(CampaignBlocker::Installing));
         }
         if self.has_unapplied_change()? {
-            return Ok(Some(Obstacle::UnappliedChange));
+            return Ok(Some(CampaignBlocker::UnappliedChange));
         }
         Ok(None)
     }

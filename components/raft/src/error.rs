@@ -11,7 +11,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// The reason why a call has failed.
 ///
 /// `NotLeader`, `Transferring`, `ConfChangePending` and `Busy` guarantee that *nothing was proposed*. After
-/// `Malformed` and `Impossible`, the node has dropped a message or a request. `Config` and `Storage` are problems of
+/// `Malformed` and `ProtocolViolation`, the node has dropped a message or a request. `Config` and `Storage` concern
 /// the node itself.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -46,7 +46,7 @@ pub enum Error {
     /// A well-formed message that contradicts the state of this node. Examples are an append from a
     /// second leader of a term, and an acknowledgement of entries that do not exist.
     #[error("impossible message from node {from}: {why}")]
-    Impossible {
+    ProtocolViolation {
         /// The sender of the message.
         from: NodeId,
         /// The contradiction.

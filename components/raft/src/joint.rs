@@ -88,7 +88,7 @@ impl Candidate {
 }
 
 impl Leader {
-    /// Commits what a quorum has, in any configuration. [`Leader::maybe_commit`] explains the rule.
+    /// Commits the entries replicated on a quorum, in any configuration. [`Leader::maybe_commit`] explains the rule.
     pub(crate) fn advance_commit(&mut self, core: &mut Core<impl Storage>) {
         if core.joint.is_none() {
             return self.maybe_commit(core);

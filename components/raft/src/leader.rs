@@ -156,7 +156,7 @@ impl Leader {
             Body::RequestPreVote { last } => core.pre_vote(from, term, last)?,
 
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. } => {
-                return Err(Error::Impossible { from, why: "a second leader in this term" });
+                return Err(Error::ProtocolViolation { from, why: "a second leader in this term" });
             }
             // These are late responses to the leader's campaign, or requests to become leader.
             Body::Campaign
@@ -199,7 +199,7 @@ impl Leader {
         let position = Position { term: core.term, index: core.log.last_index() + 1 };
         core.log.append(Entry { index: position.index, term: position.term, ..entry });
         self.is_dirty = true;
-        if !core.counts_after_write() {
+        if !core.matches_after_persist() {
             self.update_own_match(core, position.index);
             // The leader's own match index is the highest, so it advances the commit index only in a group of one.
             if core.members.len() == 1 {
@@ -255,7 +255,10 @@ impl Leader {
         match_index: Index,
     ) -> Result<bool> {
         if match_index > core.log.last_index() {
-            return Err(Error::Impossible { from, why: "it accepted entries that do not exist" });
+            return Err(Error::ProtocolViolation {
+                from,
+                why: "it accepted entries that do not exist",
+            });
         }
         let Some(progress) = self.follower(core.id, from) else { return Ok(false) };
         let is_news = progress.accepted(match_index);

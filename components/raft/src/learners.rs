@@ -1,12 +1,12 @@
-//! Learners: nodes that receive the log, and count in no majority (thesis, section 4.2.1).
+//! Learners: nodes that receive the log, but belong to no quorum (thesis, section 4.2.1).
 //!
 //! ```text
 //!   not in the group ── AddLearnerNode ──► learner ── AddNode ──► member
 //! ```
 //!
-//! A learner is a follower that is not among the *members*. So the code that counts votes, copies
-//! and heartbeat responses never sees it, and it does not campaign. The driver decides when to
-//! promote it. A member becomes a learner again only when it is [replaced](crate::joint).
+//! A learner is a follower that is not among the *members*. So the quorum code for votes, match
+//! indexes and heartbeat responses never sees it, and it does not campaign. The driver decides when
+//! to promote it. A member becomes a learner again only when it is [replaced](crate::joint).
 //!
 //! A learner may be promoted without knowing it. Therefore it responds to vote requests, and
 //! respects leases, like any follower. That is not enough if it has the longest log:
@@ -17,7 +17,7 @@
 //!   4                promote 4 │ x      rejects them, and believes that it is a learner
 //! ```
 //!
-//! So a learner that is asked for a vote asks the candidate what is committed ([`Body::Commit`]).
+//! So a learner that is asked for a vote asks the candidate for its commit index ([`Body::Commit`]).
 //! The same message tells a candidate in a joint configuration that the learner has been demoted.
 
 use proto::eraftpb::{ConfChange, ConfChangeType};
@@ -41,9 +41,9 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Returns whether a leader counts its own copy of an entry only when the copy is on disk. The
+    /// Returns whether a leader advances its own match index only after the entry is persisted. The
     /// only member of a group could otherwise tell a learner of a commit that a crash undoes.
-    pub(crate) fn counts_after_write(&self) -> bool {
+    pub(crate) fn matches_after_persist(&self) -> bool {
         self.config.async_persist || !self.learners.is_empty()
     }
 }

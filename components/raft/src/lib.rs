@@ -71,7 +71,7 @@
 //!
 //! A leader appends proposals to its log and sends them to all followers. A follower acknowledges an
 //! entry when the entry is on its disk. An entry is committed when a majority of the members has it,
-//! the leader included. There is one exception: a leader does not count the copies of entries from
+//! the leader included. There is one exception: a leader does not count the replicas of entries from
 //! earlier terms, because a later leader may still overwrite them (Figure 8 of the paper). Instead,
 //! a new leader appends an empty entry of its own term. When that entry is committed, all entries
 //! before it are committed as well.
@@ -169,7 +169,7 @@
 //!   syncs: each follower receives one append with all new entries.
 //! - *Asynchronous writes.* With [`async_persist`](Config::async_persist), a driver takes the next
 //!   `Ready` while it still writes the previous one, and reports the completed write with
-//!   [`RawNode::on_persisted`]. The node's own copies and its own vote count from then on. The driver
+//!   [`RawNode::on_persisted`]. The node's own match index and its own vote count from then on. The driver
 //!   may also apply entries (step 4) elsewhere and later, and report them with [`RawNode::on_applied`].
 //! - *Membership.* The driver passes an entry of type `EntryConfChange` to
 //!   [`RawNode::apply_conf_change`] before it reports the entry as applied.

@@ -168,7 +168,7 @@ pub enum Body {
     /// From a leader to its transferee, which has the whole log: asks the transferee to campaign immediately.
     TimeoutNow,
     /// Between a [learner](crate::learners) and a candidate. A receiver that knows of more
-    /// committed entries responds with the same message. The roles ignore it.
+    /// committed entries responds with its own `Commit`. The roles ignore it.
     Commit {
         /// The last entry that the sender knows to be committed.
         position: Position,
@@ -204,7 +204,7 @@ impl Body {
     /// - A vote. Otherwise the voter could vote again after a crash.
     /// - A request for a vote. It implies the candidate's vote for itself, and names the last entry
     ///   of its log, which a crash must not remove afterwards.
-    /// - The acknowledgement of entries, which the leader counts as a copy.
+    /// - The acknowledgement of entries, which advances the follower's match index.
     /// - The response to a heartbeat. A lease relies on it, so its term must survive a crash.
     ///
     /// A leader's own messages need not wait: its vote is already on disk, and an entry is

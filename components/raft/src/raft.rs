@@ -209,15 +209,15 @@ impl<S: Storage> Raft<S> {
         self.role = Role::Leader(leader);
     }
 
-    /// Starts an election unless there is an [`Obstacle`](crate::core::Obstacle) (paper, section 5.2).
+    /// Starts an election unless there is an [`CampaignBlocker`](crate::core::CampaignBlocker) (paper, section 5.2).
     fn campaign(&mut self, reason: CampaignReason) -> Result<()> {
         let forced = reason == CampaignReason::Transfer;
         if self.core.config.check_quorum && !forced {
             self.core.respect_lease(self.lease_ticks_left());
         }
-        if let Some(obstacle) = self.core.obstacle(forced)? {
+        if let Some(campaign_blocker) = self.core.campaign_blocker(forced)? {
             mark!("campaign rejected");
-            debug!(self.core.logger, "not campaigning"; "reason" => format!("{obstacle:?}"));
+            debug!(self.core.logger, "not campaigning"; "reason" => format!("{campaign_blocker:?}"));
             self.reset_timeout();
             return Ok(());
         }

@@ -160,13 +160,13 @@ impl<S: Storage> RawNode<S> {
             return Err(Error::Malformed("a local message came from another node"));
         }
         if to != own {
-            return Err(Error::Impossible { from, why: "it is for another node" });
+            return Err(Error::ProtocolViolation { from, why: "it is for another node" });
         }
         // Requests without a term may return to their sender: a leader transfer names the
         // transferee as its sender, and a node that has forwarded a read may have become leader
         // since.
         if from == own && !body.has_no_term() {
-            return Err(Error::Impossible { from, why: "this node never sent it" });
+            return Err(Error::ProtocolViolation { from, why: "this node never sent it" });
         }
         self.raft.exchange_commit(&message)?;
         self.raft.step(message)
@@ -375,7 +375,7 @@ impl<S: Storage> RawNode<S> {
         Ok(())
     }
 
-    /// Does the same, and returns the last index that these `Ready`s hand out for applying.
+    /// Like `on_persisted`, and returns the last index that these `Ready`s hand out for applying.
     fn report_persisted(&mut self, number: u64) -> Result<Option<Index>> {
         assert!(number <= self.number, "there was no Ready {number} to be written");
         let mut applying = None;

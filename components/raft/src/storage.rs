@@ -83,7 +83,7 @@ impl MemoryStorage {
 
     /// Creates a storage with these entries, of which the first one is the dummy.
     pub fn with_entries(entries: Vec<Entry>) -> Self {
-        assert!(!entries.is_empty(), "the first entry stands for what is compacted");
+        assert!(!entries.is_empty(), "the entries must start with the dummy entry");
         MemoryStorage { entries, ..MemoryStorage::default() }
     }
 

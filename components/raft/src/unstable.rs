@@ -153,8 +153,8 @@ impl Unstable {
     /// Records that the log up to `written`, which was handed out in `generation`, is on disk.
     ///
     /// It is not sufficient that the log has the same position again. The entries may have been
-    /// replaced and then returned while the first copy was being written. In that case the driver
-    /// still writes the replacements over the first copy.
+    /// replaced and then appended again while the first write was in flight. In that case the driver
+    /// still overwrites them with the replacements.
     pub(crate) fn stable_to(&mut self, written: Position, generation: u64) {
         if generation != self.generation {
             mark!("late report of replaced entries");

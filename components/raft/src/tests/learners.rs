@@ -1,4 +1,4 @@
-//! Learners receive the log, and count in no majority.
+//! Learners receive the log, but belong to no quorum.
 
 use super::*;
 use crate::RawNode;

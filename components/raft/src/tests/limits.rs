@@ -303,7 +303,7 @@ fn entries_of_earlier_leaders_do_not_reduce_the_pending_bytes() {
     raft.step(message(2, 1, 2, Body::AppendAccept { match_index: 3 })).unwrap();
     // The first call returns the entries on disk, the second one those in memory.
     let sizes = [(); 3].map(|()| raft.take_next_entries().unwrap().len());
-    assert_eq!(sizes, [2, 1, 0], "all but the proposal");
+    assert_eq!(sizes, [2, 1, 0], "only the proposal must be uncommitted");
     let rejected = raft.propose(EntryType::EntryNormal, "b".into());
     assert!(matches!(rejected, Err(crate::Error::Busy { .. })), "{rejected:?}");
     raft.step(message(2, 1, 2, Body::AppendAccept { match_index: 4 })).unwrap();

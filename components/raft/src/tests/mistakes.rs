@@ -10,7 +10,11 @@ mod project2aa {
         for voter in [2, 3] {
             raft.step(message(voter, 1, 1, Body::VoteResponse { granted: false })).unwrap();
         }
-        assert_eq!((raft.state(), raft.term()), (StateRole::Follower, 1), "a loser follows");
+        assert_eq!(
+            (raft.state(), raft.term()),
+            (StateRole::Follower, 1),
+            "a defeated candidate becomes a follower"
+        );
         raft.take_messages();
         raft.step(message(2, 1, 1, request_vote(0, 0))).unwrap();
         let want = [message(1, 2, 1, Body::VoteResponse { granted: false })];
@@ -42,6 +46,6 @@ mod project2ac {
         let ready = node.ready().unwrap();
         assert!(ready.must_sync, "a new entry must be synced");
         let want = HardState { term: 1, vote: 0, commit: 0 };
-        assert_eq!(ready.hard_state, Some(want), "every Ready that must be synced has it");
+        assert_eq!(ready.hard_state, Some(want), "a Ready with must_sync needs a hard state");
     }
 }

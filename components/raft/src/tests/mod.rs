@@ -1,7 +1,7 @@
 //! Tests of whole nodes and groups: the course's tests, golden scripts, and others.
 //!
 //! The course's tests keep their names, in one module for each lesson. `make project2aa` runs all
-//! tests with `project2aa` in their path. Like the original tests, they use the private
+//! tests with `project2aa` in their path. Like the Go tests, they use the private
 //! state of a node. This module has their helper functions.
 
 mod cluster;

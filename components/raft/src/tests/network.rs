@@ -98,7 +98,7 @@ impl Network {
             self.record_message(&message, false);
             let to = message.to;
             let Some(raft) = self.peers.get_mut(&to).expect("a known receiver") else { continue };
-            // The original tests ignore rejections as well.
+            // The Go tests ignore rejections as well.
             let _ = raft.step(message);
             let said = raft.take_messages();
             self.record_nodes();

@@ -71,7 +71,7 @@ fn slow_node_restore() {
     network.send([propose(1, "")]);
     network.send([propose(1, "")]);
     assert_eq!(network.at(3).committed(), network.at(1).committed());
-    // The original test does not check that a snapshot was sent.
+    // The Go test does not check that a snapshot was sent.
     assert_eq!(network.at(3).core.log.first_index(), applied + 1);
 }
 

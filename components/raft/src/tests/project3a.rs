@@ -110,7 +110,7 @@ fn leader_transfer_after_snapshot() {
     network.recover();
     assert_eq!(network.at(1).progress(3).match_index, 1);
     network.send([transfer(3, 1)]);
-    // A node becomes leader only when its state machine has installed the snapshot. The original
+    // A node becomes leader only when its state machine has installed the snapshot. The Go
     // test does not wait for this.
     network.at(3).next_entries();
     // A heartbeat response makes the leader send a snapshot that was not ready before.

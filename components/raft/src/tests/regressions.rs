@@ -85,7 +85,7 @@ fn a_restarted_voter_waits_although_it_does_not_know_its_members() {
     let mut raft = Raft::new(config, MemoryStorage::new(), quiet()).unwrap();
     let ask = || message(2, 3, 2, Body::RequestVote { last: Position::default(), force: false });
     raft.step(ask()).unwrap();
-    assert_eq!(raft.take_messages(), [], "a leader may have a lease that relies on it");
+    assert_eq!(raft.take_messages(), [], "a restarted voter must respect a possible lease");
     (0..10).for_each(|_| raft.tick().unwrap());
     raft.step(ask()).unwrap();
     assert_eq!(raft.take_messages(), [message(3, 2, 2, Body::VoteResponse { granted: true })]);
@@ -106,7 +106,7 @@ fn a_membership_change_counts_even_if_the_log_is_compacted_first() {
     // The driver compacts the log too early. The node must still notice the change.
     node.storage_mut().compact(2).unwrap();
     node.campaign().unwrap();
-    assert!(!node.has_ready(), "it would count the votes of the wrong members");
+    assert!(!node.has_ready(), "an unapplied change must block the campaign");
     assert_eq!(node.apply_conf_change(&change).unwrap().nodes, [1, 2, 3, 4]);
     node.on_applied(2);
     node.campaign().unwrap();

@@ -11,7 +11,7 @@ fn a_second_leader_of_a_term_is_rejected() {
     raft.lead();
     for body in [append(0, 0, &[entry(1, 1)], 1), heartbeat(1)] {
         let rejected = raft.step(message(2, 1, 1, body));
-        assert!(matches!(rejected, Err(Error::Impossible { from: 2, .. })), "{rejected:?}");
+        assert!(matches!(rejected, Err(Error::ProtocolViolation { from: 2, .. })), "{rejected:?}");
     }
     assert!(raft.is_leader());
 }
@@ -21,7 +21,7 @@ fn an_acknowledgement_of_entries_that_do_not_exist_is_rejected() {
     let mut raft = raft(1, &[1, 2, 3], 10, 1);
     raft.lead();
     let rejected = raft.step(message(2, 1, 1, Body::AppendAccept { match_index: 9 }));
-    assert!(matches!(rejected, Err(Error::Impossible { from: 2, .. })), "{rejected:?}");
+    assert!(matches!(rejected, Err(Error::ProtocolViolation { from: 2, .. })), "{rejected:?}");
     assert_eq!(raft.committed(), 0);
 }
 
@@ -41,7 +41,10 @@ fn messages_for_others_and_from_oneself_are_rejected() {
     let mut node = RawNode::new(config, MemoryStorage::new(), quiet()).unwrap();
     for (from, to) in [(3, 2), (1, 1), (1, 2)] {
         let rejected = node.step(message(from, to, 7, heartbeat(0)));
-        assert!(matches!(rejected, Err(Error::Impossible { .. })), "{from} to {to}: {rejected:?}");
+        assert!(
+            matches!(rejected, Err(Error::ProtocolViolation { .. })),
+            "{from} to {to}: {rejected:?}"
+        );
     }
     assert_eq!(node.raft().term(), 0, "rejected messages must not change the term");
     assert!(!node.has_ready());
@@ -79,7 +82,9 @@ fn a_log_that_ends_before_its_commit_index_is_rejected() {
 #[test]
 fn an_unusable_configuration_is_rejected() {
     let rejected = Raft::new(test_config(0, &[1], 10, 10), MemoryStorage::new(), quiet());
-    let Err(Error::Config(problems)) = rejected else { panic!("it was accepted") };
+    let Err(Error::Config(problems)) = rejected else {
+        panic!("the configuration must be rejected")
+    };
     assert_eq!(problems.0.len(), 2);
 }
 

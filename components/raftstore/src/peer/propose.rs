@@ -250,7 +250,7 @@ impl Peer {
                 RegionError::Busy("too many proposed commands are not committed yet")
             }
             raft::Error::Malformed(_)
-            | raft::Error::Impossible { .. }
+            | raft::Error::ProtocolViolation { .. }
             | raft::Error::Config(_)
             | raft::Error::Storage(_) => RegionError::Rejected("Raft does not accept the command"),
         }

@@ -56,7 +56,7 @@ pub(crate) fn expect_normal<T>(result: raft::Result<T>) -> Verdict<Option<T>> {
         ) => Ok(None),
         Err(
             error @ (Error::Malformed(_)
-            | Error::Impossible { .. }
+            | Error::ProtocolViolation { .. }
             | Error::Config(_)
             | Error::Storage(_)),
         ) => Err(CORE.violated(error.to_string())),
