@@ -1,4 +1,4 @@
-//! What all peers of a store share, and what one iteration of the raft thread produces.
+//! The context that all peers of a store share, and the output of one iteration of the raft thread.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ pub(crate) struct Context {
     pub(crate) log: Logger,
 }
 
-/// The work that waits for the disks of a store. Clones share it.
+/// The progress trackers of disk work, for stall detection. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiskSteps {
     /// The writes of the Raft log.
@@ -56,7 +56,7 @@ pub(crate) struct Outgoing {
     pub(crate) now: Instant,
     /// The changes for the next write to the raft engine.
     pub(crate) batch: WriteBatch,
-    /// What waits for that write, and for the one in progress.
+    /// The actions that wait for that write, and for the one in progress.
     pub(crate) unpersisted: Unpersisted,
     /// Messages that may leave now.
     pub(crate) messages: Vec<RaftMessage>,

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | kv | `01 01` | [`Region`](proto::metapb::Region): the first region, until the scheduler has confirmed it |
 //! | kv | `01 02` | [`StoreIdent`](proto::raft_serverpb::StoreIdent): cluster id and store id |
-//! | kv | `01 gc-safe-point` | the [safe point](crate::safe_point), which TinyKV does not have |
+//! | kv | `01 gc-safe-point` | the [safe point](crate::safe_point), which Go TinyKV does not have |
 //! | raft | `01 04` | the vote guard: how long a restarted peer must not vote, in microseconds |
 //! | raft | `01 store-epoch` | [`StoreEpoch`](proto::metapb::StoreEpoch): tells this directory from its older copies |
 //! | raft | `01 02 region 01 index` | [`Entry`](proto::eraftpb::Entry): the log |
@@ -16,7 +16,7 @@
 //! | kv | `01 03 region 01` | [`RegionLocalState`](proto::raft_serverpb::RegionLocalState): the region, or its tombstone |
 //!
 //! Numbers have eight bytes, big-endian, so the keys are in the order of region and index. The keys that end
-//! with `04`, `05` or `06` exist only here; TinyKV has all the others.
+//! with `04`, `05` or `06` exist only here; Go TinyKV has all the others.
 
 use bytes::Bytes;
 use proto::RegionId;
@@ -144,7 +144,7 @@ mod tests {
     const REGION: RegionId = RegionId::new(0x0102);
 
     #[test]
-    fn keys_are_those_of_the_original() {
+    fn keys_match_go_tinykv() {
         let number = [0, 0, 0, 0, 0, 0, 1, 2];
         let with = |head: &[u8], tail: &[u8]| [head, &number, tail].concat();
         assert_eq!(

@@ -1,7 +1,7 @@
-//! Which other stores this store hears. Hibernated regions rely on this instead of their own heartbeats.
+//! Store-level failure detection. Hibernated regions rely on it instead of their own heartbeats.
 //!
-//! Every message of a store counts, so only quiet stores get pings. A store responds to a ping immediately, so the
-//! stores need not have the same settings.
+//! Any message proves that a store is alive, so only idle stores get pings. A store responds to a ping immediately, so
+//! the stores need not have the same settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 

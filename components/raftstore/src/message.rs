@@ -1,4 +1,4 @@
-//! The messages to a store: commands of clients, Raft messages, and reports of the store's own workers.
+//! The messages to a store: commands of clients, Raft messages, and results of the store's own workers.
 //!
 //! Each queue of the raft thread has one enum. [`PeerMsg`] and [`StoreMsg`] come from outside; when their queue is
 //! full, commands are rejected and Raft messages are dropped. [`Completion`]s come from the store's workers. Their
@@ -311,14 +311,14 @@ pub enum StoreMsg {
     Stop,
 }
 
-/// A report of a worker to the raft thread.
+/// The result of a worker's task, for the raft thread.
 #[derive(Debug)]
 pub enum Completion {
     /// The [log write](crate::LogWrite) in progress is synced.
     Persisted,
     /// The apply worker has synced a probe.
     Probed,
-    /// Entries are applied and written. One report covers all regions of a batch.
+    /// Entries are applied and written. One completion covers all regions of a batch.
     Applied(Vec<Applied>),
     /// The apply worker has written the applying state of a snapshot, and applies no more entries of the region.
     ApplierStopped {
@@ -420,7 +420,7 @@ pub struct Applied {
     pub term: u64,
     /// The approximate number of bytes written.
     pub bytes_written: u64,
-    /// A guess of the number of bytes deleted.
+    /// An estimate of the number of bytes deleted.
     pub bytes_deleted: u64,
     /// The other effects of the entries, in order.
     pub effects: Vec<Effect>,

@@ -1,7 +1,7 @@
 //! The metrics of a store.
 //!
 //! A command passes six stages. The store measures the stages of an iteration and not of single commands: all
-//! commands of an iteration pass a stage together, so this needs only one look at the clock between two stages.
+//! commands of an iteration pass a stage together, so this needs only one clock read between two stages.
 //!
 //! | stage | from | to |
 //! |---|---|---|

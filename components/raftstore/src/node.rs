@@ -44,8 +44,8 @@ use crate::worker::raft::{RaftWorker, Workers};
 use crate::worker::region::RegionWorker;
 use crate::worker::scheduler::SchedulerWorker;
 
-/// Maximum number of reports that wait for the raft thread. This limit is never reached, because the queue of
-/// the apply worker limits its reports, and each region requests everything else only once at a time.
+/// Capacity of the completion queue. It is never reached, because the queue of the apply worker bounds its
+/// completions, and each region has at most one task of every other kind in flight.
 const COMPLETIONS_MAX: usize = 1 << 16;
 
 /// Maximum number of iterations whose entries wait for the apply worker. The raft thread keeps further ones.
@@ -113,7 +113,7 @@ impl Setup {
         self.parts_with_metrics(is_stepped, &Registry::new("unread"))
     }
 
-    /// Like the function above, with metrics.
+    /// Like `into_parts`, with metrics.
     fn parts_with_metrics(self, is_stepped: bool, registry: &Registry) -> StoreParts {
         let Setup { config, engines, store, transport, scheduler, snapshots, clock, rng, log } =
             self;
@@ -249,8 +249,8 @@ impl Node {
         let (scheduler, scheduler_worker) =
             Worker::spawn("scheduler-calls", SLOW_QUEUE, alarm, scheduler)?;
         let mut worker = raft.build(Workers { apply, region, scheduler })?;
-        // The only peer of a region does not wait for the first tick, and the scheduler must hear of its store first.
-        worker.report();
+        // The only peer of a region does not wait for the first tick, and the scheduler needs a store heartbeat first.
+        worker.send_store_heartbeat();
         worker.campaign_where_alone()?;
         let stop = router.inbox();
         let loop_steps = Steps::default();
@@ -270,7 +270,7 @@ impl Node {
         &self.router
     }
 
-    /// Returns the steps of the work that all writes depend on, each with its name.
+    /// Returns the named progress trackers of the work that all writes depend on.
     pub fn steps(&self) -> Vec<(&'static str, Steps)> {
         self.steps.clone()
     }

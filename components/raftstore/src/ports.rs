@@ -35,7 +35,7 @@ pub struct Unsent {
     pub why: &'static str,
 }
 
-/// The report of a leader about its region.
+/// A region heartbeat, which the leader sends.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RegionHeartbeat {
     /// The region.
@@ -44,7 +44,7 @@ pub struct RegionHeartbeat {
     pub leader: Peer,
     /// The leader's term.
     pub term: u64,
-    /// Peers that have not responded for a long time, even if their stores report to the scheduler.
+    /// Peers that have not responded for a long time, even if their stores send heartbeats.
     pub down_peers: Vec<PeerStats>,
     /// Learners, and peers that lag or need a snapshot.
     pub pending_peers: Vec<Peer>,
@@ -52,7 +52,7 @@ pub struct RegionHeartbeat {
     pub approximate_size: u64,
     /// The store's `region-size-split`, or zero until the store has measured the region.
     pub split_size: u64,
-    /// The region hibernates, so its next report may take minutes.
+    /// The region hibernates, so its next heartbeat may take minutes.
     pub is_asleep: bool,
 }
 
@@ -73,10 +73,10 @@ pub trait SchedulerClient: Send + Sync {
     /// Registers the store with its address.
     fn put_store(&self, store: &Store) -> Result<(), SchedulerError>;
 
-    /// Reports the store.
+    /// Sends a store heartbeat.
     fn store_heartbeat(&self, stats: &StoreStats) -> Result<(), SchedulerError>;
 
-    /// Reports a region.
+    /// Sends a region heartbeat.
     fn region_heartbeat(&self, heartbeat: RegionHeartbeat) -> Result<(), SchedulerError>;
 
     /// Returns an id for the right part of a split, and one for each of its peers.

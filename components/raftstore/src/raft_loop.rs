@@ -1,7 +1,7 @@
 //! The threads that drive the [`RaftWorker`].
 //!
 //! The raft thread writes the log itself. A thread for the writes would add two wake-ups on each store to every command.
-//! But the raft thread lets go of the worker while it writes, and if the write takes long, a second thread runs the loop:
+//! But the raft thread unlocks the worker while it writes, and if the write takes long, a second thread runs the loop:
 //!
 //! ```text
 //!   raft      loop  write  loop  write ─────────────────────────┐      write  loop
@@ -40,7 +40,7 @@ struct RaftLoop {
 
 impl RaftLoop {
     fn advance(&mut self) {
-        // This stays if the step panics, so that the other thread does not continue on a half-changed state.
+        // This stays set if the step panics, so that the other thread does not continue on a half-changed state.
         self.failure = Some("the other raft thread has panicked".into());
         self.failure = self.step().err().map(|error| error.to_string().into());
     }

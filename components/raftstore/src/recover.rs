@@ -1,6 +1,6 @@
 //! Repairing regions that have lost their majority, on the disks of stopped stores.
 //!
-//! If most stores of a region are gone permanently, the region can never commit a command again. [`recover`] makes one of
+//! If most stores of a region are permanently lost, the region can never commit again. [`recover`] makes one of
 //! the surviving replicas the only member. After the start, the scheduler gives the region new replicas:
 //!
 //! ```text
@@ -75,7 +75,7 @@ const ENTRIES_BYTES_MAX: u64 = 4 << 20;
 /// Number of log entries among which the last commit record is searched.
 const SEARCHED_ENTRIES: u64 = 1000;
 
-/// What was found and changed.
+/// The result of a recovery.
 #[derive(Debug, Default, PartialEq)]
 pub struct Recovery {
     /// The number of regions with a replica on a surviving store.
@@ -114,7 +114,7 @@ pub enum Loss {
     Nothing,
     /// Writes after the last log entry, if only lost stores have confirmed them.
     LastWrites,
-    /// The same, and the region has changed its members or its range since then. So there may be many such writes.
+    /// Like `LastWrites`, but the region's members or range have changed since, so there may be many such writes.
     ManyWrites,
 }
 
@@ -237,7 +237,7 @@ struct Won<'a> {
 
 type Winners<'a> = BTreeMap<RegionId, BTreeMap<StoreId, Won<'a>>>;
 
-/// A chosen replica, and what becomes of it.
+/// A chosen replica, and the resulting regions.
 struct Kept<'a> {
     replica: &'a Replica,
     replayed: Replayed,
@@ -293,7 +293,7 @@ impl<'a> Kept<'a> {
     }
 }
 
-/// What the surviving stores contain before the recovery.
+/// The state of the surviving stores before the recovery.
 struct Survivors<'a> {
     stores: &'a BTreeMap<StoreId, Engines>,
     replicas: BTreeMap<RegionId, Vec<Replica>>,
@@ -608,9 +608,9 @@ fn replay(replica: &Replica) -> Result<Replayed> {
     })
 }
 
-/// Returns the replica with the longest log. Only a log that contains all entries that are known to be committed counts:
-/// a longer log can be that of a leader that was deposed. A replica counts although an entry has removed it, because it
-/// may have the only copy of a write before this entry.
+/// Returns the replica with the longest log among those that contain all entries known to be committed: a longer
+/// log can be that of a deposed leader. A replica that an entry has removed is still a candidate, because it may have
+/// the only copy of a write before this entry.
 fn choose<'a>(members: &[&'a Replica]) -> Result<&'a Replica> {
     let known = members.iter().max_by_key(|replica| replica.storage.hard_state().commit);
     let known = known.expect("a replica covers the key");

@@ -100,7 +100,7 @@ struct Shared {
     safe_point: AtomicU64,
 }
 
-/// What the threads share of a region.
+/// The state of a region that the threads share.
 struct Slot {
     delegate: RwLock<ReadDelegate>,
     traffic: Traffic,
@@ -175,7 +175,7 @@ impl Router {
         self.read_between(header, || ())
     }
 
-    /// Like the function above; tests call a function between the two checks.
+    /// Like `read`, with a test hook between the two checks.
     pub(crate) fn read_between(&self, header: &Header, meanwhile: impl FnOnce()) -> LocalRead {
         if let Err(error) = self.check_store(header) {
             return LocalRead::Served(Err(error));
@@ -298,17 +298,17 @@ impl Router {
         self.0.slots.read().len()
     }
 
-    /// Lets all hibernated leaders report soon, because the scheduler has missed reports, or is a new one.
-    pub fn report_again(&self) {
+    /// Makes all hibernated leaders send a region heartbeat soon, because the scheduler has missed some, or is new.
+    pub fn resend_heartbeats(&self) {
         self.0.has_lost_reports.store(true, Ordering::Relaxed);
     }
 
-    /// Whether that was requested since the last call.
-    pub(crate) fn take_lost_reports(&self) -> bool {
+    /// Whether a resend of the heartbeats was requested since the last call.
+    pub(crate) fn take_resend_request(&self) -> bool {
         self.0.has_lost_reports.swap(false, Ordering::Relaxed)
     }
 
-    /// Returns the traffic of the regions with the most requests since the last report, the hottest first. The second
+    /// Returns the traffic of the regions with the most requests since the last call, the hottest first. The second
     /// value is the number of other regions that have had requests.
     pub fn hottest(&self, regions_max: usize) -> (Vec<RegionTraffic>, usize) {
         let slots = self.0.slots.read();
@@ -380,7 +380,7 @@ impl Router {
     }
 }
 
-/// What garbage collection needs of a store.
+/// The interface for garbage collection.
 impl Router {
     /// Returns the [safe point](crate::safe_point). It holds for all snapshots that were taken before this call.
     pub fn safe_point(&self) -> u64 {
@@ -392,7 +392,7 @@ impl Router {
         self.0.safe_point.fetch_max(safe_point, Ordering::SeqCst).max(safe_point)
     }
 
-    /// Returns what this store has applied of a region, without proof that this is the newest state.
+    /// Returns the locally applied data of a region, which may be stale.
     pub fn read_stale(&self, delegate: &ReadDelegate) -> engine::Result<RegionSnapshot> {
         let region = Arc::clone(&delegate.region);
         Ok(RegionSnapshot { region, term: delegate.term, snapshot: self.0.kv.snapshot()? })

@@ -1,10 +1,10 @@
-//! The safe point of a store. Garbage collection may have deleted what a reader before this timestamp needs.
+//! The GC safe point of a store. Versions that a read below it needs may be deleted.
 //!
 //! A safe point holds for the whole cluster, so a store keeps only the highest one that it has seen in any region.
 //! Splits and merges do not affect it.
 //!
-//! Invariant: a store has a safe point no later than the data that GC has trimmed to it, on disk and in its
-//! [`Router`](crate::Router). Data reaches a store in two ways:
+//! Invariant: a store's safe point, on disk and in its [`Router`](crate::Router), is at least the safe point under
+//! which its data was garbage-collected. Data reaches a store in two ways:
 //!
 //! ```text
 //!   log entry   safe point, deletes    the apply worker writes both in one batch

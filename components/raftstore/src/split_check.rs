@@ -1,7 +1,7 @@
 //! The size of a region, and the key at which to split it.
 //!
-//! All column families for data count; their keys have one common order. The check first estimates the size
-//! from the files of the range and from the recently written bytes. It counts the keys only if the estimate
+//! The size includes all data column families; their keys have one common order. The check first estimates the size
+//! from the files of the range and from the recently written bytes. It scans the keys only if the estimate
 //! is near the limit, or so small that the region may be merged.
 //!
 //! The split key is an encoded user key without a timestamp, so that all versions of a key stay together, and so
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(
             check(&engine(&rows), &whole(), 1, LIMITS).unwrap().size,
             10,
-            "unless it is tiny"
+            "a tiny region must be scanned"
         );
     }
 }

@@ -100,9 +100,9 @@ pub enum RegionTask {
 /// A request to the scheduler.
 #[derive(Debug)]
 pub enum SchedulerTask {
-    /// Reports a region.
+    /// Sends a region heartbeat.
     Heartbeat(Box<RegionHeartbeat>),
-    /// Reports the store.
+    /// Sends a store heartbeat.
     StoreHeartbeat(Box<StoreStats>),
     /// Requests the ids for a split.
     AskSplit {

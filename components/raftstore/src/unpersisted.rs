@@ -1,4 +1,4 @@
-//! What waits for the disk of the log.
+//! Actions that wait for a write of the Raft log.
 //!
 //! A store has at most one write in progress, and meanwhile collects the next one. A Ready waits for the last write that
 //! changes the log of its region, even if the Ready itself writes nothing: a repeated acknowledgement confirms the
@@ -14,7 +14,7 @@ use crate::task::RegionTask;
 /// Maximum number of messages that wait for one write. Further ones are dropped, and Raft asks for them again.
 const MESSAGES_MAX: usize = 1 << 16;
 
-/// What happens when a write is synced.
+/// The actions to run when a write is synced.
 #[derive(Debug, Default)]
 pub(crate) struct AfterWrite {
     /// The regions of the write, each with the number of its last Ready, or zero.

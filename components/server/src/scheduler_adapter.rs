@@ -118,8 +118,8 @@ impl SchedulerAdapter {
             client.region_heartbeats(move |response| match response {
                 Ok(command) => execute(&router, &command),
                 Err(error) => {
-                    debug!(log, "reports do not reach the scheduler"; "error" => %error);
-                    report_again(&router);
+                    debug!(log, "region heartbeats do not reach the scheduler"; "error" => %error);
+                    resend_heartbeats(&router);
                 }
             })
         };
@@ -271,9 +271,9 @@ fn cut_off() -> SchedulerError {
 }
 
 /// Tells the store that region heartbeats were lost.
-fn report_again(router: &Mutex<Option<Router>>) {
+fn resend_heartbeats(router: &Mutex<Option<Router>>) {
     if let Some(router) = &*router.lock() {
-        router.report_again();
+        router.resend_heartbeats();
     }
 }
 
@@ -340,7 +340,7 @@ impl SchedulerClient for SchedulerAdapter {
 
     fn region_heartbeat(&self, heartbeat: RegionHeartbeat) -> Result<(), SchedulerError> {
         if self.cut_off.is_on() {
-            report_again(&self.router);
+            resend_heartbeats(&self.router);
             return Err(cut_off());
         }
         let request = RegionHeartbeatRequest {
@@ -353,7 +353,8 @@ impl SchedulerClient for SchedulerAdapter {
             split_size: heartbeat.split_size,
             is_asleep: heartbeat.is_asleep,
         };
-        let queued = self.heartbeats.report(request).inspect_err(|_| report_again(&self.router));
+        let queued =
+            self.heartbeats.report(request).inspect_err(|_| resend_heartbeats(&self.router));
         queued.map_err(|error| SchedulerError(error.to_string()))
     }
 

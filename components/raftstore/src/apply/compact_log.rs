@@ -1,4 +1,4 @@
-//! Compacting the log: forgetting its beginning.
+//! Raft log compaction.
 //!
 //! *Propose:* the leader, when its log is long. *Apply:* every replica writes the new start of the log.
 //! *Afterwards:* Raft no longer uses the earlier entries. The store deletes them after the next sync of the kv
@@ -21,7 +21,7 @@ impl Applier {
         let index = request.compact_index;
         let term = request.compact_term;
         let truncated = self.state.truncated_state.unwrap_or_default();
-        // A late request finds its entries gone, and changes nothing.
+        // A stale request, whose entries are already compacted, has no effect.
         if index > truncated.index && index <= self.state.applied_index {
             self.state.truncated_state = Some(RaftTruncatedState { index, term });
             self.effects.push(Effect::LogTruncated { index, term });

@@ -1,4 +1,4 @@
-//! What a log entry contains.
+//! The encoding of log entries.
 //!
 //! The first byte of a normal entry names the kind of its command, so a replica can tell commands apart
 //! without decoding them:

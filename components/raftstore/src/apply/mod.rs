@@ -4,8 +4,7 @@
 //! [`ApplyContext`], which all regions share whose entries are applied together, and returns everything else as
 //! [`Effect`]s. The [apply worker](crate::worker::apply) writes the batch.
 //!
-//! Every replica computes the same from the same entry, rejections included, because the result depends only on
-//! earlier entries.
+//! Applying is deterministic, including rejections, because the result depends only on earlier entries.
 //!
 //! Invariants:
 //!
@@ -81,7 +80,7 @@ pub(crate) struct Applier {
     bytes_written: u64,
     /// The puts into the column family `write` that the worker has not counted yet.
     pub(crate) records_written: u64,
-    /// A guess of the bytes deleted since the last report: each record counts like the last value that was written.
+    /// An estimate of the bytes deleted since the last apply result. Each delete is charged the size of the last value.
     pub(crate) bytes_deleted: u64,
     last_value_bytes: usize,
     is_destroyed: bool,

@@ -29,7 +29,7 @@ const DELETE_RANGE: u8 = 0x20;
 /// The bits of the first byte that contain the number of the column family.
 const CF_BITS: u8 = 0x0f;
 
-/// A deleted record counts as at least so many bytes.
+/// The minimum estimated size of a deleted record.
 const DELETED_BYTES_MIN: usize = 256;
 
 /// A change as an entry contains it.
@@ -148,8 +148,8 @@ pub(crate) fn last_written(data: &Bytes, cf: Cf) -> Option<Bytes> {
 }
 
 impl Applier {
-    /// Counts a put, or a delete if there is no value. The true size of a deleted record would cost a read.
-    fn guess_deleted(&mut self, cf: Cf, value: Option<&[u8]>) {
+    /// Updates the estimate of deleted bytes for a put or delete. The true size of a deleted record would cost a read.
+    fn estimate_deleted(&mut self, cf: Cf, value: Option<&[u8]>) {
         match (cf, value) {
             (Cf::Default | Cf::Raw, Some(value)) => self.last_value_bytes = value.len(),
             (Cf::Default | Cf::Raw | Cf::Write, None) => {
@@ -183,7 +183,7 @@ impl Applier {
         let mut has_range = false;
         for Change { cf, key, value, end } in write.changes() {
             self.records_written += u64::from(cf == Cf::Write && value.is_some());
-            self.guess_deleted(cf, value);
+            self.estimate_deleted(cf, value);
             let key = data.slice_ref(key);
             if let Some(end) = end {
                 let is_inside = proto::region::ends_within(end, &self.region.end_key);

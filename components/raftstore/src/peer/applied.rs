@@ -31,7 +31,7 @@ pub(crate) enum StoreEffect {
 }
 
 impl Peer {
-    /// Handles a report of the apply worker.
+    /// Handles a result of the apply worker.
     pub(crate) fn on_applied(
         &mut self,
         context: &Context,
@@ -98,7 +98,7 @@ impl Peer {
         self.periodic.written(applied.bytes_written);
         self.periodic.deleted(applied.bytes_deleted);
         if !store_effects.is_empty() {
-            self.report(context, out);
+            self.send_heartbeat(context, out);
         }
         self.serve_reads(context)?;
         Ok(store_effects)

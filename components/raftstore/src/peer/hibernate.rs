@@ -19,7 +19,7 @@ use super::{Peer, at, wants_vote};
 use crate::context::{Context, Outgoing};
 use crate::error::Result;
 
-/// What a peer needs to decide about its hibernation. Times are ticks of the store.
+/// The hibernation state of a peer. Times are ticks of the store.
 #[derive(Debug, Default)]
 pub(crate) struct HibernationState {
     is_hibernated: bool,
@@ -120,14 +120,14 @@ impl Peer {
         if !std::mem::replace(&mut self.hibernation.is_hibernated, true) {
             util::mark!("a peer hibernates");
             self.node.limit_cache(0);
-            self.report(context, out);
+            self.send_heartbeat(context, out);
         }
     }
 
     /// Counts a tick of a peer that may not hibernate.
     pub(crate) fn tick_awake(&mut self, context: &Context, out: &mut Outgoing) -> Result<()> {
         let now = context.liveness.now();
-        self.make_up_ticks(context, None)?;
+        self.replay_missed_ticks(context, None)?;
         self.hibernation.is_hibernated = false;
         self.hibernation.active_at = now + 1;
         self.tick(context, out)?;
@@ -179,7 +179,7 @@ impl Peer {
 
     /// Handles the signal of a peer that hears no leader.
     pub(crate) fn on_wake_up(&mut self, context: &Context, from: NodeId) -> Result<()> {
-        self.make_up_ticks(context, Some(from))?;
+        self.replay_missed_ticks(context, Some(from))?;
         self.wake();
         Ok(())
     }
@@ -191,7 +191,7 @@ impl Peer {
         message: &Message,
         sleep_index: u64,
     ) -> Result<()> {
-        self.make_up_ticks(context, wants_vote(message).then_some(message.from))?;
+        self.replay_missed_ticks(context, wants_vote(message).then_some(message.from))?;
         if matches!(message.msg_type(), MessageType::MsgHeartbeat | MessageType::MsgAppend) {
             self.hibernation.contact_at = context.liveness.now();
         }
@@ -212,7 +212,7 @@ impl Peer {
 
     /// Gives a follower the ticks that it has missed since its leader was last known to be alive, so that hibernation
     /// does not delay an election. `leaderless` is a peer that has just shown that it does not lead.
-    fn make_up_ticks(&mut self, context: &Context, leaderless: Option<NodeId>) -> Result<()> {
+    fn replay_missed_ticks(&mut self, context: &Context, leaderless: Option<NodeId>) -> Result<()> {
         // These ticks have really passed since this peer last supported a lease.
         let missed = self.hibernated_ticks(context).min(context.config.election_ticks.into());
         self.hibernation.active_at = context.liveness.now();

@@ -1,6 +1,6 @@
 //! Promoting learners. `docs/learners.md` explains why.
 //!
-//! Under load a learner always lacks the newest entries. So the leader sets it a goal: the present commit index, and an
+//! Under load a learner always lacks the newest entries. So the leader sets it a goal: the present commit index, and a
 //! response to the next heartbeat, which shows whether the snapshot is installed. A learner that reaches a goal
 //! within an election timeout is promoted. Otherwise it gets a new goal (thesis, section 4.2.1).
 
@@ -9,7 +9,7 @@ use raft::RawNode;
 
 use crate::storage::PeerStorage;
 
-/// What a learner must reach.
+/// The catch-up target of a learner.
 #[derive(Clone, Copy, Debug)]
 struct Goal {
     learner: NodeId,

@@ -1,4 +1,4 @@
-//! How much of its log a leader keeps.
+//! Raft log GC: how much of its log a leader keeps.
 //!
 //! ```text
 //!   truncated                 replicated                             applied
@@ -24,7 +24,7 @@ use crate::storage::PeerStorage;
 use crate::task::RegionTask;
 use raft::RawNode;
 
-/// A compaction costs an entry and a sync, so it must remove so many entries, or `CHUNK_BYTES`.
+/// A compaction costs an entry and a sync, so it must remove at least this many entries, or `CHUNK_BYTES`.
 const ENTRIES_MIN: u64 = 64;
 
 /// The precision with which a peer knows the size of its log.
@@ -33,7 +33,7 @@ const CHUNK_BYTES: u64 = 64 << 10;
 /// Maximum size of a log that is kept after a snapshot, as a multiple of `log-gc-size`.
 const LOG_KEPT_FACTOR: u64 = 8;
 
-/// What a peer needs to decide about its log.
+/// The log GC state of a peer.
 #[derive(Debug, Default)]
 pub(crate) struct LogGc {
     /// The last index and the bytes of consecutive parts of the log.
@@ -117,7 +117,7 @@ impl LogGc {
         Ok(())
     }
 
-    /// Returns the command that compacts the log, if enough of it can go.
+    /// Returns the command that compacts the log, if enough entries can be removed.
     pub(super) fn compaction(&self, node: &RawNode<PeerStorage>, config: &Config) -> Option<Admin> {
         let storage = node.storage();
         let applied = storage.applied_index();

@@ -10,8 +10,8 @@ use proto::raft_serverpb::RaftMessage;
 use super::Peer;
 use crate::error::{Error, Result};
 
-/// Fails if the message is a heartbeat that commits more than the log has. A leader commits in a heartbeat only what
-/// the receiver has acknowledged, and only a leader of a later term could have truncated that.
+/// Fails if a heartbeat's commit index is beyond the log. That index never exceeds the receiver's match index, and only
+/// a leader of a later term could have truncated acknowledged entries.
 pub(crate) fn check(peer: &Peer, envelope: &RaftMessage, message: &Message) -> Result<()> {
     let last_index = peer.node.raft().log().last_index();
     let has_lost_entries = message.commit > last_index

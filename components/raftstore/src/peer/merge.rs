@@ -17,7 +17,7 @@ use crate::error::RegionError;
 /// Number of election timeouts for which a frozen source waits for its stores. The target may need an election.
 const FROZEN_TIMEOUTS_MAX: u32 = 2;
 
-/// What a frozen source knows about the progress of its merge. A restart may forget it.
+/// The progress of a merge on its frozen source. It is not persisted.
 #[derive(Debug, Default)]
 pub(crate) struct MergeProgress {
     /// Ticks since the last step.

@@ -1,6 +1,6 @@
 //! Whether the replicas of a region keep up with its log.
 //!
-//! A replica may respond to every heartbeat, and still never append or apply an entry. So only progress counts: an
+//! A replica may respond to every heartbeat, and still never append or apply an entry. So progress is measured: an
 //! entry is *due* when it has been in the leader's log for an election timeout, and a replica without it *lags*. The
 //! measure is time and not a number of entries, so it fits an idle region as well as a busy one.
 
@@ -18,7 +18,7 @@ pub(super) fn due_index(peer: &Peer) -> u64 {
     peer.hibernated_index().unwrap_or(peer.lag.earlier_last_index()).min(last_index)
 }
 
-/// Returns how far this replica is, or `None` if it does not apply entries.
+/// Returns the progress of this replica, or `None` if it does not apply entries.
 pub(crate) fn replica_progress(peer: &Peer, context: &Context) -> Option<ReplicaProgress> {
     if !peer.stage.is_active() {
         return None;

@@ -197,7 +197,7 @@ impl Peer {
             return None;
         };
         if let Some(sent) = self.leases.sent_at(lease.round) {
-            // The shortest lease that a follower has granted counts, because stores may have different settings.
+            // The shortest lease that a follower has granted applies, because stores may have different settings.
             self.leases.until = Some(sent + Duration::from_micros(lease.duration));
         }
         self.leases.until

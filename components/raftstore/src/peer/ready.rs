@@ -131,7 +131,7 @@ impl Peer {
         match soft.role {
             StateRole::Leader => {
                 info!(self.log, "leader elected"; "term" => self.term());
-                self.report(context, out);
+                self.send_heartbeat(context, out);
             }
             StateRole::Follower | StateRole::Candidate => {
                 self.pending_split = None;

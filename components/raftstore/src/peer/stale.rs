@@ -27,7 +27,7 @@ use proto::raft_serverpb::RaftMessage;
 use super::last_member;
 use crate::state;
 
-/// What the store does with a message.
+/// The action to take on a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The message is not outdated. The peer handles it.

@@ -1,4 +1,4 @@
-//! The periodic work of a peer: compacting the log, checking the size, reporting to the scheduler.
+//! The periodic tasks of a peer: log GC, split checks, and region heartbeats.
 
 use proto::metapb::Peer as PeerRecord;
 use proto::schedulerpb::PeerStats;
@@ -16,15 +16,15 @@ use crate::message::{Admin, Command, CommandResult, Header};
 use crate::ports::RegionHeartbeat;
 use crate::task::{RegionTask, SchedulerTask};
 
-/// What a leader does once in a period.
+/// The periodic tasks of a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerTick {
     CompactLog,
     CheckSize,
-    Report,
+    Heartbeat,
 }
 
-/// More bytes than an engine keeps outside its files.
+/// An upper bound of the unflushed bytes of an engine.
 const UNFLUSHED_BYTES_MAX: u64 = 1 << 30;
 
 /// The counters behind the periodic work.
@@ -40,7 +40,7 @@ pub(crate) struct PeerTicks {
     written: u64,
     /// Bytes written since the last check of the size began.
     written_since: u64,
-    /// A guess of the bytes deleted since then.
+    /// An estimate of the bytes deleted since then.
     deleted_since: u64,
     /// Periods of the size check that have ended since the last write.
     quiet_periods: u64,
@@ -55,7 +55,7 @@ impl PeerTicks {
         let due = Schedule::new()
             .every_with_phase(ticks.log_gc, phase, PeerTick::CompactLog)
             .every_with_phase(ticks.split_check, phase, PeerTick::CheckSize)
-            .every_with_phase(ticks.region_heartbeat, phase, PeerTick::Report);
+            .every_with_phase(ticks.region_heartbeat, phase, PeerTick::Heartbeat);
         PeerTicks {
             due,
             leaderless_ticks: 0,
@@ -96,14 +96,14 @@ impl PeerTicks {
         self.deleted_since = self.deleted_since.saturating_add(bytes);
     }
 
-    /// Forgets the size. The next check counts it, because the files may contain deleted keys.
+    /// Invalidates the size. The next check scans the region, because the files may contain deleted keys.
     fn forget_size(&mut self) {
         self.size = None;
         self.deleted_since = u64::MAX;
     }
 
-    /// Whether enough has changed to pay for a count. Writes may have replaced data, and deletes may have removed more
-    /// than was guessed, so less is enough the longer the region is quiet.
+    /// Whether enough has changed to justify a scan. Writes may have replaced data, and deletes may have removed more
+    /// than was estimated, so the threshold decreases while the region is idle.
     fn may_have_shrunk(&self) -> bool {
         let size = self.size.unwrap_or(0);
         let changed = self.written_since.saturating_add(self.deleted_since);
@@ -176,7 +176,7 @@ impl Peer {
                 }
             }
             PeerTick::CheckSize => self.check_size(context, out),
-            PeerTick::Report => self.report(context, out),
+            PeerTick::Heartbeat => self.send_heartbeat(context, out),
         }
     }
 
@@ -232,9 +232,9 @@ impl Peer {
         let split = context.config.region_size_split.get();
         let periodic = &mut self.periodic;
         let may_be_large = periodic.size.is_none_or(|size| size >= max);
-        // The counted size is exact, so an upper bound above the limit means that much was written. If old
-        // data is replaced again and again, the bound is too high. Then a few new bytes do not justify
-        // another count.
+        // A scan yields the exact size, so an upper bound above the limit means that much was written. If old
+        // data is overwritten repeatedly, the bound is too high. Then a few new bytes do not justify
+        // another scan.
         let has_grown = periodic.size.is_none() || periodic.written_since >= split / 1024;
         let must_count = periodic.may_have_shrunk();
         periodic.quiet_periods += 1;
@@ -245,7 +245,7 @@ impl Peer {
         periodic.is_checking = true;
         periodic.written_since = 0;
         periodic.deleted_since = 0;
-        // A region that may be at its limit is counted, not estimated.
+        // A region that may be at its limit is scanned, not estimated.
         let written = if must_count { max } else { periodic.written };
         out.region.push(RegionTask::CheckSize { region: self.region().clone(), written });
     }
@@ -266,8 +266,8 @@ impl Peer {
         let is_news = self.periodic.size.is_none_or(|before| size < before / 2);
         self.periodic.size_known(size);
         if is_news {
-            // A merge may be waiting for it.
-            self.report(context, out);
+            // A merge may be waiting for the size.
+            self.send_heartbeat(context, out);
         }
         if let Some(key) = split_key
             && self.is_leader()
@@ -309,8 +309,8 @@ impl Peer {
         self.periodic.size
     }
 
-    /// Reports the region to the scheduler, if this peer is the leader.
-    pub(crate) fn report(&mut self, context: &Context, out: &mut Outgoing) {
+    /// Sends a region heartbeat to the scheduler, if this peer is the leader.
+    pub(crate) fn send_heartbeat(&mut self, context: &Context, out: &mut Outgoing) {
         if !self.is_leader() {
             return;
         }

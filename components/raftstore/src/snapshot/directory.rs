@@ -157,7 +157,7 @@ impl Directory {
             .map_err(|source| Error::io(&path, "naming a snapshot file", source))
     }
 
-    /// Creates a second link to a file. The new name must not exist.
+    /// Creates a hard link to a file. The new name must not exist.
     pub(super) fn link(&self, from: FileName, to: FileName) -> Result<PathBuf> {
         let path = self.path(to);
         fs::hard_link(self.path(from), &path)

@@ -14,7 +14,7 @@ pub fn verify(manager: &SnapManager, key: SnapKey, data: &RaftSnapshotData) -> R
 
 /// Checks the received snapshot `key` again, and adds its keys to the data of `engine`.
 ///
-/// The range should be empty, because existing keys remain. The engine gets a second link to each file, so
+/// The range should be empty, because existing keys remain. The engine gets a hard link to each file, so
 /// that the install can be repeated after a failure or a crash. The last step of an install deletes the
 /// files.
 pub fn ingest(

@@ -6,7 +6,7 @@
 //! ```text
 //! rev_7_6_120_write.sst.tmp      gen_7_6_120.meta
 //! |   | | |   |         |
-//! |   | | |   |         being written (.tmp), or a second link that an engine takes in (.ingest)
+//! |   | | |   |         being written (.tmp), or a hard link that an engine ingests (.ingest)
 //! |   | | |   column family; a snapshot's list of files has `.meta` instead
 //! |   region, term, index
 //! gen: built here, rev: received
@@ -104,7 +104,7 @@ pub(super) enum Phase {
     Final,
     /// The file is being written.
     Temporary,
-    /// The file is a second link for an engine, which moves it into its own directory.
+    /// The file is a hard link for an engine, which moves it into its own directory.
     Ingest,
 }
 
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_the_original_and_read_back() {
+    fn names_match_go_tinykv_and_round_trip() {
         let id = |side| SnapId {
             key: SnapKey { region: RegionId::new(1), term: u64::MAX, index: 3 },
             side,

@@ -132,18 +132,18 @@ impl SnapManager {
         outcomes.into_iter().collect::<Result<Vec<()>>>().map(|removed| removed.len())
     }
 
-    /// Adds a use of a complete snapshot.
+    /// Returns a guard for a complete snapshot.
     pub(super) fn guard(&self, id: SnapId) -> Result<SnapGuard> {
         let manifest = self.registry().begin_read(id)?;
         Ok(SnapGuard { manager: self.clone(), id, manifest })
     }
 
-    /// Like the function above, if the snapshot has exactly the announced files.
+    /// Like `guard`, if the snapshot has exactly the announced files.
     pub(super) fn guard_exactly(&self, id: SnapId, announced: &Manifest) -> Result<SnapGuard> {
         self.guard(id)?.exactly(announced)
     }
 
-    /// Like the function above, for sending. The number of snapshots that are being sent is limited.
+    /// Like `guard_exactly`, for sending. The number of concurrent sends is limited.
     pub(super) fn guard_to_send(&self, key: SnapKey, announced: &Manifest) -> Result<SnapGuard> {
         let id = SnapId { key, side: Side::Built };
         let mut registry = self.registry();
@@ -198,7 +198,7 @@ impl SnapManager {
         removed
     }
 
-    /// Like the function above, for callers that cannot handle an error. The next start deletes what remains.
+    /// Like `remove`, for callers that cannot handle an error. The next start deletes leftover files.
     fn discard(&self, id: SnapId) {
         if let Err(error) = self.remove(id) {
             warn!(self.shared.log, "snapshot not removed"; "error" => error.to_string());
@@ -215,7 +215,7 @@ impl SnapManager {
 #[expect(dead_code, reason = "only the reference count is used")]
 pub struct Offer(Arc<()>);
 
-/// A use of a complete snapshot. It protects the snapshot from being deleted.
+/// A guard that protects a complete snapshot from deletion.
 #[derive(Debug)]
 pub struct SnapGuard {
     manager: SnapManager,
@@ -229,7 +229,7 @@ impl SnapGuard {
         &self.manifest
     }
 
-    /// Returns this use, if the snapshot has exactly the announced files.
+    /// Returns this guard, if the snapshot has exactly the announced files.
     fn exactly(self, announced: &Manifest) -> Result<Self> {
         if *self.manifest == *announced { Ok(self) } else { Err(Error::Missing { id: self.id }) }
     }
@@ -244,7 +244,7 @@ impl SnapGuard {
         outcome
     }
 
-    /// Marks the snapshot as useless.
+    /// Marks the snapshot as obsolete.
     pub(super) fn mark_obsolete(&self) {
         let complete = self.manager.registry().mark_obsolete(self.id);
         assert!(complete, "{} has a user, so it is complete", self.id);

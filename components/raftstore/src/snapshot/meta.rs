@@ -84,7 +84,7 @@ impl Manifest {
             Some(_) => {}
         }
         if !data.data.is_empty() {
-            return Err(invalid("pairs beside files"));
+            return Err(invalid("inline key-value pairs in addition to files"));
         }
         let manifest = Self::parse(data.meta.as_ref().ok_or_else(|| invalid("no list of files"))?)?;
         if manifest.bytes != data.file_size {
@@ -129,8 +129,9 @@ impl Manifest {
         if crc32fast::hash(message) != u32::from_le_bytes(checksum) {
             return Err(Error::corrupt(path, "its checksum does not match"));
         }
-        let message = SnapshotMeta::decode(message)
-            .map_err(|error| Error::corrupt(path, format!("it is no list of files: {error}")))?;
+        let message = SnapshotMeta::decode(message).map_err(|error| {
+            Error::corrupt(path, format!("it is not a valid manifest: {error}"))
+        })?;
         Self::parse(&message).map_err(|error| Error::corrupt(path, error.to_string()))
     }
 

@@ -31,7 +31,7 @@
 //!   incomplete one; after a crash, the next start does so.
 //! - **Every byte is checked.** The store compares checksums when it sends files, when it has received them, and right
 //!   before the engine ingests them. A corrupt snapshot is deleted, and the sender builds another one.
-//! - **An install can be repeated.** Engines move the files that they ingest. So they get a second link to each file,
+//! - **An install can be repeated.** Engines move the files that they ingest. So they get a hard link to each file,
 //!   and after a crash the whole install is repeated.
 //! - **A snapshot in use is not deleted.** Sending, receiving, checking and installing hold a guard. A store
 //!   that has accepted a snapshot keeps a [`SnapGuard`] until the install is complete. A leader that has built one
@@ -74,7 +74,7 @@
 //! The peer handles Raft's messages and the records of an install. The transport decides about the rate of chunks, and
 //! about the time for which a sender may be unresponsive: it drops an [`Incoming`] that waits too long. This module does not
 //! check that the keys of a file are in the range of the region. It would have to read every key, and the sender is a
-//! store of this cluster, which has limited its scan to the range. Second links need a file system that supports them.
+//! store of this cluster, which has limited its scan to the range. Hard links need a file system that supports them.
 
 mod build;
 mod chunk;

@@ -141,7 +141,7 @@ impl Registry {
     /// Reserves `bytes` for a new snapshot.
     pub(super) fn begin_write(&mut self, id: SnapId, bytes: u64) -> Result<()> {
         if self.entries.contains_key(&id) {
-            return Err(busy("the same one is in use"));
+            return Err(busy("this snapshot is in use"));
         }
         let (stage, limit, reason) = match id.side {
             Side::Built => (Stage::Building, self.limits.builds, "too many are being built"),
@@ -245,7 +245,7 @@ impl Registry {
         }
     }
 
-    /// Rejects another sending if the limit is reached.
+    /// Rejects another send if the limit is reached.
     pub(super) fn check_sends(&self) -> Result<()> {
         let users = |entry: &Entry| match &entry.state {
             State::Complete(complete) => u64::from(complete.users),
@@ -259,7 +259,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Lets a complete snapshot have no new users. Returns `false` if there is none.
+    /// Marks a complete snapshot as obsolete, so that it gets no new users. Returns `false` if there is none.
     pub(super) fn mark_obsolete(&mut self, id: SnapId) -> bool {
         match self.entries.get_mut(&id).map(|entry| &mut entry.state) {
             Some(State::Complete(complete)) => {
@@ -275,7 +275,7 @@ impl Registry {
     pub(super) fn end_read(&mut self, id: SnapId) -> bool {
         let entry = self.entry(id);
         let State::Complete(complete) = &mut entry.state else {
-            unreachable!("{id} went away under a user")
+            unreachable!("{id} must not be removed while in use")
         };
         assert!(complete.users > 0, "{id} has fewer users than guards");
         complete.users -= 1;
@@ -295,7 +295,7 @@ impl Registry {
                 Ok(true)
             }
             State::Complete(_) | State::Writing | State::Removing => {
-                Err(busy("the same one is in use"))
+                Err(busy("this snapshot is in use"))
             }
         }
     }

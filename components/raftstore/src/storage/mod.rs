@@ -52,7 +52,7 @@ impl PeerStorage {
         Self::load_with(engines, region, saved)
     }
 
-    /// Like the function above, with a raft state that may not be on disk yet.
+    /// Like `load`, with a raft state that may not be on disk yet.
     pub(crate) fn load_with(
         engines: Engines,
         region: Region,

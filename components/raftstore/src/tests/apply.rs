@@ -53,7 +53,7 @@ impl Fixture {
         Fixture::with(Faults::none())
     }
 
-    /// Returns a bench whose disk has these faults.
+    /// Returns a fixture whose disk has these faults.
     pub(crate) fn with(faults: Arc<Faults>) -> Self {
         let kv = Arc::new(Faulty::new(Layout::Kv, faults));
         let (reports, completions) = queue(1000, true);
@@ -494,7 +494,7 @@ fn an_entry_that_removes_the_peer_leaves_a_tombstone_and_no_data() {
     assert!(matches!(responses[1], Some(Ok(CommandResponse::Admin(AdminResponse::ChangePeer(_))))));
     assert!(
         matches!(responses[2], Some(Err(RegionError::StaleCommand))),
-        "this store no longer applies it"
+        "a destroyed peer must apply nothing"
     );
     let record = state::region_state(&*fixture.kv, REGION).unwrap().unwrap();
     let tombstone = state::region_of(&record);

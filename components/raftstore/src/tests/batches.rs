@@ -28,7 +28,7 @@ fn respond(waiter: &mut Waiter) -> Result<CommandResponse, RegionError> {
 
 /// Returns the number of entries that the leader's log gets during an action.
 fn entries(cluster: &mut Cluster, happens: impl FnOnce(&mut Cluster)) -> u64 {
-    let last = |cluster: &Cluster| cluster.status(1, FIRST).expect("it is there").last_index;
+    let last = |cluster: &Cluster| cluster.status(1, FIRST).expect("the peer exists").last_index;
     let before = last(cluster);
     happens(cluster);
     cluster.settle();
@@ -76,7 +76,7 @@ fn writes_are_not_batched_across_a_split() {
 #[test]
 fn writes_of_different_senders_do_not_share_a_header() {
     let (mut cluster, header) = three(quiet());
-    let term = cluster.status(1, FIRST).expect("it is there").term;
+    let term = cluster.status(1, FIRST).expect("the peer exists").term;
     let computed = Header { term, ..header };
     let entries = entries(&mut cluster, |cluster| {
         for header in [header, computed, computed, header] {
@@ -143,10 +143,10 @@ fn heartbeat(term: u64, header: &Header) -> RaftMessage {
 #[test]
 fn batch_is_rejected_after_term_change() {
     let (mut cluster, header) = three(quiet());
-    let term = cluster.status(1, FIRST).expect("it is there").term;
+    let term = cluster.status(1, FIRST).expect("the peer exists").term;
     mark::reset();
     let mut waiters = [write("a"), write("b")].map(|command| cluster.send(1, header, command));
-    let router = cluster.process(1).expect("it runs").router.clone();
+    let router = cluster.process(1).expect("the store runs").router.clone();
     router.raft_message(Box::new(heartbeat(term + 1, &header)));
     cluster.settle();
     for waiter in &mut waiters {

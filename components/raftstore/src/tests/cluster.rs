@@ -32,7 +32,7 @@ pub(crate) const FIRST: RegionId = RegionId::new(1);
 /// The response to a command, as soon as it exists.
 pub(crate) type Waiter = reply::ResponseFuture<CommandResult>;
 
-/// Settings without periodic work, except the reports to the scheduler.
+/// Settings without periodic work, except the heartbeats to the scheduler.
 pub(crate) fn quiet() -> Config {
     Config {
         hibernate_after: Period::secs(0),
@@ -46,7 +46,7 @@ pub(crate) fn quiet() -> Config {
     }
 }
 
-/// The same, but leaders compact their logs early.
+/// Like `quiet`, but leaders compact their logs early.
 pub(crate) fn short_logs() -> Config {
     Config { log_gc_period: Period::millis(500), log_gc_count: 4, ..quiet() }
 }
@@ -56,7 +56,7 @@ pub(crate) fn peer(number: u64) -> Peer {
     Peer::new(PeerId::new(number), StoreId::new(number))
 }
 
-/// The crash that a test has planned, and the unsynced writes that the store loses.
+/// An injected crash, and the unsynced writes that the store loses.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CrashPlan {
     pub(crate) store: u64,

@@ -167,7 +167,10 @@ fn installing_a_snapshot_survives_a_crash_at_every_point() {
         cluster.put("j", "j");
         cluster.converge(FIRST);
         check_all(cluster, &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"]);
-        assert!(cluster.status(3, FIRST).unwrap().first_index > 8, "it came by a snapshot");
+        assert!(
+            cluster.status(3, FIRST).unwrap().first_index > 8,
+            "the data must come from a snapshot"
+        );
     });
     assert!(crashes > 20, "only {crashes} crashes");
 }

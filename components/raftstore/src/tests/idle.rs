@@ -70,7 +70,7 @@ fn hibernated_leaders_stagger_reports_and_resend_after_loss() {
         reports.iter().map(|report| report.region.id).collect::<BTreeSet<_>>().len()
     };
     assert_eq!([1, 3].map(&mut count_reports), [16, 40]);
-    router.report_again();
+    router.resend_heartbeats();
     assert_eq!([1, 1, 1].map(count_reports), [40, 40, 16]);
 }
 

@@ -119,7 +119,7 @@ fn no_lease_before_applying_own_term() {
     let header = cluster.header(2, FIRST);
     let mut read = cluster.send(2, header, Command::Read);
     cluster.tick(3);
-    assert!(read.try_take().is_none(), "it waits");
+    assert!(read.try_take().is_none(), "the read must wait");
     cluster.at(2).is_apply_paused = false;
     cluster.tick(3);
     let snapshot = read.try_take().unwrap().0.unwrap().into_snapshot().unwrap();

@@ -171,7 +171,7 @@ fn longest_log_is_compacted_first_at_total_limit() {
     let value = "v".repeat(70_000);
     (0..5).for_each(|_| cluster.put("a", &value));
     cluster.tick(15);
-    assert!(log_length(&cluster, 1) > 5, "one region may use all of it");
+    assert!(log_length(&cluster, 1) > 5, "one region may use the whole limit");
     (0..2).for_each(|_| cluster.put("x", &value));
     cluster.tick(15);
     assert_eq!(log_length(&cluster, 1), 1);

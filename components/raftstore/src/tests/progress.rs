@@ -1,4 +1,4 @@
-//! What a store shows of its progress, and what it does when it cannot keep up.
+//! The progress that a store exposes, and its behavior when it cannot keep up.
 
 use std::sync::atomic::Ordering;
 

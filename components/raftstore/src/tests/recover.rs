@@ -204,7 +204,7 @@ fn neighbours_take_over_ranges_of_lost_regions() {
         let leader = cluster.wait_for_leader(region);
         let gone = cluster.region(leader, region).peer_on_store(StoreId::new(3)).copied().unwrap();
         cluster.change(region, RemoveNode, gone);
-        cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(3, region));
+        cluster.tick_until("the peer is destroyed", |cluster| cluster.has_tombstone(3, region));
     }
     for store in 1..=3 {
         cluster.at(store).crash(1);

@@ -71,7 +71,7 @@ fn a_region_can_move_any_number_of_times() {
         cluster.change(FIRST, AddNode, newcomer);
         cluster.converge(FIRST);
         cluster.change(FIRST, RemoveNode, newcomer);
-        cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(3, FIRST));
+        cluster.tick_until("the peer is destroyed", |cluster| cluster.has_tombstone(3, FIRST));
     }
 }
 
@@ -96,9 +96,9 @@ fn snapshot_rejected_for_space_is_resent_without_rebuild() {
     drop(arriving);
     cluster.converge(FIRST);
     let sent = sent_to(&cluster, 3);
-    assert!(sent.len() > 2, "it is tried again: {sent:?}");
+    assert!(sent.len() > 2, "the send must be retried: {sent:?}");
     let distinct: BTreeSet<_> = sent.into_iter().collect();
-    assert_eq!(distinct.len(), 1, "and not built again: {distinct:?}");
+    assert_eq!(distinct.len(), 1, "the snapshot must not be rebuilt: {distinct:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A scheduler that responds immediately, and records the reports that it gets.
+//! A scheduler that responds immediately, and records the heartbeats that it gets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The size that a leader reports follows the data down, too.
+//! The reported size of a region also decreases when its data shrinks.
 
 use engine::{Cf, WriteBatch};
 use util::units::{ByteSize, Period};

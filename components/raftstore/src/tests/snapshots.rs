@@ -80,7 +80,11 @@ fn applying_state_is_written_unless_peer_was_removed() {
         fixture.worker.run_all();
         let found = state::applying_state(&*fixture.kv, FIRST).unwrap();
         let cleared = found.map(|applying| (applying.clear_start, applying.clear_end));
-        assert_eq!(cleared, (!removes).then(Default::default), "all that the region has covered");
+        assert_eq!(
+            cleared,
+            (!removes).then(Default::default),
+            "the install must clear the old range, too"
+        );
         assert_eq!(fixture.kv.pending_batches(), 0, "the log may go now");
         let hits = mark::hits("a snapshot for a peer that has just been removed");
         assert_eq!(hits, u64::from(removes));
@@ -98,7 +102,7 @@ fn lagging_follower_catches_up_by_snapshot() {
     let kv = &*cluster.machines[&3].kv.engine;
     assert_eq!(state::applying_states(kv).unwrap().len(), 0);
     let left: Vec<_> = cluster.process(3).unwrap().snapshots.list();
-    assert_eq!(left, [], "its files are gone");
+    assert_eq!(left, [], "the snapshot files must be deleted");
 }
 
 #[test]
@@ -127,7 +131,10 @@ fn snapshot_dropped_by_full_queue_is_verified_on_resend() {
     cluster.net.sent();
     cluster.tick(20);
     assert!(cluster.net.sent().iter().any(is_snapshot));
-    assert!(!cluster.process(3).unwrap().raft.snapshots.has_files(FIRST), "nothing is kept for it");
+    assert!(
+        !cluster.process(3).unwrap().raft.snapshots.has_files(FIRST),
+        "the reservation must be released"
+    );
     assert_eq!(stage_of(&cluster, 3, FIRST), "active");
     cluster.at(3).is_region_paused = false;
     cluster.converge(FIRST);
@@ -182,7 +189,7 @@ fn peer_with_corrupt_snapshot_is_replaced() {
     let mut cluster = broken_at_rest(true);
     cluster.change(FIRST, RemoveNode, peer(3));
     // No other peer contacts it any more, so it must ask the scheduler.
-    cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(3, FIRST));
+    cluster.tick_until("the peer is destroyed", |cluster| cluster.has_tombstone(3, FIRST));
     cluster.restart(3, 0);
     cluster.tick(2);
     assert_eq!(stage_of(&cluster, 3, FIRST), "no peer", "not even after a restart");
@@ -264,7 +271,11 @@ fn a_second_snapshot_waits_until_the_first_is_installed() {
     cluster.tick(15);
     assert!(cluster.net.sent().iter().any(is_snapshot), "another one comes");
     assert_eq!(stage_of(&cluster, 3, FIRST), "installing");
-    assert_eq!(cluster.status(3, FIRST).unwrap().first_index, installing, "it is not accepted");
+    assert_eq!(
+        cluster.status(3, FIRST).unwrap().first_index,
+        installing,
+        "the second snapshot must be rejected"
+    );
     cluster.at(3).is_region_paused = false;
     cluster.converge(FIRST);
     assert_eq!(cluster.get("p").as_deref(), Some("3"));
@@ -358,7 +369,7 @@ fn snapshot_of(cluster: &mut Cluster, store: u64, region: RegionId) -> proto::er
     cluster.tick(3);
     let process = cluster.at(store).process.as_mut().unwrap();
     let peer = process.raft.peers.get_mut(region).unwrap();
-    peer.node.storage_mut().snapshot(1).expect("it is built")
+    peer.node.storage_mut().snapshot(1).expect("the snapshot is built")
 }
 
 #[test]

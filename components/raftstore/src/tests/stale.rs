@@ -183,7 +183,7 @@ fn stale_scheduler_does_not_remove_new_peer() {
     cluster.tick(30);
     assert_eq!(cluster.status(2, FIRST).unwrap().vote, Some(1), "the vote is kept");
     cluster.scheduler.know(&region(8, &[1, 5]));
-    cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(2, FIRST));
+    cluster.tick_until("the peer is destroyed", |cluster| cluster.has_tombstone(2, FIRST));
 }
 
 /// A group of 1 and 2. Peer 1 was elected with its own removal in its log, has committed and applied it, and
@@ -255,7 +255,7 @@ fn tombstone_is_permanent() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.change(FIRST, RemoveNode, peer(3));
-    cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(3, FIRST));
+    cluster.tick_until("the peer is destroyed", |cluster| cluster.has_tombstone(3, FIRST));
     let vote = |conf_ver| {
         let mut call = message(2, peer(3), conf_ver);
         call.message = Some(Message {

@@ -102,7 +102,7 @@ impl ApplyWorker {
         }
     }
 
-    /// Sends all further reports to `completions`. Returns the previous receiver, so that a test can stand between
+    /// Sends all further results to `completions`. Returns the previous receiver, so that a test can stand between
     /// the worker and the raft thread.
     pub fn report_to(&mut self, completions: Tasks<Completion>) -> Tasks<Completion> {
         std::mem::replace(&mut self.completions, completions)
@@ -305,7 +305,7 @@ impl ApplyWorker {
             let result = match response {
                 PendingResponse::Result(result) => result,
                 PendingResponse::Snapshot { region, term } => {
-                    let snapshot = snapshot.clone().expect("it is taken if a client reads");
+                    let snapshot = snapshot.clone().expect("a batch with a read has a snapshot");
                     let region = Arc::new(region);
                     CommandResult(Ok(CommandResponse::Read(RegionSnapshot {
                         region,

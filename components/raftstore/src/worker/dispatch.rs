@@ -2,7 +2,7 @@
 
 use util::worker::Tasks;
 
-use super::reports::Reports;
+use super::reports::SchedulerOutbox;
 use crate::context::Outgoing;
 use crate::metrics::{Gauges, number};
 use crate::task::{ApplyTask, RegionTask, SchedulerTask};
@@ -20,14 +20,14 @@ pub struct Workers {
 /// Offers tasks to the workers, and keeps those that must not be dropped.
 pub(super) struct Dispatcher {
     workers: Workers,
-    reports: Reports,
+    reports: SchedulerOutbox,
     /// The region worker is computing a hash.
     is_hashing: bool,
 }
 
 impl Dispatcher {
     pub(super) fn new(workers: Workers) -> Self {
-        Dispatcher { workers, reports: Reports::default(), is_hashing: false }
+        Dispatcher { workers, reports: SchedulerOutbox::default(), is_hashing: false }
     }
 
     /// Offers the tasks in `out`. Those that must be executed stay there until their queue has room. Returns the

@@ -128,7 +128,7 @@ impl Hibernation {
         for (task, due) in self.sweeps.tick(&self.leaders, context) {
             for id in due {
                 let Some(peer) = peers.get_mut(id) else { continue };
-                // A leader that waits to be woken may be deposed. Its report would replace that of its successor.
+                // A leader that waits to be woken may be deposed. Its heartbeat would replace that of its successor.
                 if !peer.is_hibernated() || self.queue.contains(&(true, id)) {
                     continue;
                 }

@@ -49,7 +49,7 @@ impl<'a> Merges<'a> {
         }
     }
 
-    /// Does what is due for a region, if it takes part in a merge.
+    /// Takes the next step for a region, if it is being merged.
     pub(super) fn advance(&mut self, id: RegionId) {
         let Some(merge) = self.active_region(id).and_then(|region| region.merge) else { return };
         match merge.stage() {

@@ -1,7 +1,7 @@
-//! What a store shows to prove that it makes progress.
+//! Liveness probes, which prove that a store makes progress.
 //!
 //! Heartbeats need no disk, and an idle store writes nothing. So nothing would reveal a hung disk until a region
-//! depends on it. A *probe* is a write without effect that takes the way of every entry:
+//! depends on it. A *probe* is a write without effect that follows the path of every entry:
 //!
 //! ```text
 //!   tick ──► synced write of the Raft log ──► apply worker: synced write of the kv engine ──► response

@@ -62,7 +62,7 @@ impl RegionWorker {
         }
     }
 
-    /// Sends all further reports to `completions`. Returns the previous receiver, so that a test can stand
+    /// Sends all further results to `completions`. Returns the previous receiver, so that a test can stand
     /// between the worker and the raft thread.
     pub fn report_to(&mut self, completions: Tasks<Completion>) -> Tasks<Completion> {
         std::mem::replace(&mut self.completions, completions)
@@ -253,7 +253,7 @@ impl RegionWorker {
     }
 
     fn report(&self, completion: Completion) {
-        // An error means that the store has stopped. Then no thread needs the report.
+        // An error means that the store has stopped. Then no thread needs the result.
         drop(self.completions.send(completion));
     }
 

@@ -1,9 +1,8 @@
-//! The reports and requests to the scheduler that are not sent yet.
+//! The heartbeats and requests to the scheduler that are not sent yet.
 //!
-//! If the scheduler is slow, the queue of its worker is full. Then the store keeps all reports in the order
-//! in which they arrived. A newer report about the same subject replaces the older one, in its place. Without
-//! this order, the peers with the highest ids would lose their reports each time, because peers report in the
-//! order of their ids.
+//! If the scheduler is slow, the queue of its worker is full. Then the store keeps all tasks in FIFO order. A newer
+//! task on the same subject replaces the older one, and keeps its position. Otherwise the peers with the highest ids
+//! would lose their heartbeats each time, because peers send them in the order of their ids.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,10 +11,10 @@ use util::worker::Tasks;
 
 use crate::task::SchedulerTask;
 
-/// The newest report on each subject, first come, first served. There are at most three subjects for each
+/// The newest task on each subject, first come, first served. There are at most three subjects for each
 /// region, and one for the store.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(super) struct SchedulerOutbox {
     order: VecDeque<Subject>,
     newest: BTreeMap<Subject, SchedulerTask>,
 }
@@ -40,17 +39,17 @@ impl Subject {
     }
 }
 
-impl Reports {
+impl SchedulerOutbox {
     pub(super) fn add(&mut self, task: SchedulerTask) {
         let subject = Subject::of(&task);
         if self.newest.insert(subject, task).is_none() {
             // Behind thousands of regions, the store would look disconnected.
-            let place = if subject == Subject::Store { 0 } else { self.order.len() };
-            self.order.insert(place, subject);
+            let index = if subject == Subject::Store { 0 } else { self.order.len() };
+            self.order.insert(index, subject);
         }
     }
 
-    /// Offers the reports to the worker, until its queue is full.
+    /// Offers the tasks to the worker, until its queue is full.
     pub(super) fn offer(&mut self, worker: &Tasks<SchedulerTask>) {
         assert_eq!(self.order.len(), self.newest.len(), "each subject is in the queue once");
         while let Some(subject) = self.order.front().copied() {
@@ -99,7 +98,7 @@ mod tests {
     #[test]
     fn full_queue_starves_no_region() {
         let (tasks, queue) = worker::queue(2, true);
-        let mut reports = Reports::default();
+        let mut reports = SchedulerOutbox::default();
         let mut all = Vec::new();
         for term in 1..=3 {
             for region in 1..=3 {
@@ -111,7 +110,7 @@ mod tests {
         assert_eq!(
             all,
             [(1, 1), (2, 1), (3, 2), (1, 2), (2, 3), (1, 3)],
-            "round robin, with the newest report"
+            "round robin, with the newest heartbeat"
         );
     }
 }

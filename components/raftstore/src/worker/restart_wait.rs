@@ -38,7 +38,7 @@ impl RestartWait {
         Ok(RestartWait { old_ticks_left })
     }
 
-    /// Counts a tick. When the leases under earlier settings have ended, only the present settings count.
+    /// Counts a tick. When the leases under earlier settings have ended, only the present settings apply.
     pub(super) fn tick(&mut self, context: &mut Context, out: &mut Outgoing) {
         if self.old_ticks_left > 0 {
             self.old_ticks_left -= 1;

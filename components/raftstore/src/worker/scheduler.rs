@@ -1,4 +1,4 @@
-//! The calls to the scheduler. They may block, so they have a worker of their own.
+//! The RPCs to the scheduler. They may block, so they have a worker of their own.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::message::Completion;
 use crate::ports::{SchedulerClient, SchedulerError};
 use crate::task::SchedulerTask;
 
-/// Makes one call after the other.
+/// Sends one RPC at a time.
 pub struct SchedulerWorker {
     client: Arc<dyn SchedulerClient>,
     completions: Tasks<Completion>,
@@ -26,13 +26,13 @@ impl SchedulerWorker {
         SchedulerWorker { client, completions, log }
     }
 
-    /// Sends all further reports to `completions`. Returns the previous receiver, so that a test can stand
+    /// Sends all further results to `completions`. Returns the previous receiver, so that a test can stand
     /// between the worker and the raft thread.
     pub fn report_to(&mut self, completions: Tasks<Completion>) -> Tasks<Completion> {
         std::mem::replace(&mut self.completions, completions)
     }
 
-    /// Logs a failed call. The store continues without the scheduler, and repeats its reports and requests
+    /// Logs a failed RPC. The store continues without the scheduler, and repeats its heartbeats and requests
     /// later.
     fn ok_or_log<T>(&self, call: &'static str, result: Result<T, SchedulerError>) -> Option<T> {
         result

@@ -1,7 +1,7 @@
-//! What a store does while one of its disks is slow.
+//! Slow disk detection and leader eviction.
 //!
 //! A slow follower delays no client. A slow leader commits through its followers, but it responds only after it has
-//! synced and applied an entry itself. And its heartbeats prevent an election. So it must give its leadership away.
+//! synced and applied an entry itself. And its heartbeats prevent an election. So it must transfer its leadership.
 //!
 //! A tick is *stuck* if a log write, or a step of the apply worker, has been running since the tick before. The store
 //! counts ticks and not time, so that a pause of the whole process does not look like a slow disk.
@@ -26,7 +26,7 @@ use crate::context::{Context, DiskSteps, Outgoing};
 use crate::error::RegionError;
 use crate::message::{Admin, Command};
 
-/// What a stuck tick adds to the score. Any other tick subtracts one. A disk that hangs is slow after one election timeout.
+/// The score increment of a stuck tick. Any other tick subtracts one. A hung disk is slow after one election timeout.
 const STUCK_WEIGHT: u32 = 4;
 
 /// The highest score, in election timeouts. A store is slow until its score is zero.
@@ -38,7 +38,7 @@ const TRANSFERS_MAX: usize = 128;
 /// Maximum size of the next log write. Beyond it, the store rejects writes and drops appends.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
-/// What a store knows about its own disks, and those of other stores.
+/// The disk health of this store, and of other stores.
 #[derive(Debug, Default)]
 pub(super) struct SlowDisk {
     log: StallDetector,
@@ -92,7 +92,7 @@ impl SlowDisk {
         self.is_slow || self.is_almost_full
     }
 
-    /// Records what a message says about its store.
+    /// Records whether the sender of a message is slow.
     pub(super) fn on_message(&mut self, store: StoreId, is_slow: bool) {
         if is_slow {
             self.slow_stores.insert(store);

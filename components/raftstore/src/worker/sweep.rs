@@ -11,11 +11,11 @@ use proto::RegionId;
 use crate::context::Context;
 use crate::peer::ticks::PeerTick;
 
-/// Maximum number of reports in a tick. They only repeat what the scheduler knows.
-const REPORTS_MAX: u64 = 16;
+/// Maximum number of region heartbeats per tick. They carry no new information.
+const HEARTBEATS_MAX: u64 = 16;
 
-/// Maximum number of reports in a tick after some were lost. A new scheduler may be waiting for all of them.
-const URGENT_REPORTS_MAX: u64 = 512;
+/// Maximum number of region heartbeats per tick after some were lost. A new scheduler may be waiting for all of them.
+const URGENT_HEARTBEATS_MAX: u64 = 512;
 
 /// Maximum number of logs, and of sizes, that are checked in a tick.
 const CHECKS_MAX: u64 = 128;
@@ -26,7 +26,7 @@ pub(super) struct Sweeps {
     logs: Cursor,
     sizes: Cursor,
     reports: Cursor,
-    /// The number of urgent reports that are left.
+    /// The number of urgent heartbeats that are left.
     urgent: usize,
 }
 
@@ -59,15 +59,15 @@ impl Sweeps {
         context: &Context,
     ) -> [(PeerTick, Vec<RegionId>); 3] {
         let ticks = context.ticks;
-        if context.router.take_lost_reports() {
-            // During the first lap, other stores may still deliver the queued reports of former leaders.
+        if context.router.take_resend_request() {
+            // During the first lap, other stores may still deliver the queued heartbeats of former leaders.
             self.urgent = 2 * leaders.len();
         }
-        let max = if self.urgent > 0 { URGENT_REPORTS_MAX } else { REPORTS_MAX };
+        let max = if self.urgent > 0 { URGENT_HEARTBEATS_MAX } else { HEARTBEATS_MAX };
         let reports = self.reports.advance(leaders, ticks.region_heartbeat, max);
         self.urgent = self.urgent.saturating_sub(reports.len());
         let logs = self.logs.advance(leaders, ticks.log_gc, CHECKS_MAX);
         let sizes = self.sizes.advance(leaders, ticks.split_check, CHECKS_MAX);
-        [(PeerTick::Report, reports), (PeerTick::CompactLog, logs), (PeerTick::CheckSize, sizes)]
+        [(PeerTick::Heartbeat, reports), (PeerTick::CompactLog, logs), (PeerTick::CheckSize, sizes)]
     }
 }

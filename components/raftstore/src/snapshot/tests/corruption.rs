@@ -263,7 +263,10 @@ fn invalid_metadata_is_rejected() {
         (wrong(&|data| data.meta = None), "no list of files"),
         (wrong(&|data| data.region = None), "no region"),
         (wrong(&|data| data.region.as_mut().unwrap().id = 8), "region 8 instead of 7"),
-        (wrong(&|data| data.data.push(KeyValue::default())), "pairs beside files"),
+        (
+            wrong(&|data| data.data.push(KeyValue::default())),
+            "inline key-value pairs in addition to files",
+        ),
     ];
     for (data, reason) in cases {
         let text = rejected(&manager, &data);

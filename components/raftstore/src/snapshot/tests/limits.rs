@@ -29,7 +29,7 @@ fn a_snapshot_is_received_once_at_a_time() {
     let pair = Pair::new();
     let first = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap();
     let second = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap_err();
-    assert_eq!(second.to_string(), "snapshots have to wait: the same one is in use");
+    assert_eq!(second.to_string(), "snapshots have to wait: this snapshot is in use");
     assert!(second.is_busy() && !second.is_unusable());
     assert!(pair.receiver.delete(KEY, Side::Received).unwrap_err().is_busy());
     assert!(matches!(pair.receiver.accept(KEY, &pair.data), Err(Error::Missing { .. })));
@@ -160,7 +160,7 @@ fn half_of_the_space_is_reserved_for_receiving() {
         [1, 2].map(|index| Incoming::open(&manager, at(index), &pair.data).unwrap().unwrap());
     drop(first);
     let third = offer(3).unwrap();
-    assert!(!manager.exists(at(1), Side::Built), "it was evicted");
+    assert!(!manager.exists(at(1), Side::Built), "the snapshot must be evicted");
     assert!(offer(4).unwrap_err().is_busy());
     drop((arriving, second, third));
 }
@@ -189,11 +189,11 @@ fn gc_deletes_old_unused_snapshots() {
     let guard = manager.accept(KEY, &pair.data).unwrap();
     for _ in 0..3 {
         clock.advance(ROOMY.age * 2);
-        assert_eq!(manager.gc(clock.now()).unwrap(), 0, "it is in use");
+        assert_eq!(manager.gc(clock.now()).unwrap(), 0, "a snapshot in use must stay");
     }
     assert!(manager.delete(KEY, Side::Received).unwrap_err().is_busy());
     drop(guard);
-    assert_eq!(manager.gc(clock.now()).unwrap(), 0, "it was in use until now");
+    assert_eq!(manager.gc(clock.now()).unwrap(), 0, "the age must restart after a use");
     clock.advance(ROOMY.age.saturating_sub(Duration::from_nanos(1)));
     assert_eq!(manager.gc(clock.now()).unwrap(), 0);
     assert!(manager.exists(KEY, Side::Received));
@@ -210,7 +210,10 @@ fn retired_snapshot_is_deleted_with_its_last_guard() {
     let side = Side::Received;
     receiver.retire(KEY, side).unwrap();
     let incoming = Incoming::open(receiver, KEY, &pair.data).unwrap();
-    assert!(receiver.retire(KEY, side).unwrap_err().is_busy(), "it may yet be needed");
+    assert!(
+        receiver.retire(KEY, side).unwrap_err().is_busy(),
+        "an incomplete snapshot must not be retired"
+    );
     drop(incoming);
     transfer(&pair.sender, receiver, KEY, &pair.data).unwrap();
     let users = [(); 2].map(|()| receiver.accept(KEY, &pair.data).unwrap());

@@ -60,7 +60,7 @@ const BATCH_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoreTick {
-    Report,
+    Heartbeat,
     CollectSnapshots,
     ShareLogSpace,
 }
@@ -119,8 +119,8 @@ impl RaftWorker {
     /// error the store must stop, because it can no longer persist its state.
     pub fn run_once(&mut self, now: Instant) -> Result<()> {
         self.out.now = now;
-        // There is no limit here: the number of reports is limited by the number of tasks, and a report makes
-        // room for new tasks.
+        // There is no limit here: the number of completions is bounded by the number of tasks, and a completion
+        // makes room for new tasks.
         while let Some(completion) = self.completions.try_take() {
             self.on_completion(completion)?;
         }
@@ -141,7 +141,7 @@ impl RaftWorker {
                 }
                 Inbound::Store(StoreMsg::PrepareToStop) => {
                     self.phase = self.phase.max(Phase::Draining);
-                    self.report();
+                    self.send_store_heartbeat();
                 }
                 Inbound::Store(StoreMsg::Stop) => self.phase = Phase::Stopping,
             }
@@ -159,7 +159,7 @@ impl RaftWorker {
         let dropped = self.context.router.take_dropped() + self.out.unpersisted.drop_excess();
         self.metrics.dropped.inc_by(dropped as u64);
         if self.slow_disk.tick(&self.context) {
-            self.report();
+            self.send_store_heartbeat();
         }
         self.slow_disk.evict_leaders(&mut self.peers, self.hibernation.leaders(), &self.context);
         self.probes.tick(&mut self.out);
@@ -169,7 +169,7 @@ impl RaftWorker {
         self.restart_wait.tick(&mut self.context, &mut self.out);
         for task in self.periodic.tick() {
             match task {
-                StoreTick::Report => self.report(),
+                StoreTick::Heartbeat => self.send_store_heartbeat(),
                 StoreTick::ShareLogSpace => {
                     entry_memory::share_log_space(&mut self.peers, &self.context.config);
                 }
@@ -283,7 +283,7 @@ impl RaftWorker {
         Ok(true)
     }
 
-    /// Does what has waited for the write in progress.
+    /// Runs the actions that have waited for the write in progress.
     fn on_persisted(&mut self) -> Result<()> {
         let done = self.out.unpersisted.running.take().expect("a write was in progress");
         self.send(done.messages);
@@ -352,7 +352,7 @@ impl RaftWorker {
     }
 
     /// Sends a store heartbeat to the scheduler.
-    pub(crate) fn report(&mut self) {
+    pub(crate) fn send_store_heartbeat(&mut self) {
         let count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
         let stats = StoreStats {
             store_id: self.context.store.get(),

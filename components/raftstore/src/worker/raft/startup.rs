@@ -39,11 +39,11 @@ impl RaftWorker {
         metrics: RaftMetrics,
     ) -> Result<Self> {
         let mut periodic = Schedule::new()
-            .every(context.ticks.store_heartbeat, StoreTick::Report)
+            .every(context.ticks.store_heartbeat, StoreTick::Heartbeat)
             .every(context.ticks.log_gc, StoreTick::ShareLogSpace)
             .every(context.ticks.snapshot_gc, StoreTick::CollectSnapshots);
         // The scheduler gives no peers to a store that has not sent a heartbeat.
-        periodic.run_early(StoreTick::Report);
+        periodic.run_early(StoreTick::Heartbeat);
         let restart_wait = RestartWait::load(&mut context)?;
         let mut worker = RaftWorker {
             context,
