@@ -21,7 +21,7 @@ use crate::schedule::controller::{Command, Controller};
 use crate::schedule::coordinator::{Coordinator, TickContext};
 use crate::schedule::operator::{Kind, Operator};
 use crate::schedule::{ClusterView, Context, merge_checker};
-use crate::waits::Waits;
+use crate::waits::WaitForGraph;
 
 /// The cluster state, the operators, and the schedulers in PD's sense, such as balance-region.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub struct Core {
     /// The id allocator, with the ids reserved in the metadata.
     pub ids: Ids,
     /// The wait-for graph of transactions, for deadlock detection.
-    pub waits: Waits,
+    pub waits: WaitForGraph,
     config: Config,
     rng: Rng,
 }
@@ -50,7 +50,7 @@ impl Core {
             controller: Controller::default(),
             coordinator: Coordinator::new(&config, now),
             ids: Ids::after(0),
-            waits: Waits::default(),
+            waits: WaitForGraph::default(),
             config,
             rng,
         }
@@ -199,7 +199,7 @@ impl Core {
         }
         if !self.context(now).may_get_peer(to) {
             let text = format!(
-                "store {to} cannot get a peer now: it is unknown, disconnected, being emptied, busy or full"
+                "store {to} cannot get a peer now: it is unknown, disconnected, offline, busy or full"
             );
             return Err(Error::invalid(text));
         }
@@ -270,7 +270,7 @@ fn check(region: &RegionInfo) -> Result<()> {
     }
     let Some(leader) = region.leader else { return reject("the leader is missing") };
     if region.peer_on(leader.on_store()).is_none_or(|peer| peer.id != leader.id) {
-        return reject("the leader is none of its peers");
+        return reject("the leader is not one of the region's peers");
     }
     Ok(())
 }

@@ -53,7 +53,7 @@ impl Endpoints {
             Ok(endpoint.connect_with_connector_lazy(connector.clone()))
         };
         let members = urls.iter().map(member).collect::<Result<Vec<_>, NodeError>>()?;
-        assert!(!members.is_empty(), "without an etcd, everything is kept here");
+        assert!(!members.is_empty(), "there must be at least one etcd endpoint");
         Ok(Endpoints { members, chosen: 0, current: Arc::default() })
     }
 }

@@ -312,7 +312,7 @@ mod tests {
         };
         assert_eq!(metadata.load().unwrap(), expected);
         assert_eq!(metadata.owner().unwrap(), Some((123, "here".to_owned())));
-        assert!(metadata.load_regions().unwrap().is_empty(), "it was not synced");
+        assert!(metadata.load_regions().unwrap().is_empty(), "regions are written without a sync");
     }
 
     #[test]

@@ -306,7 +306,7 @@ impl MetadataWriter {
 
     fn tombstone_empty_stores(&self) -> Result<()> {
         let now = self.state.clock.now();
-        let empty = self.state.core().cluster.emptied_stores(now);
+        let empty = self.state.core().cluster.empty_offline_stores(now);
         for id in empty {
             self.put(|core| core.cluster.tombstone(id, now))?;
         }

@@ -50,7 +50,7 @@ pub async fn run(config: &Config, environment: &Environment) -> std::result::Res
     let files = config.rebuild.iter().map(|file| read(file));
     let inventories = files.collect::<Result<Vec<_>>>()?;
     let parse =
-        |id: &String| id.parse().map_err(|_| Error::invalid(format!("{id} is no id of a store")));
+        |id: &String| id.parse().map_err(|_| Error::invalid(format!("{id} is not a store id")));
     let lost = config.lost.iter().map(parse).collect::<Result<Vec<StoreId>>>()?;
     check_schedulers_are_stopped(&inventories).await?;
     let wall = environment.clock.wall();

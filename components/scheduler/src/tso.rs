@@ -282,8 +282,12 @@ mod tests {
         let mut tso = open(20_000, at(0, 10_000));
         assert_eq!(parts(tso.take(1, at(0, 10_000))), (20_000, 0));
         assert_eq!(parts(tso.take(1, at(700, 10_700))), (20_700, 0));
-        assert_eq!(parts(tso.take(1, at(800, 1))), (20_800, 0), "it was set back again");
-        assert_eq!(parts(tso.take(1, at(900, 21_500))), (21_500, 0), "it is ahead now");
+        assert_eq!(
+            parts(tso.take(1, at(800, 1))),
+            (20_800, 0),
+            "the wall clock was set back again"
+        );
+        assert_eq!(parts(tso.take(1, at(900, 21_500))), (21_500, 0), "the wall clock is ahead now");
         assert_eq!(parts(tso.take(1, at(950, 5))), (21_550, 0));
     }
 
@@ -310,7 +314,7 @@ mod tests {
         }
         assert_eq!(given, (1_000..=1_050).collect::<Vec<_>>());
         assert_eq!(tso.take(1 << 18, at(0, 1_000)), Err(TsoError::TooFast));
-        assert_eq!(parts(tso.take(1, at(0, 1_000))), (1_051, 0), "others are served");
+        assert_eq!(parts(tso.take(1, at(0, 1_000))), (1_051, 0), "small requests are still served");
         while let Ok(timestamp) = tso.take(1 << 10, at(0, 1_000)) {
             assert!(timestamp.physical < 4_000);
         }

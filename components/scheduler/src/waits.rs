@@ -1,4 +1,4 @@
-//! Tells each store which transactions wait for locks at the other stores, so that it can find deadlocks.
+//! Distributes the wait-for edges of each store to the other stores, for deadlock detection.
 //!
 //! Stores repeat their reports every 100 ms, so a new leader needs nothing from the old one.
 
@@ -9,18 +9,18 @@ use proto::StoreId;
 use proto::tinykvext::WaitFor;
 use util::clock::Instant;
 
-/// How long a report is valid. The stale waits of a failed store must not abort transactions.
+/// How long a report is valid. The stale edges of a failed store must not abort transactions.
 const REPORT_LIFE_TIME: Duration = Duration::from_millis(500);
 
-/// Maximum number of waits that are kept per report. A store has fewer waiters.
+/// Maximum number of edges that are kept per report. A store has fewer waiters.
 const WAITS_MAX: usize = 1024;
 
-/// The latest report of each store.
+/// The latest wait-for edges of each store.
 #[derive(Debug, Default)]
-pub struct Waits(BTreeMap<StoreId, (Instant, Vec<WaitFor>)>);
+pub struct WaitForGraph(BTreeMap<StoreId, (Instant, Vec<WaitFor>)>);
 
-impl Waits {
-    /// Replaces the waits of a store, and returns those of all other stores.
+impl WaitForGraph {
+    /// Replaces the edges of a store, and returns those of all other stores.
     pub fn exchange(
         &mut self,
         store: StoreId,
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_report_reaches_other_stores_until_it_is_replaced_or_old() {
-        let mut waits = Waits::default();
+        let mut waits = WaitForGraph::default();
         let start = Instant::from_start(Duration::ZERO);
         let wait = |waiter| WaitFor { waiter, holder: 9 };
         waits.exchange(StoreId::new(1), vec![wait(1); 5000], start);

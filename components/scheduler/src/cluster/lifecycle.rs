@@ -1,8 +1,8 @@
 //! The lifecycle of a store, as administrators change it.
 //!
 //! ```text
-//!             drain                      remove                     it is empty
-//!   drained <─────── up ─────────────────────────► being emptied ───────────────► removed
+//!             drain                      remove                     no peers left
+//!   drained <─────── up ────────────────────────────► offline ──────────────────► removed
 //!       └──────────► ▲ ◄──────────────────────────────┘                              ▲
 //!          resume    │                 resume                                        │
 //!                    └───────────────────────────────────────────────────────────────┘
@@ -13,7 +13,7 @@
 //! changes that other administrators have made:
 //!
 //! - **Safe drain:** all drained stores may stop at the same time, and every region keeps its majority.
-//! - **Safe removal:** a store is emptied only if enough other stores can take its replicas.
+//! - **Safe removal:** a store goes offline only if enough other stores can take its replicas.
 //! - **Safe forget:** a store is forgotten only if each of its regions has shown that it works without the store.
 //!
 //! The functions return the new record of the store. The metadata writer serializes the changes, persists each
@@ -65,7 +65,7 @@ impl Cluster {
                 Ok(record(StoreState::Tombstone, false))
             }
             StoreChange::Drain if store.is_offline() => {
-                Err(reject(format!("store {id} is being emptied; resume it first")))
+                Err(reject(format!("store {id} is offline (being removed); resume it first")))
             }
             StoreChange::Drain => {
                 if !store.is_drained() {
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// Returns why a store cannot be emptied now, or why a drained store must not be stopped.
+    /// Returns why a store cannot be taken offline now, or why a drained store must not be stopped.
     pub fn obstacle(&self, store: &Store, now: Instant) -> Option<Error> {
         if store.is_offline() {
             self.check_removal(store, now).err()
@@ -93,7 +93,7 @@ impl Cluster {
         let id = store.id();
         if store.is_disconnected(now) {
             return Err(reject(format!(
-                "store {id} is down and cannot be emptied; start it, or forget it if its machine is permanently lost"
+                "store {id} is down and cannot be taken offline; start it, or forget it if it is permanently lost"
             )));
         }
         self.check_regions_are_known()?;

@@ -117,8 +117,8 @@ impl Cluster {
         self.prepared.is_done
     }
 
-    /// Returns the stores that leave the cluster and are empty.
-    pub fn emptied_stores(&self, now: Instant) -> Vec<StoreId> {
+    /// Returns the offline stores that have no peers left.
+    pub fn empty_offline_stores(&self, now: Instant) -> Vec<StoreId> {
         let empty =
             self.stores.iter().filter(|store| store.is_offline() && self.is_empty(store, now));
         empty.map(Store::id).collect()
@@ -138,7 +138,7 @@ impl Cluster {
         is_unnamed && is_known
     }
 
-    /// Returns the record of a store that has been emptied.
+    /// Returns the tombstone record of an empty offline store.
     pub fn tombstone(&self, id: StoreId, now: Instant) -> Result<metapb::Store> {
         let store = self.stores.get(id).ok_or(Error::StoreNotFound(id))?;
         if !store.is_offline() || !self.is_empty(store, now) {

@@ -124,7 +124,11 @@ mod tests {
         for seconds in [0, 1] {
             assert_eq!(points.with(foreign(100), seconds, 0).unwrap().limit(150, 5), 100);
         }
-        assert_eq!(points.without("100").limit(150, 5), 150, "an administrator ends it");
+        assert_eq!(
+            points.without("100").limit(150, 5),
+            150,
+            "an administrator may remove any entry"
+        );
         for timestamp in 0..OWNED_MAX as u64 {
             points = points.with(foreign(timestamp), 10, 0).unwrap();
         }
@@ -156,9 +160,13 @@ mod tests {
         }
         assert_eq!(ServiceSafePoints::parse(&points.to_bytes()), Some(points.clone()));
         assert_eq!(ServiceSafePoints::parse(&points.to_bytes()[..3]), None);
-        assert!(points.with(at(5000), 10, 9).is_err(), "there are too many");
-        assert!(points.with(at(7), 10, 9).is_ok(), "it is there already");
-        assert_eq!(points.with(at(5000), 10, 10).unwrap().0.len(), 1, "the others have ended");
+        assert!(points.with(at(5000), 10, 9).is_err(), "the limit must be enforced");
+        assert!(points.with(at(7), 10, 9).is_ok(), "a renewal must pass at the limit");
+        assert_eq!(
+            points.with(at(5000), 10, 10).unwrap().0.len(),
+            1,
+            "expired entries must be dropped"
+        );
         assert!(ServiceSafePoints::default().with(at(7), SECONDS_MAX + 1, 0).is_err());
     }
 }

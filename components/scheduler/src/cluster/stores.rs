@@ -228,7 +228,9 @@ impl Stores {
             return Err(Error::StoreTombstone(StoreId::new(wanted.id)));
         }
         if wanted.state() == StoreState::Tombstone {
-            return Err(Error::invalid("a store becomes tombstone when nothing is left on it"));
+            return Err(Error::invalid(
+                "a store becomes tombstone only after its last peer has moved",
+            ));
         }
         if known.is_some_and(|known| is_outdated(wanted, &known.meta)) {
             return Err(Error::StoreOutdated(StoreId::new(wanted.id)));

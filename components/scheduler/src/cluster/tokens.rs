@@ -50,7 +50,7 @@ impl Tokens {
             return if is_longer { Err(rejected) } else { Ok(()) };
         }
         if token.ends <= now {
-            return Err(Error::invalid("the token has ended already; compare the clocks"));
+            return Err(Error::invalid("the token has already expired; compare the clocks"));
         }
         match known {
             Some(known) if known.ends > now => {
@@ -78,11 +78,17 @@ mod tests {
         let mut tokens = Tokens::default();
         assert!(tokens.check(&token("ada", 1, 20), 10).is_ok());
         tokens.put(token("ada", 1, 20));
-        assert!(tokens.check(&token("ada", 2, 20), 10).is_err(), "it belongs to somebody else");
-        assert!(tokens.check(&token("ada", 1, 0), 10).is_ok(), "it is revoked");
-        assert!(tokens.check(&token("ada", 1, 21), 10).is_err(), "it would be valid for longer");
-        assert!(tokens.check(&token("eve", 3, 10), 10).is_err(), "it has ended");
-        assert!(tokens.check(&token("ada", 2, 40), 20).is_ok(), "the first one has ended");
+        assert!(tokens.check(&token("ada", 2, 20), 10).is_err(), "the name is taken");
+        assert!(tokens.check(&token("ada", 1, 0), 10).is_ok(), "a revocation must be accepted");
+        assert!(tokens.check(&token("ada", 1, 21), 10).is_err(), "a token must not be prolonged");
+        assert!(
+            tokens.check(&token("eve", 3, 10), 10).is_err(),
+            "an expired token must be rejected"
+        );
+        assert!(
+            tokens.check(&token("ada", 2, 40), 20).is_ok(),
+            "the name of an expired token is free"
+        );
         assert_eq!((tokens.valid(19).len(), tokens.valid(20).len()), (1, 0));
     }
 

@@ -137,7 +137,7 @@ impl<E: Etcd> Candidate<E> {
         let request = LeaseKeepAliveRequest { id: session.lease };
         let response = self.client.etcd.renew(request).await?;
         if response.ttl <= 0 {
-            return Err(Status::not_found("the lease has ended"));
+            return Err(Status::not_found("the lease has expired"));
         }
         session.renewed = sent;
         session.ends = sent + granted(response.ttl, self.ttl);
@@ -167,7 +167,7 @@ impl<E: Etcd> Candidate<E> {
         match started {
             Some(Ok(())) => {}
             Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
-            None => return Err(Status::unavailable("the recorder is busy")),
+            None => return Err(Status::unavailable("the metadata writer is busy")),
         }
         session.is_leader = true;
         self.state.membership.become_leader(Lease::Until(session.ends));

@@ -176,7 +176,7 @@ impl<E: Etcd> EtcdClient<E> {
             (&range.kvs.first()?.value[..]).try_get_u64().ok()
         };
         let id = if response.succeeded { Some(offered) } else { known() };
-        let id = id.ok_or_else(|| NodeError::Etcd(format!("{CLUSTER_ID} is no id")))?;
+        let id = id.ok_or_else(|| NodeError::Etcd(format!("{CLUSTER_ID} is not a valid id")))?;
         Ok((EtcdClient::new(etcd, id), id))
     }
 

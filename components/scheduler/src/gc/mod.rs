@@ -53,7 +53,7 @@ impl Default for Config {
     }
 }
 
-/// Decides when a round begins, and keeps what rounds and stores report.
+/// Decides when a round begins, and keeps the progress of rounds and stores.
 #[derive(Debug, Default)]
 pub struct Rounds {
     /// The highest safe point that a client has requested.

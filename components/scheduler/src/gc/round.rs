@@ -170,7 +170,7 @@ mod tests {
         round.scanned(vec![lock("m", 10)], Bytes::new());
         round.checked(0, 0);
         round.failed();
-        assert_eq!(round.step(), scan("m", 50), "it does not start over");
+        assert_eq!(round.step(), scan("m", 50), "a retry must resume at the same page");
         round.scanned(vec![lock("n", 11), lock("x", 11)], Bytes::new());
         let check = Step::CheckStatus { primary: "p".into(), lock_ts: 11, current_ts: 50 };
         assert_eq!(round.step(), check);

@@ -35,7 +35,7 @@ impl Stalls {
         self.waiting_since = None;
     }
 
-    /// Compares a report of a store with the one before, if that is recent.
+    /// Compares the GC statistics of a store with the previous ones, if those are recent.
     pub(super) fn report(&mut self, before: Option<GcStats>, stats: &GcStats, now: Instant) {
         let has_advanced = |before: GcStats| {
             stats.removed != before.removed || stats.regions_pending < before.regions_pending

@@ -1,6 +1,6 @@
 //! How full each store is: its bytes in relation to the size of its disk, and its free space.
 //!
-//! The free space counts only when little is left. It follows a move only after a compaction, so a scheduler that
+//! The free space matters only when little is left. It follows a move only after a compaction, so a scheduler that
 //! evened it out would move too many peers, and then move them back.
 
 use std::cmp::Reverse;

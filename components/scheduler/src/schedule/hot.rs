@@ -24,7 +24,7 @@ use crate::cluster::region::RegionInfo;
 pub(super) const PAUSE: Duration = Duration::from_secs(30);
 
 impl ClusterView<'_> {
-    /// Returns the QPS of a region, or zero if it is not hot. After a transfer, the old store knows them.
+    /// Returns the QPS of a region, or zero if it is not hot. After a transfer, the old store still reports it.
     pub(super) fn heat(self, region: &RegionInfo) -> u64 {
         let stores = region.stores().filter_map(|id| self.cluster.stores.get(id));
         let stores = stores.filter(|store| store.has_recent_heartbeat(self.now));
@@ -46,7 +46,7 @@ impl ClusterView<'_> {
 }
 
 impl Context<'_> {
-    /// Returns operators that transfer hot leaders. Each store gives at most one, and gets at most one.
+    /// Returns operators that transfer hot leaders. Each store loses at most one, and gains at most one.
     pub fn spread_hot_leaders(&self) -> Vec<Operator> {
         let view = self.view;
         let sources = self.stores(StoreRole::LeaderSource).filter_map(|it| it.stats.as_ref());

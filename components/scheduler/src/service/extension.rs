@@ -75,7 +75,7 @@ impl SchedulerExt for Extension {
         let request = request.into_inner();
         respond::check(&self.state, request.header.as_ref())?;
         let change = StoreChange::try_from(request.change)
-            .map_err(|_| respond::invalid("the scheduler does not know this change of a store"))?;
+            .map_err(|_| respond::invalid("unknown type of store change"))?;
         let task = |reply| Task::ChangeStore(StoreId::new(request.store_id), change, reply);
         record(&self.writer, task).await.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ChangeStoreResponse { header: self.state.header() }))

@@ -23,7 +23,7 @@ use crate::state::Message;
 /// Maximum number of messages of a stream that wait for the client.
 pub const STREAM_QUEUE: usize = 1024;
 
-/// The same for a stream that has one response for each request.
+/// Like [`STREAM_QUEUE`], for a stream that has one response for each request.
 pub const RESPONSE_QUEUE: usize = 64;
 
 /// The responses on a stream. A task sends them through a channel.

@@ -79,9 +79,9 @@ pub fn too_much() -> Status {
     Status::resource_exhausted("too many bytes of requests are in progress; try again")
 }
 
-/// Returns the status for a request that has stopped arriving. The request was not executed.
+/// Returns the status for a request whose body has stalled. The request was not executed.
 pub fn stalled() -> Status {
-    Status::deadline_exceeded("the request has stopped arriving; send it again")
+    Status::deadline_exceeded("the request body timed out; send it again")
 }
 
 /// Returns a response to a read that counts against the limit on memory, or an error beyond the limit.

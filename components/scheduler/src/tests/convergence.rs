@@ -123,7 +123,7 @@ impl Simulation {
                 self.execute(&command);
             }
         }
-        for id in self.core.cluster.emptied_stores(self.now) {
+        for id in self.core.cluster.empty_offline_stores(self.now) {
             let removed = self.core.cluster.tombstone(id, self.now).unwrap();
             self.core.cluster.stores.put(removed, self.now);
         }
@@ -258,7 +258,10 @@ impl Simulation {
                     let is_learner = changed.meta.is_learner(peer.id);
                     let is_forgotten =
                         self.core.cluster.stores.get(peer.on_store()).unwrap().is_tombstone();
-                    assert!(is_learner || is_forgotten, "a voter goes without a replacement");
+                    assert!(
+                        is_learner || is_forgotten,
+                        "a voter must not be removed without a replacement"
+                    );
                 }
             }
             change_peer(&mut changed.meta, &conf_change(change), peer);
@@ -341,7 +344,7 @@ fn the_scheduler_repairs_and_balances_a_cluster_after_failures() {
         sim.pass(1800);
         assert!(
             sim.core.cluster.stores.get(StoreId::new(2)).unwrap().is_tombstone(),
-            "it is empty"
+            "the offline store must have no peers"
         );
         sim.assert_healthy(&[1, 3, 4, 5, 6]);
         sim.alive.remove(&4);

@@ -31,7 +31,7 @@ struct Scenario {
     replaced: BTreeSet<u64>,
     stores: u64,
     restarts: u64,
-    /// Number of accepted changes, by their place in `CHANGES`, and of stops for maintenance.
+    /// Number of accepted changes, by their index in `CHANGES`, and of stops for maintenance.
     done: [u64; 5],
 }
 

@@ -73,7 +73,10 @@ fn regions_merge_in_pairs_up_to_the_limit_and_again_without_a_pause() {
             target.meta.region_epoch = Some(RegionEpoch::new(3, 3));
         });
         assert_eq!(status(&fixture, id + 1), OperatorStatus::Success);
-        assert!(fixture.core.region_heartbeat(source, fixture.now).is_err(), "a late heartbeat");
+        assert!(
+            fixture.core.region_heartbeat(source, fixture.now).is_err(),
+            "a stale heartbeat must be rejected"
+        );
     }
     assert_eq!(merges(&mut fixture), [(1, 3), (5, 6)]);
 }

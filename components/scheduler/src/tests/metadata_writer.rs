@@ -116,7 +116,7 @@ fn a_leader_that_is_deposed_while_it_takes_a_timestamp_returns_none() {
     fixture.clock.advance(Duration::from_secs(1));
     assert!(fixture.state.take_timestamps(1).is_err());
     fixture.state.membership.become_leader(Lease::Until(soon + Duration::from_secs(9)));
-    assert!(fixture.state.take_timestamps(1).is_ok(), "it was prolonged in time");
+    assert!(fixture.state.take_timestamps(1).is_ok(), "the lease was renewed in time");
 }
 
 /// Sends the heartbeat of a region that is only on store 1.
@@ -163,7 +163,10 @@ fn store_changes_are_serialized_and_durable() {
     }
     fixture.ask(|reply| Task::ChangeStore(StoreId::new(2), StoreChange::Resume, reply)).unwrap();
     let early = fixture.ask(|reply| Task::ChangeStore(StoreId::new(3), StoreChange::Drain, reply));
-    assert!(early.unwrap_err().to_string().contains("would lose its majority"), "is store 2 back?");
+    assert!(
+        early.unwrap_err().to_string().contains("would lose its majority"),
+        "store 2 has sent no heartbeat yet"
+    );
     heartbeats(&fixture);
     fixture.ask(|reply| Task::ChangeStore(StoreId::new(3), StoreChange::Drain, reply)).unwrap();
 }
@@ -296,7 +299,7 @@ fn gc_safe_point_does_not_pass_a_service_safe_point() {
     fixture.ask(Task::BecomeFollower).unwrap();
     fixture.ask(Task::BecomeLeader).unwrap();
     assert_eq!(raise(&mut fixture, 30), 20);
-    assert_eq!(hold(&mut fixture, 19, 60), 20, "too late");
+    assert_eq!(hold(&mut fixture, 19, 60), 20, "the GC safe point has passed 19");
     assert_eq!(raise(&mut fixture, 30), 20);
     hold(&mut fixture, 20, 0);
     assert_eq!(raise(&mut fixture, 30), 30);

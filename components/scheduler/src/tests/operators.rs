@@ -63,7 +63,10 @@ fn an_operator_skips_complete_steps_and_has_a_timeout() {
         everything,
         &[Step::AddPeer { store: StoreId::new(1), peer: PeerId::new(1) }, TO_1, last],
     );
-    assert!(!moving.is_timed_out(fixture.now + Duration::from_hours(1)), "it has not started");
+    assert!(
+        !moving.is_timed_out(fixture.now + Duration::from_hours(1)),
+        "the timeout runs only after the start"
+    );
     moving.start(fixture.now);
     assert_eq!(moving.check(&pair()), Some(last));
     assert!(!moving.is_timed_out(fixture.now + Duration::from_secs(11)));
@@ -214,7 +217,10 @@ fn operators_are_counted_by_kind_and_urgent_ones_replace_others() {
     assert!(!fixture.add(Operator::new("test", &stranger, Kind::LEADER, vec![TO_2])));
     let mut newer = fixture.known(1);
     newer.meta.region_epoch = Some(RegionEpoch { conf_ver: 1, version: 2 });
-    assert!(!fixture.add(Operator::new("test", &newer, Kind::ADMIN, vec![TO_2])), "another epoch");
+    assert!(
+        !fixture.add(Operator::new("test", &newer, Kind::ADMIN, vec![TO_2])),
+        "an epoch mismatch must be rejected"
+    );
     assert!(fixture.add(operator(&fixture, 1, Kind::ADMIN)));
 }
 
@@ -231,7 +237,7 @@ fn no_peer_is_removed_while_that_would_cost_the_majority() {
     fixture.set_down_for(2, Duration::from_mins(1));
     fixture.set_down_for(3, Duration::from_mins(1));
     assert!(fixture.add(operator));
-    assert!(fixture.dispatch(&known).is_none(), "1 alone would be left of 1, 2 and 3");
+    assert!(fixture.dispatch(&known).is_none(), "the removal would leave no quorum");
     fixture.up(3);
     let command = fixture.dispatch(&known).unwrap();
     assert!(is_remove_from(&command, 4), "{command:?}");

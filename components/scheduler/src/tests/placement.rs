@@ -174,7 +174,7 @@ fn other_hot_leaders_leave_the_store_of_a_hot_key() {
     let moved = fixture.region(2, &[2, 1]);
     fixture.dispatch(&moved);
     fixture.leads(2, 9);
-    assert!(fixture.balance_leader().is_none(), "only the old store knows that it is hot");
+    assert!(fixture.balance_leader().is_none(), "a hot leader must not move back");
     heat(&mut fixture, 1, &[(1, 9000)]);
     assert_transfers(fixture.balance_leader(), 2, 1);
 }

@@ -226,7 +226,7 @@ mod heartbeats {
         assert_eq!(
             fixture.cluster.stores.get(StoreId::new(1)).unwrap().load.leaders,
             1,
-            "it was refreshed"
+            "the store load must be up to date"
         );
     }
 
@@ -331,12 +331,15 @@ mod balance_region {
             fixture.set_regions(store, regions);
         }
         fixture.put_new(1, &[4]);
-        assert!(assert_moves(fixture.balance_region(), BALANCE, 4, 1), "with the leader");
+        assert!(
+            assert_moves(fixture.balance_region(), BALANCE, 4, 1),
+            "the move must include a leader transfer"
+        );
         fixture.state(1, StoreState::Offline);
         fixture.set_regions(2, 6);
         assert!(assert_moves(fixture.balance_region(), BALANCE, 4, 2));
         fixture.set_replicas(3);
-        assert!(fixture.balance_region().is_none(), "it has too few peers to be moved");
+        assert!(fixture.balance_region().is_none(), "an under-replicated region must not move");
         fixture.set_replicas(1);
         assert!(fixture.balance_region().is_some());
     }

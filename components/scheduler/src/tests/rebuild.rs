@@ -90,6 +90,9 @@ fn a_replica_that_has_missed_a_split_does_not_hide_a_lost_region() {
     two[0].regions = vec![region(10, ["", "m"], 2, [1, 2, 3])];
     assert!(rebuilt(&two, &[3]).unwrap_err().contains("no majority"));
     two[0].regions.push(region(20, ["m", ""], 2, [1, 2, 5]));
-    assert!(rebuilt(&two, &[3]).unwrap_err().contains("store 5"), "it is newer than the copy");
+    assert!(
+        rebuilt(&two, &[3]).unwrap_err().contains("store 5"),
+        "store 5 joined after the metadata copy"
+    );
     rebuilt(&two, &[3, 5]).unwrap();
 }

@@ -114,7 +114,7 @@ fn a_split_and_merged_tree_covers_all_keys() {
 fn ten() -> Vec<RegionInfo> {
     let region = |number: u8| {
         let id = u64::from(number);
-        let peer = |place: u64| Peer { id: id * 3 + place, store_id: (id + place) % 10 };
+        let peer = |index: u64| Peer { id: id * 3 + index, store_id: (id + index) % 10 };
         let peers: Vec<Peer> = (0..3).map(peer).collect();
         let meta = Region {
             id,
@@ -134,8 +134,8 @@ fn ten() -> Vec<RegionInfo> {
 #[test]
 fn regions_are_added_replaced_and_removed_everywhere() {
     let mut known = Regions::default();
-    for (place, original) in ten().into_iter().enumerate() {
-        let key = [u8::try_from(place).unwrap()];
+    for (index, original) in ten().into_iter().enumerate() {
+        let key = [u8::try_from(index).unwrap()];
         assert!(known.get(original.id()).is_none() && known.at(&key).is_none());
         known.put(Arc::new(original.clone()));
         assert_eq!(known.at(&key).map(Arc::as_ref), Some(&original));

@@ -37,7 +37,7 @@ fn scatter_prefers_stores_with_fewer_regions() {
     fixture.put(short);
     assert!(
         fixture.core.scatter(RegionId::new(2), None, fixture.now).is_err(),
-        "it is being repaired"
+        "a region under repair must be rejected"
     );
 }
 
@@ -76,7 +76,7 @@ fn an_administrator_moves_a_peer() {
             .core
             .move_peer(RegionId::new(1), (StoreId::new(2), StoreId::new(4)), fixture.now)
             .is_err(),
-        "it has an operator"
+        "a region with an operator must be rejected"
     );
     assert_eq!(execute_all(&mut fixture, next), [2, 3, 4], "the leader has moved, too");
 }

@@ -50,7 +50,7 @@ mod balance_leader {
         let mut fixture = leading([10, 10, 10, 10]);
         fixture.core.cluster.stores.get_mut(StoreId::new(1)).unwrap().load.leader_mib = 10_000;
         fixture.put_new(1, &[1, 2, 3, 4]);
-        assert!(fixture.balance_leader().is_none(), "the number counts, not the size");
+        assert!(fixture.balance_leader().is_none(), "leaders are balanced by count, not size");
     }
 
     #[test]
@@ -168,8 +168,8 @@ mod replica_checker {
         let mut region = fixture.region(1, &[1, 2, 3]);
         let peer = region.peer_on(StoreId::new(2)).copied();
         region.down = vec![PeerStats { peer, down_seconds: 30 * 60 }];
-        assert!(!region.is_healthy(), "the balancers ignore it");
-        assert!(fixture.repair(&region).is_none(), "it may come back");
+        assert!(!region.is_healthy(), "a region with a down peer is unhealthy");
+        assert!(fixture.repair(&region).is_none(), "a briefly down peer must not be replaced");
         region.down[0].down_seconds += 1;
         assert_moves(fixture.repair(&region), REPLICA, 2, 4);
         assert!(fixture.view().keeps_majority_without(&region, StoreId::new(2)));
@@ -199,7 +199,10 @@ mod replica_checker {
         }
         without_majority.down(2);
         without_majority.down(3);
-        assert!(without_majority.repair(&region).is_none(), "its repair would only wait");
+        assert!(
+            without_majority.repair(&region).is_none(),
+            "a region without a quorum gets no repair"
+        );
         let operator = fixture.repair(&region).unwrap();
         assert_eq!(operator.desc, "replace-down-replica");
         assert_moves(Some(operator), REPLICA, 2, 4);
@@ -307,7 +310,7 @@ mod coordinator {
         assert!(is_add_on(&command, 1), "{command:?}");
         let mut joined = done(&fixture.known(1), &command.message);
         joined.pending = vec![*joined.peer_on(StoreId::new(1)).unwrap()];
-        assert!(fixture.dispatch(&joined).is_none(), "it is catching up");
+        assert!(fixture.dispatch(&joined).is_none(), "the new peer is still pending");
         assert!(fixture.core.controller.get(RegionId::new(1)).is_some());
         joined.pending.clear();
         let command = fixture.dispatch(&joined).unwrap();
@@ -446,7 +449,7 @@ mod coordinator {
         assert!(fixture.add(operator(&fixture, 2, Kind::LEADER)) && !is_allowed(&fixture));
         assert!(
             fixture.add(operator(&fixture, 2, Kind::BALANCE).with_high_priority()),
-            "it replaces the other"
+            "a higher priority must replace the operator"
         );
         assert!(is_allowed(&fixture));
     }

@@ -17,10 +17,10 @@
 //! | `peers 2 5` | heartbeat of a store that reports five peers |
 //! | `stop 2`, `start 2` | a store sends no more heartbeats, or sends them again |
 //! | `remove 2`, `forget 2`, `drain 2`, `resume 2` | an administrator changes a store; prints why it is rejected |
-//! | `obstacle 2` | prints why a store cannot be emptied, or why a drained store must not stop |
+//! | `obstacle 2` | prints why a store cannot be taken offline, or why a drained store must not stop |
 //! | `scatter 1` | an administrator scatters a region |
 //! | `restart` | the scheduler restarts with its metadata and the regions on its disk |
-//! | `restart blank` | the same without regions, as with an external etcd |
+//! | `restart blank` | like `restart`, but without regions, as with an external etcd |
 //! | `operator 1`, `leaders`, `list` | prints a region's operator, the number of leaders by store, or the regions |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -301,7 +301,7 @@ impl Cluster {
             for line in self.send(commands).lines() {
                 writeln!(output, "after {}.{}s {line}", tick / 10, tick % 10)?;
             }
-            for id in self.core.cluster.emptied_stores(self.now) {
+            for id in self.core.cluster.empty_offline_stores(self.now) {
                 writeln!(output, "after {}.{}s store {id} is removed", tick / 10, tick % 10)?;
                 let record = self.core.cluster.tombstone(id, self.now)?;
                 self.core.cluster.stores.put(record, self.now);

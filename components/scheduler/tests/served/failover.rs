@@ -83,7 +83,7 @@ async fn timestamps_and_ids_increase_across_failovers() {
             leading.bootstrap(1).await;
         }
         for _ in 0..100 {
-            let given = timestamp(&[&leading]).await.expect("it leads");
+            let given = timestamp(&[&leading]).await.expect("the leader issues timestamps");
             assert!(given - 9 > newest, "{given} after {newest}");
             newest = given;
         }
@@ -174,6 +174,6 @@ async fn dead_etcd_member_fails_only_the_first_request() {
     };
     assert_eq!(ask().await.unwrap_err().code(), Code::Unavailable);
     for _ in 0..20 {
-        ask().await.expect("the other one serves");
+        ask().await.expect("the live member must respond");
     }
 }

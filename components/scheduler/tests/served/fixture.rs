@@ -50,7 +50,7 @@ impl Fixture {
     pub(crate) async fn with(config: Config, clock: Arc<dyn Clock>) -> Self {
         let faults = Arc::new(Faults::default());
         let engine = Arc::new(Faulty::new(Layout::Raft, Arc::clone(&faults)));
-        Self::on(engine, faults, &config, clock).await.expect("it starts")
+        Self::on(engine, faults, &config, clock).await.expect("the scheduler starts")
     }
 
     pub(crate) async fn on(
@@ -99,7 +99,7 @@ impl Fixture {
         let engine = Arc::new(self.engine.crash(0));
         let faults = Arc::clone(&self.faults);
         self.stop().await;
-        Self::on(engine, faults, config, clock).await.expect("it starts again")
+        Self::on(engine, faults, config, clock).await.expect("the scheduler restarts")
     }
 
     /// Stops the scheduler, and waits until all its threads have ended.
@@ -107,7 +107,7 @@ impl Fixture {
         let Fixture { channel, client, stop, serving, .. } = self;
         drop((channel, client));
         stop.ask();
-        let (_, workers) = serving.await.expect("it serves until it is asked");
+        let (_, workers) = serving.await.expect("the serving task must not panic");
         tokio::task::spawn_blocking(|| {
             for worker in workers {
                 worker.join().expect("no thread panics");
@@ -170,7 +170,7 @@ impl Fixture {
         let mut given = Vec::new();
         for _ in 0..count {
             let request = TsoRequest { header: self.header(), count: each };
-            sender.send(request).await.expect("it listens");
+            sender.send(request).await.expect("the stream is open");
             let response = responses.message().await?.expect("one response per request");
             assert_eq!(response.count, each);
             given.push(scheduler::tso::compose(response.timestamp.unwrap()));
@@ -194,12 +194,16 @@ impl Heartbeats {
             leader,
             ..RegionHeartbeatRequest::default()
         };
-        self.sender.send(request).await.expect("it listens");
+        self.sender.send(request).await.expect("the stream is open");
     }
 }
 
 pub(crate) async fn channel(url: &str) -> Channel {
-    Endpoint::try_from(url.to_owned()).unwrap().connect().await.expect("it serves")
+    Endpoint::try_from(url.to_owned())
+        .unwrap()
+        .connect()
+        .await
+        .expect("the scheduler accepts connections")
 }
 
 /// A stream of requests.

@@ -123,7 +123,7 @@ async fn fuzzed_requests_get_responses() {
         let name = if rng.chance(1, 8) { rng.pick(&seeds).unwrap().0 } else { own };
         let mut bytes = message.clone();
         corrupt(&mut bytes, &mut rng);
-        client.ready().await.expect("it serves");
+        client.ready().await.expect("the connection is ready");
         let request = Request::new(Bytes::from(bytes));
         served +=
             u64::from(client.unary(request, PathAndQuery::from_static(name), Raw).await.is_ok());

@@ -93,7 +93,7 @@ async fn timestamps_increase_and_ids_are_distinct_for_concurrent_clients() {
         all.extend(ids);
     }
     all.sort_unstable();
-    assert!(all.is_sorted_by(|a, b| a < b), "3000 distinct ones");
+    assert!(all.is_sorted_by(|a, b| a < b), "all values must be distinct");
 }
 
 /// The course's test of the same name, in lesson 3C.
@@ -168,7 +168,7 @@ async fn regions_are_found_by_key_by_id_and_in_order() {
     let found = get_region(&fixture, &[3, 7]).await;
     assert_eq!(found.region, Some(region(4, &[3], &[4], &[1, 2, 3])));
     assert_eq!(found.leader.unwrap().store_id, 1);
-    assert_eq!(get_region(&fixture, &[100]).await.region, None, "an empty success");
+    assert_eq!(get_region(&fixture, &[100]).await.region, None, "an unknown key is not an error");
     for key in 0..20u8 {
         let region_key = Bytes::copy_from_slice(&[key]);
         let request = GetRegionRequest { header: fixture.header(), region_key };

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use proto::StoreId;
 use proto::metapb::{Peer, Region};
 use raftstore::Router;
-use scheduler::waits::Waits;
+use scheduler::waits::WaitForGraph;
 use server::service::Service;
 use storage::mvcc::LOGICAL_BITS;
 use storage::{Kv, Limits, Replicated, WAIT_TICK};
@@ -79,7 +79,7 @@ pub(super) struct Environment {
     pub(super) responses_until_loss: Cell<Option<u64>>,
     /// The stores whose tasks have run since the last event.
     pub(super) active: RefCell<BTreeSet<u64>>,
-    waits: RefCell<Waits>,
+    waits: RefCell<WaitForGraph>,
     rng: RefCell<Rng>,
     last_ts: Cell<u64>,
     /// The leaders of regions, as stores have reported them to clients.

@@ -276,7 +276,7 @@ impl Simulation {
         }
         let now = real_scheduler.clock(self.cluster.now());
         let commands = real_scheduler.core.tick(now);
-        for id in real_scheduler.core.cluster.emptied_stores(now) {
+        for id in real_scheduler.core.cluster.empty_offline_stores(now) {
             emptied::check(id.get(), self.newest()?.values())?;
             if let Ok(gone) = real_scheduler.core.cluster.tombstone(id, now) {
                 real_scheduler.core.cluster.stores.put(gone, now);

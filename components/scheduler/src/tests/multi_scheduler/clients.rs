@@ -1,4 +1,4 @@
-//! Clients of several schedulers, and what must be true of the responses.
+//! Clients of several schedulers, and the invariants of the responses.
 //!
 //! | request | condition |
 //! |---|---|
@@ -98,7 +98,7 @@ impl Clients {
         let kind = match self.rng.below(20) {
             0..9 => {
                 let counts = [1, 10, 1000, 1 << 18];
-                RequestKind::Timestamps(*self.rng.pick(&counts).expect("there are some"))
+                RequestKind::Timestamps(*self.rng.pick(&counts).expect("the list is not empty"))
             }
             9..12 => RequestKind::Id,
             12..15 => RequestKind::ReadMetadata,
@@ -120,7 +120,7 @@ impl Clients {
             None => {}
             Some(Received::Timestamps(last)) => {
                 let RequestKind::Timestamps(count) = request.kind else {
-                    unreachable!("that was asked for")
+                    unreachable!("the response must match the request")
                 };
                 let first = last + 1 - u64::from(count);
                 assert!(first > request.newest, "{first} must be greater than {}", request.newest);

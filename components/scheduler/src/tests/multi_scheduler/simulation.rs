@@ -316,7 +316,7 @@ impl Simulation {
 
     fn give(&self, who: usize, part: impl FnOnce(&mut Running)) {
         let mut inner = self.lock();
-        part(inner.processes[who].running.as_mut().expect("it does not end while it acts"));
+        part(inner.processes[who].running.as_mut().expect("an active scheduler must not crash"));
     }
 
     /// Continues the election of a scheduler.
