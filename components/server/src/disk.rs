@@ -271,7 +271,7 @@ mod tests {
             assert_eq!(admit(&[1, 2, 3]), Err(NoSpace::AlmostFull("store 2".to_owned())));
             check(&disk, 9000, 9000);
         }
-        assert_eq!(admit(&[1, 2, 3]), Ok(()), "the reports have expired");
+        assert_eq!(admit(&[1, 2, 3]), Ok(()), "the disk usage of other stores has expired");
         check(&disk, 9000, 1000);
         assert_eq!(admit(&[1, 2, 3]), Ok(()));
         check(&disk, 9000, 500);

@@ -1,4 +1,4 @@
-//! Drives the garbage collection of a store: asks the scheduler for the safe point, and collects page by page.
+//! Drives the garbage collection of a store: asks the scheduler for the safe point, and runs GC page by page.
 //!
 //! A page may wait for the disk, so this loop has a dedicated thread.
 
@@ -48,7 +48,9 @@ pub(crate) async fn run(mut gc_worker: GcWorker, scheduler: &SchedulerAdapter, l
 async fn heartbeat(scheduler: &SchedulerAdapter, stats: GcStats, log: &Logger) -> Option<u64> {
     let published = scheduler.gc_heartbeat(stats).await;
     published
-        .inspect_err(|error| debug!(log, "the scheduler gives no safe point"; "error" => %error))
+        .inspect_err(
+            |error| debug!(log, "cannot get the safe point from the scheduler"; "error" => %error),
+        )
         .ok()
 }
 

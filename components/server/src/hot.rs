@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(cut([|n| n, |n| n]), Some(boundary::at(&[50])));
         assert_eq!(cut([|n| n / 60, |n| n / 60]), Some(boundary::at(&[1])), "two hot keys");
         assert_eq!(cut([|_| 7, |_| 7]), None, "one hot key");
-        assert_eq!(cut([|n| n.max(80), |n| n.max(80)]), None, "and some others");
+        assert_eq!(cut([|n| n.max(80), |n| n.max(80)]), None, "one hot key among cold ones");
         assert_eq!(cut([|n| n, |n| n + 100]), None, "ascending keys");
     }
 

@@ -12,9 +12,9 @@
 //!                   └── copy ──► (10, 20) ──► rejected       it does not know 30
 //! ```
 //!
-//! A copy that is younger than one period still passes. As a clone it is rejected because the original responds. As a
-//! restored directory it is stopped by a leader that finds an acknowledged entry missing (`raftstore`), if that still
-//! leads.
+//! A copy that is younger than one period still passes. A clone is then rejected because the running store responds. A
+//! restored directory is stopped by a leader that finds an acknowledged entry missing (`raftstore`), if that leader
+//! still leads.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! A reserve on the disk, with which a store can start although the disk is full.
 //!
-//! A store stops when its disk is full. It needs space to start again, and it must run to be emptied. Therefore it
+//! A store stops when its disk is full. It needs space to start again, and it must run to be removed. Therefore it
 //! keeps the file `RESERVE` in its data directory. The file contains nothing, but it occupies as many bytes as the
 //! setting `reserve` says:
 //!

@@ -108,7 +108,7 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
     out
 }
 
-/// Adds what TiKV's clients look for in an error, and what the responses of the course do not contain.
+/// Adds the error details that TiKV's clients expect, and that the course's responses lack.
 pub fn for_tikv(mut error: KeyError) -> KeyError {
     if let Some(conflict) = &mut error.conflict {
         conflict.conflict_commit_ts = conflict.conflict_ts;
@@ -120,7 +120,7 @@ pub fn for_tikv(mut error: KeyError) -> KeyError {
     error
 }
 
-/// Returns what a client needs to resolve a lock.
+/// Returns the `LockInfo` with which a client resolves a lock.
 pub fn lock_info(locked: &Locked) -> LockInfo {
     LockInfo {
         primary_lock: locked.lock.primary.clone(),
@@ -131,7 +131,7 @@ pub fn lock_info(locked: &Locked) -> LockInfo {
     }
 }
 
-/// Returns what a client needs to resolve a pessimistic lock.
+/// Returns the `LockInfo` of a pessimistic lock.
 pub fn pessimistic_lock_info(locked: &PessimisticallyLocked) -> LockInfo {
     LockInfo {
         primary_lock: locked.lock.primary.clone(),
@@ -220,9 +220,9 @@ pub fn too_many_bytes() -> Status {
     not_done("too many bytes of requests are in progress; try again")
 }
 
-/// The request has stopped arriving, so the store has not executed the request.
+/// The request body has stalled, so the store has not executed the request.
 pub fn stalled() -> Status {
-    marked(Code::DeadlineExceeded, "the request has stopped arriving; send it again")
+    marked(Code::DeadlineExceeded, "the request body timed out; send it again")
 }
 
 /// The limit on requests is reached. The store has not executed the request.
@@ -249,7 +249,7 @@ pub fn wrong_cluster(own: u64) -> Status {
 
 /// The store rejected a snapshot.
 pub fn snapshot_rejected(why: &str) -> Status {
-    Status::aborted(format!("the snapshot was not taken: {why}"))
+    Status::aborted(format!("the snapshot was rejected: {why}"))
 }
 
 /// The sender of a snapshot stopped sending.

@@ -26,7 +26,7 @@ pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<SchedulerAdap
         loop {
             sleep(WAIT_TICK).await;
             let waits = kv.tick_waits();
-            // One empty report withdraws the last waits.
+            // One empty report withdraws the last wait-for edges.
             if !waits.is_empty() || !report.borrow().is_empty() {
                 kv.break_deadlocks(&[]);
                 report.send_replace(waits);

@@ -4,7 +4,7 @@
 //! are. The leader checks the epoch. So a tool can do nothing that the scheduler cannot do, and if both change a
 //! region at the same time, the second command finds a new epoch and is rejected.
 //!
-//! A peer that is no leader also reports its state. If the store has no peer of the region, it reads the tombstone
+//! A follower also reports its state. If the store has no peer of the region, it reads the tombstone
 //! from disk.
 
 use std::sync::Arc;
@@ -120,7 +120,7 @@ impl Service {
     }
 }
 
-/// Translates the traffic of the hottest regions, as far as there is room.
+/// Converts the traffic of the hottest regions, up to the size limit.
 fn region_loads(hottest: Vec<RegionTraffic>) -> Vec<RegionLoad> {
     let mut room = LOAD_KEYS_MAX;
     let loads = hottest.into_iter().map_while(|traffic| {
@@ -134,7 +134,7 @@ fn region_loads(hottest: Vec<RegionTraffic>) -> Vec<RegionLoad> {
     loads.collect()
 }
 
-/// Translates the status of a peer.
+/// Converts the status of a peer.
 fn raft_state(status: PeerStatus) -> RaftStateResponse {
     let PeerStatus { peer, leader, raft, last_term, truncated, .. } = status;
     let progress = raft.followers.iter().map(|follower| Progress {

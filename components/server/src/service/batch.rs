@@ -110,7 +110,7 @@ impl Stream for Responses {
     type Item = Result<BatchCommandsResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        // The transport encodes the message immediately. From then on, its bytes count instead of the permits.
+        // The transport encodes the message immediately. From then on, its bytes replace the permits in the limiter.
         let next = ready!(self.0.poll_recv(context));
         Poll::Ready(next.map(|next| next.map(|(message, _permits)| message)))
     }
@@ -366,7 +366,7 @@ macro_rules! dispatch {
             }
         }
 
-        /// Returns how many transactions the context of a request lists.
+        /// Returns the number of resolved and committed locks in a request's context.
         fn known_locks(request: &AnyRequest) -> usize {
             let context = match request {
                 $(AnyRequest::$batched(request) => request.context.as_ref(),)+

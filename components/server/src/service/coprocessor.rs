@@ -20,13 +20,13 @@ use util::clock::{Clock, SystemClock};
 use super::{Service, context};
 use crate::respond::{RequestError, coprocessor_response, thread_panicked};
 
-/// Maximum number of plans that wait.
+/// Maximum number of queued plans.
 const WAITING_MAX: usize = 256;
 
 /// How long a plan may run. TinySQL does not wait longer.
 const RUNNING_MAX: Duration = Duration::from_mins(1);
 
-/// Limits the plans that run and those that wait.
+/// Limits the running and the queued plans.
 #[derive(Clone)]
 pub(super) struct Slots {
     running: Arc<Semaphore>,
@@ -59,7 +59,7 @@ impl Service {
         let context = context(request.context.take());
         let _plans = permit.begin_plan().await;
         let Ok(waiting) = self.plan_slots.waiting.try_acquire() else {
-            return Err(RegionError::Busy("too many plans wait").into());
+            return Err(RegionError::Busy("too many coprocessor requests are queued").into());
         };
         let running = Arc::clone(&self.plan_slots.running).acquire_owned().await;
         let running = running.expect("the semaphore is never closed");

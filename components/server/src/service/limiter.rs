@@ -133,7 +133,7 @@ mod tests {
             assert_eq!(
                 (limiter.calls(), limiter.bytes()),
                 (1, 6),
-                "the rejected one holds nothing"
+                "a rejected request must hold no bytes"
             );
             let second = bounded.call(request(4)).await.unwrap();
             let third = bounded.call(request(0)).await.unwrap();

@@ -55,7 +55,7 @@ pub(crate) use self::read_pool::BlockingPool;
 pub use self::store::StoreHandle;
 use self::unsupported::Features;
 
-/// What all handlers share.
+/// The state that all handlers share.
 #[derive(Clone)]
 pub struct Service {
     kv: Arc<storage::Kv>,

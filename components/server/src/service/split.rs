@@ -96,9 +96,7 @@ impl Service {
             );
         }
         let (new_region, new_peers) = ids.map_err(|SchedulerError(error)| {
-            RequestError::Rejected(format!(
-                "the scheduler gives no ids for the new region: {error}"
-            ))
+            RequestError::Rejected(format!("cannot allocate ids for the new region: {error}"))
         })?;
         let admin = Admin::Split { key, new_region, new_peers };
         let AdminResponse::Split(parts) = self.command(Some(context.clone()), admin).await? else {

@@ -23,7 +23,7 @@ use util::reply::Reply;
 use crate::disk::Disk;
 use crate::metrics::StreamMetrics;
 use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster};
-use crate::transport::{CLUSTER_KEY, CutOff, Record};
+use crate::transport::{CLUSTER_KEY, CutOff, MessageTrace};
 
 /// Maximum number of chunks that were received and not written to disk yet.
 const CHUNKS_WAITING: usize = 4;
@@ -54,8 +54,8 @@ pub struct StoreHandle {
     pub is_closing: watch::Receiver<bool>,
     /// The metrics.
     pub metrics: StreamMetrics,
-    /// The latest messages to other stores.
-    pub record: Arc<Record>,
+    /// The trace of the latest messages to other stores.
+    pub record: Arc<MessageTrace>,
     /// Whether the store is cut off from the others.
     pub(crate) cut_off: CutOff,
 }
@@ -147,9 +147,11 @@ impl StoreHandle {
         permit: Option<&Permit>,
     ) -> Result<Done, Status> {
         let first = next(&mut chunks).await?.and_then(|chunk| chunk.message);
-        let message = first.ok_or_else(|| snapshot_rejected("it begins without its message"))?;
+        let message =
+            first.ok_or_else(|| snapshot_rejected("the first chunk has no Raft message"))?;
         let snapshot = message.message.as_ref().and_then(|inner| inner.snapshot.as_ref());
-        let snapshot = snapshot.ok_or_else(|| snapshot_rejected("its message carries none"))?;
+        let snapshot =
+            snapshot.ok_or_else(|| snapshot_rejected("its Raft message has no snapshot"))?;
         let key = SnapKey::of(snapshot, RegionId::new(message.region_id));
         let data = RaftSnapshotData::decode(snapshot.data.clone())
             .map_err(|error| snapshot_rejected(&error.to_string()))?;
@@ -260,20 +262,20 @@ mod tests {
     #[test]
     fn messages_count_until_the_raft_thread_has_taken_them() {
         const MIB: usize = 1 << 20;
-        let stream = Limiter::new(1, 1).acquire_store_stream(None).expect("there is a place");
+        let stream = Limiter::new(1, 1).acquire_store_stream(None).expect("a stream slot is free");
         let mut waiting = Waiting::new(Arc::new(stream));
         for queued in 0..64 {
             assert!(waiting.add(MIB, queued), "{queued}");
         }
         assert!(!waiting.add(MIB, 64), "the thread has taken nothing");
-        assert!(!waiting.add(MIB, 63), "one message is gone, but not known which");
+        assert!(!waiting.add(MIB, 63), "the consumed message may be another stream's");
         assert!(waiting.add(100, 63) && waiting.add(100, 64), "small messages pass");
         assert!(waiting.add(MIB, 1), "everything before the mark is gone");
         assert_eq!(waiting.permit.bytes(), MIB);
         assert!(waiting.add(MIB, 0) && waiting.permit.bytes() == MIB, "the queue was empty");
         assert!(
             waiting.add(100, 0) && waiting.permit.bytes() == 0,
-            "a small message shows it, too"
+            "a small message must release consumed bytes, too"
         );
         for _ in 0..1000 {
             assert!(waiting.add(MIB, 10), "the queue need not become empty");

@@ -173,7 +173,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
-        let standalone = Standalone::unsynced(engine).expect("it is empty");
+        let standalone = Standalone::unsynced(engine).expect("an empty engine opens");
         let kv = Arc::new(Kv::new(Arc::new(standalone) as Arc<dyn Storage>, Limits::default()));
         // Only ticks end the wait for a lock.
         let ticked = Arc::clone(&kv);

@@ -100,8 +100,10 @@ fn every_key_error_has_its_failure() {
     }
     let invalid = Error::Invalid("the key is empty".to_owned());
     let text = invalid.to_string();
-    let rejected =
-        reported::<GetResponse>(invalid).expect("it has a field").error.expect("this one");
+    let rejected = reported::<GetResponse>(invalid)
+        .expect("the response has an error field")
+        .error
+        .expect("the key error is set");
     assert_eq!(KeyFailure::from_key_error(*rejected), KeyFailure::Final(Cause::Rejected(text)));
 }
 
@@ -110,8 +112,9 @@ fn internal_errors_leave_the_outcome_unknown() {
     let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
     let poisoned = Error::Engine(engine::Error::Poisoned { reason: "disk".to_owned() });
     for error in [corrupt, poisoned] {
-        let failure =
-            Failure::from_status(&reported::<GetResponse>(error).expect_err("it has no field"));
+        let failure = Failure::from_status(
+            &reported::<GetResponse>(error).expect_err("the response has no error field"),
+        );
         assert_eq!(failure.outcome(), Outcome::Unknown, "{failure:?}");
     }
 }
@@ -121,13 +124,13 @@ fn internal_errors_leave_the_outcome_unknown() {
 fn a_status_in_a_batch_has_the_same_failure() {
     let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
     let sent = [
-        reported::<GetResponse>(corrupt).expect_err("it has no field"),
+        reported::<GetResponse>(corrupt).expect_err("the response has no error field"),
         reported::<GetResponse>(Error::Engine(engine::Error::Poisoned {
             reason: "disk".to_owned(),
         }))
-        .expect_err("it has no field"),
+        .expect_err("the response has no error field"),
         reported::<CheckTxnStatusResponse>(Error::Invalid("no".to_owned()))
-            .expect_err("it has no field"),
+            .expect_err("the response has no error field"),
         unknown_request(),
         deadline_exceeded(std::time::Duration::from_secs(1)),
     ];

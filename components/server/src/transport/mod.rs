@@ -39,7 +39,7 @@ use crate::metrics::StreamMetrics;
 use connection::Connection;
 pub(crate) use cut_off::CutOff;
 pub(crate) use rate_limiter::RateLimiter;
-pub use record::Record;
+pub use record::MessageTrace;
 
 /// The key of the cluster id in the metadata of a stream between stores.
 pub const CLUSTER_KEY: &str = "tinykv-cluster-id";
@@ -129,7 +129,7 @@ pub struct GrpcTransport {
     shared: Arc<Shared>,
     runtime: Handle,
     connections: Mutex<BTreeMap<StoreId, Connection>>,
-    record: Arc<Record>,
+    record: Arc<MessageTrace>,
     cut_off: CutOff,
     disk: Arc<Disk>,
 }
@@ -149,7 +149,7 @@ impl GrpcTransport {
     }
 
     /// Returns the latest messages.
-    pub fn record(&self) -> Arc<Record> {
+    pub fn record(&self) -> Arc<MessageTrace> {
         Arc::clone(&self.record)
     }
 

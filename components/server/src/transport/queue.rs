@@ -42,7 +42,7 @@ impl Queue {
         let bytes = message.encoded_len() + FRAMING_BYTES;
         if bytes > MESSAGE_BYTES_MAX {
             // The receiver would end the stream, which also has the messages of other regions.
-            return Err(Unsent { why: "the message is larger than a store takes" });
+            return Err(Unsent { why: "the message exceeds the size limit" });
         }
         let mut waiting = self.waiting();
         if waiting.messages.len() >= QUEUE_MESSAGES || waiting.bytes + bytes > QUEUE_BYTES {

@@ -23,7 +23,7 @@ const ASKED_MAX: Duration = Duration::from_secs(5);
 
 /// The latest messages of the watched regions.
 #[derive(Default)]
-pub struct Record {
+pub struct MessageTrace {
     /// Whether any region is watched.
     is_on: AtomicBool,
     regions: Mutex<BTreeMap<RegionId, Recorded>>,
@@ -38,7 +38,7 @@ struct Recorded {
     messages: VecDeque<SentMessage>,
 }
 
-impl Record {
+impl MessageTrace {
     /// Records a message, if its region is watched.
     pub(super) fn add(&self, message: &RaftMessage) {
         if self.is_on.load(Relaxed) {
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn only_watched_regions_are_recorded() {
-        let record = Record::default();
+        let record = MessageTrace::default();
         let clock = ManualClock::default();
         let send = |region| record.add_at(&clock, &heartbeat(region));
         let numbers = |region, after| {

@@ -78,15 +78,15 @@ async fn responses_are_sent_as_soon_as_they_are_ready() {
     let mut stream = node.stream().await;
     stream.send(vec![request(1, put("a", 1)), request(2, get("x")), request(3, put("b", 1))]).await;
     let first = stream.next_responses(1).await;
-    assert_eq!(ids(&first), [2], "the writes wait");
+    assert_eq!(ids(&first), [2], "only the read completes while writes are blocked");
     stream.send(vec![request(4, get("x"))]).await;
     assert_eq!(ids(&stream.next_responses(1).await), [4]);
     node.open();
-    let message = stream.message().await.expect("it is open").expect("another message");
+    let message = stream.message().await.expect("the stream is open").expect("another message");
     let responses = responses_of(message);
     let mut together = ids(&responses);
     together.sort_unstable();
-    assert_eq!(together, [1, 3], "one message has both");
+    assert_eq!(together, [1, 3], "both responses must share a message");
     assert!(responses.iter().all(|response| written(response) == Ok(())));
 
     stream.send(vec![request(1, get("a"))]).await;
@@ -96,7 +96,7 @@ async fn responses_are_sent_as_soon_as_they_are_ready() {
         matches!(&last[0].response, Some(AnyResponse::RawGet(get)) if get.value == "v"),
         "{last:?}"
     );
-    assert!(stream.message().await.expect("it ends well").is_none());
+    assert!(stream.message().await.expect("the stream ends without an error").is_none());
 }
 
 #[tokio::test]
@@ -145,7 +145,10 @@ async fn a_request_ends_when_its_timeout_expires() {
     stream.send(vec![request(3, AnyRequest::RawPut(hasty.into()))]).await;
     let late = stream.next_responses(1).await;
     let Some(AnyResponse::RawPut(unknown)) = &late[0].response else { panic!("{late:?}") };
-    assert!(unknown.error.starts_with(proto::OUTCOME_UNKNOWN), "a status would be repeated");
+    assert!(
+        unknown.error.starts_with(proto::OUTCOME_UNKNOWN),
+        "a client would retry after a gRPC status"
+    );
     node.open();
     assert_eq!(ids(&stream.next_responses(1).await), [2]);
 }
@@ -170,7 +173,7 @@ async fn requests_over_the_limits_are_rejected_as_busy() {
     let large = request(2, put("b", 9_900));
     stream.send(vec![request(1, put("a", 100)), large, request(3, put("c", 1))]).await;
     let rejected = stream.next_responses(1).await;
-    assert_eq!(ids(&rejected), [2], "it is too large");
+    assert_eq!(ids(&rejected), [2], "the request exceeds the byte limit");
     assert!(written(&rejected[0]).unwrap_err().contains("bytes of requests"), "{rejected:?}");
     stream.send(vec![request(4, put("d", 1)), request(5, get("e")), request(6, get("f"))]).await;
     let rejected = stream.next_responses(2).await;
@@ -266,7 +269,7 @@ async fn stopping_node_finishes_requests_in_progress() {
     stream.send(vec![request(1, put("a", 1)), request(2, get("x"))]).await;
     assert_eq!(ids(&stream.next_responses(1).await), [2]);
     node.limiter.close();
-    let message = stream.message().await.expect("it is open").expect("more is to come");
+    let message = stream.message().await.expect("the stream is open").expect("another message");
     assert!(message.is_closing && message.responses.is_empty(), "{message:?}");
     // A client may send this request before it receives `is_closing`.
     stream.send(vec![request(3, put("b", 1))]).await;
@@ -276,10 +279,11 @@ async fn stopping_node_finishes_requests_in_progress() {
     let mut done = ids(&stream.next_responses(2).await);
     done.sort_unstable();
     assert_eq!(done, [1, 3]);
-    assert!(stream.message().await.expect("it ends well").is_none());
+    assert!(stream.message().await.expect("the stream ends without an error").is_none());
 
     let mut late = node.stream().await;
-    let message = late.message().await.expect("it is open").expect("the node says that it stops");
+    let message =
+        late.message().await.expect("the stream is open").expect("the node says that it stops");
     assert!(message.is_closing, "{message:?}");
 }
 

@@ -42,7 +42,7 @@ impl Wrapper for Gated {
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()> {
         let mut gate = self.gate.clone();
         Box::pin(async move {
-            gate.wait_for(|open| *open).await.expect("the test has it");
+            gate.wait_for(|open| *open).await.expect("the gate's sender is alive");
             self.inner.write(context, changes).await
         })
     }
@@ -60,7 +60,7 @@ impl Node {
     pub(crate) async fn start(limiter: Arc<Limiter>) -> Self {
         let (gate, watching) = watch::channel(false);
         let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
-        let inner = Standalone::unsynced(engine).expect("it is empty");
+        let inner = Standalone::unsynced(engine).expect("an empty engine opens");
         let storage: Arc<dyn Storage> = Arc::new(Gated { inner, gate: watching });
         let kv = Arc::new(Kv::new(storage, Limits::default()));
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
@@ -175,7 +175,8 @@ impl Client {
     /// Returns the next `count` responses.
     pub(crate) async fn next_responses(&mut self, count: usize) -> Vec<TaggedResponse> {
         while self.ahead.len() < count {
-            let message = self.message().await.expect("it is open").expect("more is to come");
+            let message =
+                self.message().await.expect("the stream is open").expect("another message");
             self.ahead.extend(responses_of(message));
         }
         self.ahead.drain(..count).collect()
