@@ -126,7 +126,7 @@ pub enum KeyError {
 
     /// The transaction is the victim of a deadlock. The client releases its locks, and starts a new one.
     #[error(
-        "deadlock: the transaction {start_ts} waited in a circle with {holder_ts}; run it again"
+        "deadlock: the transaction {start_ts} is in a wait-for cycle with {holder_ts}; run it again"
     )]
     Deadlock {
         /// The start timestamp of the victim.

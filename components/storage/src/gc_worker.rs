@@ -133,7 +133,7 @@ impl GcWorker {
         Ok(Some(Duration::from_micros(kept * KEPT_MICROS + removed * REMOVED_MICROS)))
     }
 
-    /// Returns the report for the scheduler.
+    /// Returns the GC statistics for the scheduler.
     pub fn stats(&self, now: Instant) -> GcStats {
         let router = self.storage.router();
         let store_id = router.store().get();
@@ -151,7 +151,7 @@ impl GcWorker {
         stats
     }
 
-    /// Returns the number of regions that a report, or a search for due regions, looks at.
+    /// Returns the number of regions that `stats`, or a search for due regions, visits.
     pub fn region_count(&self) -> usize {
         self.storage.router().region_count()
     }

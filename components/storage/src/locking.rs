@@ -99,13 +99,13 @@ impl Kv {
         Ok(())
     }
 
-    /// Advances the time of the waiters by [`WAIT_TICK`](crate::WAIT_TICK). Returns the waits that may be in a
-    /// deadlock.
+    /// Advances the time of the waiters by [`WAIT_TICK`](crate::WAIT_TICK). Returns the wait-for edges that may be
+    /// part of a deadlock.
     pub fn tick_waits(&self) -> Vec<WaitFor> {
         self.waits.tick()
     }
 
-    /// Fails each waiter that is the youngest of a cycle. `others` are the waits at other stores.
+    /// Fails each waiter that is the youngest of a cycle. `others` are the edges of other stores.
     pub fn break_deadlocks(&self, others: &[WaitFor]) {
         self.waits.break_deadlocks(others);
     }

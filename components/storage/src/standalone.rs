@@ -60,7 +60,7 @@ impl Standalone {
     fn enqueue(&self, writer: &Tasks<WriteTask>, changes: Changes) -> Pending<'static, ()> {
         let bytes = changes.batch.size_bytes();
         if bytes > WAITING_BYTES_MAX {
-            // It would not fit later either.
+            // The write exceeds the total limit, so a retry cannot succeed.
             let reason = format!("{bytes} bytes are too many for one write");
             return Box::pin(std::future::ready(Err(Error::invalid(reason))));
         }
@@ -258,8 +258,8 @@ mod tests {
         let storage = Standalone::synced(engine, tasks).unwrap();
         let context = Context::default();
         let half = || put(WAITING_BYTES_MAX / 2 - 100);
-        assert!(respond(storage.write(&context, half())).is_none(), "it waits");
-        assert!(respond(storage.write(&context, half())).is_none(), "it waits");
+        assert!(respond(storage.write(&context, half())).is_none(), "the write must be queued");
+        assert!(respond(storage.write(&context, half())).is_none(), "the write must be queued");
         let rejected = respond(storage.write(&context, put(1000))).unwrap().unwrap_err();
         assert!(rejected.to_string().contains("busy"), "{rejected}");
         assert_eq!(util::mark::hits("too many bytes wait for the disk"), 1);

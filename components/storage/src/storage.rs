@@ -119,7 +119,7 @@ impl Changes {
         Changes { stamp: Stamp::NONE, batch, latches: None }
     }
 
-    /// Checks what every storage requires.
+    /// Asserts the preconditions of [`Storage::write`].
     pub(crate) fn assert_sound(&self) {
         assert!(!self.batch.is_empty(), "a write must not be empty");
         for op in self.batch.ops() {

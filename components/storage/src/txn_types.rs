@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// What a transaction does to a key.
+/// The kind of a mutation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WriteKind {
     /// Sets the value of the key.
@@ -10,7 +10,7 @@ pub enum WriteKind {
     Put,
     /// Deletes the key.
     Delete,
-    /// The transaction was rolled back, and must not come back.
+    /// The transaction was rolled back, and can never commit.
     Rollback,
     /// Only prevents other transactions from writing the key. Readers ignore it. Go TinyKV
     /// does not have this kind.
@@ -27,7 +27,7 @@ pub struct Lock {
     /// The time to live in milliseconds, counted from the start. After it, other clients may roll
     /// the transaction back.
     pub ttl: u64,
-    /// What the transaction does to the key.
+    /// The kind of the mutation.
     pub kind: WriteKind,
     /// The value of a put, if it is short. The commit moves it into its record.
     pub short_value: Option<Bytes>,

@@ -47,7 +47,10 @@ fn paged_delete_range_deletes_oldest_version_first() {
     let reader = wait(builder.kv.storage().snapshot(&context)).unwrap();
     let first = wait(range(200).execute(&*reader)).unwrap().writes;
     assert_eq!(first.ops()[0], Op::Delete { cf: Cf::Write, key: encode_key(&key, 3).into() });
-    assert!(matches!(first.ops().last(), Some(Op::DeleteRange { .. })), "backups must learn of it");
+    assert!(
+        matches!(first.ops().last(), Some(Op::DeleteRange { .. })),
+        "backups detect the deletion by this range delete"
+    );
     wait(builder.kv.delete_range(&context, range(200))).unwrap();
     assert_eq!((builder.lens(), builder.storage.writes()), ((1, 0, 1), 2));
 }

@@ -18,7 +18,7 @@ mod project4b {
         let prewrite = builder.prewrite(&[put(&[3], &[42])]);
         for _ in 0..2 {
             let rejected = builder.run(prewrite.clone()).unwrap();
-            assert_eq!(rejected, [], "a transaction's own lock is no obstacle");
+            assert_eq!(rejected, [], "a transaction's own lock is not a conflict");
         }
     }
 
@@ -26,7 +26,10 @@ mod project4b {
     fn a_prewrite_looks_below_the_rollback_of_another_transaction() {
         let rollback = write(&[3], 110, Rollback, 110);
         assert!(!has_conflict(std::slice::from_ref(&rollback)), "the rollback is no conflict");
-        assert!(has_conflict(&[rollback, write(&[3], 105, Put, 90)]), "the commit below it is one");
+        assert!(
+            has_conflict(&[rollback, write(&[3], 105, Put, 90)]),
+            "the commit below the rollback is a conflict"
+        );
     }
 
     #[test]

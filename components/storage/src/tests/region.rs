@@ -168,7 +168,7 @@ fn cross_region_txn_is_resolved_per_region() {
     assert_eq!(found, ["a=1", "lzzzzzzzzz locked"], "the other region has its own locks");
     wait(left.resolve_lock(&region, ResolveLock::new(10, Some(12)))).unwrap();
     let found = shown(&scan(&left, b"", Direction::Reverse).unwrap());
-    assert_eq!(found, ["lzzzzzzzzz=1", "a=1"], "and a scan ends where its region does");
+    assert_eq!(found, ["lzzzzzzzzz=1", "a=1"], "a scan must end at the region boundary");
 }
 
 #[test]

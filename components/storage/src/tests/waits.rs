@@ -100,7 +100,7 @@ fn release(kv: &Kv, keys: &str, start_ts: u64) {
     wait(kv.release_locks(&Context::default(), release)).unwrap();
 }
 
-/// Lets two ticks pass, and returns the waits that the store then reports.
+/// Lets two ticks pass, and returns the wait-for edges that the store then reports.
 fn stalled(kv: &Kv) -> Vec<WaitFor> {
     assert!(kv.tick_waits().is_empty(), "a new holder is not reported");
     kv.tick_waits()

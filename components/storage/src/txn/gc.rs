@@ -52,7 +52,7 @@ pub const GC_PAGE_BYTES: usize = 1 << 20;
 /// To estimate value sizes, a pass reads the first `SAMPLE` values, and then one in `SAMPLE`.
 const SAMPLE: u64 = 61;
 
-/// What a pass has found so far.
+/// The counts of a pass so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     /// The records that the pass has deleted.

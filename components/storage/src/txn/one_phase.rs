@@ -70,7 +70,7 @@ pub(crate) struct FullPrewrite {
     pub(crate) options: PrewriteOptions,
 }
 
-/// What a store needs for a one-phase commit.
+/// The dependencies of a one-phase commit.
 #[derive(Clone, Copy)]
 pub(crate) struct Committer<'a> {
     pub(crate) region: RegionId,

@@ -3,7 +3,7 @@
 //! A key has a conflict if another transaction has locked it, or has committed it at or after the
 //! start timestamp of this one. The command reads all records since the start, and not only the
 //! newest one, because that one may be the rollback of a third transaction. If one of them is a
-//! rollback of this transaction, the prewrite fails: the transaction must not come back.
+//! rollback of this transaction, the prewrite fails: the transaction must stay rolled back.
 //!
 //! If one key has a conflict, nothing is written, and the response contains the conflicts of all
 //! keys.
@@ -152,7 +152,7 @@ impl Prewrite {
         let ts = self.start_ts;
         if view.may_be_collected(ts) {
             // GC may have deleted the rollback record of the transaction, so the prewrite could
-            // bring the transaction back.
+            // resurrect the transaction.
             let safe_point = view.safe_point;
             let rejected = KeyError::Abort(Abort::BelowSafePoint { ts, safe_point });
             return Ok(Checked::Rejected(vec![rejected]));

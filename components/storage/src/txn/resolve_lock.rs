@@ -48,7 +48,7 @@ impl ResolveLock {
         Self::of_txns([(start_ts, commit_ts)])
     }
 
-    /// Does the same for many transactions, with one scan.
+    /// Like `new`, for many transactions with one scan.
     pub fn of_txns(txns: impl IntoIterator<Item = (u64, Option<u64>)>) -> Self {
         let outcomes = Arc::new(txns.into_iter().collect());
         ResolveLock { outcomes, next: Some(Bytes::new()), keys: Vec::new() }

@@ -1,4 +1,4 @@
-//! Rolls back a transaction, so that it cannot come back.
+//! Rolls back a transaction, so that it can never commit.
 //!
 //! A rollback writes a record even if it finds no lock. A late prewrite could otherwise lock the
 //! key for a transaction that its client has given up. The record has the start timestamp, where

@@ -51,7 +51,7 @@ pub struct ScanChanges {
     pub until: u64,
 }
 
-/// Some of the changes.
+/// A page of changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesFound {
     /// Locks that the client must resolve first. Then there are no changes, and the client retries the request.

@@ -22,7 +22,7 @@ pub struct ScanLocks {
     pub limit: usize,
 }
 
-/// Some of the locks.
+/// A page of locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocksFound {
     /// The locks, in the order of their keys.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use proto::tinykvext::WaitFor;
 
-/// The start timestamps of the waiter and the holder, for each wait.
+/// The edges: the start timestamps of the waiter and the holder.
 pub(super) struct Graph(BTreeSet<(u64, u64)>);
 
 impl Graph {

@@ -25,7 +25,7 @@ pub(crate) struct LockWaits {
 #[derive(Default)]
 struct State {
     queues: BTreeMap<Bytes, Queue>,
-    waiters: BTreeMap<Place, Waiter>,
+    waiters: BTreeMap<QueuePosition, Waiter>,
     /// The sum of all ticks.
     now: Duration,
     last_request: u64,
@@ -33,16 +33,16 @@ struct State {
     woken: Vec<Waker>,
 }
 
-/// The order in a queue. A client that retries its request gets its place back.
+/// The order in a queue. A client that retries its request keeps its position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct QueuePosition {
     start_ts: u64,
     request: u64,
 }
 
 #[derive(Default)]
 struct Queue {
-    places: BTreeSet<Place>,
+    positions: BTreeSet<QueuePosition>,
     /// The holder of the lock that blocked the latest attempt, and since when it has been the holder.
     holder: Option<(u64, Duration)>,
 }
@@ -72,11 +72,14 @@ impl LockWaits {
         });
     }
 
-    /// Ends the waits of a transaction that gives up locks. Otherwise a request whose caller has gone
+    /// Cancels the waiters of a transaction that releases locks. Otherwise a request whose caller has gone
     /// would get a lock that nobody releases. A client that still waits retries its request.
     pub(crate) fn cancel(&self, start_ts: u64) {
         self.change(|state| {
-            let own = Place { start_ts, request: 0 }..=Place { start_ts, request: u64::MAX };
+            let own = QueuePosition { start_ts, request: 0 }..=QueuePosition {
+                start_ts,
+                request: u64::MAX,
+            };
             for (_, waiter) in state.waiters.range_mut(own) {
                 let busy = RegionError::Busy("the transaction has released locks while it waited");
                 waiter.error = Some(busy.into());
@@ -88,17 +91,17 @@ impl LockWaits {
     pub(crate) fn ticket(&self, start_ts: u64, timeout: Duration) -> Ticket<'_> {
         let mut state = self.lock();
         state.last_request += 1;
-        let place = Place { start_ts, request: state.last_request };
+        let position = QueuePosition { start_ts, request: state.last_request };
         // The next tick may come immediately.
-        Ticket { waits: self, place, deadline: state.now + WAIT_TICK + timeout }
+        Ticket { waits: self, position, deadline: state.now + WAIT_TICK + timeout }
     }
 
     pub(crate) fn tick(&self) -> Vec<WaitFor> {
         self.change(|state| {
             state.now += WAIT_TICK;
-            for (place, waiter) in &mut state.waiters {
+            for (position, waiter) in &mut state.waiters {
                 // Region changes are not announced, so the first waiter retries to detect them.
-                let is_first = state.queues[&waiter.key].places.first() == Some(place);
+                let is_first = state.queues[&waiter.key].positions.first() == Some(position);
                 if is_first || waiter.deadline <= state.now {
                     state.woken.extend(waiter.wake());
                 }
@@ -110,9 +113,9 @@ impl LockWaits {
     pub(crate) fn break_deadlocks(&self, others: &[WaitFor]) {
         let own = self.lock().stalled();
         let graph = Graph::new(own.values().chain(others).copied());
-        for (place, wait) in own.into_iter().filter(|(_, wait)| graph.is_victim(*wait)) {
+        for (position, wait) in own.into_iter().filter(|(_, wait)| graph.is_victim(*wait)) {
             self.change(|state| {
-                let Some(waiter) = state.waiters.get_mut(&place) else { return };
+                let Some(waiter) = state.waiters.get_mut(&position) else { return };
                 util::mark!("a deadlock is broken");
                 let start_ts = wait.waiter;
                 let holder_ts = wait.holder;
@@ -143,30 +146,30 @@ impl LockWaits {
 
 impl State {
     fn wake_first(&mut self, key: &Bytes) {
-        if let Some(first) = self.queues.get(key).and_then(|queue| queue.places.first()) {
+        if let Some(first) = self.queues.get(key).and_then(|queue| queue.positions.first()) {
             self.woken.extend(self.waiters.get_mut(first).expect(IN_QUEUE).wake());
         }
     }
 
     /// Removes a waiter. The next one finds the key free, or learns the new holder.
-    fn leave(&mut self, place: Place) -> Option<Waiter> {
-        let waiter = self.waiters.remove(&place)?;
-        let places = &mut self.queues.get_mut(&waiter.key).expect(IN_QUEUE).places;
-        places.remove(&place);
-        if places.is_empty() {
+    fn leave(&mut self, position: QueuePosition) -> Option<Waiter> {
+        let waiter = self.waiters.remove(&position)?;
+        let positions = &mut self.queues.get_mut(&waiter.key).expect(IN_QUEUE).positions;
+        positions.remove(&position);
+        if positions.is_empty() {
             self.queues.remove(&waiter.key);
         }
         self.wake_first(&waiter.key);
         Some(waiter)
     }
 
-    /// Returns the waits for locks that have had one holder for a whole tick. A queue that advances is
-    /// not deadlocked, and its waits would be stale before other stores see them.
-    fn stalled(&self) -> BTreeMap<Place, WaitFor> {
-        let waits = self.waiters.iter().filter_map(|(place, waiter)| {
+    /// Returns the wait-for edges of locks that have had one holder for a whole tick. A queue that advances
+    /// is not deadlocked, and its edges would be stale before other stores see them.
+    fn stalled(&self) -> BTreeMap<QueuePosition, WaitFor> {
+        let waits = self.waiters.iter().filter_map(|(position, waiter)| {
             let (holder, since) = self.queues[&waiter.key].holder?;
-            let is_stalled = since + WAIT_TICK < self.now && holder != place.start_ts;
-            is_stalled.then_some((*place, WaitFor { waiter: place.start_ts, holder }))
+            let is_stalled = since + WAIT_TICK < self.now && holder != position.start_ts;
+            is_stalled.then_some((*position, WaitFor { waiter: position.start_ts, holder }))
         });
         waits.collect()
     }
@@ -179,10 +182,10 @@ impl Waiter {
     }
 }
 
-/// The place of a request. It keeps the place during its attempts, until the ticket is dropped.
+/// The queue position of a request, which it keeps across attempts until the ticket is dropped.
 pub(crate) struct Ticket<'a> {
     waits: &'a LockWaits,
-    place: Place,
+    position: QueuePosition,
     deadline: Duration,
 }
 
@@ -190,14 +193,14 @@ impl Ticket<'_> {
     /// Returns whether an older transaction waits for `key`.
     pub(crate) fn is_behind(&self, key: &Bytes) -> bool {
         let state = self.waits.lock();
-        let first = state.queues.get(key).and_then(|queue| queue.places.first());
-        first.is_some_and(|first| first.start_ts < self.place.start_ts)
+        let first = state.queues.get(key).and_then(|queue| queue.positions.first());
+        first.is_some_and(|first| first.start_ts < self.position.start_ts)
     }
 
     /// Enters the queue of `key`, or stays in it. `holder` has the lock that blocks the request.
     pub(crate) fn enter(&self, key: &Bytes, holder: Option<u64>) -> Result<()> {
         self.waits.change(|state| {
-            if state.waiters.get(&self.place).is_none_or(|waiter| waiter.key != *key) {
+            if state.waiters.get(&self.position).is_none_or(|waiter| waiter.key != *key) {
                 self.move_to(state, key)?;
             }
             let queue = state.queues.get_mut(key).expect(IN_QUEUE);
@@ -211,20 +214,20 @@ impl Ticket<'_> {
     }
 
     fn move_to(&self, state: &mut State, key: &Bytes) -> Result<()> {
-        if let Some(Waiter { error: Some(error), .. }) = state.leave(self.place) {
+        if let Some(Waiter { error: Some(error), .. }) = state.leave(self.position) {
             return Err(error);
         }
-        let queued = state.queues.get(key).map_or(0, |queue| queue.places.len());
+        let queued = state.queues.get(key).map_or(0, |queue| queue.positions.len());
         if state.waiters.len().max(2 * queued) >= self.waits.waiters_max {
             util::mark!("too many requests wait for locks");
             return Err(RegionError::Busy("too many requests wait for locks").into());
         }
         // A copy, because the queue may outlive the message that contains the key.
         let key = Bytes::copy_from_slice(key);
-        state.queues.entry(key.clone()).or_default().places.insert(self.place);
+        state.queues.entry(key.clone()).or_default().positions.insert(self.position);
         let waiter =
             Waiter { key, deadline: self.deadline, is_woken: false, error: None, waker: None };
-        state.waiters.insert(self.place, waiter);
+        state.waiters.insert(self.position, waiter);
         Ok(())
     }
 
@@ -232,7 +235,7 @@ impl Ticket<'_> {
     pub(crate) async fn woken(&self) -> Result<bool> {
         poll_fn(|context| {
             let mut state = self.waits.lock();
-            let waiter = state.waiters.get_mut(&self.place).expect(IN_QUEUE);
+            let waiter = state.waiters.get_mut(&self.position).expect(IN_QUEUE);
             if !std::mem::take(&mut waiter.is_woken) {
                 waiter.waker = Some(context.waker().clone());
                 return Poll::Pending;
@@ -252,6 +255,6 @@ impl Ticket<'_> {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        self.waits.change(|state| state.leave(self.place));
+        self.waits.change(|state| state.leave(self.position));
     }
 }

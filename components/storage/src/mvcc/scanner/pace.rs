@@ -16,7 +16,7 @@ const KEYS_SOUGHT: u32 = 31;
 /// is as fast as stepping over this many values.
 const FAR_APART: u64 = 4;
 
-/// What a scan knows about the last keys, and its state within the current key.
+/// Statistics of the last keys of a scan, and its state within the current key.
 #[derive(Default)]
 pub(super) struct Pace {
     /// Whether the scan tries steps in this key, and how many are left.
@@ -89,14 +89,17 @@ mod tests {
     #[test]
     fn seeks_over_many_versions_and_steps_over_few() {
         let mut pace = Pace::default();
-        assert!((0..100).all(|_| !pass(&mut pace, STEPS_BEFORE_SEEK)), "short keys");
+        assert!((0..100).all(|_| !pass(&mut pace, STEPS_BEFORE_SEEK)), "few versions need no seek");
         assert_eq!(pace.take(), (100 * 7, true));
         assert!((0..100).all(|_| !pass(&mut pace, 1)));
         assert_eq!(pace.take(), (200, false), "one version each is not far apart");
-        assert!((0..100).all(|_| pass(&mut pace, STEPS_BEFORE_SEEK + 1)), "long keys");
+        assert!(
+            (0..100).all(|_| pass(&mut pace, STEPS_BEFORE_SEEK + 1)),
+            "many versions need a seek"
+        );
         let tried = 100_u64.div_ceil(u64::from(KEYS_SOUGHT) + 1) * STEPS_BEFORE_SEEK as u64;
-        assert_eq!(pace.take(), (100 * 7 + tried, true), "few of them are stepped into");
+        assert_eq!(pace.take(), (100 * 7 + tried, true), "most keys must get an immediate seek");
         let sought = (0..100).filter(|_| pass(&mut pace, 1)).count();
-        assert!(sought <= KEYS_SOUGHT as usize, "it notices that keys are short again: {sought}");
+        assert!(sought <= KEYS_SOUGHT as usize, "the scan must return to stepping: {sought}");
     }
 }

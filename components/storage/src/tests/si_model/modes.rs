@@ -1,6 +1,6 @@
 //! The transactions that the course does not have: in one phase, with pessimistic locks, or both.
 //!
-//! Copies of their requests arrive at any later time, and their locks in memory vanish at any time.
+//! Duplicates of their requests arrive at any later time, and their locks in memory vanish at any time.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

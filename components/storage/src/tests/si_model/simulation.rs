@@ -15,7 +15,7 @@ use super::slow::{Delay, Leader, Slow};
 use crate::txn::{CheckStatus, Mutation, ResolveLock, TxnStatus};
 use crate::{Error, KeyError, Kv, Limits, Locked, Result};
 
-/// What a client did, and which responses it got.
+/// The history of a client: its requests and their responses.
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     pub(super) start_ts: u64,

@@ -29,7 +29,7 @@ use super::{Prewrite, View};
 use crate::error::{Conflict, KeyError, PessimisticallyLocked, Retryable};
 use crate::mvcc::Write;
 
-/// What the client of a prewrite knows about pessimistic locks.
+/// The locking mode of a prewrite.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Locking {
     /// The client speaks the protocol of the course, and must never see such a lock. The lock may name an outdated

@@ -47,7 +47,7 @@ pub(super) struct Entry {
     position: u64,
 }
 
-/// What a read phase sees of the table. Its changes are only staged, so the phase can be abandoned or retried.
+/// A read phase's view of the table. Its changes are only staged, so the phase can be abandoned or retried.
 #[derive(Debug)]
 pub struct StagedLocks<'a> {
     table: &'a LockTable,
