@@ -26,7 +26,7 @@
 //!
 //! Messages that Go TinyKV does not have are in a package of their own (`tinykvext`).
 //! Additional fields in other packages have numbers from 100 on, and are sent only if the option
-//! that needs them is enabled. Without such options, a cluster uses exactly the original protocol.
+//! that needs them is enabled. Without such options, a cluster uses exactly Go TinyKV's protocol.
 //! The only exception is the hint in a rejected append, which other implementations ignore.
 //! Fields and messages that come from TiKV have TiKV's numbers; `tinykvpb` leaves them empty.
 //!

@@ -283,8 +283,8 @@ mod tests {
         let region = region("", "").with_peers([peer]);
         assert_eq!(region.peer(PeerId::new(3)), Some(&peer));
         assert_eq!(region.peer_on_store(StoreId::new(1)), Some(&peer));
-        assert_eq!(region.peer(PeerId::new(1)), None, "that is a store id");
-        assert_eq!(region.peer_on_store(StoreId::new(3)), None, "that is a peer id");
+        assert_eq!(region.peer(PeerId::new(1)), None, "1 is a store id, not a peer id");
+        assert_eq!(region.peer_on_store(StoreId::new(3)), None, "3 is a peer id, not a store id");
         assert!(!region.is_uninitialized() && Region::default().is_uninitialized());
     }
 
