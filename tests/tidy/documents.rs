@@ -148,14 +148,14 @@ fn no_link_is_broken() {
 
 #[test]
 fn every_command_exists() {
-    let makefile = read("Makefile").expect("there is one");
+    let makefile = read("Makefile").expect("the file exists");
     assert_none(files(&[".md"]).iter().flat_map(|f| check_commands(f, &makefile)));
 }
 
 /// The book omits a page that is not in its table of contents.
 #[test]
 fn every_document_is_listed() {
-    let index = read(SUMMARY).expect("there is one");
+    let index = read(SUMMARY).expect("the file exists");
     let listed = |file: &File| {
         let name = file.path.trim_start_matches("docs/");
         file.path == SUMMARY || index.contains(&format!("({name})"))

@@ -249,7 +249,7 @@ async fn scans_and_points_return_the_lock_instead_of_rows() {
             let lock = response.locked.expect("the lock");
             assert_eq!((&lock.key[..], lock.lock_version), (&row_key(3)[..], start_version));
             let data = SelectResponse::decode(response.data).unwrap();
-            assert!(data.chunks.is_empty(), "a part of the rows: {data:?}");
+            assert!(data.chunks.is_empty(), "rows despite the lock: {data:?}");
         }
     }
     let before = sql.compute(handles(false), vec![all_rows()], start_version - 1).await;
@@ -278,7 +278,7 @@ async fn statistics_contain_all_parts_that_tinysql_needs() {
         };
         let index = sql.analyze(&request, whole_index(INDEX_B)).await;
         let index = AnalyzeIndexResp::decode(index).unwrap();
-        let histogram = index.hist.expect("TinySQL panics without");
+        let histogram = index.hist.expect("TinySQL panics without a histogram");
         assert_eq!(histogram.ndv, count);
         assert_eq!(histogram.buckets.last().map_or(0, |bucket| bucket.count), count);
         let sketch = index.cms.expect("the request asks for it");
@@ -300,7 +300,7 @@ async fn statistics_contain_all_parts_that_tinysql_needs() {
         };
         let columns = sql.analyze(&request, all_rows()).await;
         let columns = AnalyzeColumnsResp::decode(columns).unwrap();
-        assert_eq!(columns.pk_hist.expect("TinySQL panics without").ndv, count);
+        assert_eq!(columns.pk_hist.expect("TinySQL panics without a histogram").ndv, count);
         let counts: Vec<_> =
             columns.collectors.iter().map(|one| one.count + one.null_count).collect();
         assert_eq!(counts, [count; 3]);

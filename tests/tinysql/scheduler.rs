@@ -33,13 +33,16 @@ async fn timestamps_do_not_overlap_and_grow_after_a_scheduler_crash() {
     // The last counts are larger than the number of timestamps in a millisecond.
     for count in [1, 5, 10_000, 10_000, 200_000, 200_000, 200_000] {
         let last = sql.timestamps(count).await;
-        assert!(last - u64::from(count) + 1 > newest, "{count} of them overlap");
+        assert!(
+            last - u64::from(count) + 1 > newest,
+            "a batch of {count} timestamps overlaps the previous one"
+        );
         newest = last;
     }
     cluster.kill_scheduler();
     cluster.start_scheduler();
     let next = sql.timestamp().await;
-    assert!(next > newest, "{next} was given before {newest}");
+    assert!(next > newest, "{next} is not greater than {newest}");
 }
 
 /// TinySQL exits if the scheduler belongs to another cluster. Only this error may look like that.
@@ -87,7 +90,7 @@ async fn two_servers_never_get_the_same_timestamp() {
     let mut newest = 0;
     for round in 0..100 {
         let next = if round % 2 == 0 { one.timestamp().await } else { other.timestamp().await };
-        assert!(next > newest, "{next} was given before {newest}");
+        assert!(next > newest, "{next} is not greater than {newest}");
         newest = next;
     }
 }

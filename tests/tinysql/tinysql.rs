@@ -128,7 +128,7 @@ pub(crate) struct TinySql {
 impl TinySql {
     /// Connects in the same steps as TinySQL, up to the first timestamp.
     pub(crate) async fn connect(address: &str) -> Self {
-        let channel = dial(address).await.expect("the scheduler serves");
+        let channel = dial(address).await.expect("the scheduler listens");
         let mut members = SchedulerClient::new(channel.clone());
         // TinySQL sends this request twice. It has no header, because TinySQL does not know the cluster yet.
         let first = members.get_members(GetMembersRequest::default()).await.expect("members");
@@ -140,7 +140,7 @@ impl TinySql {
         let url = leader.client_urls.first().expect("an address").clone();
         let host = url.strip_prefix("http://").expect("without a scheme the host is not found");
         assert!(second.members.iter().all(|member| !member.client_urls.is_empty()), "{second:?}");
-        let channel = dial(host).await.expect("the leader is where it says");
+        let channel = dial(host).await.expect("the leader listens on its client URL");
         let timestamps = open(&channel).await;
         let header = Some(RequestHeader { cluster_id });
         let stubs = BTreeMap::new();

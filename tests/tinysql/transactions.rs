@@ -76,7 +76,7 @@ async fn a_row_is_written_even_if_every_request_comes_twice() {
     for _ in 0..2 {
         assert_eq!(sql.commit_keys(start, &["t1"], at).await, None);
     }
-    assert_eq!(sql.prewrite(start, &[put("t1", "v")]).await, [], "and a very late request, too");
+    assert_eq!(sql.prewrite(start, &[put("t1", "v")]).await, [], "a late duplicate succeeds too");
     assert_eq!(sql.read("t1", at - 1).await.value, "");
     assert_eq!(sql.read("t1", at).await.value, "v");
     let deletion = [Mutation { op: Op::Del.into(), key: bytes("t1"), value: Bytes::new() }];
@@ -215,7 +215,7 @@ async fn a_page_is_full_or_the_last_and_contains_locks() {
         .map(|number| Mutation { op: Op::Del.into(), ..put(name(number), "") })
         .collect();
     let at = sql.commit(&half).await.unwrap();
-    assert_eq!(sql.page("t", at).await.len(), 256, "deleted rows do not count");
+    assert_eq!(sql.page("t", at).await.len(), 256, "the limit excludes deleted rows");
     // One lock is on an existing row, the other one on a row that is not committed yet.
     let start = sql.timestamp().await;
     assert_eq!(sql.prewrite(start, &[put("t101", "new"), put("t102", "new")]).await, []);

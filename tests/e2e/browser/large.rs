@@ -72,7 +72,8 @@ impl FakeCluster {
     }
 }
 
-/// Forwards all connections to the scheduler. The scheduler rejects the RPCs of a store, which shows the console that it is up.
+/// Forwards all connections to the scheduler. The scheduler rejects the RPCs of a store, which shows the console that
+/// it is up.
 async fn respond(port: TcpListener, scheduler: String) {
     let mut connections = JoinSet::new();
     while let Ok((mut caller, _)) = port.accept().await {

@@ -85,7 +85,7 @@ fn check_missing(found: &Recovery, lost: &[u64]) -> Result<()> {
     };
     let what = format!("store {id} has replicas, and neither its directory nor --lost names it");
     Err(CtlError::failed(what).hint(
-        "name the directories of all stores that are left in one command, and only stores that are permanently lost with --lost",
+        "name the directories of all stores that are left in one command, and only permanently lost stores with --lost",
     ))
 }
 
@@ -103,7 +103,8 @@ fn describe(found: &Recovery, stores: &[StoreId], writes: bool, form: Form) -> O
         "when `tinykv-ctl stores` shows all others as down, start these stores, and run `store forget` for the others"
             .to_owned()
     } else if missing(found).is_empty() {
-        "nothing has changed yet; if all other stores are permanently lost, copy the directories, and add --yes --lost IDS".to_owned()
+        "nothing has changed yet; if all other stores are permanently lost, copy the directories, and add --yes --lost IDS"
+            .to_owned()
     } else {
         format!(
             "nothing has changed yet; if the stores {0} are permanently lost, copy the directories, and add --yes --lost {0}",

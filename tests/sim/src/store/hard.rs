@@ -3,7 +3,7 @@
 //!
 //! | subject | default | hard scenario |
 //! |---|---|---|
-//! | workers | perform a step atomically, and report the result later | may also stall at any disk operation, for seconds |
+//! | workers | perform a step atomically, and report the result later | may also stall for seconds at a disk operation |
 //! | stores | have equal settings, except for their clocks | have their own ticks, limits and sizes, and other ones after a restart |
 //! | disks | fail to write or to sync | fail to read as well |
 //! | snapshots | old ones are deleted | are kept for hours, which is the default setting, and space is scarce |
