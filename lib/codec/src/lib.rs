@@ -52,7 +52,7 @@
 //! If it returns an error, it has not advanced the input. Every proper prefix of an encoding
 //! returns [`Error::Truncated`]. The caller must check whether more bytes may *follow* a value.
 //!
-//! The encodings are those of TinyKV and TinySQL, because each of them reads what the other has
+//! The encodings are those of Go TinyKV and TinySQL, because each of them reads what the other has
 //! written.
 //!
 //! The flags that distinguish a string from a number inside a row or an index entry are not in this

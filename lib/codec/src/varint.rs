@@ -3,7 +3,7 @@
 //! - *uvarint*: seven bits in each byte, the least significant ones first. The top bit is set if
 //!   another byte follows. The size is one to ten bytes. Decoders accept encodings that are longer
 //!   than necessary, like Go's `encoding/binary`.
-//! - *varint*: the same for signed numbers. Numbers with a small magnitude need few bytes, because
+//! - *varint*: like uvarint, but signed. Numbers with a small magnitude need few bytes, because
 //!   0, -1, 1, -2, ... are written as 0, 1, 2, 3, ... (zig-zag).
 //! - *comparable varint*: an order-preserving number of one to nine bytes. The numbers 0 to 239
 //!   have one byte, which is the number plus 8. Otherwise the first byte contains the sign and the

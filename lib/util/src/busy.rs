@@ -20,7 +20,7 @@ use std::time::Duration;
 use crate::clock::Instant;
 use crate::metrics::{FloatCounter, FloatGauge, Registry, Unit};
 
-/// What a loop does at a time.
+/// The current activity of a loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
     /// It waits for work: its queues are empty.

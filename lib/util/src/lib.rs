@@ -11,7 +11,7 @@
 //! | time | [`SystemClock`](clock::SystemClock) | [`ManualClock`](clock::ManualClock), which the test advances |
 //! | random numbers | [`Rng`] with a random seed | [`Rng`] with a known seed |
 //! | threads | [`Worker`](worker::Worker) | [`Inline`](worker::Inline), which runs when the test asks for a step |
-//! | responses | [`ResponseFuture`](reply::ResponseFuture), awaited | the same, polled with [`try_take`](reply::ResponseFuture::try_take) |
+//! | responses | [`ResponseFuture`](reply::ResponseFuture), awaited | polled with [`try_take`](reply::ResponseFuture::try_take) |
 //! | periodic work | [`Ticker`](ticker::Ticker) derives ticks from the clock | the test passes ticks to [`Schedule`](ticker::Schedule) |
 //! | log | [`Log`](log::Log) writes lines | [`Capture`](log::Capture) keeps messages |
 //!

@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(response.wait(), Outcome::Done(1));
 
         let (reply, mut response) = Reply::new();
-        assert_eq!(response.try_take(), None, "not yet given");
+        assert_eq!(response.try_take(), None, "no response was sent yet");
         reply.respond(Outcome::Done(2));
         assert_eq!(response.try_take(), Some(Outcome::Done(2)));
         assert_eq!(response.try_take(), None, "already taken");

@@ -99,7 +99,7 @@ mod tests {
         let mut given = || responses.iter_mut().filter_map(ResponseFuture::try_take).count();
         assert_eq!(given(), 0, "the responding thread wakes no waiter");
         step(giving.as_mut());
-        assert_eq!(given(), BATCH_MAX, "now they may run");
+        assert_eq!(given(), BATCH_MAX, "one step must deliver one batch");
         step(giving.as_mut());
         assert_eq!(given(), 1);
     }
@@ -113,10 +113,18 @@ mod tests {
         second.respond(Outcome::Done(2));
         assert_eq!((waits.try_take(), direct.try_take()), (None, Some(Outcome::Done(2))));
         drop(giving);
-        assert_eq!(waits.try_take(), Some(Outcome::Unknown), "it was dropped with its queue");
+        assert_eq!(
+            waits.try_take(),
+            Some(Outcome::Unknown),
+            "a queued reply is abandoned with its queue"
+        );
         let (late, mut direct) = delivery.reply();
         late.respond(Outcome::Done(3));
-        assert_eq!(direct.try_take(), Some(Outcome::Done(3)), "also without the task");
+        assert_eq!(
+            direct.try_take(),
+            Some(Outcome::Done(3)),
+            "delivery must work without the task"
+        );
     }
 
     #[test]

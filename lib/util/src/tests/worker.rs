@@ -144,7 +144,7 @@ fn panic_calls_alarm_closes_queue_and_fails_join() {
     assert_eq!(panicked.to_string(), "thread fragile panicked: the task was bad");
     assert_eq!(*rung.lock(), [panicked.to_string()]);
 
-    assert_eq!(response.wait(), Known::No, "what waited behind it is abandoned");
+    assert_eq!(response.wait(), Known::No, "queued tasks must be abandoned");
     let rejected = tasks.send(Task::Say("late")).expect_err("the worker has ended");
     assert!(matches!(rejected, Rejected::Closed(Task::Say("late"))), "{rejected}");
     assert!(reports.iter().all(|call| call != "stop"), "a broken runner is not asked to stop");
