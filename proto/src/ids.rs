@@ -14,7 +14,7 @@ use crate::metapb;
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[cfg_attr(feature = "grpc", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
         pub struct $name(u64);
 
@@ -55,6 +55,13 @@ macro_rules! id {
 
             fn from_str(text: &str) -> Result<Self, ParseIntError> {
                 text.parse().map(Self)
+            }
+        }
+
+        // Only the number, so that a list of ids reads well in a message.
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Debug::fmt(&self.0, f)
             }
         }
 
@@ -118,7 +125,7 @@ mod tests {
     fn ids_convert_and_sort_like_numbers() {
         let id = PeerId::from(7);
         assert_eq!((u64::from(id), id.get(), id), (7, 7, PeerId::new(7)));
-        assert_eq!(format!("{id} {id:>3} {id:?}"), "7   7 PeerId(7)");
+        assert_eq!(format!("{id} {id:>3} {id:?}"), "7   7 7");
         assert!(RegionId::new(9) < RegionId::new(10));
         assert_eq!(StoreId::new(u64::MAX).to_string(), "18446744073709551615");
     }

@@ -54,7 +54,7 @@
 //! #     follower: (&dyn Engine, &SnapManager),
 //! #     region: &proto::metapb::Region,
 //! # ) -> snapshot::Result<()> {
-//! let key = SnapKey { region: region.id, term: 6, index: 120 };
+//! let key = SnapKey { region: region.region_id(), term: 6, index: 120 };
 //! let data = snapshot::build(&*leader.0.snapshot()?, leader.0, region, key, leader.1)?;
 //! snapshot::transfer(leader.1, follower.1, key, &data)?;
 //!
