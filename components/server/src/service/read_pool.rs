@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 
+use futures_util::FutureExt as _;
 use server_common::limiter::Permit;
 use storage::{Budget, DiskRead, Pending, ReadPool, RegionError};
-use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
@@ -27,16 +27,21 @@ impl BlockingPool {
 }
 
 impl ReadPool for BlockingPool {
-    fn run(&self, read: DiskRead) -> Pending<'_, ()> {
+    /// Takes a thread for each poll only. So a long scan lets short reads pass, and stops when its client has gone.
+    fn run(&self, mut read: DiskRead) -> Pending<'_, ()> {
         Box::pin(async move {
-            let slot = Arc::clone(&self.0).acquire_owned().await;
-            let runtime = Handle::current();
-            let task = spawn_blocking(move || {
-                let _slot = slot;
-                runtime.block_on(read);
-            });
-            // A panic stops the node.
-            task.await.map_err(|_| RegionError::Busy("the store is stopping").into())
+            loop {
+                let slot = Arc::clone(&self.0).acquire_owned().await;
+                let task = spawn_blocking(move || {
+                    let _slot = slot;
+                    read.as_mut().now_or_never().is_none().then_some(read)
+                });
+                // A panic stops the node.
+                match task.await.map_err(|_| RegionError::Busy("the store is stopping"))? {
+                    Some(rest) => read = rest,
+                    None => return Ok(()),
+                }
+            }
         })
     }
 }
@@ -45,7 +50,7 @@ impl ReadPool for BlockingPool {
 pub(super) struct ResponseMemory<'a> {
     permit: &'a Permit,
     acquired: AtomicUsize,
-    /// The memory of retries. It is a permit of its own, because a retry continues after its client has gone.
+    /// The memory of retries. It is a permit of its own, because a retry may outlive its client by one poll.
     retries: OnceLock<Arc<Permit>>,
 }
 
@@ -82,16 +87,17 @@ impl Drop for ResponseMemory<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
     use std::path::Path;
     use std::pin::pin;
 
     use engine::{Engine, Layout, OpenMode, Recovery, Rocks};
-    use futures_util::FutureExt as _;
     use proto::kvrpcpb::{self, RawGetRequest};
     use proto::tikvpb::batched_request::Request;
     use proto::tikvpb::batched_response::Response;
     use storage::txn::{Commit, Mutation, Prewrite};
     use storage::{Kv, Limits, Standalone};
+    use tokio::sync::oneshot;
 
     use super::*;
     use crate::service::Service;
@@ -126,6 +132,23 @@ mod tests {
         assert!(matches!(&cold, Response::RawGet(got) if got.value == "v"), "{cold:?}");
         assert_eq!(threads.forget_permits(1), 1);
         assert_eq!(get().now_or_never(), Some(cold));
+    }
+
+    #[tokio::test]
+    async fn a_long_read_yields_its_thread_and_stops_when_it_is_cancelled() {
+        let pool = BlockingPool(Arc::new(Semaphore::new(1)));
+        let (alive, dropped) = oneshot::channel::<()>();
+        let endless = pool.run(Box::pin(async move {
+            let _alive = alive;
+            pending::<()>().await;
+        }));
+        let short = pool.run(Box::pin(async {}));
+        tokio::select! {
+            biased;
+            _ = endless => unreachable!(),
+            result = short => result.unwrap(),
+        }
+        dropped.await.unwrap_err();
     }
 
     #[tokio::test]
