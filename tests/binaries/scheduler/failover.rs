@@ -76,5 +76,7 @@ async fn failover_takes_at_most_two_leases_and_repeats_no_timestamp() {
     let mut client = SchedulerClient::new(channel(&url).await);
     let members = client.get_members(GetMembersRequest::default()).await.unwrap().into_inner();
     assert_eq!(members.header.map(|header| header.cluster_id), load.header().map(|h| h.cluster_id));
-    assert!(load.stop().await > 1000, "too few timestamps were issued");
+    let enough = load.responses() + 1000;
+    eventually("more timestamps", async || (load.responses() >= enough).then_some(())).await;
+    load.stop().await;
 }

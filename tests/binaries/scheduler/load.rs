@@ -25,14 +25,14 @@ const COUNT: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// The last timestamp of a response, and the index of the scheduler that issued it.
-type Given = (u64, usize);
+type Issued = (u64, usize);
 
 struct Shared {
     channels: Vec<Channel>,
     header: Option<RequestHeader>,
     /// The greatest timestamp that a client has received.
     newest: AtomicU64,
-    given: Mutex<Vec<Given>>,
+    issued: Mutex<Vec<Issued>>,
     is_over: AtomicBool,
 }
 
@@ -56,7 +56,7 @@ impl Load {
             channels,
             header: Some(RequestHeader { cluster_id }),
             newest: AtomicU64::new(0),
-            given: Mutex::default(),
+            issued: Mutex::default(),
             is_over: AtomicBool::new(false),
         });
         let mut clients = JoinSet::new();
@@ -77,20 +77,24 @@ impl Load {
 
     /// Returns the scheduler that issued the newest timestamp.
     pub(crate) fn leader(&self) -> Option<usize> {
-        self.shared.given.lock().last().map(|(_, place)| *place)
+        self.shared.issued.lock().last().map(|(_, place)| *place)
     }
 
-    /// Stops the clients, and checks that no timestamp repeats. Returns the number of responses.
-    pub(crate) async fn stop(mut self) -> usize {
+    /// Returns the number of responses so far.
+    pub(crate) fn responses(&self) -> usize {
+        self.shared.issued.lock().len()
+    }
+
+    /// Stops the clients, and checks that no timestamp repeats.
+    pub(crate) async fn stop(mut self) {
         self.shared.is_over.store(true, Ordering::SeqCst);
         while let Some(ended) = self.clients.join_next().await {
             ended.expect("timestamps never decrease");
         }
-        let mut given = std::mem::take(&mut *self.shared.given.lock());
-        given.sort_unstable();
-        let twice = given.windows(2).find(|pair| pair[1].0 - pair[0].0 < u64::from(COUNT));
+        let mut issued = std::mem::take(&mut *self.shared.issued.lock());
+        issued.sort_unstable();
+        let twice = issued.windows(2).find(|pair| pair[1].0 - pair[0].0 < u64::from(COUNT));
         assert_eq!(twice, None, "batches of {COUNT} timestamps must not overlap");
-        given.len()
     }
 }
 
@@ -119,7 +123,7 @@ impl Shared {
             let first = last + 1 - u64::from(response.count);
             assert!(first > floor && response.count == COUNT, "{first} of {place} after {floor}");
             self.newest.fetch_max(last, Ordering::SeqCst);
-            self.given.lock().push((last, place));
+            self.issued.lock().push((last, place));
             tokio::time::sleep(PAUSE).await;
         }
         Ok(())
