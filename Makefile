@@ -65,7 +65,9 @@ lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
 	scripts/mutants --check
-	$(CARGO) clippy --all-targets --features e2e,criterion --test '*' -- -D warnings
+	$(CARGO) clippy --all-targets --features e2e,criterion -- -D warnings
+	@# --all-targets leaves out the targets with `test = false` or `bench = false`, and overrides a pattern.
+	$(CARGO) clippy --test '*' --bench '*' --features e2e,criterion -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --keep-going --no-deps --lib --features s3 --document-private-items
 	$(TEST) --test tidy --test lessons
 fix: packages

@@ -157,9 +157,13 @@ impl Run {
 
     async fn lose_zone(&mut self, zone: &str) {
         let victims: Vec<usize> = (0..STORES).filter(|index| ZONES[*index] == zone).collect();
-        victims.iter().for_each(|victim| self.site.kill(*victim));
+        for victim in &victims {
+            self.site.kill(*victim);
+        }
         self.endure(Duration::ZERO).await;
-        victims.iter().for_each(|victim| self.site.restart(*victim));
+        for victim in &victims {
+            self.site.restart(*victim);
+        }
     }
 
     fn kill_all(&mut self) {

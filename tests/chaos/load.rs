@@ -144,7 +144,7 @@ async fn move_replicas(mut task: Task) {
         let Some(found) = task.rng.pick(&regions) else { continue };
         let from = task.rng.pick(&found.region.peers).unwrap().store_id;
         let to = task.rng.pick(&stores).unwrap().id;
-        if scheduler.move_peer(found.region.id, from, to).await.is_ok() {
+        if scheduler.move_peer(found.region.id.into(), from.into(), to.into()).await.is_ok() {
             task.count_success();
         }
     }
