@@ -125,7 +125,7 @@ function drawing() {
 function colourScale() {
   const labels = Array.from({ length: COLOURS }, () => element("span"));
   const items = labels.map((text, index) => element("li", {}, element("i", { class: `heat-${index}` }), text));
-  const unit = element("li", {}, element("i"), element("span", {}, "requests/s"));
+  const unit = element("li", {}, element("i"), element("span", {}, "req/s"));
   return {
     whole: element("ol", { class: "heat-scale", "aria-hidden": true }, ...items, unit),
     update(levels) {
