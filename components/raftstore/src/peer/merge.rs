@@ -55,7 +55,7 @@ impl MergeProgress {
     }
 }
 
-/// Refuses to freeze the region if the merge would have to wait, or would fail.
+/// Rejects the proposal if the merge would have to wait, or would fail.
 pub(super) fn check_prepare(
     source: &Peer,
     context: &Context,
