@@ -119,6 +119,12 @@ async fn a_restore_scatters_its_regions() {
         (voters.map(|peer| peer.store_id).collect::<BTreeSet<_>>().len() == count).then_some(())
     };
     eventually("three replicas", async || stores_in_use(3).await).await;
+    // A store gets no peer before its first heartbeat.
+    let all_have_reported = async || {
+        let stores = client.scheduler().store_statuses().await.ok()?;
+        (stores.iter().filter(|store| store.stats.is_some()).count() == 4).then_some(())
+    };
+    eventually("a heartbeat of each store", all_have_reported).await;
     restore_from(&client, &path, Options::default()).await.unwrap();
     eventually("a replica on each store", async || stores_in_use(4).await).await;
     assert!(read(&client).await == pairs);
