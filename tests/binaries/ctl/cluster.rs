@@ -120,7 +120,7 @@ fn every_group_of_commands_works_on_a_cluster() {
     garbage(&playground);
     rejections(&playground, &dir);
     playground.quit();
-    offline(&dir.join("store1"));
+    offline(&dir.join("node1"));
 }
 
 fn keys(playground: &Playground) {
@@ -240,7 +240,7 @@ fn settings(playground: &Playground) {
 }
 
 fn rejections(playground: &Playground, dir: &Path) {
-    let store = dir.join("store1");
+    let store = dir.join("node1");
     let store = store.to_str().expect("the path is text");
     let cases = [
         ("region 999", 4, "there is no region 999"),

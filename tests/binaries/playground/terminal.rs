@@ -114,7 +114,7 @@ fn a_user_types_commands_at_a_terminal() {
     // A notice does not destroy the line that the user is typing.
     terminal.type_keys("sto");
     terminal.wait_for("sto");
-    let store = store_process(&terminal.playground, "/store1");
+    let store = store_process(&terminal.playground, "/node1");
     kill_process(store, Signal::KILL).unwrap();
     terminal.wait_for("store 1 ended");
     terminal.run("res", "disk_used");

@@ -153,7 +153,7 @@ impl Cluster {
 
     /// Starts a store, by its number from 1 on.
     async fn start_store(&mut self, number: u16) -> Result<(), PlaygroundError> {
-        let data = format!("store{number}");
+        let data = self.data_dir(number);
         let encryption = self.certificates.settings();
         let settings = FAST_HEARTBEATS.into_iter().chain(encryption.iter().map(String::as_str));
         let zone =
@@ -164,6 +164,17 @@ impl Cluster {
         start(&mut server, self.line.stores).await?;
         self.stores.push(Store { id: StoreId::INVALID, server });
         Ok(())
+    }
+
+    /// Returns the name of a store's data directory, which is also that of its log. It is not `store2`, because the
+    /// second store gets the id 4: stores, regions and peers take their ids from one sequence.
+    fn data_dir(&self, number: u16) -> String {
+        let of_version_0_2 = format!("store{number}");
+        if self.dir.join(&of_version_0_2).exists() {
+            of_version_0_2
+        } else {
+            format!("node{number}")
+        }
     }
 
     /// Starts one more store. Returns its id.
