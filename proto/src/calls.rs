@@ -33,7 +33,7 @@ impl Effect {
 /// Passes the table to a macro. A row contains the method, the name in a batch, the effect, the request and the
 /// response. These are the RPCs of `tikvpb.Tikv` that a batch can contain.
 #[macro_export]
-macro_rules! for_each_call {
+macro_rules! for_each_rpc {
     ($macro:ident) => {
         $macro! {
             kv_get as Get, Read:
@@ -92,7 +92,7 @@ macro_rules! for_each_call {
 
 /// Passes the unary RPCs of `tinykvpb.TinyKv` to a macro. A row contains the method, the request and the response.
 #[macro_export]
-macro_rules! for_each_course_call {
+macro_rules! for_each_course_rpc {
     ($macro:ident) => {
         $macro! {
             kv_get: $crate::kvrpcpb::GetRequest => $crate::kvrpcpb::GetResponse;

@@ -15,7 +15,7 @@ pub struct Lists {
 pub static FLAT: Lists = Lists { messages: &[], numbers: &[] };
 
 /// Returns the lists in the requests of an RPC. RPCs of other packages, such as health checks, are flat.
-pub fn of_call(path: &str) -> &'static Lists {
+pub fn of_rpc(path: &str) -> &'static Lists {
     generated::find(path).unwrap_or(&FLAT)
 }
 

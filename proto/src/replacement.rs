@@ -1,4 +1,4 @@
-//! The stages in which one peer of a region replaces another; see `docs/learners.md`.
+//! A *replacement* swaps one voter of a region for another by joint consensus; see `docs/learners.md`.
 //!
 //! ```text
 //!   change                          stage      voters               learner

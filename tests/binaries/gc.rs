@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 /// Waits until the service safe points of finished transactions are gone.
 pub(crate) async fn leases_ended(client: &Client) {
     eventually("the end of all leases", async || {
-        let holds = client.scheduler().holds().await.unwrap();
+        let holds = client.scheduler().service_safe_points().await.unwrap();
         holds.iter().all(|hold| !hold.name.starts_with(LEASE_PREFIX)).then_some(())
     })
     .await;
@@ -55,7 +55,12 @@ async fn the_safe_point_advances_by_itself_but_waits_for_an_open_transaction() {
     let start = open.start();
     put(&client, "k", "new").await;
     let is_held = async || {
-        scheduler.holds().await.unwrap().pop().filter(|hold| hold.timestamp == start.get() - 1)
+        scheduler
+            .service_safe_points()
+            .await
+            .unwrap()
+            .pop()
+            .filter(|hold| hold.timestamp == start.get() - 1)
     };
     let hold = eventually("a lease", is_held).await;
     for (name, value) in [("gc.life-time", "1s"), ("gc.period", "100ms")] {

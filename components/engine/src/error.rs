@@ -33,7 +33,7 @@ pub enum Error {
     },
 
     /// A read or a write failed in the operating system.
-    #[error("input or output failed in {} while {doing}: {source}", path.display())]
+    #[error("I/O error in {} while {doing}: {source}", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -64,7 +64,7 @@ pub enum Error {
 
     /// The call is not possible, and changed nothing: keys in an SST file are not in order, a
     /// file does not exist, or a directory exists already.
-    #[error("not possible: {reason}")]
+    #[error("invalid operation: {reason}")]
     Invalid {
         /// The reason.
         reason: String,

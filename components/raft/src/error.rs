@@ -22,7 +22,7 @@ pub enum Error {
         leader: Option<NodeId>,
     },
     /// A leader transfer is in progress, and the leader accepts no proposals until the transfer is over.
-    #[error("the leader transfers its leadership to node {to}")]
+    #[error("leader transfer in progress to node {to}")]
     Transferring {
         /// The transferee.
         to: NodeId,
@@ -45,7 +45,7 @@ pub enum Error {
     Malformed(&'static str),
     /// A well-formed message that contradicts the state of this node. Examples are an append from a
     /// second leader of a term, and an acknowledgement of entries that do not exist.
-    #[error("impossible message from node {from}: {why}")]
+    #[error("protocol violation by node {from}: {why}")]
     ProtocolViolation {
         /// The sender of the message.
         from: NodeId,

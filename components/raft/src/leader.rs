@@ -442,7 +442,7 @@ impl Leader {
         self.send_timeout_now(core);
     }
 
-    /// Returns whether the follower `id` would refuse to campaign.
+    /// Returns whether the follower `id` would not campaign.
     fn cannot_lead(&self, core: &Core<impl Storage>, id: NodeId) -> bool {
         if core.learners.contains(&id) {
             mark!("transfer to a learner");

@@ -168,7 +168,7 @@ pub enum Error {
 
     /// Two regions have the same keys, so they cannot be recovered.
     #[error(
-        "the regions {first} and {second} have the same keys, because an earlier recovery did not know all \
+        "the regions {first} and {second} overlap, because an earlier recovery did not know all \
          directories; repeat it with all of them, from the copies that you made before"
     )]
     Overlap {
@@ -179,7 +179,7 @@ pub enum Error {
     },
 
     /// The scheduler rejected a request that the store needs for its start.
-    #[error("the scheduler rejected: {0}")]
+    #[error("the scheduler rejected the request: {0}")]
     Scheduler(String),
 
     /// A worker of the store has failed.

@@ -53,7 +53,7 @@ pub struct RegionHeartbeat {
     /// The store's `region-size-split`, or zero until the store has measured the region.
     pub split_size: u64,
     /// The region hibernates, so its next heartbeat may take minutes.
-    pub is_asleep: bool,
+    pub is_hibernated: bool,
 }
 
 /// The RPCs of the scheduler. A worker of its own sends them, so they may block.

@@ -53,9 +53,9 @@ pub enum Task {
     /// Increases the GC safe point at the end of a round, and returns the resulting one.
     UpdateSafePoint(u64, Reply<Done<u64>>),
     /// Sets a service safe point with this TTL in seconds, and returns the GC safe point.
-    HoldSafePoint(Hold, u64, Reply<Done<u64>>),
+    SetServiceSafePoint(Hold, u64, Reply<Done<u64>>),
     /// Removes the service safe points with this name.
-    ReleaseHold(String, Reply<Done<()>>),
+    RemoveServiceSafePoint(String, Reply<Done<()>>),
     /// Reserves at least this number of ids.
     ReserveIds(u64, Reply<Done<()>>),
     /// Loads the metadata, because this scheduler has become the leader.
@@ -261,7 +261,7 @@ impl MetadataWriter {
         Ok(allowed.max(known))
     }
 
-    fn release_hold(&self, name: &str) -> Result<()> {
+    fn remove_service_safe_point(&self, name: &str) -> Result<()> {
         self.check_leader()?;
         let service_safe_points = self.state.core().cluster.service_safe_points.without(name);
         self.save(&[Record::ServiceSafePoints(service_safe_points.clone())])?;
@@ -269,7 +269,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn hold_safe_point(&self, hold: Hold, seconds: u64) -> Result<u64> {
+    fn set_service_safe_point(&self, hold: Hold, seconds: u64) -> Result<u64> {
         let timestamp = hold.timestamp;
         self.check_leader()?;
         let (safe_point, service_safe_points) = {
@@ -357,9 +357,11 @@ impl Runner for MetadataWriter {
             Task::UpdateSafePoint(wanted, reply) => {
                 reply.respond(Done(self.update_safe_point(wanted)));
             }
-            Task::ReleaseHold(name, reply) => reply.respond(Done(self.release_hold(&name))),
-            Task::HoldSafePoint(hold, seconds, reply) => {
-                reply.respond(Done(self.hold_safe_point(hold, seconds)));
+            Task::RemoveServiceSafePoint(name, reply) => {
+                reply.respond(Done(self.remove_service_safe_point(&name)))
+            }
+            Task::SetServiceSafePoint(hold, seconds, reply) => {
+                reply.respond(Done(self.set_service_safe_point(hold, seconds)));
             }
             Task::ReserveIds(wanted, reply) => reply.respond(Done(self.reserve_ids(wanted))),
             Task::BecomeLeader(reply) => reply.respond(Done(self.become_leader())),

@@ -35,7 +35,7 @@ use crate::metadata_writer::{self, MetadataWriter};
 use crate::metrics::SchedulerMetrics;
 use crate::service::etcd::{Backend, Etcd, Forwarder, Local};
 use crate::service::extension::Extension;
-use crate::service::limits::CallLimits;
+use crate::service::limits::RpcLimits;
 use crate::service::pd::PdService;
 use crate::service::scheduler::Service;
 use crate::service::status::SchedulerStatus;
@@ -164,7 +164,7 @@ struct Parts {
     etcd: Etcd,
     settings: LiveSettings,
     security: Security,
-    limits: CallLimits,
+    limits: RpcLimits,
     candidate: Option<Candidate<GrpcEtcd>>,
     ticker: Tasks<NoTask>,
     workers: Vec<Worker>,
@@ -333,7 +333,7 @@ impl Running {
             logger: environment.logger.clone(),
         });
         let etcd = Etcd::new(Arc::clone(&state), backend);
-        let limits = CallLimits::new(&config.limits);
+        let limits = RpcLimits::new(&config.limits);
         let status_addr = status.as_ref().map(|(_, addr)| *addr);
         let pages = status.map(|(listener, _)| {
             let about = environment.about.clone();

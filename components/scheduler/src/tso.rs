@@ -93,7 +93,7 @@ pub enum TsoError {
     #[error("timestamps are not served here, not leader")]
     Closed,
     /// The window is used up, and the next one is not on disk yet.
-    #[error("the window of timestamps cannot be saved fast enough")]
+    #[error("the timestamp window cannot be persisted fast enough")]
     Exhausted,
     /// A burst of large requests has moved timestamps too far ahead of the clock.
     #[error("too many timestamps requested; try again, or request fewer")]

@@ -61,7 +61,7 @@ pub enum NodeError {
     /// The regions cannot start.
     #[error(transparent)]
     Regions(#[from] raftstore::Error),
-    /// The system refused to start a thread or to handle signals.
+    /// A thread or a signal handler could not be started.
     #[error("the process cannot run: {0}")]
     System(#[from] io::Error),
     /// The storage cannot start.

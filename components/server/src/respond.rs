@@ -226,7 +226,7 @@ pub fn stalled() -> Status {
 }
 
 /// The limit on requests is reached. The store has not executed the request.
-pub fn too_many_calls() -> Status {
+pub fn too_many_rpcs() -> Status {
     not_done("too many requests are in progress; try again")
 }
 

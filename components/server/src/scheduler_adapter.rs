@@ -351,7 +351,7 @@ impl SchedulerClient for SchedulerAdapter {
             pending_peers: heartbeat.pending_peers,
             approximate_size: heartbeat.approximate_size,
             split_size: heartbeat.split_size,
-            is_asleep: heartbeat.is_asleep,
+            is_asleep: heartbeat.is_hibernated,
         };
         let queued =
             self.heartbeats.report(request).inspect_err(|_| resend_heartbeats(&self.router));

@@ -131,7 +131,7 @@ impl StatusSource for NodeStatus {
             "address": self.address,
             "ready": self.readiness().is_ok(),
             "waits_for": self.readiness().err().map(|reason| reason.0),
-            "calls": self.limiter.calls(),
+            "calls": self.limiter.requests(),
             "certificate_days": self.certificate.days(),
             "member": store,
         });
@@ -157,7 +157,7 @@ impl StatusSource for NodeStatus {
 
     fn measure(&self) {
         let number = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-        self.calls.set(number(self.limiter.calls()));
+        self.calls.set(number(self.limiter.requests()));
         self.bytes.set(number(self.limiter.bytes()));
         self.certificate.measure();
         self.limits.measure(&self.limiter);

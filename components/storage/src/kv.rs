@@ -24,7 +24,7 @@ use crate::latches::{Keys, LatchGuard, Latches};
 use crate::limits::Limits;
 use crate::read_phase::{OfCommand, OfQuery, ReadExecutor, ReadPhase, ReadPool, Short, Source};
 use crate::storage::{Changes, Reader, Storage};
-use crate::txn::one_phase::{Committer, FullPrewrite, PrewriteOptions, Prewritten, Timestamps};
+use crate::txn::one_phase::{Committer, PrewriteOptions, Prewritten, TikvPrewrite, Timestamps};
 use crate::txn::{
     Command, DeleteRange, LockTable, LocksFound, Mutation, Paged, Prewrite, Query, ResolveLock,
     Rollback, ScanLocks, View,
@@ -152,7 +152,7 @@ impl Kv {
         let context = context.into();
         // A retry must reach a key with its commit record before the list of conflicts is full.
         prewrite.mutations.sort_by_key(Mutation::only_checks);
-        let request = FullPrewrite { prewrite, options };
+        let request = TikvPrewrite { prewrite, options };
         request.check(&self.limits)?;
         let latches = self.latches.acquire(request.prewrite.keys())?.await;
         let reader = self.storage.snapshot(context.region).await?;

@@ -20,7 +20,7 @@ use crate::budget::Budget;
 use crate::error::Result;
 use crate::limits::Limits;
 use crate::storage::{Pending, Reader};
-use crate::txn::one_phase::FullPrewrite;
+use crate::txn::one_phase::TikvPrewrite;
 use crate::txn::pessimistic::LockChange;
 use crate::txn::prewrite::Checked;
 use crate::txn::{
@@ -66,7 +66,7 @@ impl<C: Command> ReadPhase for OfCommand<C> {
     }
 }
 
-impl ReadPhase for FullPrewrite {
+impl ReadPhase for TikvPrewrite {
     type Output = Checked;
 
     fn read(&self, view: &View<'_>) -> impl Future<Output = Result<Checked>> + Send {

@@ -18,7 +18,9 @@ const NAME: &str = "batch get";
 /// Validates, sorts and deduplicates keys.
 fn sorted(keys: impl IntoIterator<Item = impl IntoBytes>) -> Result<Vec<Bytes>> {
     let keys: BTreeSet<Bytes> = keys.into_iter().map(IntoBytes::into_bytes).collect();
-    keys.iter().try_for_each(|key| check_key(key)).map_err(|cause| Error::unsent(NAME, cause))?;
+    keys.iter()
+        .try_for_each(|key| check_key(key))
+        .map_err(|cause| Error::without_attempts(NAME, cause))?;
     Ok(keys.into_iter().collect())
 }
 

@@ -44,8 +44,8 @@ pub trait Environment: Send + Sync + 'static {
         key: &[u8],
     ) -> impl Future<Output = Result<Option<(Region, Option<Peer>)>>> + Send;
 
-    /// See [`SchedulerClient::hold_safe_point`].
-    fn hold_safe_point(
+    /// See [`SchedulerClient::set_service_safe_point`].
+    fn set_service_safe_point(
         &self,
         name: &str,
         at: Timestamp,
@@ -126,13 +126,13 @@ impl Environment for Network {
         Ok(found.map(|found| (found.region, found.leader)))
     }
 
-    async fn hold_safe_point(
+    async fn set_service_safe_point(
         &self,
         name: &str,
         at: Timestamp,
         period: Duration,
     ) -> Result<Timestamp> {
-        self.scheduler.hold_safe_point(name, at, period).await
+        self.scheduler.set_service_safe_point(name, at, period).await
     }
 
     async fn call<R: Rpc>(

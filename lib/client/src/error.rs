@@ -132,15 +132,15 @@ impl Error {
         Error { operation, cause, attempts }
     }
 
-    /// Returns an error without attempts.
-    pub fn unsent(operation: &'static str, cause: Cause) -> Self {
+    /// Returns an error with an empty list of attempts, for failures outside the retry loop.
+    pub fn without_attempts(operation: &'static str, cause: Cause) -> Self {
         Error::new(operation, cause, Attempts::default())
     }
 
     /// Returns an error with which an application aborts its own [transaction](crate::Client::transact). The
     /// transaction writes nothing.
     pub fn abort(why: impl fmt::Display) -> Self {
-        Error::unsent("commit", Cause::Aborted(why.to_string()))
+        Error::without_attempts("commit", Cause::Aborted(why.to_string()))
     }
 
     /// Returns the cause.
@@ -291,7 +291,7 @@ mod tests {
             (Cause::Malformed(text()), (false, false)),
         ];
         for (cause, expected) in cases {
-            let error = Error::unsent("put", cause.clone());
+            let error = Error::without_attempts("put", cause.clone());
             assert_eq!((error.is_retryable(), error.is_undetermined()), expected, "{error}");
             let text = if cause == Cause::Undetermined {
                 "outcome unknown: put".to_owned()

@@ -64,7 +64,7 @@ pub enum Failure {
     #[error("the outcome of the command is unknown")]
     StaleCommand,
     /// Another store uses this address.
-    #[error("another store responded")]
+    #[error("the request reached the wrong store")]
     StoreNotMatch,
     /// The limit on requests is reached.
     #[error("{0}")]

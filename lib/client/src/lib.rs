@@ -183,7 +183,7 @@ impl<E: Environment> Client<E> {
     }
 
     /// Returns a snapshot at a timestamp of the scheduler, which must not be older than the safe point. Unlike a
-    /// transaction, a snapshot registers no [service safe point](SchedulerClient::hold_safe_point).
+    /// transaction, a snapshot registers no [service safe point](SchedulerClient::set_service_safe_point).
     pub fn snapshot(&self, version: Timestamp) -> Snapshot<E> {
         Snapshot::new(Arc::clone(&self.requests), version)
     }

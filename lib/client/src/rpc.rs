@@ -85,7 +85,7 @@ macro_rules! batched {
     };
 }
 
-proto::for_each_call!(batched);
+proto::for_each_rpc!(batched);
 
 rpc!(tikv.split_region, NonIdempotent: SplitRegionRequest => SplitRegionResponse);
 rpc!(ext.count_range_deletes, Read: CountRangeDeletesRequest => CountRangeDeletesResponse);

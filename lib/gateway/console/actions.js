@@ -7,7 +7,7 @@ const OF_RUNNING = [["kill", "Kill"], ["pause", "Pause"], ["slow-down", "Slow do
 /** Actions that undo each other share a button. */
 const UNDONE = { restart: "kill", resume: "pause", "speed-up": "slow-down", connect: "cut-off" };
 
-/** The actions for each state of a store: the path to send, and the label. */
+/** The actions for each state of a store: the request path, and the label. */
 const ACTIONS = {
   up: OF_RUNNING,
   leaving: OF_RUNNING,
@@ -19,7 +19,7 @@ const ACTIONS = {
   stopped: [["restart", "Restart"]],
 };
 
-/** Returns the actions that fit a store. */
+/** Returns the actions that are available for a store. */
 export function actionsOf(store) {
   return ACTIONS[store.state].map(([action, name]) => {
     const key = UNDONE[action] ?? action;
@@ -43,7 +43,7 @@ export function showActions(into, actions, problem) {
   });
 }
 
-/** Asks the playground for the action of a button, and waits until it is done. */
+/** Sends the action of a button to the playground, and waits until it is done. */
 async function act(button, problem) {
   if (button.ariaBusy) return;
   write(problem, "");

@@ -1,4 +1,4 @@
-// The charts of the load: reads and writes, and how long they take.
+// The load charts: request rates and latencies.
 
 import { attribute, card, element, number, shape, time, write } from "./elements.js";
 
@@ -8,7 +8,7 @@ export const SPANS = [[5, "last 5 minutes"], [15, "last 15 minutes"], [60, "last
 /** A line is interrupted where two points are further apart than this, in milliseconds. */
 const GAP = 25_000;
 
-/** The size of a drawing in its own units. The style sheet stretches it. */
+/** The size of the SVG view box. The style sheet scales it. */
 const [WIDTH, HEIGHT] = [1000, 100];
 
 /** The lines of each chart. */
@@ -71,7 +71,7 @@ export function loadCharts() {
   };
 }
 
-/** Returns the length of the time axis as text, and the place of each point on it. */
+/** Returns the length of the time axis as text, and the position of each point on it. */
 function timeAxis(points) {
   const [first, last] = [points[0]?.at ?? 0, points.at(-1)?.at ?? 0];
   const [minutes, name] = SPANS.find(([minutes]) => last - first <= minutes * 60_000) ?? SPANS.at(-1);
@@ -109,7 +109,7 @@ function chart(kind) {
       write(scale, `${number(most)} ${kind.unit}`);
       nothing.hidden = points.length > 0;
     },
-    /** Shows the numbers of a point. `place` is the position of the pointer. */
+    /** Shows the values of a point. `place` is the position of the pointer. */
     show(point, when, place) {
       const values = point?.load ? kind.values(point.load) : [null, null];
       const texts = values.map((value) => (value === null ? "" : number(value)));
@@ -118,12 +118,12 @@ function chart(kind) {
       attribute(moment, "d", place === undefined ? "" : `M${place},0V${HEIGHT}`);
       const said = LINES.map((name, index) => (texts[index] ? kind.say(name, texts[index]) : `no ${name}`));
       const sentence = point?.load ? said.join(", ") : "no store has responded";
-      attribute(plot, "aria-valuetext", point ? `${time(point.at)}: ${sentence}` : "no numbers yet");
+      attribute(plot, "aria-valuetext", point ? `${time(point.at)}: ${sentence}` : "no data yet");
     },
   };
 }
 
-/** Returns the parts of a line between its gaps, each as a list of texts such as "990,12.5". */
+/** Returns the segments of a line between its gaps, each as a list of texts such as "990,12.5". */
 function unbroken(points, places, heights) {
   const parts = [];
   let before;
@@ -139,12 +139,12 @@ function unbroken(points, places, heights) {
   return parts;
 }
 
-/** Draws a part of a line. A single point is a dot. */
+/** Draws a segment of a line. A single point is a dot. */
 function line(part) {
   return `M${part.join("L")}${part.length > 1 ? "" : "h0"}`;
 }
 
-/** Draws the area below a part of a line. */
+/** Draws the area below a segment of a line. */
 function areaBelow(part) {
   const [first, last] = [part[0], part.at(-1)].map((point) => point.split(",")[0]);
   return `M${first},${HEIGHT}L${part.join("L")}L${last},${HEIGHT}Z`;
@@ -165,7 +165,7 @@ function moveBy(event, last, hold) {
   hold(Math.min(Math.max(to, 0), last));
 }
 
-/** Returns the index of the place that is closest. */
+/** Returns the index of the closest position. */
 function nearest(places, wanted) {
   const distances = places.map((place) => Math.abs(place - wanted));
   return distances.indexOf(Math.min(...distances));

@@ -8,7 +8,7 @@ const ROWS = 50;
 /** The number of characters of a value that the list shows. */
 const LETTERS = 300;
 
-/** The URL says which kind of keys the page shows and changes. */
+/** The URL selects raw or transactional keys. */
 const isRaw = () => new URLSearchParams(location.search).has("raw");
 
 /** Sends a request. The error says what happened, and what to do. */
@@ -33,7 +33,7 @@ const keyOf = (pair) => pair.key ?? digits(pair.key_base64);
 const valueOf = (pair) => pair.value ?? digits(pair.value_base64);
 
 export function data(main) {
-  const facts = element("p", { class: "more-words facts", role: "status" }, "Looking for keys.");
+  const facts = element("p", { class: "more-words facts", role: "status" }, "Loading the keys.");
   const problem = element("p", { class: "problem", role: "alert" });
   const attempt = async (action) => {
     write(problem, "");
@@ -128,7 +128,7 @@ function keyList(facts, editor, attempt) {
   return { whole: card("Keys", "press a key to change it", form, found.whole, next), find };
 }
 
-/** Returns what a page of keys shows. */
+/** Returns the summary of a page of keys. */
 function describe({ pairs, next }, prefix, isLater) {
   const kind = isRaw() ? "raw" : "transactional";
   if (pairs.length === 0) return prefix ? `No key starts with ${prefix}.` : `There are no ${kind} keys yet.`;

@@ -1,4 +1,4 @@
-// Builds and updates elements. Text is always text, and never markup.
+// Builds and updates DOM elements. Strings are inserted as text nodes, never parsed as markup.
 
 /** Creates an element. Children are elements or texts; an attribute that is undefined or false is left out. */
 export function element(name, attributes = {}, ...children) {
@@ -51,7 +51,7 @@ export function list(parent, items, key, create, update) {
   }
 }
 
-/** Creates a table. Each column has a name, and may be a number, which is aligned to the right. */
+/** Creates a table. Each column has a name, and may be numeric, and is then right-aligned. */
 export function table(caption, columns) {
   const heads = columns.map(({ name, kind }) => element("th", { scope: "col", class: kind }, name));
   const body = element("tbody");

@@ -11,12 +11,12 @@ export function heat(main) {
   main.append(element("section", { "aria-label": "Summary" }, heading, text), map.whole, hottest.whole);
   main.classList.add("loading");
   const load = async () => {
-    // After a failure, the next point of the charts tries again.
+    // A failed request is retried when the charts get their next point.
     const response = await fetch("/console/heat").catch(() => undefined);
     const found = response?.ok && (await response.json());
     if (!found) return;
     if (found.columns.length === 0) {
-      write(text, "The first numbers come in 10 seconds.");
+      write(text, "The first data arrives in 10 seconds.");
       return;
     }
     main.classList.remove("loading");
@@ -41,7 +41,7 @@ export function heat(main) {
 
 /** Returns in two sentences where the requests go. */
 function describe({ hottest: [first], regions, requests }) {
-  if (!first || requests === 0) return ["Nobody reads or writes now.", "The map shows the requests before."];
+  if (!first || requests === 0) return ["There are no requests now.", "The map shows earlier requests."];
   const all = `The stores get ${number(requests)} requests per second.`;
   const share = (first.reads + first.writes) / requests;
   if (regions === 1) return [`Region ${first.region} gets all requests.`, all];

@@ -1,4 +1,4 @@
-// The heat map: time to the right, keys downwards, and a colour for the requests that a region had.
+// The heat map: time to the right, keys downwards, and a colour for each region's request rate.
 
 import { SPANS } from "./charts.js";
 import { attribute, card, element, list, number, range, shape, time, write } from "./elements.js";
@@ -9,10 +9,10 @@ const COLOURS = 7;
 /** The last colour begins at this level or a higher one, so that a few requests do not look hot. */
 const TOP_MIN = 3;
 
-/** Pixels from one key beside the map to the next one. */
+/** The distance in pixels between two key labels. */
 const GAP = 24;
 
-/** What the colours can stand for: a name, and how to get the number from a block. */
+/** The metrics that the map can show: a name, and a function that reads the value from a block. */
 const KINDS = [
   ["all requests", ([, , reads, writes]) => reads + writes],
   ["reads", ([, , reads]) => reads],
@@ -88,7 +88,7 @@ export function heatMap() {
   };
 }
 
-/** Creates the part with the blocks. All blocks of a colour are one path. */
+/** Creates the SVG with the blocks. All blocks of a colour are one path. */
 function drawing() {
   const measured = shape("path", { class: "measured" });
   const colours = Array.from({ length: COLOURS }, (_, index) => shape("path", { class: `heat-${index}` }));
@@ -161,7 +161,7 @@ function outline({ start, width }, period, at, [row, rows]) {
   return column < 0 || column >= width ? "" : `M${column},${row}h1v${rows}h-1Z`;
 }
 
-/** Returns the block at a place. Between two blocks is one without requests. */
+/** Returns the block at a position. A gap between two blocks counts as a block without requests. */
 function blockAt({ rows, columns }, { at, row }) {
   const blocks = columns.find((column) => column.at === at)?.blocks ?? [];
   const next = blocks.findIndex(([first, size]) => row < first + size);
@@ -171,10 +171,10 @@ function blockAt({ rows, columns }, { at, row }) {
   return [first, (blocks[next]?.[0] ?? rows.length) - first, 0, 0];
 }
 
-/** Returns two texts: which keys, and how many requests they had. */
+/** Returns the two lines of the caption: the key range, and its requests. */
 function describe(map, place) {
   const when = `${time(place.at)} to ${time(place.at + map.period)}`;
-  if (!map.columns.some(({ at }) => at === place.at)) return ["The console has no numbers for this time.", when];
+  if (!map.columns.some(({ at }) => at === place.at)) return ["The console has no data for this time.", when];
   const [first, size, reads, writes] = blockAt(map, place);
   const keys = range({ start: map.rows[first], end: map.rows[first + size] });
   const requests = reads + writes > 0 ? `${number(reads)} reads/s, ${number(writes)} writes/s` : "no requests";
@@ -232,7 +232,7 @@ function sharedBeginning(keys) {
   return shared.length > 3 ? shared : "";
 }
 
-/** Creates a choice of one among several names. */
+/** Creates a selector with one option for each name. */
 function choice(names, choose) {
   const options = names.map((name, index) => {
     const button = element("input", { type: "radio", name: "heat", onchange: () => choose(index) });

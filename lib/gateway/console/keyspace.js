@@ -1,9 +1,9 @@
-// The picture of the key space: rows are stores, and columns are regions in key order. If there are too many regions, a
-// column is a span of neighbours, and leads to the picture of these.
+// The key space diagram: rows are stores, and columns are regions in key order. If there are too many regions, a column
+// is a span of adjacent regions, and links to a zoomed diagram of them.
 
 import { attribute, count, element, list, range, write } from "./elements.js";
 
-/** Pixels between two texts below the picture. */
+/** The distance in pixels between two labels below the diagram. */
 const GAP = 12;
 
 /** From this number of stores on, the rows are compact. */
@@ -28,7 +28,7 @@ export function linkOf({ id, from, to }) {
   return `/?from=${from}${to === null ? "" : `&to=${to}`}`;
 }
 
-/** Returns what identifies a region or a span. A split moves the boundaries of all spans after it, but not their places. */
+/** Returns the list key of a region or a span. A split moves the boundaries of later spans, but not their indexes. */
 export function keyOf({ id, place }) {
   return id ? `region ${id}` : `span ${place}`;
 }
@@ -104,7 +104,7 @@ function drawSpan(column, span, stores) {
   const leaderless = span.leaderless > 0 ? `, ${span.leaderless} without a leader` : "";
   name(column, `${count(span.regions, "region")}, ${range(span)}${leaderless}`);
   const cell = column.querySelector("i") ?? column.appendChild(element("i", { class: "stripes" }));
-  // A store that leads as many regions as the others has half of the colour.
+  // A store with an average number of leaders gets half the colour intensity.
   const most = (2 * span.regions) / stores.length;
   const colour = (store, place) => {
     if (span.replicas[place] === 0) return "transparent";
@@ -134,7 +134,7 @@ function label(columns) {
   });
 }
 
-/** The arrow keys move among the regions, and Tab leaves the picture. */
+/** The arrow keys move among the regions, and Tab leaves the diagram. */
 function move(event) {
   const [from, all] = [event.target.closest("a"), [...event.currentTarget.children]];
   const index = all.indexOf(from);

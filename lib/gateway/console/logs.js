@@ -2,15 +2,15 @@
 
 import { attribute, card, element, list, write } from "./elements.js";
 
-/** The number of log entries in the picture. The style sheet has as many columns. */
+/** The number of log entries in the diagram. The style sheet has as many columns. */
 const ENTRIES = 16;
 
-/** The number of entries beside which there is room for a note. */
+/** The number of entries that leaves room for a note beside them. */
 const ENTRIES_WITH_NOTE = 10;
 
 const LEGEND = [["applied", "applied"], ["committed", "committed"], ["appended", "not on a majority yet"]];
 
-/** The picture of the latest log entries. `noun` is the name of a row. */
+/** Creates the diagram of the latest log entries. `noun` is the label of a row. */
 export function logPicture(noun = "store") {
   const rows = element("ol", { class: "logs" });
   const legend = element("ul", { class: "legend", "aria-label": "Legend" });
@@ -43,7 +43,7 @@ function drawLog(row, peer, start, end, noun) {
   const numbers = [];
   for (let entry = start; entry <= Math.min(peer.last ?? 0, end); entry += 1) numbers.push(entry);
   list(entries, numbers, (entry) => entry, () => element("li"), (cell, entry) => {
-    // Only a simulation knows the terms. They begin with that of the last entry.
+    // Terms are only known in a simulation. They are listed from the last entry backwards.
     const term = peer.terms?.[peer.last - entry];
     write(cell, term === undefined ? String(entry) : `${entry}\nt${term}`);
     attribute(cell, "class", `entry ${kindOf(entry, peer)}`);

@@ -8,8 +8,8 @@ import { heat } from "./heat.js";
 import { data } from "./data.js";
 
 /**
- * A page is a function that fills `main`. It returns its title, how to update it, and if it has them which part of the
- * state it shows and what its keys do.
+ * A page is a function that fills `main`. It returns its title and its update function, and optionally the query for
+ * the state that it shows and its keyboard handler.
  */
 const pages = [
   [/^\/$/, overview],
@@ -49,7 +49,7 @@ function showStatus(isLive) {
   write(status, isLive ? "Live" : `Disconnected. This is the state of ${time(seen)}. Connecting again.`);
 }
 
-/** Offers the sign-out during a session, and asks for the token again after it. */
+/** Shows the sign-out button during a session, and asks for the token again when the session has ended. */
 async function checkSession() {
   if (location.protocol !== "https:") return;
   const response = await fetch("/session", { cache: "no-store" }).catch(() => undefined);

@@ -5,10 +5,10 @@ import { attribute, card, element, exactTime, list, shape, write } from "./eleme
 /** The number of columns. Each message has one. */
 const COLUMNS = 48;
 
-/** From this time on, in microseconds, the time between two messages is a pause. It has as many columns. */
+/** The gap between two messages, in microseconds, from which a pause is drawn, and its width in columns. */
 const [PAUSE, PAUSE_COLUMNS] = [20_000, 2];
 
-/** The size of the drawing in its own units. The style sheet stretches it. */
+/** The size of the SVG view box. The style sheet scales it. */
 const [WIDTH, HEIGHT] = [1000, 100];
 
 const KINDS = ["entries", "heartbeat", "vote", "accepted", "rejected"];
@@ -16,7 +16,7 @@ const KINDS = ["entries", "heartbeat", "vote", "accepted", "rejected"];
 /** The number of messages that are also listed as text. */
 const ROWS = 20;
 
-/** `noun` is the name of a row, and `clock` returns the text of a time in microseconds. */
+/** `noun` is the label of a row, and `clock` formats a time in microseconds. */
 export function messagePicture(noun = "store", clock = (at) => exactTime(Math.floor(at / 1000))) {
   const names = element("ol");
   const drawing = shape("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none" });
@@ -24,7 +24,7 @@ export function messagePicture(noun = "store", clock = (at) => exactTime(Math.fl
   const stores = path("store");
   const lines = new Map(KINDS.map((kind) => [kind, [path(`is-${kind}`), path(`end is-${kind}`)]]));
   const rows = element("ol", { class: "words" });
-  const words = element("details", {}, element("summary", {}, `The last ${ROWS} messages in words`), rows);
+  const words = element("details", {}, element("summary", {}, `The last ${ROWS} messages as text`), rows);
   const picture = element("div", { class: "messages", "aria-hidden": true }, names, drawing);
   const whole = card("Messages", "in their order; a gap is a pause", picture, words);
   const legend = element("ul", { class: "legend", "aria-label": "Legend" });

@@ -45,7 +45,7 @@ export function timeline(show, freeze) {
   const draw = () => {
     const moment = shown();
     const place = all.findLastIndex(({ at }) => at <= moment.at);
-    const texts = moment.changes.length > 0 ? moment.changes : ["The console began to look at this region."];
+    const texts = moment.changes.length > 0 ? moment.changes : ["The console started to watch this region."];
     const exact = exactTime(moment.at);
     write(toggle, held ? "Live" : "Pause");
     attribute(slider, "max", all.length - 1);
@@ -67,7 +67,7 @@ export function timeline(show, freeze) {
     },
     key(event) {
       const step = KEYS[event.key];
-      // The slider has the same keys.
+      // The slider handles the same keyboard shortcuts itself.
       if (!step || !shown() || (event.target === slider && step !== "pause")) return;
       event.preventDefault();
       steps[step]();

@@ -1,4 +1,4 @@
-// The first page: the health of the cluster, and the picture of its regions.
+// The first page: the health of the cluster, and the diagram of its regions.
 
 import { actionsOf, showActions } from "./actions.js";
 import { attribute, bytes, card, count, element, list, number, pager, table, time, write } from "./elements.js";
@@ -36,7 +36,7 @@ export function overview(main) {
     view: location.search,
     update(state) {
       main.classList.toggle("loading", !state.isKnown);
-      const assessment = state.get("assessment") ?? { title: "Looking at the cluster.", text: "", advice: "" };
+      const assessment = state.get("assessment") ?? { title: "Loading the cluster.", text: "", advice: "" };
       attribute(title, "class", assessment.level);
       write(title, assessment.title);
       write(text, assessment.text);
@@ -73,7 +73,7 @@ const STATES = {
   leaving: "being removed",
 };
 
-/** The actions of the clients that write and read keys. */
+/** The actions that start and stop the playground's workload. */
 const START = { key: "load", name: "Run a load", path: "load/start" };
 const STOP = { key: "load", name: "Stop the load", path: "load/stop" };
 
@@ -189,7 +189,7 @@ function describeSpan({ regions, leaderless, replicas }, stores) {
   return [leaderless > 0 ? `${count(leaderless, "region")} without` : `${regions} of ${regions}`, `${used} of ${stores.length}`];
 }
 
-/** Creates a field that leads to the region of a key. */
+/** Creates a search field that opens the region of a key. */
 function finder() {
   const input = element("input", { type: "search", placeholder: "Key", "aria-label": "Find the region of a key" });
   const raw = element("input", { type: "checkbox" });

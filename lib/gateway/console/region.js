@@ -50,7 +50,7 @@ export function region(main, number) {
     moments.whole,
     messages.whole,
     logs.whole,
-    card("Peers", "what each store says", peers.whole, problem),
+    card("Peers", "as each store reports them", peers.whole, problem),
   );
   return {
     title: `Region ${id}`,
@@ -65,7 +65,7 @@ export function region(main, number) {
       write(keys, found ? range(found) : "");
       split.hidden = !found;
       if (found) moments.update(seen);
-      else write(leader, state.isKnown ? UNKNOWN : "Looking at the region.");
+      else write(leader, state.isKnown ? UNKNOWN : "Loading the region.");
       const free = found && emptiest(state.all("store"), found);
       for (const row of peers.body.children) drawActions(row.lastElementChild, state, found, free, problem);
       drawNeighbours(neighbours, state.get("neighbours") ?? []);
@@ -95,7 +95,7 @@ function emptiest(stores, region) {
   return free.sort((a, b) => a.replicas - b.replicas)[0]?.id;
 }
 
-/** Shows what a playground can do to a store, and buttons that make it the leader or move its replica to a free store. */
+/** Shows a playground's actions for a store, and buttons that make it the leader or move its replica to a free store. */
 function drawActions(cell, state, region, free, problem) {
   const id = Number(cell.parentElement.dataset.key);
   const store = state.get(`store/${id}`);

@@ -46,7 +46,7 @@ pub enum GatewayError {
     /// The cluster rejects the client.
     #[error(transparent)]
     Client(#[from] tinykv_client::Error),
-    /// The system refused to start a thread or to handle signals.
+    /// A thread or a signal handler could not be started.
     #[error("the process cannot run: {0}")]
     System(#[from] io::Error),
     /// An internal error stopped the gateway.

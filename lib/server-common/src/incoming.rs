@@ -32,7 +32,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Accepts connections while `limiter` has room for them. Each one gets a share of the other limits.
+    /// Accepts connections while `limiter` has room for them. Each one gets a quota of the other limits.
     pub fn new(listener: TcpListener, acceptor: Acceptor, limiter: &Arc<Limiter>) -> Self {
         let listener = Listener::new(listener, acceptor, Arc::clone(limiter));
         Incoming { listener, timeout: PREFACE_TIMEOUT }
@@ -68,7 +68,7 @@ impl Connected for Connection {
     type ConnectInfo = Origin;
 
     fn connect_info(&self) -> Origin {
-        Origin { peer: self.stream.peer().clone(), share: Arc::clone(&self.watchdog.share) }
+        Origin { peer: self.stream.peer().clone(), quota: Arc::clone(&self.watchdog.quota) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Admission control: limits concurrent connections, requests, streams and memory.
 //!
-//! Everything is acquired before it is used, and has a limit for the process and a share for each connection:
+//! Everything is acquired before it is used, and has a limit for the process and a quota for each connection:
 //!
 //! | limit | acquired | released |
 //! |---|---|---|
@@ -11,8 +11,8 @@
 //! | streams | when a stream begins | when the stream ends |
 //!
 //! So clients that open RPCs and send nothing take no slots from other clients. If a client disconnects, everything
-//! is released. If a client does not read, its connection ends: see [`Share`]. The server chooses a permit by the path
-//! of the RPC, and the error for an RPC that gets none: see [`Admission`].
+//! is released. If a client does not read, its connection is closed: see [`ConnectionQuota`]. The server chooses a
+//! permit by the path of the RPC, and the error for an RPC that gets none: see [`Admission`].
 //!
 //! A `BatchCommands` stream takes no slot. Each request in it takes one, as a unary RPC does. The stream has to read a
 //! message even at the limit, to respond to each request in it with an error. So messages that are read but not yet
@@ -42,18 +42,18 @@ use tokio::sync::{SemaphorePermit, watch};
 
 use connection::ConnectionPool;
 pub(crate) use connection::{ConnectionPermit, Watchdog};
-pub use connection::{Origin, Share, peer_layer};
+pub use connection::{ConnectionQuota, Origin, peer_layer};
 pub use message::PART_BYTES;
 pub use metrics::LimitMetrics;
 use pool::Pool;
-pub use service::{Admission, Bounded, CallPolicy};
+pub use service::{Admission, Bounded, RpcPolicy};
 
 /// Maximum number of connections, even if the system allows more descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
 
 /// One `BatchCommands` stream is allowed per this many `limits.calls`. Unread data waits in the stream's flow control
 /// window, so this also limits memory.
-const CALLS_PER_STREAM: usize = 32;
+const REQUESTS_PER_STREAM: usize = 32;
 
 /// Minimum number of `BatchCommands` streams, regardless of `limits.calls`.
 const STREAMS_MIN: usize = 256;
@@ -67,12 +67,12 @@ const STORE_BYTES_MAX: usize = 64 << 20;
 /// Lower bound of the limit on open RPCs.
 const OPENED_MIN: usize = 1024;
 
-/// Each connection is guaranteed `1 / GUARANTEED_CALLS` of the slots and `1 / GUARANTEED_BYTES` of the memory. With
-/// the default settings of a store these are 2 slots and 16 KiB.
-const GUARANTEED_CALLS: usize = 4096;
+/// Each connection is guaranteed `1 / GUARANTEED_SLOTS` of the slots and `1 / GUARANTEED_BYTES` of the memory.
+/// With the default settings of a store these are 2 slots and 16 KiB.
+const GUARANTEED_SLOTS: usize = 4096;
 const GUARANTEED_BYTES: usize = 16 << 10;
 
-/// Limits below these have no per-connection shares: the first connection may take everything.
+/// Limits below these have no per-connection quotas: the first connection may take everything.
 const DIVIDED_MIN: usize = 64;
 const DIVIDED_BYTES_MIN: usize = 1 << 20;
 
@@ -83,7 +83,7 @@ const RESERVE: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Resource {
     Opened,
-    Calls,
+    Requests,
     Streams,
     Memory,
     StoreStreams,
@@ -102,7 +102,7 @@ pub struct Limiter {
     closed: watch::Sender<bool>,
 }
 
-/// Returns a pool that guarantees `1 / part` of it to each connection, if `part` is given.
+/// Returns a pool of `max` units. If `part` is given, each connection is guaranteed `1 / part` of them.
 fn number(max: usize, part: Option<usize>) -> Pool {
     let guaranteed = part.map_or(0, |part| (max / part).max(1));
     Pool::new(max, (max >= DIVIDED_MIN).then_some(guaranteed))
@@ -116,7 +116,7 @@ fn memory(max: usize) -> Pool {
 pub(crate) fn connections_max() -> usize {
     let limit = getrlimit(Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    // If the system refuses, the old limit remains.
+    // If this fails, the old limit remains.
     let _ = setrlimit(Nofile, raised);
     let files = getrlimit(Nofile).current;
     let half = files
@@ -125,17 +125,21 @@ pub(crate) fn connections_max() -> usize {
 }
 
 impl Limiter {
-    /// Returns a limiter for `calls_max` concurrent requests, which use at most `bytes_max` bytes together.
-    pub fn new(calls_max: usize, bytes_max: usize) -> Arc<Limiter> {
-        Self::with_streams(calls_max, bytes_max, STREAMS_MIN.max(calls_max / CALLS_PER_STREAM))
+    /// Returns a limiter for `requests_max` concurrent requests, which use at most `bytes_max` bytes together.
+    pub fn new(requests_max: usize, bytes_max: usize) -> Arc<Limiter> {
+        Self::with_streams(
+            requests_max,
+            bytes_max,
+            STREAMS_MIN.max(requests_max / REQUESTS_PER_STREAM),
+        )
     }
 
     /// Returns a limiter that also has a limit for streams.
-    pub fn with_streams(calls_max: usize, bytes_max: usize, streams_max: usize) -> Arc<Limiter> {
-        let opened_max = calls_max.saturating_mul(2).max(OPENED_MIN);
+    pub fn with_streams(requests_max: usize, bytes_max: usize, streams_max: usize) -> Arc<Limiter> {
+        let opened_max = requests_max.saturating_mul(2).max(OPENED_MIN);
         let pools = [
-            number(opened_max, Some(GUARANTEED_CALLS)),
-            number(calls_max, Some(GUARANTEED_CALLS)),
+            number(opened_max, Some(GUARANTEED_SLOTS)),
+            number(requests_max, Some(GUARANTEED_SLOTS)),
             number(streams_max, None),
             memory(bytes_max),
             number(STORE_STREAMS_MAX, Some(STORE_STREAMS_MAX)),
@@ -179,8 +183,8 @@ impl Limiter {
     }
 
     /// Returns the number of requests in progress.
-    pub fn calls(&self) -> usize {
-        self.pool(Resource::Calls).taken()
+    pub fn requests(&self) -> usize {
+        self.pool(Resource::Requests).taken()
     }
 
     /// Returns the number of open streams.
@@ -207,36 +211,50 @@ impl Limiter {
         }
     }
 
-    /// Returns a permit for an RPC whose body has not arrived. It has no slot until
-    /// [`acquire_slot`](Permit::acquire_slot). `share` is that of the connection.
-    pub fn expect_call(self: &Arc<Self>, share: Option<&Arc<Share>>) -> Option<Permit> {
-        self.acquire(Resource::Opened, share)
+    /// Admits an RPC whose body has not arrived. Its permit has no slot until
+    /// [`acquire_slot`](Permit::acquire_slot). `quota` is the quota of its connection.
+    pub fn admit_rpc(self: &Arc<Self>, quota: Option<&Arc<ConnectionQuota>>) -> Option<Permit> {
+        self.acquire(Resource::Opened, quota)
     }
 
     /// Returns a permit for a stream of requests. It counts the bytes of messages that are not decoded yet.
-    pub fn acquire_stream(self: &Arc<Self>, share: Option<&Arc<Share>>) -> Option<Permit> {
-        self.acquire(Resource::Streams, share)
+    pub fn acquire_stream(
+        self: &Arc<Self>,
+        quota: Option<&Arc<ConnectionQuota>>,
+    ) -> Option<Permit> {
+        self.acquire(Resource::Streams, quota)
     }
 
     /// Returns a permit for a stream from another store.
-    pub fn acquire_store_stream(self: &Arc<Self>, share: Option<&Arc<Share>>) -> Option<Permit> {
-        self.acquire(Resource::StoreStreams, share)
+    pub fn acquire_store_stream(
+        self: &Arc<Self>,
+        quota: Option<&Arc<ConnectionQuota>>,
+    ) -> Option<Permit> {
+        self.acquire(Resource::StoreStreams, quota)
     }
 
     /// Acquires one unit of a resource.
-    fn acquire(self: &Arc<Self>, resource: Resource, share: Option<&Arc<Share>>) -> Option<Permit> {
-        let fits = self.pool(resource).take(1, share.map(|share| share.of(resource)), 0);
-        fits.then(|| self.permit(Some(resource), share.cloned()))
+    fn acquire(
+        self: &Arc<Self>,
+        resource: Resource,
+        quota: Option<&Arc<ConnectionQuota>>,
+    ) -> Option<Permit> {
+        let fits = self.pool(resource).take(1, quota.map(|quota| quota.of(resource)), 0);
+        fits.then(|| self.permit(Some(resource), quota.cloned()))
     }
 
-    fn permit(self: &Arc<Self>, resource: Option<Resource>, share: Option<Arc<Share>>) -> Permit {
-        if let Some(share) = &share {
-            share.set_used();
+    fn permit(
+        self: &Arc<Self>,
+        resource: Option<Resource>,
+        quota: Option<Arc<ConnectionQuota>>,
+    ) -> Permit {
+        if let Some(quota) = &quota {
+            quota.set_used();
         }
         let is_of_stores = resource == Some(Resource::StoreStreams);
         Permit {
             limiter: Arc::clone(self),
-            share,
+            quota,
             resource,
             has_slot: AtomicBool::new(false),
             memory: if is_of_stores { Resource::StoreMemory } else { Resource::Memory },
@@ -250,8 +268,8 @@ impl Limiter {
 #[derive(Debug)]
 pub struct Permit {
     limiter: Arc<Limiter>,
-    /// The usage of the RPC's connection.
-    share: Option<Arc<Share>>,
+    /// The quota of the RPC's connection.
+    quota: Option<Arc<ConnectionQuota>>,
     /// The resource of which the permit holds one unit. `None` if it only holds memory.
     resource: Option<Resource>,
     /// Whether an open RPC also has a slot. It gets one when its request is complete.
@@ -265,14 +283,14 @@ pub struct Permit {
 
 impl Permit {
     /// Returns a permit with a slot, for a request that has arrived on the same connection.
-    pub fn acquire_call(&self) -> Option<Permit> {
-        self.limiter.acquire(Resource::Calls, self.share.as_ref())
+    pub fn acquire_request(&self) -> Option<Permit> {
+        self.limiter.acquire(Resource::Requests, self.quota.as_ref())
     }
 
     /// Returns a permit that has only memory. It can outlive this one.
     #[must_use]
     pub fn for_memory(&self) -> Permit {
-        let mut permit = self.limiter.permit(None, self.share.clone());
+        let mut permit = self.limiter.permit(None, self.quota.clone());
         permit.memory = self.memory;
         permit
     }
@@ -291,7 +309,7 @@ impl Permit {
         }
         // Only the task that reads the request calls this, so there is no race.
         if !self.has_slot.load(Ordering::Relaxed) {
-            let has_slot = self.pool(Resource::Calls).take(1, self.own(Resource::Calls), 0);
+            let has_slot = self.pool(Resource::Requests).take(1, self.own(Resource::Requests), 0);
             self.has_slot.store(has_slot, Ordering::Relaxed);
         }
         self.has_slot.load(Ordering::Relaxed)
@@ -325,12 +343,13 @@ impl Permit {
     /// Waits until the connection may execute another scan. The scan is over when the result is dropped.
     pub async fn begin_scan(&self) -> Option<SemaphorePermit<'_>> {
         // An error means that the semaphore is closed, which never happens.
-        self.share.as_ref()?.scans.acquire().await.ok()
+        self.quota.as_ref()?.scans.acquire().await.ok()
     }
 
-    /// Waits until the connection may execute another query plan. The plan is over when the result is dropped.
+    /// Waits until the connection may execute another coprocessor request. The request is over when the result is
+    /// dropped.
     pub async fn begin_plan(&self) -> Option<SemaphorePermit<'_>> {
-        self.share.as_ref()?.plans.acquire().await.ok()
+        self.quota.as_ref()?.plans.acquire().await.ok()
     }
 
     /// Returns the number of bytes that the permit holds.
@@ -381,14 +400,14 @@ impl Permit {
 
     /// Returns the connection's usage of a resource.
     fn own(&self, resource: Resource) -> Option<&AtomicUsize> {
-        self.share.as_ref().map(|share| share.of(resource))
+        self.quota.as_ref().map(|quota| quota.of(resource))
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         self.release_bytes();
-        let slot = self.has_slot.load(Ordering::Relaxed).then_some(Resource::Calls);
+        let slot = self.has_slot.load(Ordering::Relaxed).then_some(Resource::Requests);
         for resource in self.resource.into_iter().chain(slot) {
             self.pool(resource).release(1, self.own(resource));
         }
@@ -402,63 +421,63 @@ mod tests {
     #[test]
     fn incomplete_request_takes_no_slot() {
         let limiter = Limiter::new(1, 10);
-        let idle: Vec<Permit> = (0..100).filter_map(|_| limiter.expect_call(None)).collect();
-        assert_eq!((idle.len(), limiter.calls()), (100, 0));
+        let idle: Vec<Permit> = (0..100).filter_map(|_| limiter.admit_rpc(None)).collect();
+        assert_eq!((idle.len(), limiter.requests()), (100, 0));
         assert!(idle[7].acquire_slot() && idle[7].acquire_slot(), "acquiring is idempotent");
-        assert!(!idle[8].acquire_slot() && limiter.calls() == 1);
+        assert!(!idle[8].acquire_slot() && limiter.requests() == 1);
         drop(idle);
-        assert_eq!((limiter.calls(), limiter.pool(Resource::Opened).taken()), (0, 0));
+        assert_eq!((limiter.requests(), limiter.pool(Resource::Opened).taken()), (0, 0));
     }
 
     #[test]
     fn permits_respect_the_limits_and_release_them() {
         let limiter = Limiter::new(2, 10);
         let stream = limiter.acquire_stream(None).expect("below the limit");
-        let first = stream.acquire_call().expect("below the limit");
-        let second = stream.acquire_call().expect("below the limit");
-        assert!(stream.acquire_call().is_none());
+        let first = stream.acquire_request().expect("below the limit");
+        let second = stream.acquire_request().expect("below the limit");
+        assert!(stream.acquire_request().is_none());
         assert!(first.acquire_bytes(4) && second.acquire_bytes(5));
         assert!(!first.acquire_bytes(2) && !first.acquire_bytes(usize::MAX));
         first.force_bytes(2);
-        assert_eq!((limiter.calls(), limiter.bytes()), (2, 11));
+        assert_eq!((limiter.requests(), limiter.bytes()), (2, 11));
         assert!(stream.acquire_bytes(1) && !stream.acquire_bytes(1), "the reserve of streams");
         drop(second);
         assert!(first.acquire_bytes(3));
-        assert!(stream.acquire_call().is_some());
+        assert!(stream.acquire_request().is_some());
         drop((first, stream));
-        assert_eq!((limiter.calls(), limiter.bytes(), limiter.streams()), (0, 0, 0));
+        assert_eq!((limiter.requests(), limiter.bytes(), limiter.streams()), (0, 0, 0));
     }
 
     #[test]
     fn one_connection_cannot_take_everything() {
         let limiter = Limiter::new(8192, 256 << 20);
-        let greedy = Arc::<Share>::default();
-        let other = Arc::<Share>::default();
-        let calls = |share: &Arc<Share>| -> Vec<Permit> {
-            let permits = std::iter::from_fn(|| limiter.expect_call(Some(share)));
+        let greedy = Arc::<ConnectionQuota>::default();
+        let other = Arc::<ConnectionQuota>::default();
+        let acquire_all = |quota: &Arc<ConnectionQuota>| -> Vec<Permit> {
+            let permits = std::iter::from_fn(|| limiter.admit_rpc(Some(quota)));
             permits.take_while(Permit::acquire_slot).collect()
         };
-        let taken = calls(&greedy);
+        let taken = acquire_all(&greedy);
         assert!((5000..6000).contains(&taken.len()), "{}", taken.len());
         while taken[0].acquire_bytes(1 << 20) {}
-        let others = calls(&other);
+        let others = acquire_all(&other);
         assert!(others.len() > 1000 && others[0].acquire_bytes(32 << 20), "{}", others.len());
         drop((taken, others));
-        let of = |share: &Share, resource| share.of(resource).load(Ordering::Relaxed);
-        for resource in [Resource::Opened, Resource::Calls, Resource::Memory] {
+        let of = |quota: &ConnectionQuota, resource| quota.of(resource).load(Ordering::Relaxed);
+        for resource in [Resource::Opened, Resource::Requests, Resource::Memory] {
             assert_eq!((of(&greedy, resource), of(&other, resource)), (0, 0));
         }
-        assert_eq!((limiter.calls(), limiter.bytes()), (0, 0));
+        assert_eq!((limiter.requests(), limiter.bytes()), (0, 0));
     }
 
     #[tokio::test]
     async fn the_scans_of_one_connection_wait_for_each_other() {
         let limiter = Limiter::new(1000, 1);
-        let greedy = Arc::<Share>::default();
-        let other = Arc::<Share>::default();
-        let call = |share| limiter.expect_call(Some(share)).expect("below the limit");
-        let scans = call(&greedy);
-        let alone = call(&other);
+        let greedy = Arc::<ConnectionQuota>::default();
+        let other = Arc::<ConnectionQuota>::default();
+        let admit = |quota| limiter.admit_rpc(Some(quota)).expect("below the limit");
+        let scans = admit(&greedy);
+        let alone = admit(&other);
         let mut running = Vec::new();
         while greedy.scans.available_permits() > 0 {
             running.push(scans.begin_scan().await.expect("there is a connection"));

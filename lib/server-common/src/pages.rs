@@ -251,7 +251,7 @@ pub enum OpenError {
     /// The server cannot listen on the address.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The system refused to start a thread.
+    /// A thread could not be started.
     #[error(transparent)]
     System(#[from] std::io::Error),
 }

@@ -30,8 +30,8 @@ pub enum UnitError {
     /// The size is too large.
     #[error("{0:?} is too large; the largest size is 8191PiB")]
     TooLarge(String),
-    /// The text is not a period.
-    #[error("{0:?} is not a period; write numbers with units, such as 100ms, 2s or 1h 30m")]
+    /// The text is not a duration.
+    #[error("{0:?} is not a duration; write numbers with units, such as 100ms, 2s or 1h 30m")]
     NotAPeriod(String),
 }
 

@@ -8,9 +8,9 @@ use proto::kvrpcpb::RawGetResponse;
 use proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
 use security::{Guard, Security};
-use server::respond::{stalled, too_many_bytes, too_many_calls};
+use server::respond::{stalled, too_many_bytes, too_many_rpcs};
 use server_common::incoming::Incoming;
-use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, peer_layer};
+use server_common::limiter::{Admission, Bounded, Limiter, RpcPolicy, peer_layer};
 use slog::{Discard, Logger, o};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, Streaming};
@@ -46,11 +46,11 @@ pub(super) fn serve() {
 }
 
 fn limited<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
-    const POLICY: CallPolicy =
-        CallPolicy { too_much: too_many_bytes, stalled, no_slot: Some(too_many_calls) };
-    Bounded::new(service, move |_, share| {
-        let permit = limiter.expect_call(share).expect("the benchmark stays below the limits");
-        Admission::Call(permit, POLICY)
+    const POLICY: RpcPolicy =
+        RpcPolicy { too_much: too_many_bytes, stalled, no_slot: Some(too_many_rpcs) };
+    Bounded::new(service, move |_, quota| {
+        let permit = limiter.admit_rpc(quota).expect("the benchmark stays below the limits");
+        Admission::Unary(permit, POLICY)
     })
 }
 
@@ -98,4 +98,4 @@ macro_rules! echo {
     };
 }
 
-proto::for_each_course_call!(echo);
+proto::for_each_course_rpc!(echo);

@@ -341,7 +341,7 @@ async fn export_is_a_snapshot_or_fails() {
         txn.commit().await.unwrap().settled().await;
         let held = collect_garbage(&client).await.get();
         if is_collected {
-            client.scheduler().release_hold(&format!("export-{held}")).await.unwrap();
+            client.scheduler().remove_service_safe_point(&format!("export-{held}")).await.unwrap();
             collect_garbage(&client).await;
         }
         drop(resume);
@@ -384,7 +384,7 @@ async fn interrupted_backup_resumes_at_its_timestamp() {
     assert_eq!(messages[0], "continuing after 1 files, 0 MiB");
     assert_eq!((manifest.pairs(), manifest.files.len()), (3000, 2));
     leases_ended(&client).await;
-    assert_eq!(client.scheduler().holds().await.unwrap(), []);
+    assert_eq!(client.scheduler().service_safe_points().await.unwrap(), []);
     let again = resume(&client, &location, None, &mut |_| ()).await.unwrap_err().to_string();
     assert!(again.contains("contains a complete backup"), "{again}");
     let (_new, client) = start().await;

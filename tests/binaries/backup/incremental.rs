@@ -110,7 +110,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     // Without the service safe point, GC removes the records of the deletes.
     let last = &saved[3].1;
     let scheduler = client.scheduler();
-    scheduler.release_hold(&format!("chain-{}", last.timestamp)).await.unwrap();
+    scheduler.remove_service_safe_point(&format!("chain-{}", last.timestamp)).await.unwrap();
     collect_garbage(&client).await;
     let rejected =
         save(&client, &Location::local(path(4)), Content::Since(&path(3)), None, &mut |_| ()).await;
@@ -172,7 +172,7 @@ async fn a_series_begins_again_with_a_full_backup() {
     // The service safe point expires, and another client runs GC.
     let held = collect_garbage(&client).await;
     assert!(held > first);
-    client.scheduler().release_hold(&format!("chain-{}", held.get())).await.unwrap();
+    client.scheduler().remove_service_safe_point(&format!("chain-{}", held.get())).await.unwrap();
     collect_garbage(&client).await;
     messages.clear();
     assert!(!save(&mut messages).await.0);
@@ -228,7 +228,9 @@ async fn service_safe_point_of_an_interrupted_series_expires_soon() {
     let mut ignored = |_| ();
     let slow =
         save_and_keep(&client, &location, NonZeroUsize::MIN, true, Some(64 << 10), &mut ignored);
-    let listed = eventually("a hold", async || client.scheduler().holds().await.unwrap().pop());
+    let listed = eventually("a hold", async || {
+        client.scheduler().service_safe_points().await.unwrap().pop()
+    });
     let hold = tokio::select! {
         saved = slow => panic!("it was too fast to be interrupted: {saved:?}"),
         hold = listed => hold,

@@ -56,15 +56,15 @@ async fn roles_restrict_peers_service_safe_points_and_hashes() {
 
     let at = ada.timestamp().await.unwrap();
     let period = Duration::from_mins(10);
-    ada.hold_safe_point("night", at, period).await.unwrap();
-    bob.hold_safe_point("night", at, Duration::ZERO).await.unwrap();
-    let rejected = bob.release_hold("night").await.unwrap_err();
+    ada.set_service_safe_point("night", at, period).await.unwrap();
+    bob.set_service_safe_point("night", at, Duration::ZERO).await.unwrap();
+    let rejected = bob.remove_service_safe_point("night").await.unwrap_err();
     assert!(rejected.to_string().contains("does not permit administration"), "{rejected}");
-    assert_eq!(viewer.holds().await.unwrap().len(), 1);
-    bob.hold_safe_point("night", at, period).await.unwrap();
-    assert_eq!(viewer.holds().await.unwrap().len(), 2);
+    assert_eq!(viewer.service_safe_points().await.unwrap().len(), 1);
+    bob.set_service_safe_point("night", at, period).await.unwrap();
+    assert_eq!(viewer.service_safe_points().await.unwrap().len(), 2);
     ctl("hold release night");
-    assert_eq!(viewer.holds().await.unwrap().len(), 0);
+    assert_eq!(viewer.service_safe_points().await.unwrap().len(), 0);
 
     ctl("token create reports");
     assert_eq!(ada.tokens().await.unwrap()[0].hash.len(), 32);

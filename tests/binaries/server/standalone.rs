@@ -235,8 +235,8 @@ async fn an_invalid_request_gets_an_error_and_changes_nothing() {
     let mut unknown = prewrite(Op::Put, &["key"], 1);
     unknown.mutations[0].op = 77;
     for (request, message) in [
-        (unknown, "no operation 77"),
-        (prewrite(Op::Rollback, &["key"], 1), "cannot roll back"),
+        (unknown, "unknown mutation operation 77"),
+        (prewrite(Op::Rollback, &["key"], 1), "rollback mutation"),
         (prewrite(Op::Put, &["key", "key"], 1), "appears twice"),
         (prewrite(Op::Put, &[""], 1), "the key is empty"),
     ] {

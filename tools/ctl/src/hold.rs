@@ -25,7 +25,7 @@ pub enum HoldCommand {
 /// Runs a command for service safe points.
 pub(crate) async fn run(session: &Session, command: &HoldCommand) -> Result<Output> {
     let scheduler = session.client.scheduler();
-    let holds = scheduler.holds().await?;
+    let holds = scheduler.service_safe_points().await?;
     match command {
         HoldCommand::List => {
             let columns = &["name", "owner", "timestamp", "ends in"];
@@ -35,7 +35,7 @@ pub(crate) async fn run(session: &Session, command: &HoldCommand) -> Result<Outp
             if !holds.iter().any(|hold| hold.name == *name) {
                 return Err(CtlError::not_found(format!("there is no hold {name}")));
             }
-            scheduler.release_hold(name).await?;
+            scheduler.remove_service_safe_point(name).await?;
             Ok(Output::Text(format!("the hold {name} is released")))
         }
     }

@@ -1,4 +1,4 @@
-//! The membership changes that a region accepts during a [replacement](proto::replacement).
+//! The membership changes that a region accepts during a joint-consensus [replacement](proto::replacement) of a voter.
 
 use proto::eraftpb::{ConfChange, ConfChangeType};
 use proto::metapb::{Peer, Region};

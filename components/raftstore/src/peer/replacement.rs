@@ -1,4 +1,4 @@
-//! The leader's part in a [replacement](proto::replacement).
+//! The leader's part in the joint-consensus [replacement](proto::replacement) of a voter.
 //!
 //! The scheduler only adds the learner. All later changes follow from the region's own record, so every leader
 //! continues them, also after a crash or a split, and without a scheduler.

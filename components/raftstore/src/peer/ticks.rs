@@ -321,7 +321,7 @@ impl Peer {
             down_peers: self.down_peers(context),
             pending_peers: self.pending_peers(),
             approximate_size: self.periodic.size.unwrap_or(self.periodic.written),
-            is_asleep: self.is_hibernated(),
+            is_hibernated: self.is_hibernated(),
             split_size: self.periodic.size.map_or(0, |_| context.config.region_size_split.get()),
         };
         out.scheduler.push(SchedulerTask::Heartbeat(Box::new(heartbeat)));

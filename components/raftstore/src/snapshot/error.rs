@@ -12,7 +12,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A limit is reached. Nothing has changed, and the caller may try again later.
-    #[error("snapshots have to wait: {limit}")]
+    #[error("snapshot manager is busy: {limit}")]
     Busy {
         /// The limit.
         limit: &'static str,
@@ -20,7 +20,7 @@ pub enum Error {
 
     /// The store does not have this snapshot, or has only another one with the same key. The sender must send
     /// it again.
-    #[error("snapshot {id} is not here")]
+    #[error("snapshot {id} not found")]
     Missing {
         /// The snapshot.
         id: SnapId,
@@ -36,12 +36,12 @@ pub enum Error {
         why: String,
     },
 
-    /// The description of a snapshot is malformed.
-    #[error("not the description of a snapshot: {0}")]
+    /// The metadata of a snapshot is malformed.
+    #[error("invalid snapshot metadata: {0}")]
     Invalid(String),
 
     /// The operating system rejected an operation other than reading a file.
-    #[error("input or output failed in {} while {doing}: {source}", path.display())]
+    #[error("I/O error in {} while {doing}: {source}", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,

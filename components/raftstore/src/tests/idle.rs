@@ -66,7 +66,7 @@ fn hibernated_leaders_stagger_reports_and_resend_after_loss() {
         cluster.scheduler.heartbeats();
         cluster.tick(ticks);
         let reports = cluster.scheduler.heartbeats();
-        assert!(reports.iter().all(|report| report.is_asleep));
+        assert!(reports.iter().all(|report| report.is_hibernated));
         reports.iter().map(|report| report.region.id).collect::<BTreeSet<_>>().len()
     };
     assert_eq!([1, 3].map(&mut count_reports), [16, 40]);

@@ -80,7 +80,7 @@ mod tests {
             pending_peers: Vec::new(),
             approximate_size: 0,
             split_size: 0,
-            is_asleep: false,
+            is_hibernated: false,
         }))
     }
 

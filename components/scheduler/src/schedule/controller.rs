@@ -58,7 +58,7 @@ pub enum Rejected {
     #[error("the region is not known")]
     UnknownRegion,
     /// The region's epoch has changed.
-    #[error("the region has changed since")]
+    #[error("the region has changed since the operator was created")]
     Outdated,
     /// The region has an operator with the same or a higher priority.
     #[error("the region already has an operator")]

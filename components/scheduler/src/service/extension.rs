@@ -201,7 +201,8 @@ impl SchedulerExt for Extension {
     ) -> RpcResult<ReleaseHoldResponse> {
         let ReleaseHoldRequest { header, name } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
-        let released = record(&self.writer, |reply| Task::ReleaseHold(name, reply)).await;
+        let released =
+            record(&self.writer, |reply| Task::RemoveServiceSafePoint(name, reply)).await;
         released.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ReleaseHoldResponse { header: self.state.header() }))
     }

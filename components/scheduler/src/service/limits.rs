@@ -9,12 +9,12 @@
 
 use std::sync::Arc;
 
-use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter};
+use server_common::limiter::{Admission, Bounded, Limiter, RpcPolicy};
 
-use super::respond::{stalled, too_many_calls, too_many_streams, too_much};
+use super::respond::{stalled, too_many_rpcs, too_many_streams, too_much};
 use crate::config;
 
-const POLICY: CallPolicy = CallPolicy { too_much, stalled, no_slot: Some(too_many_calls) };
+const POLICY: RpcPolicy = RpcPolicy { too_much, stalled, no_slot: Some(too_many_rpcs) };
 
 /// The streaming RPCs.
 const STREAMS: [&str; 5] = [
@@ -27,16 +27,16 @@ const STREAMS: [&str; 5] = [
 
 /// The requests and streams in progress, and their limits.
 #[derive(Clone, Debug)]
-pub struct CallLimits {
+pub struct RpcLimits {
     /// The limits on the resources of connections.
     pub limiter: Arc<Limiter>,
 }
 
-impl CallLimits {
+impl RpcLimits {
     /// Creates the limits from the settings.
     pub fn new(limits: &config::Limits) -> Self {
         let config::Limits { calls, bytes, streams } = *limits;
-        CallLimits {
+        RpcLimits {
             limiter: Limiter::with_streams(calls as usize, bytes.as_usize(), streams as usize),
         }
     }
@@ -44,13 +44,13 @@ impl CallLimits {
     /// Returns a service that applies the limits to its requests.
     pub fn wrap<S>(&self, service: S) -> Bounded<S> {
         let limiter = Arc::clone(&self.limiter);
-        Bounded::new(service, move |path, share| {
+        Bounded::new(service, move |path, quota| {
             let admitted = if STREAMS.contains(&path) {
-                let permit = limiter.acquire_stream(share).ok_or_else(too_many_streams);
+                let permit = limiter.acquire_stream(quota).ok_or_else(too_many_streams);
                 permit.map(|permit| Admission::Stream(permit, POLICY))
             } else {
-                let permit = limiter.expect_call(share).ok_or_else(too_many_calls);
-                permit.map(|permit| Admission::Call(permit, POLICY))
+                let permit = limiter.admit_rpc(quota).ok_or_else(too_many_rpcs);
+                permit.map(|permit| Admission::Unary(permit, POLICY))
             };
             admitted.unwrap_or_else(Admission::Rejected)
         })

@@ -289,7 +289,8 @@ impl Pd for PdService {
             .map_err(|_| respond::invalid("the id of a service must be UTF-8"))?;
         let hold = Hold { name, owner, timestamp: request.safe_point, ends: 0 };
         let seconds = u64::try_from(request.ttl).unwrap_or(0);
-        let saved = record(&self.writer, |reply| Task::HoldSafePoint(hold, seconds, reply)).await;
+        let saved =
+            record(&self.writer, |reply| Task::SetServiceSafePoint(hold, seconds, reply)).await;
         let min_safe_point = saved.map_err(|error| respond::status(&error))?;
         let header = self.state.header();
         Ok(Response::new(UpdateServiceGcSafePointResponse { header, min_safe_point }))

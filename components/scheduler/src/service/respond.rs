@@ -65,7 +65,7 @@ pub fn invalid(text: &str) -> Status {
 }
 
 /// Returns the status for a request beyond the limit. The request was not executed.
-pub fn too_many_calls() -> Status {
+pub fn too_many_rpcs() -> Status {
     Status::resource_exhausted("too many requests are in progress; try again")
 }
 

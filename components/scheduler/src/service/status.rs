@@ -7,13 +7,13 @@ use serde_json::json;
 use server_common::limiter::LimitMetrics;
 use server_common::pages::{NotReady, StatusSource};
 
-use crate::service::limits::CallLimits;
+use crate::service::limits::RpcLimits;
 use crate::state::State;
 
 /// The status of a scheduler.
 pub struct SchedulerStatus {
     state: Arc<State>,
-    limits: CallLimits,
+    limits: RpcLimits,
     certificate: ExpiryGauge,
     metrics: LimitMetrics,
 }
@@ -22,7 +22,7 @@ impl SchedulerStatus {
     /// Returns the status of a scheduler.
     pub fn new(
         state: Arc<State>,
-        limits: CallLimits,
+        limits: RpcLimits,
         certificate: ExpiryGauge,
         metrics: LimitMetrics,
     ) -> Self {
@@ -72,7 +72,7 @@ impl StatusSource for SchedulerStatus {
             "stores": core.cluster.stores.len(),
             "regions": core.cluster.regions.len(),
             "operators": core.controller.iter().count(),
-            "calls": self.limits.limiter.calls(),
+            "calls": self.limits.limiter.requests(),
             "streams": self.limits.limiter.streams(),
             "certificate_days": self.certificate.days(),
         });

@@ -291,7 +291,7 @@ fn gc_safe_point_does_not_pass_a_service_safe_point() {
     };
     let hold = |fixture: &mut Fixture, timestamp, seconds| {
         let hold = Hold { name: "backup".to_owned(), timestamp, ..Hold::default() };
-        fixture.ask(|reply| Task::HoldSafePoint(hold, seconds, reply)).unwrap()
+        fixture.ask(|reply| Task::SetServiceSafePoint(hold, seconds, reply)).unwrap()
     };
     assert_eq!((raise(&mut fixture, 10), hold(&mut fixture, 20, 60)), (10, 10));
     assert_eq!(raise(&mut fixture, 30), 20);

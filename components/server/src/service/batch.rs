@@ -232,7 +232,7 @@ impl Exchange {
         let Some(request) = request.request else {
             return rejected(AnyResponse::Failure(failure(&unknown_request())));
         };
-        let Some(permit) = self.reading.acquire_call() else {
+        let Some(permit) = self.reading.acquire_request() else {
             return rejected(busy(&request, TOO_MANY_REQUESTS));
         };
         if !permit.acquire_bytes(bytes) {
@@ -353,7 +353,7 @@ macro_rules! dispatch {
             /// Executes one request of a batch, without a stream. Transactional RPCs need no runtime, and read no
             /// clock.
             pub async fn respond(&self, request: AnyRequest) -> AnyResponse {
-                let Some(permit) = self.limiter.expect_call(None) else {
+                let Some(permit) = self.limiter.admit_rpc(None) else {
                     return busy(&request, TOO_MANY_REQUESTS);
                 };
                 let result = match request {
@@ -385,4 +385,4 @@ macro_rules! dispatch {
     };
 }
 
-proto::for_each_call!(dispatch);
+proto::for_each_rpc!(dispatch);

@@ -20,44 +20,44 @@
 
 use std::sync::Arc;
 
-use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter};
+use server_common::limiter::{Admission, Bounded, Limiter, RpcPolicy};
 
-use crate::respond::{stalled, too_many_bytes, too_many_calls, too_many_streams};
+use crate::respond::{stalled, too_many_bytes, too_many_rpcs, too_many_streams};
 
 /// A request without a slot gets a response with the region error *busy*, which the handler creates.
-const POLICY: CallPolicy = CallPolicy { too_much: too_many_bytes, stalled, no_slot: None };
+const POLICY: RpcPolicy = RpcPolicy { too_much: too_many_bytes, stalled, no_slot: None };
 
 /// Other RPCs have no field for this error.
-const STATUS_POLICY: CallPolicy = CallPolicy { no_slot: Some(too_many_calls), ..POLICY };
+const STATUS_POLICY: RpcPolicy = RpcPolicy { no_slot: Some(too_many_rpcs), ..POLICY };
 
 /// Limits the requests of a service. The handler of a read or write finds the permit in the extensions of the request,
 /// and acquires the slot. It rejects a request without a permit.
 pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
-    Bounded::new(service, move |path, share| match path {
+    Bounded::new(service, move |path, quota| match path {
         "/tinykvpb.TinyKv/Raft"
         | "/tinykvext.TinyKvExt/BatchRaft"
         | "/tinykvpb.TinyKv/Snapshot" => {
-            let permit = limiter.acquire_store_stream(share);
+            let permit = limiter.acquire_store_stream(quota);
             let rejected = || Admission::Rejected(too_many_streams());
             permit.map_or_else(rejected, |permit| Admission::Stream(permit, POLICY))
         }
         "/tikvpb.Tikv/BatchCommands" => {
-            let permit = limiter.acquire_stream(share);
+            let permit = limiter.acquire_stream(quota);
             permit.map_or(Admission::Busy, |permit| Admission::Stream(permit, POLICY))
         }
         "/grpc.health.v1.Health/Watch" => {
-            let permit = limiter.acquire_stream(share);
+            let permit = limiter.acquire_stream(quota);
             let rejected = || Admission::Rejected(too_many_streams());
             permit.map_or_else(rejected, |permit| Admission::Stream(permit, STATUS_POLICY))
         }
         _ if path.starts_with("/tinykvpb.TinyKv/") || path.starts_with("/tikvpb.Tikv/") => {
-            let permit = limiter.expect_call(share);
-            permit.map_or(Admission::Busy, |permit| Admission::Call(permit, POLICY))
+            let permit = limiter.admit_rpc(quota);
+            permit.map_or(Admission::Busy, |permit| Admission::Unary(permit, POLICY))
         }
         _ => {
-            let permit = limiter.expect_call(share);
-            let rejected = || Admission::Rejected(too_many_calls());
-            permit.map_or_else(rejected, |permit| Admission::Call(permit, STATUS_POLICY))
+            let permit = limiter.admit_rpc(quota);
+            let rejected = || Admission::Rejected(too_many_rpcs());
+            permit.map_or_else(rejected, |permit| Admission::Unary(permit, STATUS_POLICY))
         }
     })
 }
@@ -131,19 +131,19 @@ mod tests {
             let status = Status::from_header_map(too_long.headers()).unwrap();
             assert_eq!(status.code(), tonic::Code::ResourceExhausted);
             assert_eq!(
-                (limiter.calls(), limiter.bytes()),
+                (limiter.requests(), limiter.bytes()),
                 (1, 6),
                 "a rejected request must hold no bytes"
             );
             let second = bounded.call(request(4)).await.unwrap();
             let third = bounded.call(request(0)).await.unwrap();
-            assert_eq!(found(&third), (false, 0), "there are two calls already");
+            assert_eq!(found(&third), (false, 0), "two requests are in progress");
             let mut stream = request(1000);
             *stream.uri_mut() = "/tinykvpb.TinyKv/Raft".parse().unwrap();
             let received = bounded.call(stream).await.unwrap();
             assert_eq!(found(&received), (true, 1000), "streams of stores have their own limits");
             drop((first, second));
-            assert_eq!((limiter.calls(), limiter.bytes()), (0, 0));
+            assert_eq!((limiter.requests(), limiter.bytes()), (0, 0));
         });
     }
 }

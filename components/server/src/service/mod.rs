@@ -304,7 +304,7 @@ macro_rules! calls {
     };
 }
 
-proto::for_each_call!(calls);
+proto::for_each_rpc!(calls);
 
 // The course has its own variants of four RPCs of the table.
 call!(course_prewrite as kv_prewrite, Idempotent:
@@ -361,7 +361,7 @@ macro_rules! serve_tikv {
     };
 }
 
-proto::for_each_call!(serve_tikv);
+proto::for_each_rpc!(serve_tikv);
 
 macro_rules! serve_course {
     ($($method:ident: $request:path => $response:path;)+) => {
@@ -385,7 +385,7 @@ macro_rules! serve_course {
     };
 }
 
-proto::for_each_course_call!(serve_course);
+proto::for_each_course_rpc!(serve_course);
 
 /// Returns an error if there is no memory for the messages of so many pairs, in addition to the keys and values.
 fn check_pairs(permit: &Permit, pairs: usize) -> storage::Result<()> {

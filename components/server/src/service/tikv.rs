@@ -13,9 +13,9 @@ use proto::tikvpb::{
 };
 use server_common::limiter::Permit;
 use storage::txn::{
-    AcquireLocks, Acquired, BatchGet, CheckStatus, CheckTxnStatus, Commit, FullStatus, Heartbeat,
-    Locking, Mutation, Prewrite, PrewriteOptions, Prewritten, ReleaseLocks, ScanLocks,
-    StrictCommit, TxnStatus,
+    AcquireLocks, Acquired, BatchGet, CheckStatus, CheckTxnStatus, Commit, Heartbeat, Locking,
+    Mutation, Prewrite, PrewriteOptions, Prewritten, ReleaseLocks, ScanLocks, StrictCommit,
+    TikvTxnStatus, TxnStatus,
 };
 use storage::{Error, KeyError, RequestContext};
 
@@ -93,13 +93,13 @@ impl Service {
             resolving_pessimistic_lock: request.resolving_pessimistic_lock && !needs_outcome,
         };
         match self.kv.run(&context, check).await? {
-            FullStatus::Locked(locked) => response.lock_info = Some(lock_info(&locked)),
-            FullStatus::PessimisticallyLocked(locked) => {
+            TikvTxnStatus::Locked(locked) => response.lock_info = Some(lock_info(&locked)),
+            TikvTxnStatus::PessimisticallyLocked(locked) => {
                 response.lock_info = Some(pessimistic_lock_info(&locked));
             }
-            FullStatus::Released => response.set_action(Action::TtlExpirePessimisticRollback),
-            FullStatus::Missing => response.set_action(Action::LockNotExistDoNothing),
-            FullStatus::Decided(status) => match status {
+            TikvTxnStatus::Released => response.set_action(Action::TtlExpirePessimisticRollback),
+            TikvTxnStatus::Missing => response.set_action(Action::LockNotExistDoNothing),
+            TikvTxnStatus::Decided(status) => match status {
                 TxnStatus::Alive { ttl } => response.lock_ttl = ttl,
                 TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
                 TxnStatus::RolledBack => {}
@@ -207,12 +207,14 @@ impl Service {
     ) -> Result<CleanupResponse, RequestError> {
         let check = CheckTxnStatus::cleanup(request.key, request.start_version, request.current_ts);
         let commit_version = match self.kv.run(&context(request.context), check).await? {
-            FullStatus::Locked(locked) => return Err(Error::from(KeyError::Locked(locked)).into()),
-            FullStatus::PessimisticallyLocked(locked) => {
+            TikvTxnStatus::Locked(locked) => {
+                return Err(Error::from(KeyError::Locked(locked)).into());
+            }
+            TikvTxnStatus::PessimisticallyLocked(locked) => {
                 return Err(Error::from(KeyError::PessimisticallyLocked(locked)).into());
             }
-            FullStatus::Decided(TxnStatus::Committed { commit_ts }) => commit_ts,
-            FullStatus::Decided(_) | FullStatus::Released | FullStatus::Missing => 0,
+            TikvTxnStatus::Decided(TxnStatus::Committed { commit_ts }) => commit_ts,
+            TikvTxnStatus::Decided(_) | TikvTxnStatus::Released | TikvTxnStatus::Missing => 0,
         };
         Ok(CleanupResponse { commit_version, ..CleanupResponse::default() })
     }

@@ -13,8 +13,8 @@ use server_common::limiter::Permit;
 use storage::RequestContext;
 use storage::mvcc::{Direction, Row};
 use storage::txn::{
-    CheckStatus, Commit, FullGet, FullScan, Get, KnownLocks, Mutation, Prewrite, ResolveLock,
-    Rollback, Scan, TxnStatus,
+    CheckStatus, Commit, Get, KnownLocks, Mutation, Prewrite, ResolveLock, Rollback, Scan, TikvGet,
+    TikvScan, TxnStatus,
 };
 
 use super::read_pool::ResponseMemory;
@@ -29,7 +29,7 @@ impl Service {
     ) -> Result<GetResponse, RequestError> {
         let mut context = context(request.context);
         let get = Get { key: request.key, version: request.version };
-        let get = FullGet { get, known: known_locks(&mut context) };
+        let get = TikvGet { get, known: known_locks(&mut context) };
         Ok(match self.kv.read(&context, get).await? {
             Some(value) => GetResponse { value, ..GetResponse::default() },
             None => GetResponse { not_found: true, ..GetResponse::default() },
@@ -49,7 +49,7 @@ impl Service {
             direction: if request.reverse { Direction::Reverse } else { Direction::Forward },
         };
         let known = known_locks(&mut context);
-        let scan = FullScan { scan, end: request.end_key, keys_only: request.key_only, known };
+        let scan = TikvScan { scan, end: request.end_key, keys_only: request.key_only, known };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let rows = self.kv.read(RequestContext::new(&context, &budget), scan).await?;
@@ -166,9 +166,9 @@ pub(super) fn pair(row: Row) -> KvPair {
 
 #[derive(Debug, thiserror::Error)]
 enum InvalidOp {
-    #[error("a prewrite cannot roll back")]
+    #[error("a prewrite cannot contain a rollback mutation")]
     Rollback,
-    #[error("there is no operation {0}")]
+    #[error("unknown mutation operation {0}")]
     Unknown(i32),
 }
 

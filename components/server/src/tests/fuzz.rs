@@ -194,7 +194,11 @@ impl Node {
 
     /// Checks after each request that the limiter has released everything.
     fn check(&self, name: &str) {
-        assert_eq!((self.limiter.calls(), self.limiter.bytes()), (0, 0), "{name} leaks a permit");
+        assert_eq!(
+            (self.limiter.requests(), self.limiter.bytes()),
+            (0, 0),
+            "{name} leaks a permit"
+        );
     }
 }
 

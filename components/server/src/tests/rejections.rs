@@ -78,7 +78,7 @@ async fn the_unknown_outcome_of_a_raw_write_is_a_region_error_only_for_the_cours
     assert!(error.starts_with(proto::OUTCOME_UNKNOWN), "{error}");
 
     let mut request = tonic::Request::new(raw_put(None));
-    request.extensions_mut().insert(Arc::new(Limiter::new(1, 1000).expect_call(None).unwrap()));
+    request.extensions_mut().insert(Arc::new(Limiter::new(1, 1000).admit_rpc(None).unwrap()));
     let response = TinyKv::raw_put(&service, request).await.unwrap().into_inner();
     assert!(response.region_error.unwrap().stale_command.is_some());
 }

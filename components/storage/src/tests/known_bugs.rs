@@ -13,9 +13,9 @@ use super::fixture::{Recorder, keys, put, wait};
 use crate::mvcc::{Direction, TS_MAX};
 use crate::storage::Pending;
 use crate::txn::{
-    AcquireLocks, BatchGet, CheckStatus, CheckTxnStatus, Command, Commit, FullScan, FullStatus,
-    Get, KnownLocks, Locking, Mutation, Prewrite, PrewriteOptions, Prewritten, Query, ReleaseLocks,
-    Rollback, Scan, StrictCommit,
+    AcquireLocks, BatchGet, CheckStatus, CheckTxnStatus, Command, Commit, Get, KnownLocks, Locking,
+    Mutation, Prewrite, PrewriteOptions, Prewritten, Query, ReleaseLocks, Rollback, Scan,
+    StrictCommit, TikvScan, TikvTxnStatus,
 };
 use crate::yield_now::YieldNow;
 use crate::{KeyError, Kv, Limits, Result, Timestamps};
@@ -146,7 +146,7 @@ fn batch_gets_and_scans_with_an_end_wait_for_a_commit() {
     {
         let scan = Scan { start: start.into(), limit: 9, version, direction };
         let scan =
-            FullScan { scan, end: end.into(), keys_only: true, known: KnownLocks::default() };
+            TikvScan { scan, end: end.into(), keys_only: true, known: KnownLocks::default() };
         assert_eq!(read_during_commit(scan).len(), 1);
     }
 }
@@ -251,8 +251,8 @@ fn a_stale_lock_does_not_decide_its_transaction() {
     };
     // The transaction begins with the primary key `a`, and commits with the primary key `b`.
     store.run(lock(10)).unwrap();
-    assert!(matches!(store.run(check.clone()), Ok(FullStatus::Released)));
-    assert!(matches!(store.run(check.clone()), Ok(FullStatus::Missing)));
+    assert!(matches!(store.run(check.clone()), Ok(TikvTxnStatus::Released)));
+    assert!(matches!(store.run(check.clone()), Ok(TikvTxnStatus::Missing)));
     let two_phases = PrewriteOptions { try_one_pc: false, ..locked_at(10) };
     assert_eq!(store.send(puts(10, "ba"), two_phases), Prewritten::Locked);
     let commit =

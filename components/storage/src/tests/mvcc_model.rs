@@ -20,7 +20,7 @@ use crate::mvcc::{
 };
 use crate::storage::{Reader, Storage};
 use crate::txn::{
-    BatchGet, FullGet, FullScan, Get, KnownLocks, Mutation, Prewrite, Scan, ScanChanges,
+    BatchGet, Get, KnownLocks, Mutation, Prewrite, Scan, ScanChanges, TikvGet, TikvScan,
 };
 
 /// Keys with common prefixes, with zero bytes, and with lengths around the groups of eight bytes.
@@ -232,14 +232,14 @@ fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (Know
 }
 
 /// Compares the reads of TiKV's protocol with `all` rows, which are in the order of [`KEYS`].
-fn check_full_reads(builder: &Builder, known: &KnownLocks, mut all: Vec<Row>, limit: u32) {
+fn check_tikv_reads(builder: &Builder, known: &KnownLocks, mut all: Vec<Row>, limit: u32) {
     let context = Context::default();
     let version = 1000;
     let batch =
         BatchGet { keys: KEYS.map(Bytes::from_static).into(), version, known: known.clone() };
     assert_eq!(wait(builder.kv.read(&context, batch)).unwrap(), all);
     for row in &all {
-        let get = FullGet { get: Get { key: row.key().clone(), version }, known: known.clone() };
+        let get = TikvGet { get: Get { key: row.key().clone(), version }, known: known.clone() };
         let found = wait(builder.kv.read(&context, get));
         match row {
             Row::Value { value, .. } => assert_eq!(found.unwrap().unwrap(), *value),
@@ -260,7 +260,7 @@ fn check_full_reads(builder: &Builder, known: &KnownLocks, mut all: Vec<Row>, li
                 [(lower, upper, Direction::Forward), (upper, lower, Direction::Reverse)]
             {
                 let scan = Scan { start: start.into(), limit, version, direction };
-                let scan = FullScan { scan, end: end.into(), keys_only, known: known.clone() };
+                let scan = TikvScan { scan, end: end.into(), keys_only, known: known.clone() };
                 let found = wait(builder.kv.read(&context, scan)).unwrap();
                 assert_eq!(found, expected[..expected.len().min(limit as usize)]);
                 expected.reverse();
@@ -274,7 +274,7 @@ fn ranges() -> [(&'static [u8], &'static [u8]); 6] {
 }
 
 fn rows(reader: &dyn Reader, start: &[u8], end: &[u8], at: u64, way: Direction) -> Vec<Row> {
-    // Small windows, so that there are several.
+    // Small chunks, so that the scan fetches several.
     let scanner = Scanner::new(reader, start, end, at, way).unwrap();
     let mut scanner = scanner.expect_rows(1 + usize::try_from(at % 3).unwrap());
     std::iter::from_fn(|| scanner.next_row().unwrap()).collect()
@@ -307,7 +307,7 @@ proptest! {
         let mut builder = Builder::with(&model.records);
         builder.kv = crate::Kv::new(Arc::clone(&builder.storage) as _, crate::Limits::default());
         let (known, rows) = prewrite_known(&model, &builder, &cases);
-        check_full_reads(&builder, &known, rows, limit);
+        check_tikv_reads(&builder, &known, rows, limit);
     }
 
     #[test]
@@ -366,7 +366,7 @@ fn scan_seeks_past_long_version_chains() {
     mark::reset();
     model.check(&*reader(&builder), 0);
     model.check_changes(&builder, 1);
-    assert!(mark::hits("a scan opens another window") > 0);
+    assert!(mark::hits("a scan fetches another chunk") > 0);
     assert!(mark::hits("a scan looks values up together") > 0);
     assert!(mark::hits("a scan seeks past the rest of a key") > 0);
     assert!(mark::hits("a scan seeks past versions that are too new") > 0);

@@ -6,9 +6,9 @@ use proto::kvrpcpb::Context;
 use super::fixture::{Builder, keys, put, wait};
 use crate::mvcc::{LOGICAL_BITS, TS_MAX};
 use crate::txn::{
-    AcquireLocks, Acquired, CheckStatus, CheckTxnStatus, Commit, FullStatus, Get, Heartbeat,
-    Locking, Prewrite, PrewriteOptions, Prewritten, ReleaseLocks, ResolveLock, Rollback,
-    StrictCommit, TxnStatus,
+    AcquireLocks, Acquired, CheckStatus, CheckTxnStatus, Commit, Get, Heartbeat, Locking, Prewrite,
+    PrewriteOptions, Prewritten, ReleaseLocks, ResolveLock, Rollback, StrictCommit, TikvTxnStatus,
+    TxnStatus,
 };
 use crate::{Abort, Error, KeyError, Retryable};
 
@@ -215,26 +215,26 @@ fn heartbeats_keep_a_transaction_alive_before_and_after_its_prewrite() {
     let beat = |ttl| Heartbeat { primary: K, start_ts: 10, ttl };
     let at = |now| store.run(status(now, true, false)).unwrap();
     assert_eq!([2 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [2 * TTL; 2]);
-    assert!(matches!(at(EXPIRY), FullStatus::PessimisticallyLocked(_)));
+    assert!(matches!(at(EXPIRY), TikvTxnStatus::PessimisticallyLocked(_)));
     assert_eq!(prewrite_locked(&store, 22), None);
-    assert!(matches!(at(EXPIRY), FullStatus::Locked(_)));
+    assert!(matches!(at(EXPIRY), TikvTxnStatus::Locked(_)));
     assert_eq!([3 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [3 * TTL; 2]);
-    assert!(matches!(at(3 * EXPIRY - 1), FullStatus::Locked(_)));
-    assert_eq!(at(3 * EXPIRY), FullStatus::Decided(TxnStatus::Expired));
+    assert!(matches!(at(3 * EXPIRY - 1), TikvTxnStatus::Locked(_)));
+    assert_eq!(at(3 * EXPIRY), TikvTxnStatus::Decided(TxnStatus::Expired));
     assert!(matches!(store.rejected(beat(TTL)), KeyError::TxnNotFound { .. }));
 }
 
 #[test]
 fn a_status_is_final_only_with_a_record() {
     let store = locked();
-    assert_eq!(store.run(status(EXPIRY, false, true)).unwrap(), FullStatus::Released);
-    assert_eq!(store.run(status(EXPIRY, true, true)).unwrap(), FullStatus::Missing);
+    assert_eq!(store.run(status(EXPIRY, false, true)).unwrap(), TikvTxnStatus::Released);
+    assert_eq!(store.run(status(EXPIRY, true, true)).unwrap(), TikvTxnStatus::Missing);
     assert!(matches!(store.rejected(status(EXPIRY, false, false)), KeyError::TxnNotFound { .. }));
     assert_eq!(store.storage.writes(), 2);
     for (store, first) in [(store, TxnStatus::NeverSeen), (locked(), TxnStatus::Expired)] {
         for expected in [first, TxnStatus::RolledBack] {
             let response = store.run(status(EXPIRY, true, false)).unwrap();
-            assert_eq!((response, lock_count(&store)), (FullStatus::Decided(expected), 0));
+            assert_eq!((response, lock_count(&store)), (TikvTxnStatus::Decided(expected), 0));
         }
     }
 }
@@ -269,10 +269,10 @@ fn a_strict_commit_succeeds_only_for_a_committed_transaction() {
 fn cleanup_without_current_ts_rolls_back_live_txn() {
     let store = locked();
     let cleanup = |start_ts, now| store.run(CheckTxnStatus::cleanup(K, start_ts, now)).unwrap();
-    assert_eq!(cleanup(20, 0), FullStatus::Decided(TxnStatus::Committed { commit_ts: 21 }));
-    assert!(matches!(cleanup(10, 30), FullStatus::PessimisticallyLocked(_)));
-    assert_eq!(cleanup(10, 0), FullStatus::Decided(TxnStatus::Expired));
-    assert_eq!(cleanup(10, 30), FullStatus::Decided(TxnStatus::RolledBack));
+    assert_eq!(cleanup(20, 0), TikvTxnStatus::Decided(TxnStatus::Committed { commit_ts: 21 }));
+    assert!(matches!(cleanup(10, 30), TikvTxnStatus::PessimisticallyLocked(_)));
+    assert_eq!(cleanup(10, 0), TikvTxnStatus::Decided(TxnStatus::Expired));
+    assert_eq!(cleanup(10, 30), TikvTxnStatus::Decided(TxnStatus::RolledBack));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The status check of TiKV's protocol. It is [`CheckStatus`], but writes no rollback record in two cases:
 //!
 //! - Clients may prewrite their regions in parallel, so a healthy transaction may have no primary lock yet.
-//! - A pessimistic lock may name an outdated primary key, which must not decide about the transaction.
+//! - A pessimistic lock may name an outdated primary key, which must not determine the transaction's outcome.
 
 use bytes::Bytes;
 
@@ -17,13 +17,13 @@ pub struct CheckTxnStatus {
     pub check: CheckStatus,
     /// Whether the client has stopped waiting for the primary lock to arrive.
     pub rollback_if_not_exist: bool,
-    /// Whether the client has the primary key from a pessimistic lock.
+    /// Whether the client got the primary key from a pessimistic lock.
     pub resolving_pessimistic_lock: bool,
 }
 
 /// The status of a transaction. The time to live of a lock in it is never zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FullStatus {
+pub enum TikvTxnStatus {
     /// The transaction is committed or rolled back. Only this status is final.
     Decided(TxnStatus),
     /// The transaction is alive, and has prewritten its primary key.
@@ -37,7 +37,7 @@ pub enum FullStatus {
 }
 
 impl Command for CheckTxnStatus {
-    type Output = FullStatus;
+    type Output = TikvTxnStatus;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.check.check(limits)
@@ -47,16 +47,16 @@ impl Command for CheckTxnStatus {
         self.check.keys()
     }
 
-    async fn execute(&self, view: &View<'_>) -> Result<Outcome<FullStatus>> {
+    async fn execute(&self, view: &View<'_>) -> Result<Outcome<TikvTxnStatus>> {
         if let Some(status) = self.undecided(view)? {
             return Ok(Outcome::unchanged(status));
         }
         let Outcome { writes, response } = self.check.execute(view).await?;
-        Ok(Outcome { writes, response: FullStatus::Decided(response) })
+        Ok(Outcome { writes, response: TikvTxnStatus::Decided(response) })
     }
 
-    fn unlocks(&self, status: &FullStatus) -> Option<u64> {
-        (!matches!(status, FullStatus::PessimisticallyLocked(_))).then_some(self.check.lock_ts)
+    fn unlocks(&self, status: &TikvTxnStatus) -> Option<u64> {
+        (!matches!(status, TikvTxnStatus::PessimisticallyLocked(_))).then_some(self.check.lock_ts)
     }
 }
 
@@ -69,7 +69,7 @@ impl CheckTxnStatus {
     }
 
     /// Returns the status, unless the transaction has ended or must be rolled back.
-    fn undecided(&self, view: &View<'_>) -> Result<Option<FullStatus>> {
+    fn undecided(&self, view: &View<'_>) -> Result<Option<TikvTxnStatus>> {
         let CheckStatus { primary: key, lock_ts: start_ts, current_ts } = self.check.clone();
         view.reader.check(&encode_user_key(&key))?;
         let mismatch = |lock| Err(KeyError::PrimaryMismatch(Box::new(lock)).into());
@@ -80,7 +80,7 @@ impl CheckTxnStatus {
             }
             let is_alive = !lock.is_expired_at(current_ts);
             lock.ttl = lock.ttl.max(1);
-            return Ok(is_alive.then_some(FullStatus::Locked(Locked { key, lock })));
+            return Ok(is_alive.then_some(TikvTxnStatus::Locked(Locked { key, lock })));
         }
         if reader.write_of(&key, start_ts)?.is_some() {
             return Ok(None);
@@ -89,15 +89,15 @@ impl CheckTxnStatus {
         match view.locks.get(view.reader, &key).filter(|lock| lock.start_ts == start_ts) {
             Some(mut lock) if lock.primary == key => {
                 if lock.is_expired_at(current_ts) {
-                    return Ok(is_tentative.then_some(FullStatus::Released));
+                    return Ok(is_tentative.then_some(TikvTxnStatus::Released));
                 }
                 lock.ttl = lock.ttl.max(1);
-                Ok(Some(FullStatus::PessimisticallyLocked(PessimisticallyLocked { key, lock })))
+                Ok(Some(TikvTxnStatus::PessimisticallyLocked(PessimisticallyLocked { key, lock })))
             }
             Some(lock) if is_tentative => {
                 mismatch(KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock }))
             }
-            _ if self.rollback_if_not_exist => Ok(is_tentative.then_some(FullStatus::Missing)),
+            _ if self.rollback_if_not_exist => Ok(is_tentative.then_some(TikvTxnStatus::Missing)),
             _ => Err(KeyError::TxnNotFound { start_ts, primary: key }.into()),
         }
     }

@@ -1,9 +1,8 @@
 //! The second phase of a transaction: replaces every lock by a commit record.
 //!
-//! The commit of the primary key decides about the whole transaction; the other keys follow. If a
-//! commit does not find its lock, it reads the record of the transaction. If the transaction is
-//! committed, the request is a retry, and succeeds. If it was rolled back, the client must not
-//! believe that it is committed.
+//! The commit of the primary key determines the transaction's outcome; the other keys follow. If a
+//! commit does not find its lock, it reads the transaction's write record. If the transaction is
+//! committed, the request is a retry, and succeeds. If it was rolled back, the request fails.
 
 use std::collections::BTreeSet;
 
@@ -67,8 +66,8 @@ impl Command for Commit {
 }
 
 impl Commit {
-    /// Checks, without a lock of this transaction, whether it is already committed. `holder_ts` is
-    /// the start of another transaction that has locked the key.
+    /// Checks whether the transaction has already committed a key on which it has no lock.
+    /// `holder_ts` is the start timestamp of another transaction that has locked the key.
     fn check_committed(
         &self,
         view: &View<'_>,
@@ -88,7 +87,7 @@ impl Commit {
             }
             (None, None) => {
                 // The key was never prewritten. Go TinyKV succeeds in this case, and its tests
-                // require it. A client that commits only prewritten keys does not come here,
+                // require it. A client that commits only prewritten keys never gets here,
                 // because a lock disappears only when a record replaces it.
                 util::mark!("a commit found neither a lock nor a record");
                 return Ok(());
@@ -127,7 +126,7 @@ pub(super) fn commit_lock(
     commit_ts: u64,
 ) -> Result<()> {
     if lock.kind == WriteKind::Rollback {
-        return Err(Error::corrupt("lock", "it claims to be a rollback"));
+        return Err(Error::corrupt("lock", "its kind is rollback"));
     }
     if let Some(taken) = txn.reader().write_at(key, commit_ts)? {
         // Overwriting the record would lose a rollback or the commit of another transaction.

@@ -1,7 +1,8 @@
-//! Deletes a range of keys with their history, without splitting any transaction in two.
+//! Deletes a range of keys with all their versions, without breaking the atomicity of any transaction.
 //!
-//! The client takes a timestamp, and then resolves the locks that depend on the range. So no lock needs a commit record
-//! up to this timestamp. All other records may still decide about keys outside the range, and stay:
+//! The client takes a timestamp, and then resolves the older locks whose key or primary key is in the range. So no lock
+//! needs a commit record up to this timestamp. All other records may still determine the outcome of locks outside the
+//! range, and are kept:
 //!
 //! ```text
 //!   version 20   records            result
@@ -11,7 +12,7 @@
 //!    f           18 rollback        stays: a late commit must fail
 //! ```
 //!
-//! A repeated request deletes nothing more. Left out: isolation. An older snapshot misses the deleted keys.
+//! The request is idempotent. It is not isolated: an older snapshot no longer sees the deleted keys.
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, WriteBatch};
@@ -23,7 +24,7 @@ use crate::mvcc::{Write, WriteKind, decode_user_key, encode_key, encode_user_key
 use crate::storage::Reader;
 use crate::yield_now::YieldNow;
 
-/// The size at which a write is full. Only a range in which thousands of records stay needs a second write.
+/// The maximum size of a write batch. Only a range in which thousands of records are kept needs a second one.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// Deletes the committed versions of a range of keys.
@@ -40,14 +41,14 @@ pub struct DeleteRange {
 impl DeleteRange {
     pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
         if self.version == 0 {
-            return Err(Error::invalid("the delete of a range needs a timestamp"));
+            return Err(Error::invalid("a range delete needs a timestamp"));
         }
         check_write_ts(self.version)?;
         limits.check_start(&self.start)?;
         limits.check_start(&self.end)
     }
 
-    /// Returns the deletes, and the user key at which to continue if the write is full. The caller latches the range.
+    /// Returns the deletes, and the user key at which to continue if the batch is full. The caller latches the range.
     pub(crate) async fn execute(&self, reader: &dyn Reader) -> Result<Outcome<Option<Bytes>>> {
         let start = encode_user_key(&self.start);
         reader.check(&start)?;
@@ -87,7 +88,7 @@ impl DeleteRange {
         }
         deletes.end_run();
         if !deletes.batch.is_empty() {
-            // With this empty range, the region also counts a write that deletes only single versions.
+            // An empty range makes the region count a range delete, even if only single versions are deleted.
             deletes.batch.delete_range(Cf::Write, start.clone(), start);
         }
         Ok(Outcome { writes: deletes.batch, response: next })
@@ -100,7 +101,7 @@ impl DeleteRange {
         Ok((ts <= self.version && write.kind != WriteKind::Rollback).then_some(write))
     }
 
-    /// Deletes the oldest version first, so that a full write uncovers no old value.
+    /// Deletes the oldest version first, so that no old value becomes visible if the batch fills up midway.
     fn delete_versions(
         &self,
         cursor: &mut dyn Cursor,

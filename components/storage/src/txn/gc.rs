@@ -18,7 +18,7 @@
 //! Two things must have happened before:
 //!
 //! 1. The scheduler has resolved the locks up to the safe point, **in all regions**. The record at
-//!    the primary key decides about a transaction. If it were deleted first, the other locks would
+//!    the primary key determines a transaction's outcome. If it were deleted first, the other locks would
 //!    be rolled back although the transaction is committed. An old transaction that locks a key
 //!    later also commits later, so its record stays.
 //! 2. The store has raised its safe point. From then on it rejects older reads, and prewrites at or
@@ -28,8 +28,8 @@
 //! response that the transaction was rolled back. This may be wrong, but it has no effect: a client
 //! uses the response only for locks of this transaction, and after step 1 there are none.
 //!
-//! A `Pass` reads each record once, and deletes by ordinary writes in pages. It may stop after any
-//! page. It needs no latches, because no command makes garbage visible again.
+//! A `Pass` reads each record once, and deletes with ordinary writes, one page of records at a time. It may stop after
+//! any page. It needs no latches, because no command makes garbage visible again.
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange, WriteBatch};

@@ -1,4 +1,4 @@
-//! Keeps a transaction alive. Only the primary lock decides about expiry, so the other locks need no heartbeat.
+//! Keeps a transaction alive. Only the primary lock's TTL determines expiry, so the other locks need no heartbeat.
 
 use bytes::Bytes;
 

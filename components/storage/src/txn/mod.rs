@@ -25,7 +25,7 @@
 //!
 //! # Commands
 //!
-//! A command decides on the basis of one snapshot, and returns what to write and what to respond.
+//! A command reads one snapshot, and returns its writes and its response.
 //! There are three kinds:
 //!
 //! | | latches | writes | |
@@ -37,16 +37,15 @@
 //! No command waits, so a test can run commands one after the other. [`Kv`](crate::Kv) takes the
 //! [`Latches`] and a snapshot, runs the command, and writes the changes. A prewrite or commit is a
 //! single write, regardless of its number of keys.
-//! Beyond the course, [`one_phase`] does both in one write; it waits for a timestamp.
+//! Beyond the course, [`one_phase`] prewrites and commits in one write (1PC); it waits for a timestamp.
 //!
-//! The course does not need [`pessimistic`], [`heartbeat`], [`check_txn_status`], [`strict_commit`] and [`full_reads`].
+//! The course does not need [`pessimistic`], [`heartbeat`], [`check_txn_status`], [`strict_commit`] and [`tikv_reads`].
 //! They belong to TiKV's protocol.
 
 pub mod check_status;
 pub mod check_txn_status;
 pub mod commit;
 pub mod delete_range;
-pub mod full_reads;
 pub mod gc;
 pub mod get;
 pub mod heartbeat;
@@ -59,16 +58,16 @@ pub mod scan;
 pub mod scan_changes;
 pub mod scan_locks;
 pub mod strict_commit;
+pub mod tikv_reads;
 
 use bytes::Bytes;
 use engine::WriteBatch;
 
 pub use crate::latches::{Acquire, Keys, LatchGuard, Latches};
 pub use check_status::{CheckStatus, TxnStatus};
-pub use check_txn_status::{CheckTxnStatus, FullStatus};
+pub use check_txn_status::{CheckTxnStatus, TikvTxnStatus};
 pub use commit::Commit;
 pub use delete_range::DeleteRange;
-pub use full_reads::{BatchGet, FullGet, FullScan, KnownLocks};
 pub use get::Get;
 pub use heartbeat::Heartbeat;
 pub use one_phase::{PrewriteOptions, Prewritten, Timestamps};
@@ -82,6 +81,7 @@ pub use scan::Scan;
 pub use scan_changes::{ChangesFound, ScanChanges};
 pub use scan_locks::{LocksFound, ScanLocks};
 pub use strict_commit::StrictCommit;
+pub use tikv_reads::{BatchGet, KnownLocks, TikvGet, TikvScan};
 
 use crate::budget::Budget;
 use crate::error::{Error, Result};
@@ -100,7 +100,7 @@ pub struct View<'a> {
     pub safe_point: u64,
     /// The maximum sizes of requests and responses.
     pub limits: Limits,
-    /// Where the response takes its memory from.
+    /// The memory budget of the response.
     pub budget: &'a dyn Budget,
 }
 
@@ -116,7 +116,7 @@ impl View<'_> {
 /// would never delete it.
 pub(crate) fn check_write_ts(ts: u64) -> Result<()> {
     if ts == TS_MAX {
-        return Err(Error::invalid(format!("timestamp {ts} is not given to transactions")));
+        return Err(Error::invalid(format!("timestamp {ts} is reserved for reads")));
     }
     Ok(())
 }
@@ -129,7 +129,7 @@ pub trait Query: Send + Sync + 'static {
     /// The result of the request.
     type Output: Send + 'static;
 
-    /// Fails if the request is invalid. Nothing is executed before.
+    /// Validates the request before it is executed.
     fn check(&self, limits: &Limits) -> Result<()>;
 
     /// Returns the timestamp to read at.
@@ -148,13 +148,13 @@ pub trait Command: Send + Sync + 'static {
     /// The response after the changes are written.
     type Output: Send + 'static;
 
-    /// Fails if the request is invalid. Nothing is executed before.
+    /// Validates the request before it is executed.
     fn check(&self, limits: &Limits) -> Result<()>;
 
     /// Returns the keys that the command may write. It holds their latches.
     fn keys(&self) -> Vec<Bytes>;
 
-    /// Returns the start timestamp of the transaction whose pessimistic locks on these keys end with this response.
+    /// Returns the start timestamp of the transaction whose pessimistic locks on these keys this command releases.
     fn unlocks(&self, _response: &Self::Output) -> Option<u64> {
         None
     }
@@ -167,16 +167,16 @@ pub trait Command: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Outcome<Self::Output>>> + Send;
 }
 
-/// A request that is too large for one write. It consists of several commands. Each one is found
-/// with a snapshot, and then executed under latches with a new snapshot.
+/// A request that is too large for one write. It consists of several commands, the *pages*. The keys
+/// of each are found in one snapshot; it is then executed under latches with a new snapshot.
 pub trait Paged: Clone + Send + Sync + 'static {
     /// The command for one page.
     type Page: Command;
 
-    /// Fails if the request is invalid. Nothing is executed before.
+    /// Validates the request before it is executed.
     fn check(&self, limits: &Limits) -> Result<()>;
 
-    /// Returns the next page. It may have no keys, if the search has read enough records for now.
+    /// Returns the next page. It may have no keys, if the search has reached its limit of records.
     fn find(&mut self, view: &View<'_>) -> Result<Self::Page>;
 
     /// Receives the result of the page.

@@ -5,15 +5,16 @@
 //!                                 |-------------------- readers wait ----------------------------|
 //! ```
 //!
-//! A reader that came before the publication already had its timestamp, so it reads below the commit. A later reader
-//! waits until the outcome of the write is known. A reader at another leader, or in a region that was split off, cannot
-//! miss the commit either: the write is applied only in the term and the epoch of its snapshot.
+//! Publishing the keys in memory makes their readers wait. A reader that came before that already had its timestamp, so
+//! it reads below the commit. A later reader waits until the outcome of the write is known. A reader at another leader,
+//! or in a region that was split off, cannot miss the commit either: the write is applied only in the term and the
+//! epoch of its snapshot.
 //!
-//! Without a suitable timestamp, the store *declines* and falls back to two phases: it writes ordinary locks, and the
+//! Without a suitable timestamp, the store *declines* 1PC and falls back to 2PC: it writes ordinary locks, and the
 //! client commits them.
 //!
-//! Left out: TiKV computes the timestamp from those of its readers. That saves a round trip to the scheduler, but
-//! timestamps are then no longer unique.
+//! Unlike here, TiKV computes the commit timestamp from the highest read timestamp (`max_ts`). That saves a round trip
+//! to the scheduler, but timestamps are then no longer unique.
 
 use engine::WriteBatch;
 use proto::RegionId;
@@ -41,8 +42,8 @@ pub struct PrewriteOptions {
     pub try_one_pc: bool,
     /// The lowest timestamp for this commit.
     pub min_commit_ts: u64,
-    /// The highest timestamp for this commit. A client that sends zero has no limit, but cannot continue after the
-    /// store has declined. It gets an error instead.
+    /// The highest timestamp for this commit. A client that sends zero has no limit, but cannot fall back to 2PC. It
+    /// gets an error instead.
     pub max_commit_ts: u64,
     /// The newest timestamp at which the transaction has read under a pessimistic lock.
     pub for_update_ts: u64,
@@ -65,7 +66,7 @@ pub enum Prewritten {
 }
 
 /// A prewrite with its options.
-pub(crate) struct FullPrewrite {
+pub(crate) struct TikvPrewrite {
     pub(crate) prewrite: Prewrite,
     pub(crate) options: PrewriteOptions,
 }
@@ -78,7 +79,7 @@ pub(crate) struct Committer<'a> {
     pub(crate) timestamps: Option<&'a dyn Timestamps>,
 }
 
-impl FullPrewrite {
+impl TikvPrewrite {
     pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
         let Prewrite { mutations, primary, .. } = &self.prewrite;
         if self.options.try_one_pc && !mutations.iter().any(|mutation| mutation.key() == primary) {
@@ -105,7 +106,7 @@ impl FullPrewrite {
                 return Ok(Outcome::unchanged(Prewritten::Rejected(rejected)));
             }
         };
-        // If an earlier copy of the request was declined, its client may be in the second phase.
+        // If an earlier attempt of the request fell back to 2PC, its client may be in the second phase.
         let was_declined = free.len() < self.prewrite.mutations.len();
         if self.options.try_one_pc && !was_declined {
             match self.commit_ts(committer).await {
@@ -137,7 +138,7 @@ impl FullPrewrite {
         let is_early = ts <= self.prewrite.start_ts.max(for_update_ts) || ts < min_commit_ts;
         if is_early || (1..ts).contains(&max_commit_ts) {
             return Err(Error::invalid(format!(
-                "the request permits no commit at {ts}; take its timestamps from the scheduler"
+                "commit timestamp {ts} is out of bounds; use timestamps from the scheduler"
             )));
         }
         Ok(ts)

@@ -22,8 +22,8 @@ use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
 use crate::storage::Reader;
 use crate::yield_now::YieldNow;
 
-/// The size at which the response with conflicts is full. The client resolves these locks and tries
-/// again, so it finds the other conflicts later.
+/// The maximum size of the conflicts in a response. The client resolves these locks and retries,
+/// so it finds the other conflicts later.
 pub const REJECTION_BYTES_MAX: usize = 64 << 10;
 
 /// Locks keys for a transaction.
@@ -141,7 +141,7 @@ pub(crate) enum Checked {
 enum KeyState {
     /// The key can be locked, with this time to live.
     Free(u64),
-    /// An earlier copy of this request has already locked the key.
+    /// An earlier attempt of this request has already locked the key.
     Duplicate,
     /// The key has a lock of another transaction, or a write conflict.
     Rejected(KeyError),

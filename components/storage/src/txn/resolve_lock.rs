@@ -43,7 +43,7 @@ pub struct ResolveLock {
 }
 
 impl ResolveLock {
-    /// Commits all locks of a transaction, or rolls them back without a commit timestamp.
+    /// Commits all locks of a transaction, or rolls them back if `commit_ts` is `None`.
     pub fn new(start_ts: u64, commit_ts: Option<u64>) -> Self {
         Self::of_txns([(start_ts, commit_ts)])
     }
@@ -54,7 +54,7 @@ impl ResolveLock {
         ResolveLock { outcomes, next: Some(Bytes::new()), keys: Vec::new() }
     }
 
-    /// Resolves only these keys, unless there are none.
+    /// Restricts the request to these keys. An empty list means all keys.
     #[must_use]
     pub fn of_keys(self, keys: Vec<Bytes>) -> Self {
         ResolveLock { next: keys.is_empty().then(Bytes::new), keys, ..self }

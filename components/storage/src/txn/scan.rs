@@ -24,7 +24,7 @@ pub struct Scan {
 }
 
 impl Query for Scan {
-    /// The keys with a value or a lock, in order. Both count for the limit.
+    /// The keys with a value or a lock, in order. Both count towards the limit.
     type Output = Vec<Row>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
@@ -54,7 +54,7 @@ impl Scan {
         }
     }
 
-    /// Collects the rows. Only [`FullScan`](super::FullScan) uses the options.
+    /// Collects the rows. Only [`TikvScan`](super::TikvScan) uses the options.
     pub(super) async fn rows(
         &self,
         view: &View<'_>,

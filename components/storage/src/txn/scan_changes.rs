@@ -67,12 +67,12 @@ impl Query for ScanChanges {
 
     fn check(&self, limits: &Limits) -> Result<()> {
         if self.since > self.until {
-            return Err(Error::invalid("the changes would end before they begin"));
+            return Err(Error::invalid("the end timestamp is before the start timestamp"));
         }
         limits.check_start(&self.start)
     }
 
-    /// The older timestamp: the safe point may not be after it.
+    /// Returns `since`, which must not be below the safe point.
     fn version(&self) -> u64 {
         self.since
     }

@@ -60,7 +60,7 @@ impl Admin {
             ..ScanLockRequest::default()
         };
         let (page, region) = self.send_to(start, request).await?;
-        check_key_error(page.error).map_err(|cause| Error::unsent(OPERATION, cause))?;
+        check_key_error(page.error).map_err(|cause| Error::without_attempts(OPERATION, cause))?;
         let last = page.locks.last().filter(|_| page.locks.len() >= PAGE as usize);
         let next = last.map_or_else(|| first_key(&region.end_key), |lock| after(&lock.key));
         Ok((page.locks, next))
@@ -81,7 +81,8 @@ impl Admin {
             ..CheckTxnStatusRequest::default()
         };
         let (mut status, _) = self.send_to(primary, request).await?;
-        check_key_error(status.error.take()).map_err(|cause| Error::unsent(OPERATION, cause))?;
+        check_key_error(status.error.take())
+            .map_err(|cause| Error::without_attempts(OPERATION, cause))?;
         Ok(status)
     }
 
@@ -97,7 +98,7 @@ impl Admin {
             ResolveLockRequest { start_version, commit_version, ..ResolveLockRequest::default() };
         let Some(error) = self.send_to(key, request).await?.0.error else { return Ok(()) };
         let text = format!("the transaction {start_version}: {}{}", error.abort, error.retryable);
-        Err(Error::unsent(OPERATION, Cause::Rejected(text)))
+        Err(Error::without_attempts(OPERATION, Cause::Rejected(text)))
     }
 
     async fn send_to<R: Rpc>(&self, key: Bytes, request: R) -> Result<(R::Response, Arc<Region>)> {

@@ -115,7 +115,7 @@ impl Admin {
         };
         if let Some(blocker) = blocker {
             let why = format!("store {id} {blocker}; choose a store that is up");
-            return Err(Error::unsent("add the peer", Cause::Invalid(why)));
+            return Err(Error::without_attempts("add the peer", Cause::Invalid(why)));
         }
         self.change_peer("add the peer", ConfChangeType::AddLearnerNode, region, peer).await
     }

@@ -36,7 +36,7 @@ pub struct RegionHeartbeats {
 
 /// The queue is full, and the heartbeat was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("too many reports wait for the scheduler")]
+#[error("the queue of region heartbeats is full")]
 pub struct QueueFull;
 
 impl RegionHeartbeats {

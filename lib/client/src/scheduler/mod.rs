@@ -74,8 +74,9 @@ impl SchedulerClient {
     pub async fn connect(addresses: &[&str], config: Config, rng: Rng) -> Result<Self> {
         const OPERATION: &str = "connect to the scheduler";
         let urls = urls(addresses.iter().copied(), config.security.is_on());
-        let urls =
-            urls.map_err(|error| Error::unsent(OPERATION, Cause::Invalid(error.to_string())))?;
+        let urls = urls.map_err(|error| {
+            Error::without_attempts(OPERATION, Cause::Invalid(error.to_string()))
+        })?;
         let members = Arc::new(Members::new(urls, config));
         let timestamps = Timestamps::start(Arc::clone(&members), rng.fork("timestamps"));
         let client = SchedulerClient { members, timestamps, rng: Arc::new(Mutex::new(rng)) };

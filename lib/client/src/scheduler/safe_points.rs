@@ -63,7 +63,7 @@ impl SchedulerClient {
     }
 
     /// Returns the service safe points of all clients, oldest timestamp first.
-    pub async fn holds(&self) -> Result<Vec<Hold>> {
+    pub async fn service_safe_points(&self) -> Result<Vec<Hold>> {
         let listed = self.call_leader("list service safe points", |mut leader| async move {
             leader.extension.list_holds(ListHoldsRequest { header: leader.header }).await
         });
@@ -71,7 +71,7 @@ impl SchedulerClient {
     }
 
     /// Removes the service safe points with this name, of any owner. Only an administrator may do this.
-    pub async fn release_hold(&self, name: &str) -> Result<()> {
+    pub async fn remove_service_safe_point(&self, name: &str) -> Result<()> {
         let released = self.call_leader("remove a service safe point", |mut leader| async move {
             let request = ReleaseHoldRequest { header: leader.header, name: name.to_owned() };
             leader.extension.release_hold(request).await
@@ -83,13 +83,13 @@ impl SchedulerClient {
     /// replaces the caller's own service safe point with this name. Zero removes it.
     ///
     /// Returns the GC safe point. If that is after the timestamp, the request came too late and has no effect.
-    pub async fn hold_safe_point(
+    pub async fn set_service_safe_point(
         &self,
         name: &str,
         at: Timestamp,
         period: Duration,
     ) -> Result<Timestamp> {
-        let held = self.call_leader("set a service safe point", |leader| async move {
+        let response = self.call_leader("set a service safe point", |leader| async move {
             let request = UpdateServiceGcSafePointRequest {
                 header: leader.header,
                 service_id: name.to_owned().into(),
@@ -98,6 +98,6 @@ impl SchedulerClient {
             };
             PdClient::new(leader.channel).update_service_gc_safe_point(request).await
         });
-        Ok(Timestamp::new(held.await?.min_safe_point))
+        Ok(Timestamp::new(response.await?.min_safe_point))
     }
 }

@@ -115,8 +115,8 @@ impl SchedulerClient {
         asked.await.map(drop)
     }
 
-    /// Returns the safe point, or a higher one that was requested. [`gc_status`](Self::gc_status) has the one in
-    /// effect.
+    /// Returns the target GC safe point, which may be ahead of the one in effect. [`gc_status`](Self::gc_status) has
+    /// the latter.
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {
         let asked = call!(self, "read the safe point", get_gc_safe_point, GetGcSafePointRequest {});
         Ok(Timestamp::new(asked.await?.safe_point))
@@ -298,5 +298,5 @@ fn is_not_found(error: &Error) -> bool {
 }
 
 fn malformed(operation: &'static str, reason: &str) -> Error {
-    Error::unsent(operation, Cause::Malformed(reason.to_owned()))
+    Error::without_attempts(operation, Cause::Malformed(reason.to_owned()))
 }

@@ -92,7 +92,9 @@ async fn hold<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, 
         }
         let (at, period) = wanted.map_or((0, Duration::ZERO), |at| (at, LEASE));
         // After an error, the next tick tries again.
-        if let Ok(reached) = environment.hold_safe_point(&name, Timestamp::new(at), period).await {
+        if let Ok(reached) =
+            environment.set_service_safe_point(&name, Timestamp::new(at), period).await
+        {
             held = wanted;
             safe_point = reached.get();
             age = 0;

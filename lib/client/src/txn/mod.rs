@@ -261,7 +261,7 @@ impl<E: Environment> Transaction<E> {
     pub fn put(&mut self, key: impl IntoBytes, value: impl IntoBytes) -> Result<()> {
         let key = key.into_bytes();
         let value = value.into_bytes();
-        check_value(&value).map_err(|cause| Error::unsent("put", cause))?;
+        check_value(&value).map_err(|cause| Error::without_attempts("put", cause))?;
         self.write("put", key, Write::Put(value))
     }
 
@@ -285,7 +285,7 @@ impl<E: Environment> Transaction<E> {
     }
 
     fn write(&mut self, operation: &'static str, key: Bytes, write: Write) -> Result<()> {
-        check_key(&key).map_err(|cause| Error::unsent(operation, cause))?;
+        check_key(&key).map_err(|cause| Error::without_attempts(operation, cause))?;
         self.buffer.write(key, write);
         Ok(())
     }
@@ -306,6 +306,8 @@ impl<E: Environment> Transaction<E> {
         Arc::clone(&self.snapshot.requests.environment).spawn(async move {
             let _ = sender.send(commit::run(&mut self).await);
         });
-        receiver.await.unwrap_or_else(|_| Err(Error::unsent("commit", Cause::Undetermined)))
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(Error::without_attempts("commit", Cause::Undetermined)))
     }
 }

@@ -100,7 +100,7 @@ impl<E: Environment> Transaction<E> {
             if held.at > version && has_read && !may_be_newer {
                 let conflict =
                     Conflict { started_at: version, committed_at: held.at, key: key.clone() };
-                return Err(Error::unsent(NAME, Cause::Conflict(Box::new(conflict))));
+                return Err(Error::without_attempts(NAME, Cause::Conflict(Box::new(conflict))));
             }
             Ok(held)
         });
@@ -132,7 +132,7 @@ impl<E: Environment> Locks<E> {
     pub(super) fn check(&self, operation: &'static str) -> Result<()> {
         if self.is_incomplete {
             let why = "a lock request failed; begin a new transaction".to_owned();
-            return Err(Error::unsent(operation, Cause::RolledBack(why)));
+            return Err(Error::without_attempts(operation, Cause::RolledBack(why)));
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ impl<E: Environment> Locks<E> {
     }
 
     async fn request(&mut self, key: &Bytes, version: Timestamp) -> Result<LockedValue> {
-        check_key(key).map_err(|cause| Error::unsent(NAME, cause))?;
+        check_key(key).map_err(|cause| Error::without_attempts(NAME, cause))?;
         self.requested.push(key.clone());
         let total = self.requests.config.operation_total;
         let mut operation = self.requests.operation(NAME, total);

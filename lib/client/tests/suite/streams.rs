@@ -45,7 +45,7 @@ macro_rules! serve {
     };
 }
 
-proto::for_each_call!(serve);
+proto::for_each_rpc!(serve);
 
 /// Serves a request, and sends the response in its own message.
 async fn serve(

@@ -1,7 +1,7 @@
 //! The HTTP data API, which reads and writes keys.
 //!
 //! ```text
-//!   request ──► caller    the identity, and its share of the limits
+//!   request ──► caller    the identity, and its quota
 //!               request   memory for the body and for the response
 //!               text      keys and values in URLs and JSON
 //!               keys      a single key        condition: ETag and If-Match

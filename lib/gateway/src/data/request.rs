@@ -35,7 +35,7 @@ pub(crate) struct ActiveRequest(Arc<Permit>);
 impl ActiveRequest {
     /// Starts a request without a body.
     pub(crate) fn start(caller: &Caller) -> Result<Self, Problem> {
-        let permit = caller.expect_call().ok().filter(Permit::acquire_slot);
+        let permit = caller.admit_rpc().ok().filter(Permit::acquire_slot);
         Ok(ActiveRequest(Arc::new(permit.ok_or_else(Problem::busy)?)))
     }
 
@@ -45,7 +45,7 @@ impl ActiveRequest {
         mut body: Body,
         max: usize,
     ) -> Result<(Self, Bytes), Problem> {
-        let permit = caller.expect_call()?;
+        let permit = caller.admit_rpc()?;
         let mut received = Vec::new();
         let mut skipped = 0;
         loop {
@@ -99,7 +99,7 @@ impl ActiveRequest {
 
 /// Charges bytes until they are dropped, even after the end of their request.
 pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
-    let permit = caller.expect_call()?.for_memory();
+    let permit = caller.admit_rpc()?.for_memory();
     if !permit.acquire_bytes(bytes.len() + KEPT_BYTES) {
         return Err(Problem::busy());
     }
@@ -130,7 +130,7 @@ mod tests {
         let caller = Caller::new(Arc::clone(&limiter));
         let (request, body) =
             ActiveRequest::receive(&caller, Body::from("12345"), 5).await.unwrap();
-        assert_eq!((body.as_ref(), limiter.bytes(), limiter.calls()), (&b"12345"[..], 5, 1));
+        assert_eq!((body.as_ref(), limiter.bytes(), limiter.requests()), (&b"12345"[..], 5, 1));
         assert_eq!(
             ActiveRequest::start(&caller).err(),
             Some(Problem::busy()),
@@ -141,7 +141,7 @@ mod tests {
         drop(request);
         assert_eq!((response.as_ref(), limiter.bytes()), (&b"abcde"[..], 10));
         drop(response);
-        assert_eq!((limiter.bytes(), limiter.calls()), (0, 0));
+        assert_eq!((limiter.bytes(), limiter.requests()), (0, 0));
         let too_large =
             ActiveRequest::receive(&caller, Body::from("123456"), 5).await.err().unwrap();
         assert_eq!(too_large.status, StatusCode::PAYLOAD_TOO_LARGE);

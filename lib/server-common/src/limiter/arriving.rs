@@ -26,7 +26,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{CallPolicy, Permit, message};
+use super::{Permit, RpcPolicy, message};
 
 /// How long a request may take for its next [`PROGRESS_BYTES`], or for its end.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ const WAITING_BYTES: usize = 4 << 10;
 pub(super) async fn receive(
     body: Body,
     permit: &Arc<Permit>,
-    policy: CallPolicy,
+    policy: RpcPolicy,
     lists: &'static Lists,
 ) -> Result<Body, Status> {
     receive_within(PERIOD, body, permit, policy, lists).await
@@ -54,10 +54,10 @@ async fn receive_within(
     period: Duration,
     mut body: Body,
     permit: &Permit,
-    policy: CallPolicy,
+    policy: RpcPolicy,
     lists: &'static Lists,
 ) -> Result<Body, Status> {
-    let mut request = Parts::default();
+    let mut request = Chunks::default();
     let mut deadline = Deadline::new(period);
     let mut waits = false;
     // Every protobuf field has at least two bytes.
@@ -118,14 +118,14 @@ async fn decoded_bytes(request: Bytes, lists: &'static Lists) -> usize {
 
 /// The chunks of a request.
 #[derive(Debug, Default)]
-struct Parts {
+struct Chunks {
     /// The first chunk, as the transport received it. Most requests have no other.
     first: Bytes,
     /// All chunks, if there are several or the request waits.
     all: BytesMut,
 }
 
-impl Parts {
+impl Chunks {
     fn push(&mut self, part: Bytes) {
         if self.first.is_empty() && self.all.is_empty() {
             self.first = part;
@@ -197,7 +197,7 @@ impl Deadline {
 pub(super) struct Arriving {
     body: Body,
     permit: Arc<Permit>,
-    policy: CallPolicy,
+    policy: RpcPolicy,
     lists: &'static Lists,
     deadline: Deadline,
     /// The message that is arriving, and its memory.
@@ -209,7 +209,7 @@ impl Arriving {
     pub(super) fn new(
         body: Body,
         permit: Arc<Permit>,
-        policy: CallPolicy,
+        policy: RpcPolicy,
         lists: &'static Lists,
     ) -> Self {
         let deadline = Deadline::new(PERIOD);
@@ -304,52 +304,53 @@ mod tests {
         Body::new(StreamBody::new(parts.chain(pending())))
     }
 
-    fn policy() -> CallPolicy {
+    fn policy() -> RpcPolicy {
         let too_much = || Status::aborted("too much");
         let stalled = || Status::cancelled("stalled");
-        CallPolicy { too_much, stalled, no_slot: None }
+        RpcPolicy { too_much, stalled, no_slot: None }
     }
 
     #[tokio::test]
     async fn a_request_that_stops_arriving_ends() {
         let limiter = Limiter::new(1, 1 << 20);
-        let call = limiter.expect_call(None).expect("below the limit");
-        let received = receive_within(SHORT, unfinished(&[b"half"]), &call, policy(), &FLAT).await;
+        let permit = limiter.admit_rpc(None).expect("below the limit");
+        let received =
+            receive_within(SHORT, unfinished(&[b"half"]), &permit, policy(), &FLAT).await;
         let ended = received.expect_err("it never arrives");
         assert_eq!(ended.code(), tonic::Code::Cancelled);
-        assert_eq!(call.bytes(), 4 + WAITING_BYTES);
+        assert_eq!(permit.bytes(), 4 + WAITING_BYTES);
     }
 
     #[tokio::test]
     async fn chunks_are_reassembled() {
         let limiter = Limiter::new(1, 7);
-        let call = limiter.expect_call(None).expect("below the limit");
+        let permit = limiter.admit_rpc(None).expect("below the limit");
         for parts in [&["abc"][..], &["a", "b", "c"], &[]] {
             let frames = iter(parts).map(|part| Ok::<_, Status>(Frame::data(Bytes::from(*part))));
             let body = Body::new(StreamBody::new(frames));
-            let received = receive_within(SHORT, body, &call, policy(), &FLAT).await;
+            let received = receive_within(SHORT, body, &permit, policy(), &FLAT).await;
             let whole = received.expect("it is complete").collect().await.expect("it is in memory");
             assert_eq!(whole.to_bytes(), parts.concat());
         }
-        assert_eq!(call.bytes(), 6);
+        assert_eq!(permit.bytes(), 6);
         let body = Body::new(Full::<Bytes>::from("ab"));
-        let rejected = receive_within(SHORT, body, &call, policy(), &FLAT).await;
+        let rejected = receive_within(SHORT, body, &permit, policy(), &FLAT).await;
         assert_eq!(rejected.expect_err("over the limit").code(), tonic::Code::Aborted);
     }
 
     #[tokio::test]
     async fn a_request_with_too_many_parts_is_rejected_before_it_is_complete() {
         let limiter = Limiter::new(1, 100 << 20);
-        let call = limiter.expect_call(None).expect("below the limit");
+        let permit = limiter.admit_rpc(None).expect("below the limit");
         let head = iter([Bytes::from_static(&[0, 0, 0xf0, 0, 0])]);
         let empty = Bytes::from([0x0a, 0].repeat(32 << 10));
         let frames = head
             .chain(iter(std::iter::repeat(empty)))
             .map(|part| Ok::<_, Status>(Frame::data(part)));
         let received =
-            receive_within(PERIOD, Body::new(StreamBody::new(frames)), &call, policy(), &FLAT);
+            receive_within(PERIOD, Body::new(StreamBody::new(frames)), &permit, policy(), &FLAT);
         assert_eq!(received.await.expect_err("too many parts").code(), tonic::Code::Aborted);
-        assert!(call.bytes() < 2 << 20, "{} of 15 MiB have arrived", call.bytes());
+        assert!(permit.bytes() < 2 << 20, "{} of 15 MiB have arrived", permit.bytes());
     }
 
     #[tokio::test]

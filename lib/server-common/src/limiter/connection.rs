@@ -1,17 +1,17 @@
-//! Each connection's share of the limits, and the watchdog that closes connections whose client does not read.
+//! Each connection's quota, and the watchdog that closes connections whose client does not read.
 //!
-//! A client that does not read its responses holds their memory and their slots. Each piece of a response records the
-//! period in which the server handed it to the transport, until it is in the socket:
+//! A client that does not read its responses holds their memory and their slots. To detect this, the watchdog divides
+//! time into periods, and counts the queued response chunks by the period in which they were queued:
 //!
 //! ```text
 //!   period          7                8                9
-//!   response 1      ·· piece ·· piece ··· piece ·····  fine
-//!   response 2      ·· piece ·························┤ the connection ends
+//!   response 1      ·· chunk ·· chunk ··· chunk ·····  fine
+//!   response 2      ·· chunk ·························┤ the connection is closed
 //! ```
 //!
 //! The whole connection is closed, because a server cannot otherwise reclaim data in the HTTP/2 send buffers.
 //!
-//! The limit on authenticated connections is shared out by client IP address. See `unauthenticated` for the others.
+//! The limit on authenticated connections is divided by client IP address. See `unauthenticated` for the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,15 +33,15 @@ use tower::util::MapRequestLayer;
 use super::unauthenticated::Unauthenticated;
 use super::{DIVIDED_MIN, Limiter, Pool, RESOURCES, Resource};
 
-/// A connection ends if a piece of a response makes no progress during one whole period. So it ends after one to two
-/// periods.
+/// The watchdog's interval. A connection is closed if a response chunk stays queued for one whole period, so after one
+/// to two periods.
 const PERIOD: Duration = Duration::from_secs(15);
 
 /// A client that reads at least this much in a period is slow, but not stalled. Its responses are interleaved, so a
-/// piece may then wait for a few more periods.
+/// chunk may then wait for a few more periods.
 const WRITTEN_MIN: usize = 64 << 10;
 
-/// For how many periods a piece may wait while the client reads others.
+/// For how many periods a chunk may wait while the client reads others.
 const LATE_MAX: u32 = 4;
 
 /// After this many bytes from a client, the connection yields to other tasks. So the handlers consume and account for
@@ -56,50 +56,50 @@ const SCANS_MAX: usize = 8;
 /// a store's queue.
 const PLANS_MAX: usize = 64;
 
-/// One connection's usage of the limits.
+/// One connection's usage of the limits, which caps what more it can acquire.
 #[derive(Debug)]
-pub struct Share {
+pub struct ConnectionQuota {
     pub(super) scans: Semaphore,
     pub(super) plans: Semaphore,
     /// In the order of [`Resource`].
     taken: [AtomicUsize; RESOURCES],
     /// The number of the current period.
     period: AtomicUsize,
-    /// The number of pieces of responses by the period in which they were passed on: the current one and the two before
-    /// it.
-    unread: [AtomicUsize; 3],
+    /// The number of queued response chunks, by the period in which they were queued: the current one and the two
+    /// before it.
+    queued_chunks: [AtomicUsize; 3],
     /// Whether the client has made a request since the period began.
     is_used: AtomicBool,
 }
 
-impl Default for Share {
+impl Default for ConnectionQuota {
     fn default() -> Self {
-        Share {
+        ConnectionQuota {
             scans: Semaphore::new(SCANS_MAX),
             plans: Semaphore::new(PLANS_MAX),
             taken: Default::default(),
             period: AtomicUsize::new(0),
-            unread: Default::default(),
+            queued_chunks: Default::default(),
             is_used: AtomicBool::new(false),
         }
     }
 }
 
-impl Share {
+impl ConnectionQuota {
     pub(super) fn of(&self, resource: Resource) -> &AtomicUsize {
         &self.taken[resource as usize]
     }
 
-    /// Records that a piece of a response waits for the client. Returns the period.
-    pub(super) fn wait(&self) -> usize {
+    /// Records that a response chunk is queued in the transport. Returns the current period.
+    pub(super) fn on_chunk_queued(&self) -> usize {
         let period = self.period.load(Ordering::Relaxed);
-        self.unread[period % 3].fetch_add(1, Ordering::Relaxed);
+        self.queued_chunks[period % 3].fetch_add(1, Ordering::Relaxed);
         period
     }
 
-    /// Records that the piece no longer waits.
-    pub(super) fn end_wait(&self, period: usize) {
-        self.unread[period % 3].fetch_sub(1, Ordering::Relaxed);
+    /// Records that a chunk that was queued in `period` is written to the socket, or dropped.
+    pub(super) fn on_chunk_written(&self, period: usize) {
+        self.queued_chunks[period % 3].fetch_sub(1, Ordering::Relaxed);
     }
 
     pub(super) fn set_used(&self) {
@@ -108,10 +108,10 @@ impl Share {
         }
     }
 
-    /// Begins the next period. Returns whether a piece was pending during the whole last period.
+    /// Begins the next period. Returns whether a chunk was queued during the whole last period.
     fn begin_period(&self) -> bool {
         let next = self.period.fetch_add(1, Ordering::Relaxed) + 1;
-        self.unread[(next + 1) % 3].load(Ordering::Relaxed) > 0
+        self.queued_chunks[(next + 1) % 3].load(Ordering::Relaxed) > 0
     }
 
     /// Returns whether the client has sent no request since the last check, and has none in progress.
@@ -126,7 +126,7 @@ impl Share {
 #[derive(Clone, Debug)]
 pub struct Origin {
     pub(crate) peer: Peer,
-    pub(crate) share: Arc<Share>,
+    pub(crate) quota: Arc<ConnectionQuota>,
 }
 
 type Request = http::Request<Body>;
@@ -286,7 +286,7 @@ impl Drop for ConnectionPermit {
 
 /// Holds the permit of a connection, and closes the connection if it is stalled or evicted.
 pub(crate) struct Watchdog {
-    pub(crate) share: Arc<Share>,
+    pub(crate) quota: Arc<ConnectionQuota>,
     pub(crate) permit: ConnectionPermit,
     period: Duration,
     timer: Pin<Box<Sleep>>,
@@ -294,7 +294,7 @@ pub(crate) struct Watchdog {
     read: usize,
     /// How much the client has read in this period.
     written: usize,
-    /// For how many periods in a row a piece has waited.
+    /// For how many periods in a row a chunk has stayed queued.
     late: u32,
 }
 
@@ -305,7 +305,7 @@ impl Watchdog {
 
     fn with(permit: ConnectionPermit, period: Duration) -> Self {
         Watchdog {
-            share: Arc::default(),
+            quota: Arc::default(),
             permit,
             period,
             timer: Box::pin(sleep(period)),
@@ -336,10 +336,10 @@ impl Watchdog {
         }
     }
 
-    /// Returns whether the client reads too little, or has let a piece wait for too long.
+    /// Returns whether the client reads too little, or has let a chunk wait for too long.
     fn is_stalled(&mut self) -> bool {
         let is_slow = std::mem::take(&mut self.written) < WRITTEN_MIN;
-        self.late = if self.share.begin_period() { self.late + 1 } else { 0 };
+        self.late = if self.quota.begin_period() { self.late + 1 } else { 0 };
         self.late > 0 && (is_slow || self.late > LATE_MAX)
     }
 
@@ -348,7 +348,7 @@ impl Watchdog {
         self.read = 0;
         while self.timer.as_mut().poll(context).is_ready() {
             self.timer = Box::pin(sleep(self.period));
-            let is_idle = self.share.is_idle();
+            let is_idle = self.quota.is_idle();
             let is_stalled = self.is_stalled();
             let connections = &self.permit.limiter.connections;
             // Idle connections make room for new ones. Their clients connect again with the next request.
@@ -370,18 +370,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_piece_that_waits_for_a_whole_period_is_stalled() {
-        let share = Share::default();
-        let _slow = share.wait();
-        let done = share.wait();
-        share.end_wait(done);
-        assert!(!share.begin_period(), "less than a period may have passed");
-        assert!(share.begin_period());
-        let share = Share::default();
+    fn a_chunk_that_is_queued_for_a_whole_period_is_stalled() {
+        let quota = ConnectionQuota::default();
+        let _slow = quota.on_chunk_queued();
+        let done = quota.on_chunk_queued();
+        quota.on_chunk_written(done);
+        assert!(!quota.begin_period(), "less than a period may have passed");
+        assert!(quota.begin_period());
+        let quota = ConnectionQuota::default();
         for _ in 0..10 {
-            let period = share.wait();
-            assert!(!share.begin_period());
-            share.end_wait(period);
+            let period = quota.on_chunk_queued();
+            assert!(!quota.begin_period());
+            quota.on_chunk_written(period);
         }
     }
 
@@ -407,7 +407,7 @@ mod tests {
         let mut stalled = open().expect("a permit");
         let mut idle = open().expect("a permit");
         assert!(stays(&mut stalled.permit, true) && stays(&mut idle.permit, true));
-        stalled.share.wait();
+        stalled.quota.on_chunk_queued();
         stalled.note_written(&Poll::Ready(Ok(WRITTEN_MIN)));
         let ended =
             poll_fn(|context| stalled.check(context).map_or_else(Poll::Ready, |()| Poll::Pending));

@@ -117,7 +117,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use prost::Message as _;
-    use proto::lists::{FLAT, of_call};
+    use proto::lists::{FLAT, of_rpc};
     use test_support::fuzz::{cases, corrupt};
     use util::Rng;
 
@@ -187,7 +187,7 @@ mod tests {
             ("/pdpb.PD/QueryRegion", [3 << 3, 0].repeat(1000)),
             ("/pdpb.PD/QueryRegion", field(3, &vec![0; 1000 * NUMBERS_PER_PART])),
         ] {
-            assert!(count(&request, of_call(path)) >= 1000, "{path}");
+            assert!(count(&request, of_rpc(path)) >= 1000, "{path}");
         }
     }
 

@@ -29,7 +29,7 @@ impl LimitMetrics {
         self.set("unidentified_connections", &limiter.connections.borrowed);
         for (name, resource) in [
             ("opened_calls", Resource::Opened),
-            ("calls", Resource::Calls),
+            ("calls", Resource::Requests),
             ("streams", Resource::Streams),
             ("memory", Resource::Memory),
             ("store_streams", Resource::StoreStreams),
@@ -58,8 +58,8 @@ mod tests {
         let limiter = Limiter::new(1, 10);
         let metrics = LimitMetrics::new(&registry);
         let stream = limiter.acquire_stream(None).expect("below the limit");
-        let call = stream.acquire_call().expect("below the limit");
-        assert!(call.acquire_bytes(7) && stream.acquire_call().is_none());
+        let permit = stream.acquire_request().expect("below the limit");
+        assert!(permit.acquire_bytes(7) && stream.acquire_request().is_none());
         metrics.measure(&limiter);
         metrics.measure(&limiter);
         let text = registry.text();

@@ -50,7 +50,7 @@ impl Pool {
         self.rejected.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes an amount for a connection, if the limit and the share of the connection allow it. `own` is the
+    /// Takes an amount for a connection, if the limit and the quota of the connection allow it. `own` is the
     /// connection's current usage. `reserve` is added to the limit.
     pub(super) fn take(&self, more: usize, own: Option<&AtomicUsize>, reserve: usize) -> bool {
         let sum = self.taken.fetch_add(more, Ordering::Relaxed).checked_add(more);

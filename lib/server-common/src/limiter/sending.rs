@@ -1,11 +1,11 @@
 //! Sends responses, which count against the limits until they are written to the socket.
 //!
 //! The transport takes the data of a response as soon as it exists, and buffers it until flow control lets it pass. So
-//! a response is cut into *pieces*, each of which holds its memory, its slot, and the time at which it began to wait:
+//! a response is cut into chunks. Until a chunk is in the socket, it holds its memory and the slot of its RPC:
 //!
 //! ```text
-//!   service ──► message ──► piece ──► transport ──► socket
-//!                           └─ counts until it is ─┘
+//!   service ──► message ──► chunk ──► transport ──► socket
+//!                           └────── charged ──────┘
 //! ```
 
 use std::pin::Pin;
@@ -21,8 +21,8 @@ use tonic::body::Body;
 
 use super::Permit;
 
-/// Maximum size of a piece. The transport gets the next piece of a message when this one is in the socket.
-const PIECE_BYTES: usize = 128 << 10;
+/// Maximum size of a chunk. The transport gets the next chunk of a message when this one is in the socket.
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// A larger response is encoded on a blocking thread, because that would block the runtime for milliseconds.
 const LARGE_BYTES: usize = 1 << 20;
@@ -35,12 +35,12 @@ pub(super) struct Sending {
     body: Body,
     /// The body while another thread encodes the message.
     encoding: Option<JoinHandle<(Body, Polled)>>,
-    /// The permit of a unary RPC also counts the pieces. That of a stream counts requests.
+    /// The permit of the RPC. That of a unary RPC is also charged for the chunks, that of a stream only for requests.
     _permit: Arc<Permit>,
-    pieces: Arc<Permit>,
-    /// Whether `pieces` still counts the request and the parts of the response.
+    chunk_permit: Arc<Permit>,
+    /// Whether `chunk_permit` is still charged for the request, and for the response before it is encoded.
     has_request: bool,
-    /// The rest of a message, and the signal that its last piece is in the socket.
+    /// The rest of a message, and the signal that its last chunk is in the socket.
     rest: Bytes,
     is_taken: Option<oneshot::Receiver<()>>,
 }
@@ -48,17 +48,18 @@ pub(super) struct Sending {
 impl Sending {
     pub(super) fn new(body: Body, permit: Arc<Permit>) -> Self {
         let is_stream = permit.is_stream();
-        let pieces = if is_stream { Arc::new(permit.for_memory()) } else { Arc::clone(&permit) };
+        let chunk_permit =
+            if is_stream { Arc::new(permit.for_memory()) } else { Arc::clone(&permit) };
         let rest = Bytes::new();
         let is_taken = None;
         let has_request = !is_stream;
-        Sending { body, encoding: None, _permit: permit, pieces, has_request, rest, is_taken }
+        Sending { body, encoding: None, _permit: permit, chunk_permit, has_request, rest, is_taken }
     }
 
     /// Encodes the next message.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Polled {
-        // Until now, the permit counts the parts of the response.
-        if self.has_request && self.encoding.is_none() && self.pieces.bytes() > LARGE_BYTES {
+        // Until it is encoded, the permit is charged for the response's fields.
+        if self.has_request && self.encoding.is_none() && self.chunk_permit.bytes() > LARGE_BYTES {
             let mut body = std::mem::take(&mut self.body);
             self.encoding = Some(spawn_blocking(|| {
                 let polled =
@@ -78,18 +79,18 @@ impl Sending {
         Pin::new(&mut self.body).poll_frame(context)
     }
 
-    /// Returns the next piece of the message.
-    fn next_piece(&mut self) -> Bytes {
-        let bytes = self.rest.split_to(self.rest.len().min(PIECE_BYTES));
+    /// Returns the next chunk of the message.
+    fn next_chunk(&mut self) -> Bytes {
+        let bytes = self.rest.split_to(self.rest.len().min(CHUNK_BYTES));
         let mut taken = None;
         if !self.rest.is_empty() {
             let (sender, receiver) = oneshot::channel();
             taken = Some(sender);
             self.is_taken = Some(receiver);
         }
-        let permit = Arc::clone(&self.pieces);
-        let waits_since = permit.share.as_ref().map(|share| share.wait());
-        Bytes::from_owner(Piece { bytes, permit, waits_since, _taken: taken })
+        let permit = Arc::clone(&self.chunk_permit);
+        let queued_in = permit.quota.as_ref().map(|quota| quota.on_chunk_queued());
+        Bytes::from_owner(Chunk { bytes, permit, queued_in, _taken: taken })
     }
 }
 
@@ -103,7 +104,7 @@ impl http_body::Body for Sending {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         if let Some(is_taken) = &mut this.is_taken {
-            // The result is an error, because the piece drops the sender.
+            // The result is an error, because the chunk drops the sender.
             let _ = ready!(Pin::new(is_taken).poll(context));
             this.is_taken = None;
         }
@@ -114,11 +115,11 @@ impl http_body::Body for Sending {
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
             if std::mem::take(&mut this.has_request) {
-                this.pieces.release_bytes();
+                this.chunk_permit.release_bytes();
             }
-            this.pieces.force_bytes(this.rest.len());
+            this.chunk_permit.force_bytes(this.rest.len());
         }
-        Poll::Ready(Some(Ok(Frame::data(this.next_piece()))))
+        Poll::Ready(Some(Ok(Frame::data(this.next_chunk()))))
     }
 
     /// An error without a message has no body. The transport must know that immediately: some clients expect a
@@ -128,27 +129,27 @@ impl http_body::Body for Sending {
     }
 }
 
-/// A part of a message on its way to the client.
-struct Piece {
+/// A chunk of an encoded response, queued in the transport.
+struct Chunk {
     bytes: Bytes,
     permit: Arc<Permit>,
-    /// The period in which the server handed the piece to the transport.
-    waits_since: Option<usize>,
-    /// Tells the response that the client has room for the next piece.
+    /// The watchdog period in which the chunk was queued; used to detect stalled clients.
+    queued_in: Option<usize>,
+    /// Tells the response that the client has room for the next chunk.
     _taken: Option<oneshot::Sender<()>>,
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for Chunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Piece {
+impl Drop for Chunk {
     fn drop(&mut self) {
         self.permit.release(self.bytes.len());
-        if let (Some(share), Some(period)) = (&self.permit.share, self.waits_since) {
-            share.end_wait(period);
+        if let (Some(quota), Some(period)) = (&self.permit.quota, self.queued_in) {
+            quota.on_chunk_written(period);
         }
     }
 }
@@ -158,7 +159,7 @@ mod tests {
     use http_body::Body as _;
     use http_body_util::{BodyExt as _, Full};
 
-    use super::super::{Limiter, Share};
+    use super::super::{ConnectionQuota, Limiter};
     use super::*;
 
     fn data(frame: Option<Result<Frame<Bytes>, Status>>) -> Bytes {
@@ -166,15 +167,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_response_counts_until_its_last_piece_is_in_the_socket() {
+    async fn response_is_charged_until_its_last_chunk_is_written() {
         let limiter = Limiter::new(1, 1 << 30);
-        let share = Arc::<Share>::default();
-        let permit = Arc::new(limiter.expect_call(Some(&share)).expect("below the limit"));
+        let quota = Arc::<ConnectionQuota>::default();
+        let permit = Arc::new(limiter.admit_rpc(Some(&quota)).expect("below the limit"));
         assert!(permit.acquire_slot() && permit.acquire_bytes(5000));
-        let body = Body::new(Full::<Bytes>::from(vec![1; PIECE_BYTES + 1]));
+        let body = Body::new(Full::<Bytes>::from(vec![1; CHUNK_BYTES + 1]));
         let mut sending = Sending::new(body, permit);
         let first = data(sending.frame().await);
-        assert_eq!((first.len(), limiter.bytes()), (PIECE_BYTES, PIECE_BYTES + 1));
+        assert_eq!((first.len(), limiter.bytes()), (CHUNK_BYTES, CHUNK_BYTES + 1));
         tokio::select! {
             biased;
             _ = sending.frame() => panic!("the client has no room"),
@@ -184,14 +185,18 @@ mod tests {
         assert_eq!((last.len(), limiter.bytes()), (1, 1));
         assert!(sending.frame().await.is_none());
         drop(sending);
-        assert_eq!((limiter.calls(), limiter.bytes()), (1, 1), "the transport still has a piece");
+        assert_eq!(
+            (limiter.requests(), limiter.bytes()),
+            (1, 1),
+            "the transport still has a chunk"
+        );
         drop(last);
-        assert_eq!((limiter.calls(), limiter.bytes()), (0, 0));
+        assert_eq!((limiter.requests(), limiter.bytes()), (0, 0));
     }
 
     #[tokio::test]
     async fn a_large_response_is_encoded_on_another_thread() {
-        let permit = Limiter::new(1, 1 << 30).expect_call(None).expect("below the limit");
+        let permit = Limiter::new(1, 1 << 30).admit_rpc(None).expect("below the limit");
         assert!(permit.acquire_bytes(LARGE_BYTES + 1));
         let mut sending = Sending::new(Body::new(Full::<Bytes>::from("encoded")), Arc::new(permit));
         let polled = Pin::new(&mut sending).poll_frame(&mut Context::from_waker(Waker::noop()));
@@ -202,7 +207,7 @@ mod tests {
 
     #[test]
     fn an_error_without_a_message_has_no_body() {
-        let permit = Limiter::new(1, 1).expect_call(None).expect("below the limit");
+        let permit = Limiter::new(1, 1).admit_rpc(None).expect("below the limit");
         let rejected = Status::not_found("no lease").into_http::<Body>().into_body();
         assert!(Sending::new(rejected, Arc::new(permit)).is_end_stream());
     }

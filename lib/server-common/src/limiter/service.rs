@@ -12,11 +12,11 @@ use tonic::server::NamedService;
 
 use super::arriving::{Arriving, receive};
 use super::sending::Sending;
-use super::{Origin, Permit, Share};
+use super::{ConnectionQuota, Origin, Permit};
 
 /// The errors for a request that exceeds the limits.
 #[derive(Clone, Copy, Debug)]
-pub struct CallPolicy {
+pub struct RpcPolicy {
     /// For a request with too many bytes.
     pub too_much: fn() -> Status,
     /// For a request that has stopped arriving.
@@ -26,22 +26,22 @@ pub struct CallPolicy {
 }
 
 /// How an RPC is admitted. The server decides this before it reads the request. The service finds the permit in the
-/// extensions of the request, and acquires there what its response takes in memory.
+/// extensions of the request, and charges the memory of its response to it.
 ///
 /// Request bytes are charged as they arrive, and a stalled request times out.
 pub enum Admission {
     /// A streaming RPC, whose service receives one message after the other. The memory of a message is released
     /// when the service has received it.
-    Stream(Permit, CallPolicy),
+    Stream(Permit, RpcPolicy),
     /// A unary RPC. The service receives it when the request is complete.
-    Call(Permit, CallPolicy),
+    Unary(Permit, RpcPolicy),
     /// The service receives an empty request without a permit, and returns an error in its response.
     Busy,
     /// The RPC fails with this status.
     Rejected(Status),
 }
 
-type Admit = dyn Fn(&str, Option<&Arc<Share>>) -> Admission + Send + Sync;
+type Admit = dyn Fn(&str, Option<&Arc<ConnectionQuota>>) -> Admission + Send + Sync;
 
 /// A service with limits on its requests.
 #[derive(Clone)]
@@ -51,11 +51,11 @@ pub struct Bounded<S> {
 }
 
 impl<S> Bounded<S> {
-    /// Limits the requests of a service. `admit` decides by the path of a request, and gets the share of its
+    /// Limits the requests of a service. `admit` decides by the path of a request, and gets the quota of its
     /// connection.
     pub fn new(
         service: S,
-        admit: impl Fn(&str, Option<&Arc<Share>>) -> Admission + Send + Sync + 'static,
+        admit: impl Fn(&str, Option<&Arc<ConnectionQuota>>) -> Admission + Send + Sync + 'static,
     ) -> Self {
         Bounded { service, admit: Arc::new(admit) }
     }
@@ -83,10 +83,10 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let share = request.extensions().get::<Origin>().map(|origin| &origin.share);
-        let (permit, policy, is_stream) = match (self.admit)(request.uri().path(), share) {
+        let quota = request.extensions().get::<Origin>().map(|origin| &origin.quota);
+        let (permit, policy, is_stream) = match (self.admit)(request.uri().path(), quota) {
             Admission::Stream(permit, policy) => (Arc::new(permit), policy, true),
-            Admission::Call(permit, policy) => (Arc::new(permit), policy, false),
+            Admission::Unary(permit, policy) => (Arc::new(permit), policy, false),
             Admission::Busy => {
                 let empty = request.map(|_| Body::new(Full::new(EMPTY_MESSAGE)));
                 return Box::pin(self.service.call(empty));
@@ -101,7 +101,7 @@ where
         let mut service = std::mem::replace(&mut self.service, next);
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            let lists = proto::lists::of_call(head.uri.path());
+            let lists = proto::lists::of_rpc(head.uri.path());
             let body = if is_stream {
                 Body::new(Arriving::new(body, Arc::clone(&permit), policy, lists))
             } else {

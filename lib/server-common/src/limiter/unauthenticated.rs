@@ -4,7 +4,7 @@
 //! capacity that authenticated connections leave. If the port is full, a new connection evicts the oldest of them:
 //!
 //! ```text
-//!   accept ──► unauthenticated ── certificate or token ──► authenticated, within the share of its address
+//!   accept ──► unauthenticated ── certificate or token ──► authenticated, within the quota of its address
 //!                   └── the port is full ──► evicted
 //! ```
 //!

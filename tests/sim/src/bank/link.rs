@@ -53,7 +53,10 @@ impl Link {
     ) -> Result<T> {
         let response =
             self.ask(|environment| async move { environment.call_scheduler(call).await });
-        response.await.0.ok_or_else(|| Error::unsent("reach the scheduler", Cause::Exhausted))
+        response
+            .await
+            .0
+            .ok_or_else(|| Error::without_attempts("reach the scheduler", Cause::Exhausted))
     }
 }
 
@@ -90,7 +93,7 @@ impl tinykv_client::Environment for Link {
         .await
     }
 
-    async fn hold_safe_point(
+    async fn set_service_safe_point(
         &self,
         name: &str,
         at: Timestamp,

@@ -199,7 +199,7 @@ impl RealScheduler {
                     pending_peers,
                     approximate_size,
                     split_size: heartbeat.split_size,
-                    is_asleep: heartbeat.is_asleep,
+                    is_asleep: heartbeat.is_hibernated,
                     ..RegionHeartbeatRequest::default()
                 };
                 // The scheduler rejects a stale heartbeat.

@@ -34,7 +34,7 @@ pub(crate) async fn has_keys_at(client: &Client, at: Timestamp) -> Result<bool> 
 
 /// Fails for a 0.1.0 cluster, whose raw scans also return MVCC records. Its scheduler cannot list service safe points.
 pub(crate) async fn check_version(client: &Client) -> Result<()> {
-    match client.scheduler().holds().await {
+    match client.scheduler().service_safe_points().await {
         Ok(_) => Ok(()),
         Err(error) if error.is_retryable() => Err(error.into()),
         Err(error) => Err(Error::rejected(

@@ -62,7 +62,7 @@ impl ServiceSafePoint {
 
     /// Registers the service safe point with this TTL. Returns the GC safe point.
     pub(crate) async fn set(&self, period: Duration) -> Result<Timestamp> {
-        Ok(self.client.scheduler().hold_safe_point(&self.name, self.at, period).await?)
+        Ok(self.client.scheduler().set_service_safe_point(&self.name, self.at, period).await?)
     }
 
     /// Renews the service safe point until the result is dropped.

@@ -29,7 +29,7 @@ fn a_snapshot_is_received_once_at_a_time() {
     let pair = Pair::new();
     let first = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap();
     let second = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap_err();
-    assert_eq!(second.to_string(), "snapshots have to wait: this snapshot is in use");
+    assert_eq!(second.to_string(), "snapshot manager is busy: this snapshot is in use");
     assert!(second.is_busy() && !second.is_unusable());
     assert!(pair.receiver.delete(KEY, Side::Received).unwrap_err().is_busy());
     assert!(matches!(pair.receiver.accept(KEY, &pair.data), Err(Error::Missing { .. })));

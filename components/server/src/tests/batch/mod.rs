@@ -161,9 +161,11 @@ async fn a_disconnected_client_holds_no_permits() {
         .send(vec![request(1, put("a", 100)), request(2, put("b", 100)), request(3, get("c"))])
         .await;
     assert_eq!(ids(&stream.next_responses(1).await), [3]);
-    node.until("two in progress", || node.limiter.calls() == 2 && node.limiter.bytes() > 200).await;
+    node.until("two in progress", || node.limiter.requests() == 2 && node.limiter.bytes() > 200)
+        .await;
     drop(stream);
-    node.until("none in progress", || (node.limiter.calls(), node.limiter.bytes()) == (0, 0)).await;
+    node.until("none in progress", || (node.limiter.requests(), node.limiter.bytes()) == (0, 0))
+        .await;
 }
 
 #[tokio::test]
@@ -189,7 +191,7 @@ async fn requests_over_the_limits_are_rejected_as_busy() {
     let mut done = ids(&stream.next_responses(3).await);
     done.sort_unstable();
     assert_eq!(done, [1, 3, 4]);
-    node.until("room again", || (node.limiter.calls(), node.limiter.bytes()) == (0, 0)).await;
+    node.until("room again", || (node.limiter.requests(), node.limiter.bytes()) == (0, 0)).await;
     stream.send(vec![request(7, get("a"))]).await;
     assert_eq!(ids(&stream.next_responses(1).await), [7]);
 }
@@ -228,10 +230,10 @@ async fn a_stream_limits_its_requests_in_progress() {
         let requests = (0..EACH).map(|id| request(message * EACH + id, put("k", 1)));
         stream.send(requests.collect()).await;
     }
-    node.until("the limit of the stream", || node.limiter.calls() > 1024).await;
+    node.until("the limit of the stream", || node.limiter.requests() > 1024).await;
     // The node reads a request after everything that the client sent before it on the same connection.
     assert_eq!(node.raw_get("x").await.region_error, None);
-    assert_eq!(node.limiter.calls(), 1500, "the third message was the last one");
+    assert_eq!(node.limiter.requests(), 1500, "the third message was the last one");
     node.open();
     let mut done = ids(&stream.next_responses(usize::try_from(MESSAGES * EACH).unwrap()).await);
     done.sort_unstable();
@@ -257,7 +259,7 @@ async fn an_invalid_message_ends_only_its_stream() {
     let status = send_malformed(&node.address).await;
     assert_eq!(status.code(), Code::Internal, "{status}");
 
-    node.until("their requests to be dropped", || node.limiter.calls() == 1).await;
+    node.until("their requests to be dropped", || node.limiter.requests() == 1).await;
     node.open();
     assert_eq!(ids(&other.next_responses(1).await), [1]);
 }
@@ -274,7 +276,7 @@ async fn stopping_node_finishes_requests_in_progress() {
     // A client may send this request before it receives `is_closing`.
     stream.send(vec![request(3, put("b", 1))]).await;
     stream.end();
-    node.until("both in progress", || node.limiter.calls() == 2).await;
+    node.until("both in progress", || node.limiter.requests() == 2).await;
     node.open();
     let mut done = ids(&stream.next_responses(2).await);
     done.sort_unstable();
@@ -347,5 +349,5 @@ async fn requests_that_wait_for_locks_leave_room_in_their_stream() {
     tokio::time::timeout(std::time::Duration::from_secs(30), responded)
         .await
         .expect("the get is read");
-    assert!(node.limiter.calls() > 500, "the others still wait");
+    assert!(node.limiter.requests() > 500, "the others still wait");
 }

@@ -122,7 +122,7 @@ impl Node {
             }
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
-        panic!("{what}: {} calls, {} bytes", self.limiter.calls(), self.limiter.bytes());
+        panic!("{what}: {} requests, {} bytes", self.limiter.requests(), self.limiter.bytes());
     }
 }
 

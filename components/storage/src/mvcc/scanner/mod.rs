@@ -18,18 +18,18 @@
 //! than one with ten. The values of such keys are far apart, so they are read in batches
 //! (`values`).
 //!
-//! # Windows
+//! # Chunks
 //!
 //! Every transaction writes and deletes locks, and the engine keeps the tombstones of deleted locks
 //! for a while. A cursor that searches for the next lock has to skip all of them, even if that lock
 //! is far away: after a hundred thousand recent commits, this took longer than the scan itself.
-//! Therefore a scan uses *windows*. First it collects some rows. Then it searches for locks only up
-//! to the last of these keys. A window also ends when the scan has read a limited number of
+//! Therefore a scan works in chunks. First it collects some rows. Then it searches for locks only up
+//! to the last of these keys. A chunk also ends when the scan has read a limited number of
 //! records, so that a scan that finds nothing for a long time can pause ([`Step::Pause`]).
 
+mod chunk;
 mod pace;
 mod values;
-mod window;
 mod writes;
 
 use bytes::Bytes;
@@ -39,22 +39,22 @@ use super::key::{decode_user_key, encode_user_key};
 use crate::error::{Locked, Result};
 use crate::storage::Reader;
 
+use chunk::{Chunk, Next, RowBounds, Rows};
 use values::{Values, Wanted};
-use window::{Next, RowBounds, Rows, Window};
 use writes::Writes;
 
-/// The number of rows in the first window, if the caller has not set it. Each window has twice as
+/// The number of rows in the first chunk, if the caller has not set it. Each chunk has twice as
 /// many as the one before.
-const WINDOW_ROWS_MIN: usize = 16;
+const CHUNK_ROWS_MIN: usize = 16;
 
-/// The maximum number of rows in a window.
-const WINDOW_ROWS_MAX: usize = 512;
+/// The maximum number of rows in a chunk.
+const CHUNK_ROWS_MAX: usize = 512;
 
-/// The size of keys and values at which a window is full.
-const WINDOW_BYTES: usize = 1 << 20;
+/// The size of keys and values at which a chunk is full.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The maximum number of values that are read in one batch.
-const ROWS_TOGETHER_MAX: usize = 32;
+const VALUE_BATCH_MAX: usize = 32;
 
 /// The approximate number of records that a scan reads before it yields.
 pub const RECORDS_PER_YIELD: u64 = 4096;
@@ -125,7 +125,7 @@ pub enum StepRef<'w> {
 
 /// The common part of [`Step`] and [`StepRef`].
 enum Found {
-    /// A row of the window.
+    /// A row of the chunk.
     Row(RowBounds),
     Locked(Locked),
     Pause,
@@ -141,12 +141,12 @@ pub struct Scanner<'a> {
     values: Values<'a>,
     wanted: Wanted,
     keys_only: bool,
-    /// The user keys that no window has covered yet. An empty end means that the range has no end.
+    /// The user keys that no chunk has covered yet. An empty end means that the range has no end.
     rest: (Vec<u8>, Vec<u8>),
-    /// Whether the last window reaches the end of the range.
+    /// Whether the last chunk reaches the end of the range.
     is_finished: bool,
-    window: Option<Window<'a>>,
-    window_rows: usize,
+    chunk: Option<Chunk<'a>>,
+    chunk_rows: usize,
     /// The size of the largest value so far. It determines how many values are read in one batch.
     largest_value: Option<usize>,
     /// The number of records since the last pause.
@@ -178,18 +178,18 @@ impl<'a> Scanner<'a> {
             keys_only: false,
             rest: (start.to_vec(), end.to_vec()),
             is_finished: false,
-            window: None,
-            window_rows: WINDOW_ROWS_MIN,
+            chunk: None,
+            chunk_rows: CHUNK_ROWS_MIN,
             largest_value: None,
             records_since_yield: 0,
         })
     }
 
-    /// Sets the number of rows that the caller needs, so that the first window does not collect
+    /// Sets the number of rows that the caller needs, so that the first chunk does not collect
     /// more.
     #[must_use]
     pub fn expect_rows(mut self, rows: usize) -> Self {
-        self.window_rows = rows.clamp(1, WINDOW_ROWS_MAX);
+        self.chunk_rows = rows.clamp(1, CHUNK_ROWS_MAX);
         self
     }
 
@@ -216,7 +216,7 @@ impl<'a> Scanner<'a> {
     pub fn step(&mut self) -> Result<Step> {
         Ok(match self.advance()? {
             Found::Row(RowBounds { key, value }) => {
-                let bytes = self.window.as_ref().expect("a row is in a window").bytes();
+                let bytes = self.chunk.as_ref().expect("a row is in a chunk").bytes();
                 let key = bytes.slice(key);
                 let value = bytes.slice(value);
                 Step::Row(Row::Value { key, value })
@@ -231,7 +231,7 @@ impl<'a> Scanner<'a> {
     pub fn step_ref(&mut self) -> Result<StepRef<'_>> {
         Ok(match self.advance()? {
             Found::Row(RowBounds { key, value }) => {
-                let bytes = self.window.as_ref().expect("a row is in a window").bytes();
+                let bytes = self.chunk.as_ref().expect("a row is in a chunk").bytes();
                 StepRef::Row { key: &bytes[key], value: &bytes[value] }
             }
             Found::Locked(locked) => StepRef::Locked(locked),
@@ -242,8 +242,8 @@ impl<'a> Scanner<'a> {
 
     fn advance(&mut self) -> Result<Found> {
         loop {
-            if let Some(window) = &mut self.window {
-                match window.next(self.version, self.direction)? {
+            if let Some(chunk) = &mut self.chunk {
+                match chunk.next(self.version, self.direction)? {
                     Some(Next::Row(bounds)) => return Ok(Found::Row(bounds)),
                     Some(Next::Locked(locked)) => return Ok(Found::Locked(locked)),
                     None => {}
@@ -257,15 +257,15 @@ impl<'a> Scanner<'a> {
                 self.records_since_yield = 0;
                 return Ok(Found::Pause);
             }
-            if self.window.is_some() {
-                util::mark!("a scan opens another window");
+            if self.chunk.is_some() {
+                util::mark!("a scan fetches another chunk");
             }
-            self.open_window()?;
+            self.next_chunk()?;
         }
     }
 
     /// Collects rows, and opens the lock cursor for their range.
-    fn open_window(&mut self) -> Result<()> {
+    fn next_chunk(&mut self) -> Result<()> {
         let rows = self.collect()?;
         let (start, end) = std::mem::take(&mut self.rest);
         let (range, rest) = if self.is_finished {
@@ -286,21 +286,21 @@ impl<'a> Scanner<'a> {
             Direction::Forward => locks.seek_to_first()?,
             Direction::Reverse => locks.seek_to_last()?,
         };
-        self.window = Some(Window::new(rows, locks));
-        self.window_rows = (self.window_rows * 2).min(WINDOW_ROWS_MAX);
+        self.chunk = Some(Chunk::new(rows, locks));
+        self.chunk_rows = (self.chunk_rows * 2).min(CHUNK_ROWS_MAX);
         Ok(())
     }
 
-    /// Collects visible rows until the window is full, a pause is due, or the range ends.
+    /// Collects visible rows until the chunk is full, a pause is due, or the range ends.
     fn collect(&mut self) -> Result<Rows> {
-        let last_bytes = self.window.as_ref().map_or(0, |window| window.bytes().len());
-        let mut rows = Rows::with_capacity(self.window_rows, last_bytes.min(WINDOW_BYTES));
-        while rows.len() < self.window_rows
-            && rows.size_bytes() < WINDOW_BYTES
+        let last_bytes = self.chunk.as_ref().map_or(0, |chunk| chunk.bytes().len());
+        let mut rows = Rows::with_capacity(self.chunk_rows, last_bytes.min(CHUNK_BYTES));
+        while rows.len() < self.chunk_rows
+            && rows.size_bytes() < CHUNK_BYTES
             && self.records_since_yield < RECORDS_PER_YIELD
             && !self.is_finished
         {
-            self.decide(self.rows_together().min(self.window_rows - rows.len()))?;
+            self.decide(self.value_batch_size().min(self.chunk_rows - rows.len()))?;
             let (records, far_apart) = self.writes.pace.take();
             self.records_since_yield += records;
             if self.keys_only {
@@ -318,12 +318,12 @@ impl<'a> Scanner<'a> {
     }
 
     /// Returns how many values are read in one batch, so that they are probably not too large.
-    fn rows_together(&self) -> usize {
+    fn value_batch_size(&self) -> usize {
         if self.keys_only {
-            return ROWS_TOGETHER_MAX;
+            return VALUE_BATCH_MAX;
         }
-        let likely = self.largest_value.map_or(1, |bytes| WINDOW_BYTES / bytes.max(1));
-        likely.clamp(1, ROWS_TOGETHER_MAX)
+        let likely = self.largest_value.map_or(1, |bytes| CHUNK_BYTES / bytes.max(1));
+        likely.clamp(1, VALUE_BATCH_MAX)
     }
 
     /// Determines the visible versions of the next keys, at most `rows` of them.

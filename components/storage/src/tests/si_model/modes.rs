@@ -13,8 +13,8 @@ use super::client::Client;
 use super::simulation::{Outcome, Simulation};
 use super::slow::Delay;
 use crate::txn::{
-    AcquireLocks, CheckStatus, CheckTxnStatus, FullStatus, Locking, Mutation, Prewrite,
-    PrewriteOptions, Prewritten, ReleaseLocks, TxnStatus,
+    AcquireLocks, CheckStatus, CheckTxnStatus, Locking, Mutation, Prewrite, PrewriteOptions,
+    Prewritten, ReleaseLocks, TikvTxnStatus, TxnStatus,
 };
 use crate::{KeyError, PessimisticallyLocked};
 
@@ -146,10 +146,10 @@ impl Client {
         let primary = mutations[0].key().clone();
         let check = CheckStatus { primary, lock_ts: self.start_ts, current_ts: u64::MAX };
         match self.simulation.status(check, false).await {
-            Some(FullStatus::Decided(TxnStatus::Committed { commit_ts })) => {
+            Some(TikvTxnStatus::Decided(TxnStatus::Committed { commit_ts })) => {
                 self.report(Outcome::CommittedAt(commit_ts));
             }
-            Some(FullStatus::Decided(_)) => {
+            Some(TikvTxnStatus::Decided(_)) => {
                 self.report(Outcome::RolledBack);
                 self.roll_back(&mutations[1..]).await;
             }
@@ -175,7 +175,7 @@ impl Simulation {
         &self,
         check: CheckStatus,
         resolving_pessimistic_lock: bool,
-    ) -> Option<FullStatus> {
+    ) -> Option<TikvTxnStatus> {
         let check =
             CheckTxnStatus { check, rollback_if_not_exist: true, resolving_pessimistic_lock };
         self.ask(async |kv| kv.run(&Context::default(), check.clone()).await)
@@ -197,7 +197,7 @@ impl Simulation {
         let check = CheckStatus { primary, lock_ts, current_ts: self.next_ts() };
         if !matches!(
             self.status(check, true).await?,
-            FullStatus::Locked(_) | FullStatus::PessimisticallyLocked(_)
+            TikvTxnStatus::Locked(_) | TikvTxnStatus::PessimisticallyLocked(_)
         ) {
             self.release(lock_ts).await;
             self.seen.borrow_mut().released += 1;

@@ -34,7 +34,7 @@ pub struct AcquireLocks {
     pub read: bool,
     /// Whether a key without a value stays unlocked.
     pub only_if_exists: bool,
-    /// Whether to lock the one key despite a conflict, so that a waiter needs no second request.
+    /// Whether to lock the single key despite a write conflict (`ForceLock`), so that a waiter need not retry.
     pub force: bool,
     /// Whether the client may have read a key under an earlier lock that was lost. If so, all commits since the start
     /// of the transaction still conflict at the prewrite.
@@ -58,7 +58,9 @@ impl Command for AcquireLocks {
         check_write_ts(self.start_ts)?;
         check_write_ts(self.for_update_ts)?;
         if self.force && self.keys.len() > 1 {
-            return Err(Error::invalid("a forced lock has one key; send a request for each key"));
+            return Err(Error::invalid(
+                "ForceLock supports only one key; send a request for each key",
+            ));
         }
         limits.check_key(&self.primary)?;
         limits.check_count(self.keys.len())?;

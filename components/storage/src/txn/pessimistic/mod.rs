@@ -10,7 +10,7 @@
 //! guarantee depends on it. A prewrite always reads the records since the start of its transaction. The lock merely
 //! exempts from the conflict check the commits that the key already had when the transaction locked it.
 //!
-//! Left out: locks are not transferred to a new leader. [`Kv::lock`](crate::Kv::lock) implements the waiting.
+//! Locks are not transferred to a new leader. [`Kv::lock`](crate::Kv::lock) implements the waiting.
 
 mod acquire;
 mod release;
@@ -32,14 +32,14 @@ use crate::mvcc::Write;
 /// The locking mode of a prewrite.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Locking {
-    /// The client speaks the protocol of the course, and must never see such a lock. The lock may name an outdated
+    /// The client uses the course's protocol, and must never see a pessimistic lock. The lock may name an outdated
     /// primary key, and the client would then roll back keys of a committed transaction.
     #[default]
     Course,
     /// The transaction has no pessimistic locks.
     Optimistic,
-    /// The transaction has locked these keys, and knows no commit of a key after the given timestamp. The lock alone
-    /// does not tell this: a late request may have restored a lost lock after another commit.
+    /// The transaction has locked these keys, and has seen the commits of each up to the given timestamp. The lock
+    /// alone does not tell this: a late request may have restored a lost lock after another commit.
     Pessimistic(BTreeMap<Bytes, u64>),
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Admitted {
 }
 
 impl Admitted {
-    /// Returns whether the transaction has seen this record of another one, when it took its pessimistic lock.
+    /// Returns whether the transaction saw this record of another transaction when it took its pessimistic lock.
     pub(crate) fn has_seen(self, start_ts: u64, write: Write, ts: u64) -> bool {
         write.start_ts != start_ts && start_ts < ts && ts <= self.checked_ts
     }

@@ -39,7 +39,7 @@ struct Entries {
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) lock: PessimisticLock,
-    /// The transaction knows the commits of the key up to this timestamp.
+    /// The transaction has seen the commits of the key up to this timestamp.
     pub(super) checked_ts: u64,
     /// In another term the lock is invalid, because the transaction may have ended at another leader.
     term: u64,
@@ -91,7 +91,7 @@ impl<'a> StagedLocks<'a> {
             .cloned()
     }
 
-    /// Returns the keys that some transactions have locked in the region of `reader`. `wanted` gets start timestamps.
+    /// Returns the keys in the region of `reader` that are locked by transactions whose start timestamp is `wanted`.
     pub(crate) fn keys_of(&self, reader: &dyn Reader, wanted: impl Fn(u64) -> bool) -> Vec<Bytes> {
         let entries = self.table.entries();
         let own = entries.by_key.iter().filter(|(_, entry)| wanted(entry.lock.start_ts));
@@ -135,7 +135,7 @@ impl LockTable {
         }
     }
 
-    /// Locks a key. If the transaction has the lock already, no timestamp goes back, and `checked_ts` stays.
+    /// Locks a key. If the transaction has the lock already, no timestamp decreases, and `checked_ts` is unchanged.
     pub(crate) fn put(
         &self,
         reader: &dyn Reader,

@@ -1,4 +1,4 @@
-//! The reads of TiKV's protocol: gets of many keys, scans with an end, and reads through locks.
+//! The reads of TiKV's protocol: batch gets, scans with an end key, and reads through locks.
 //!
 //! TiKV's Go client resolves locks in the background. It retries its read immediately, and passes what it has learnt
 //! at the primary keys:
@@ -65,14 +65,14 @@ impl KnownLocks {
 
 /// A [`Get`] that reads through known locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FullGet {
+pub struct TikvGet {
     /// The key and the timestamp.
     pub get: Get,
     /// The locks that do not stop the read.
     pub known: KnownLocks,
 }
 
-impl Query for FullGet {
+impl Query for TikvGet {
     type Output = Option<Bytes>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
@@ -143,9 +143,9 @@ impl Query for BatchGet {
     }
 }
 
-/// A [`Scan`] with an end.
+/// A [`Scan`] with an end key, which reads through known locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FullScan {
+pub struct TikvScan {
     /// The start, the direction, the limit and the timestamp.
     pub scan: Scan,
     /// The first user key that is not read. In reverse direction, the last one that is read. Empty means no end.
@@ -156,7 +156,7 @@ pub struct FullScan {
     pub known: KnownLocks,
 }
 
-impl Query for FullScan {
+impl Query for TikvScan {
     type Output = Vec<Row>;
 
     fn check(&self, limits: &Limits) -> Result<()> {

@@ -22,7 +22,7 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    /// Creates an empty buffer for as many rows as in the last window.
+    /// Creates an empty buffer for as many rows as in the last chunk.
     pub(super) fn with_capacity(rows: usize, bytes: usize) -> Self {
         Rows { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(rows) }
     }
@@ -46,7 +46,7 @@ impl Rows {
 }
 
 /// The remaining rows, and the locks among them, in the order of the scan.
-pub(super) struct Window<'a> {
+pub(super) struct Chunk<'a> {
     bytes: Bytes,
     rows: std::vec::IntoIter<(usize, usize)>,
     /// The start of the next row.
@@ -54,22 +54,22 @@ pub(super) struct Window<'a> {
     locks: Box<dyn Cursor + 'a>,
 }
 
-/// The position of a row in its window.
+/// The position of a row in its chunk.
 pub(super) struct RowBounds {
     pub(super) key: Range<usize>,
     pub(super) value: Range<usize>,
 }
 
-/// The next item of a window.
+/// The next item of a chunk.
 pub(super) enum Next {
     Row(RowBounds),
     Locked(Locked),
 }
 
-impl<'a> Window<'a> {
-    /// Creates a window. The cursor is on the first lock.
+impl<'a> Chunk<'a> {
+    /// Creates a chunk. The cursor is on the first lock.
     pub(super) fn new(rows: Rows, locks: Box<dyn Cursor + 'a>) -> Self {
-        Window { bytes: rows.bytes.into(), rows: rows.ends.into_iter(), start: 0, locks }
+        Chunk { bytes: rows.bytes.into(), rows: rows.ends.into_iter(), start: 0, locks }
     }
 
     /// Returns the buffer of the rows.
