@@ -135,7 +135,7 @@ impl Bench {
     }
 }
 
-/// Calls on a single engine never wait, but long ones pause to let other requests run.
+/// Calls on a single engine never wait, but long ones yield to let other requests run.
 fn wait<T>(future: impl Future<Output = T>) -> T {
     let mut context = TaskContext::from_waker(Waker::noop());
     let mut future = pin!(future);

@@ -10,7 +10,7 @@ use util::clock::{Clock, SystemClock};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// Gives each key a region of its own, which another store leads.
+/// Gives each key a region of its own, each with its leader on a different store.
 async fn spread(client: &Client) {
     let region_of = async |key: &str| {
         let found =

@@ -9,9 +9,9 @@ use util::clock::{Clock, SystemClock};
 
 use crate::Run;
 use crate::load::Phase;
-use crate::site::STORES;
+use crate::testbed::STORES;
 
-/// Time limit for everything that must happen.
+/// Timeout of each wait for an expected event.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Time limit for the writes to all regions. It is too short for a repair to hide a stuck region.
@@ -35,7 +35,7 @@ pub(crate) async fn probe(client: &Client, regions: &mut Vec<Region>) -> Option<
 
 impl Run {
     async fn poll(&mut self) {
-        self.site.check_stores();
+        self.testbed.check_stores();
         self.load.check();
         tokio::time::sleep(POLL_PERIOD).await;
     }
@@ -81,7 +81,7 @@ impl Run {
     pub(crate) async fn expect_writes(&mut self) {
         let mut regions = self.regions().await;
         self.within(WRITE_TIMEOUT, "every region takes a write", async |run| {
-            let error = probe(&run.site.client, &mut regions).await;
+            let error = probe(&run.testbed.client, &mut regions).await;
             error.map_or(Ok(()), |error| Err(format!("{regions:?}: {error}")))
         })
         .await;
@@ -89,7 +89,7 @@ impl Run {
 
     pub(crate) async fn regions(&mut self) -> Vec<Region> {
         self.until("the scheduler knows the regions", async |run| {
-            let found = run.site.client.scheduler().scan_regions(b"", b"", 0).await;
+            let found = run.testbed.client.scheduler().scan_regions(b"", b"", 0).await;
             let found = found.map_err(|error| error.to_string())?;
             Ok(found.into_iter().map(|it| it.region).collect())
         })
@@ -109,15 +109,16 @@ impl Run {
 
     /// If `status` says that the cluster survives the loss of any store, kills one, and all regions must continue.
     pub(crate) async fn challenge_status(&mut self) {
-        let status = self.site.ctl("status").unwrap();
+        let status = self.testbed.ctl("status").unwrap();
         if status["survives_store_loss"].as_bool().unwrap() {
-            let others: Vec<_> = (0..STORES).filter(|index| !self.site.is_faulty[*index]).collect();
+            let others: Vec<_> =
+                (0..STORES).filter(|index| !self.testbed.is_faulty[*index]).collect();
             let victim = *self.rng.pick(&others).unwrap();
-            self.site
+            self.testbed
                 .note(&format!("  accuracy: store{victim} is killed after {}", status["summary"]));
-            self.site.kill(victim);
+            self.testbed.kill(victim);
             self.expect_writes().await;
-            self.site.restart(victim);
+            self.testbed.restart(victim);
         }
     }
 
@@ -125,12 +126,12 @@ impl Run {
     pub(crate) async fn expect_recovery(&mut self) {
         self.expect_health().await;
         self.expect_progress().await;
-        self.site.count_hibernated();
+        self.testbed.count_hibernated();
     }
 
     async fn expect_health(&mut self) {
         self.until("the cluster is healthy", async |run| {
-            let status = run.site.ctl("status")?;
+            let status = run.testbed.ctl("status")?;
             let is_healthy = status["status"] == "healthy" && status["survives_store_loss"] == true;
             if is_healthy { Ok(()) } else { Err(status.to_string()) }
         })
@@ -141,7 +142,7 @@ impl Run {
     pub(crate) async fn finish(&mut self) {
         // In a short run, the load may not have caused a merge yet.
         let events = self.expect_events().await;
-        let end = self.site.client.scheduler().timestamp().await.unwrap();
+        let end = self.testbed.client.scheduler().timestamp().await.unwrap();
         self.load.set_phase(Phase::Over);
         self.until("the workloads end", async |run| {
             if run.load.check() { Ok(()) } else { Err("a request hangs".to_owned()) }
@@ -150,32 +151,32 @@ impl Run {
         self.load.check_history();
         self.expect_writes().await;
         self.until("the safe point advances", async |run| {
-            let safe_point = run.site.client.scheduler().gc_safe_point().await.unwrap();
+            let safe_point = run.testbed.client.scheduler().gc_safe_point().await.unwrap();
             if safe_point > end { Ok(()) } else { Err(format!("it is {safe_point}")) }
         })
         .await;
         self.until("all replicas are compared", async |run| {
-            let compared = run.site.ctl("check");
+            let compared = run.testbed.ctl("check");
             compared.inspect_err(|error| assert!(!error.contains("differs"), "safety: {error}"))
         })
         .await;
-        self.site.ctl("backup backup").expect("liveness: a backup succeeds");
+        self.testbed.ctl("backup backup").expect("liveness: a backup succeeds");
         self.expect_health().await;
         self.until("a region has hibernated", async |run| {
-            run.site.count_hibernated();
-            if run.site.peak_hibernated > 0 { Ok(()) } else { Err("none has".to_owned()) }
+            run.testbed.count_hibernated();
+            if run.testbed.peak_hibernated > 0 { Ok(()) } else { Err("none has".to_owned()) }
         })
         .await;
         let operations: u64 = self.load.successes().iter().map(|(_, count)| count).sum();
-        let memory = self.site.peak_memory_mib;
-        self.site
+        let memory = self.testbed.peak_memory_mib;
+        self.testbed
             .note(&format!("clean: {operations} operations, at most {memory} MiB, {events:?}"));
     }
 
     /// Returns how often each of the [`EVENTS`] has happened.
     async fn expect_events(&mut self) -> [(&'static str, usize); EVENTS.len()] {
         self.until("the run has reached all cases", async |run| {
-            let logs: String = run.site.cluster.logs().map(|(_, log)| log).collect();
+            let logs: String = run.testbed.cluster.logs().map(|(_, log)| log).collect();
             let counts = EVENTS.map(|event| (event, logs.matches(event).count()));
             let is_complete = counts.iter().all(|(_, count)| *count > 0);
             if is_complete { Ok(counts) } else { Err(format!("{counts:?}")) }

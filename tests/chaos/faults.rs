@@ -10,9 +10,9 @@ use tinykv_client::{Client, Error};
 use crate::Run;
 use crate::checks::probe;
 use crate::load::Phase;
-use crate::site::{DOWN_TIME, ON_SMALL_DISK, STORES, Site, ZONES};
+use crate::testbed::{DOWN_TIME, ON_SMALL_DISK, STORES, Testbed, ZONES};
 
-/// `status` notices every fault that is this old: two election timeouts, and a margin.
+/// `status` notices every fault that has lasted this long: two election timeouts, and a margin.
 const STATUS_DELAY: Duration = Duration::from_millis(2500);
 
 /// The exit code of a store whose disk is full.
@@ -70,19 +70,19 @@ impl Fault {
         Fault::KillWhileIdle,
     ];
 
-    pub(crate) fn is_possible_in(self, site: &Site) -> bool {
-        if self == Fault::AlmostFullDisk && site.small_disk.is_none() {
-            site.note("skipped: the almost full disk, which needs root");
+    pub(crate) fn is_possible_in(self, testbed: &Testbed) -> bool {
+        if self == Fault::AlmostFullDisk && testbed.small_disk.is_none() {
+            testbed.note("skipped: the almost full disk, which needs root");
             return false;
         }
-        self != Fault::ZoneLoss || site.has_zones
+        self != Fault::ZoneLoss || testbed.has_zones
     }
 }
 
 impl Run {
     pub(crate) async fn inject(&mut self, fault: Fault) {
         let victim = self.choose_victim(fault);
-        self.site.note(&format!("{fault:?} store{victim}"));
+        self.testbed.note(&format!("{fault:?} store{victim}"));
         match fault {
             Fault::Challenge => self.challenge_status().await,
             Fault::Kill => self.kill(victim, Duration::ZERO).await,
@@ -127,66 +127,66 @@ impl Run {
     }
 
     async fn kill(&mut self, victim: usize, at_least: Duration) {
-        self.site.kill(victim);
+        self.testbed.kill(victim);
         self.endure(at_least).await;
-        self.site.restart(victim);
+        self.testbed.restart(victim);
     }
 
     async fn terminate(&mut self, victim: usize) {
-        self.site.cluster.stop_store(victim);
-        self.site.is_faulty[victim] = true;
+        self.testbed.cluster.stop_store(victim);
+        self.testbed.is_faulty[victim] = true;
         self.expect_writes().await;
-        self.site.restart(victim);
+        self.testbed.restart(victim);
     }
 
     async fn pause(&mut self, victim: usize) {
-        self.site.is_faulty[victim] = true;
-        self.site.cluster.store(victim).pause();
+        self.testbed.is_faulty[victim] = true;
+        self.testbed.cluster.store(victim).pause();
         self.endure(Duration::ZERO).await;
-        self.site.cluster.store(victim).resume();
-        self.site.is_faulty[victim] = false;
+        self.testbed.cluster.store(victim).resume();
+        self.testbed.is_faulty[victim] = false;
     }
 
     async fn partition(&mut self, victim: usize) {
-        self.site.is_faulty[victim] = true;
-        self.site.set_cut_off(victim, true).await;
+        self.testbed.is_faulty[victim] = true;
+        self.testbed.set_cut_off(victim, true).await;
         self.endure(Duration::ZERO).await;
-        self.site.set_cut_off(victim, false).await;
-        self.site.is_faulty[victim] = false;
+        self.testbed.set_cut_off(victim, false).await;
+        self.testbed.is_faulty[victim] = false;
     }
 
     async fn lose_zone(&mut self, zone: &str) {
         let victims: Vec<usize> = (0..STORES).filter(|index| ZONES[*index] == zone).collect();
         for victim in &victims {
-            self.site.kill(*victim);
+            self.testbed.kill(*victim);
         }
         self.endure(Duration::ZERO).await;
         for victim in &victims {
-            self.site.restart(*victim);
+            self.testbed.restart(*victim);
         }
     }
 
     fn kill_all(&mut self) {
-        (0..STORES).for_each(|index| self.site.kill(index));
-        self.site.cluster.kill_scheduler();
-        self.site.cluster.start_scheduler();
-        (0..STORES).for_each(|index| self.site.restart(index));
+        (0..STORES).for_each(|index| self.testbed.kill(index));
+        self.testbed.cluster.kill_scheduler();
+        self.testbed.cluster.start_scheduler();
+        (0..STORES).for_each(|index| self.testbed.restart(index));
     }
 
     /// Transactions need timestamps, but raw requests continue, even if a store dies as well.
     async fn kill_scheduler(&mut self, victim: usize) {
         // A new client has current routes. In an old route, all replicas but the victim may have moved away.
-        let client = Client::connect(self.site.cluster.address()).await.unwrap();
+        let client = Client::connect(self.testbed.cluster.address()).await.unwrap();
         let mut regions = self.regions().await;
         probe(&client, &mut regions.clone()).await;
-        self.site.cluster.kill_scheduler();
-        self.site.kill(victim);
+        self.testbed.cluster.kill_scheduler();
+        self.testbed.kill(victim);
         self.let_pass(STATUS_DELAY).await;
         // The first put may find its connection broken, and is not retried.
         probe(&client, &mut regions).await;
         let error = probe(&client, &mut regions).await;
-        self.site.cluster.start_scheduler();
-        self.site.restart(victim);
+        self.testbed.cluster.start_scheduler();
+        self.testbed.restart(victim);
         // After a split or a merge at a raw key, only the scheduler tells a client the new range.
         self.until("each failed put is explained by a split or a merge", async |run| {
             let current = run.regions().await;
@@ -201,30 +201,30 @@ impl Run {
     }
 
     async fn disturb_disk(&mut self, victim: usize, fault: DiskFault) {
-        self.site.is_faulty[victim] = true;
-        self.site.set_disk(victim, fault);
+        self.testbed.is_faulty[victim] = true;
+        self.testbed.set_disk(victim, fault);
         self.endure(Duration::ZERO).await;
-        self.site.set_disk(victim, DiskFault::None);
+        self.testbed.set_disk(victim, DiskFault::None);
         // The checks may have taken so long that the watchdog has stopped the store.
-        if self.site.cluster.store(victim).log().contains("the store hangs") {
+        if self.testbed.cluster.store(victim).log().contains("the store hangs") {
             self.expect_exit(victim).await;
-            self.site.restart(victim);
+            self.testbed.restart(victim);
         }
-        self.site.is_faulty[victim] = false;
+        self.testbed.is_faulty[victim] = false;
     }
 
     /// No store is marked as faulty, so none may hang.
     async fn slow_down_flushes(&mut self) {
-        (0..STORES).for_each(|index| self.site.set_disk(index, DiskFault::SlowFlush));
+        (0..STORES).for_each(|index| self.testbed.set_disk(index, DiskFault::SlowFlush));
         self.let_pass(Duration::from_secs(15)).await;
         self.expect_writes().await;
-        (0..STORES).for_each(|index| self.site.set_disk(index, DiskFault::None));
+        (0..STORES).for_each(|index| self.testbed.set_disk(index, DiskFault::None));
     }
 
     /// The store must exit on its own while the fault lasts, and say why.
     async fn lose_disk(&mut self, victim: usize, fault: DiskFault) {
-        self.site.is_faulty[victim] = true;
-        self.site.set_disk(victim, fault);
+        self.testbed.is_faulty[victim] = true;
+        self.testbed.set_disk(victim, fault);
         self.endure(Duration::ZERO).await;
         let (code, log) = self.expect_exit(victim).await;
         match fault {
@@ -234,64 +234,65 @@ impl Run {
             }
         }
         self.challenge_status().await;
-        self.site.set_disk(victim, DiskFault::None);
-        self.site.restart(victim);
+        self.testbed.set_disk(victim, DiskFault::None);
+        self.testbed.restart(victim);
     }
 
     /// Returns the exit code and the log of a store.
     async fn expect_exit(&mut self, victim: usize) -> (Option<i32>, String) {
-        let has_exited = async |run: &mut Run| run.site.exit_status(victim).ok_or_else(String::new);
+        let has_exited =
+            async |run: &mut Run| run.testbed.exit_status(victim).ok_or_else(String::new);
         let status = self.until("the store exits", has_exited).await;
-        (status.code(), self.site.cluster.take_store(victim).log())
+        (status.code(), self.testbed.cluster.take_store(victim).log())
     }
 
     async fn fill_disk(&mut self, victim: usize) {
-        self.site.is_faulty[victim] = true;
+        self.testbed.is_faulty[victim] = true;
         // A store is almost full below 64 MiB, and full below 32 MiB.
         let free_mib = *self.rng.pick(&[24, 48]).unwrap();
-        let filler = self.site.small_disk.as_ref().unwrap().fill_up_to(free_mib << 20);
+        let filler = self.testbed.small_disk.as_ref().unwrap().fill_up_to(free_mib << 20);
         self.endure(Duration::ZERO).await;
         fs::remove_file(filler).unwrap();
         // A flush or a compaction may have needed more than was left.
-        if self.site.cluster.store(victim).log().contains("No space left on device") {
+        if self.testbed.cluster.store(victim).log().contains("No space left on device") {
             self.expect_exit(victim).await;
-            self.site.restart(victim);
+            self.testbed.restart(victim);
         }
-        self.site.is_faulty[victim] = false;
+        self.testbed.is_faulty[victim] = false;
     }
 
     async fn restore_old_directory(&mut self, victim: usize) {
-        let dir = self.site.cluster.data_of(victim);
+        let dir = self.testbed.cluster.data_of(victim);
         let old = dir.with_extension("old");
         let current = dir.with_extension("current");
-        self.site.cluster.copy_data(victim, &old);
+        self.testbed.cluster.copy_data(victim, &old);
         self.let_pass(STATUS_DELAY).await;
-        self.site.kill(victim);
-        // The start renews the epoch, however little the store has done since the copy.
-        self.site.restart(victim);
-        self.site.kill(victim);
+        self.testbed.kill(victim);
+        // A start renews the store epoch, however little the store has done since the copy.
+        self.testbed.restart(victim);
+        self.testbed.kill(victim);
         fs::rename(&dir, &current).unwrap();
         fs::rename(&old, &dir).unwrap();
         // A supervisor tries more than once.
         for _ in 0..2 {
-            self.expect_rejection(&dir, self.site.cluster.store_address(victim));
+            self.expect_rejection(&dir, self.testbed.cluster.store_address(victim));
         }
         self.endure(Duration::ZERO).await;
         fs::remove_dir_all(&dir).unwrap();
         fs::rename(&current, &dir).unwrap();
-        self.site.restart(victim);
+        self.testbed.restart(victim);
     }
 
     async fn start_clone(&mut self, victim: usize) {
-        let clone = self.site.cluster.home().join("clone");
-        self.site.cluster.copy_data(victim, &clone);
+        let clone = self.testbed.cluster.home().join("clone");
+        self.testbed.cluster.copy_data(victim, &clone);
         self.expect_rejection(&clone, "127.0.0.1:0");
         fs::remove_dir_all(clone).unwrap();
         self.expect_writes().await;
     }
 
     fn expect_rejection(&self, dir: &Path, address: &str) {
-        let reason = self.site.cluster.start_rejected_store(dir, address);
+        let reason = self.testbed.cluster.start_rejected_store(dir, address);
         assert!(reason.contains("older copy") || reason.contains("is a clone"), "{reason}");
     }
 
@@ -299,7 +300,7 @@ impl Run {
     async fn flood_range_deletes(&mut self) {
         const DELETES: u32 = 10_000;
         self.load.set_phase(Phase::Idle);
-        let raw = self.site.client.raw();
+        let raw = self.testbed.client.raw();
         // One at a time, because the engine joins the range deletes of a batch.
         for end in 1..=DELETES {
             let trimmed = raw.delete_range("storm/", format!("storm/{end:08}")).await;
@@ -307,7 +308,7 @@ impl Run {
             if end.is_multiple_of(500) {
                 // A read fragments the tombstones of its store. This key follows the range, and so shares its region.
                 raw.get("storm0").await.expect("liveness: other keys stay readable");
-                self.site.check_stores();
+                self.testbed.check_stores();
             }
         }
         self.load.set_phase(Phase::Running);
@@ -316,7 +317,7 @@ impl Run {
     async fn kill_while_idle(&mut self, victim: usize) {
         self.load.set_phase(Phase::Idle);
         self.let_pass(STATUS_DELAY).await;
-        self.site.count_hibernated();
+        self.testbed.count_hibernated();
         self.kill(victim, Duration::ZERO).await;
         self.load.set_phase(Phase::Running);
     }

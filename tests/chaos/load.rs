@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use util::Rng;
 
-use crate::site::Site;
+use crate::testbed::Testbed;
 use crate::workloads::{self, History, Queue};
 
 const REPLICAS: usize = 3;
@@ -57,8 +57,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) async fn start(site: &Site, rng: &Rng) -> Self {
-        let client = &site.client;
+    pub(crate) async fn start(testbed: &Testbed, rng: &Rng) -> Self {
+        let client = &testbed.client;
         eventually("three voters", async || {
             let found = client.scheduler().region(b"").await.ok()??;
             (found.region.voters().count() >= REPLICAS).then_some(())

@@ -1,7 +1,7 @@
 //! Real processes on real RocksDB, under mixed load, constant replica moves, and one fault after the other.
 //!
-//! The simulation runs many more histories, but on an engine in memory, and without processes and operators. Here all
-//! periods are short, so that flushes, compactions, snapshots, splits, merges, hibernation and garbage collection
+//! The simulation runs many more histories, but on an in-memory engine, and without OS processes or `tinykv-ctl`. Here
+//! all periods are short, so that flushes, compactions, snapshots, splits, merges, hibernation and garbage collection
 //! overlap.
 //!
 //! | property | what must hold | where |
@@ -9,7 +9,7 @@
 //! | safety | Reads return what was acknowledged. Replicas are equal. No region loses a voter. | `workloads`, `load`, `checks` |
 //! | liveness | Every region takes writes while a minority is faulty. Afterwards the cluster becomes healthy, the safe point advances, and a backup succeeds. | `checks` |
 //! | accuracy | Whenever `status` says that the cluster survives the loss of any store, it does. | `checks` |
-//! | bounds | No store exceeds its setting `memory`, hangs, or exits without a reason. | `site` |
+//! | bounds | No store exceeds its setting `memory`, hangs, or exits without a reason. | `testbed` |
 //!
 //! A seed decides the settings, the faults and the requests, but not the timing of the processes. So a replay is
 //! likely, not certain, to fail again. A failure keeps the logs and the stacks of all threads.
@@ -20,7 +20,7 @@
 mod checks;
 mod faults;
 mod load;
-mod site;
+mod testbed;
 mod workloads;
 
 use std::time::Duration;
@@ -31,12 +31,12 @@ use util::clock::{Clock, Instant, SystemClock};
 
 use crate::faults::Fault;
 use crate::load::Load;
-use crate::site::Site;
+use crate::testbed::Testbed;
 
 /// One cluster from its start to the final checks.
 struct Run {
     load: Load,
-    site: Site,
+    testbed: Testbed,
     rng: Rng,
 }
 
@@ -58,9 +58,9 @@ fn clusters_stay_safe_and_live_under_faults() {
 /// Injects each fault once, in a random order, as far as there is time.
 async fn run(seed: u64, deadline: Instant) {
     let mut rng = Rng::new(seed);
-    let site = Site::start(seed, &mut rng).await;
-    let load = Load::start(&site, &rng).await;
-    let mut run = Run { load, site, rng };
+    let testbed = Testbed::start(seed, &mut rng).await;
+    let load = Load::start(&testbed, &rng).await;
+    let mut run = Run { load, testbed, rng };
     run.expect_recovery().await;
 
     let mut faults = Fault::ALL.to_vec();
@@ -68,7 +68,7 @@ async fn run(seed: u64, deadline: Instant) {
         faults.retain(|fault| only.split(',').any(|name| name == format!("{fault:?}")));
         assert!(!faults.is_empty(), "there is no fault {only}");
     }
-    faults.retain(|fault| fault.is_possible_in(&run.site));
+    faults.retain(|fault| fault.is_possible_in(&run.testbed));
     run.rng.shuffle(&mut faults);
     for fault in faults {
         run.inject(fault).await;

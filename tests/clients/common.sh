@@ -1,4 +1,4 @@
-# What the scripts in this directory share. README.md describes the variables.
+# Shared helpers of the scripts in this directory. README.md describes the variables.
 # shellcheck shell=bash
 set -euo pipefail
 

@@ -129,7 +129,7 @@ impl Cluster {
         self.backend().change_network(&|network| network.partition(&one, &other));
     }
 
-    /// Drops about a tenth of the messages that would arrive so far.
+    /// Drops about a tenth of the messages that would otherwise arrive.
     pub(crate) fn add_message_loss(&self) {
         self.record_fault("the network loses a tenth more of the messages".to_owned());
         self.backend().change_network(&|network| network.add_loss(LOSS_PER_MILLE));
@@ -150,7 +150,7 @@ impl Cluster {
         self.record(|recording| recording.text(Kind::Fault, text));
     }
 
-    /// Makes the page of a failure open at an earlier time.
+    /// Makes the HTML trace of a failure open at an earlier time.
     pub(super) fn went_wrong_at(&self, time: Duration) {
         self.record(|recording| recording.open_at(time));
     }

@@ -9,7 +9,7 @@
 //! | `LOG_LEVEL` | the minimum level of the stores' log lines that a failure shows | info |
 //! | `LINES` | the number of these lines in real time | 40 |
 //!
-//! A seed that fails runs again, and is recorded for a page. No thread and no other file is left behind.
+//! A seed that fails runs again, and is recorded for an HTML trace. No thread and no other file is left behind.
 
 #![expect(clippy::print_stderr, reason = "a failure says how to look into it")]
 
@@ -67,7 +67,7 @@ impl<B: AsyncFn(Rc<Cluster>)> Scenario<'_, B> {
         Cluster::new(backend, self.stores, seed)
     }
 
-    /// Runs a seed that has failed with this message again, and writes its page.
+    /// Reruns a seed that has failed with this message, and writes its HTML trace.
     fn explain(&self, seed: u64, headline: &str) {
         let cluster = self.simulated(seed, Some(setting("LOG_LEVEL", Level::Info)));
         if silently(|| self.run_on(&cluster)).is_ok() {

@@ -79,7 +79,7 @@ impl Drop for Playground {
     }
 }
 
-/// Returns a line without what differs between two runs: the digits of numbers, and the width of columns.
+/// Normalizes a line: removes the digits and column widths, which differ between runs.
 pub(crate) fn shape(line: &str) -> String {
     let mut shape = line.split_whitespace().collect::<Vec<_>>().join(" ");
     shape = shape.replace(|c: char| c.is_ascii_digit(), "0");

@@ -6,7 +6,7 @@ use test_support::cluster::{Cluster, Settings, SmallDisk, eventually};
 
 use crate::fixture::{Fixture, key, quick};
 
-/// Settings for one large region, whose writes reach their final files early.
+/// Settings for one large region, with small write buffers that flush early.
 fn small_buffers() -> Settings {
     let mut settings = quick();
     settings.store.retain(|setting| !setting.contains("region-size"));

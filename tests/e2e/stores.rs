@@ -48,7 +48,7 @@ async fn a_new_store_gets_its_share_and_a_removed_store_loses_no_data() {
     .await;
     fixture.expect(&rows).await;
 
-    // While a region is being moved, the scheduler may refuse to begin.
+    // While a region is being moved, the scheduler may reject the command.
     let removed = eventually("the removal", async || store(&fixture, "remove", leaving).ok()).await;
     assert!(removed.contains("removed"), "{removed}");
     assert_eq!(fixture.peers().await.get(&leaving), None, "the store has no peer left");

@@ -1,4 +1,4 @@
-//! The steps that merge regions and delete ranges, and clients that die before their records are removed.
+//! The steps that merge regions and delete ranges, and clients that die before GC removes their records.
 
 use bytes::Bytes;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};

@@ -34,7 +34,7 @@ pub(crate) enum Fault {
 /// A backup that has reported success.
 struct Complete {
     timestamp: u64,
-    /// The name of the backup that this one continues.
+    /// The name of the backup on which this one is based.
     base: Option<String>,
     content: Pairs,
     is_damaged: bool,
@@ -48,7 +48,7 @@ struct Begun {
     has_seen_loss: bool,
 }
 
-/// The backups of a run. All of them are in one directory, so each may continue any other.
+/// The backups of a run. All of them are in one directory, so each may be the base of any other.
 pub(crate) struct Backups {
     directory: PathBuf,
     /// The backups by their names, including deleted ones.
@@ -78,7 +78,7 @@ impl Backups {
         self.complete.keys().filter(|name| self.exists(name)).cloned().collect()
     }
 
-    /// Returns whether a backup and all that it continues have reported success, and have no flipped bit.
+    /// Returns whether a backup and its bases have reported success, and have no flipped bit.
     fn is_intact(&self, name: &str) -> bool {
         self.complete.get(name).is_some_and(|backup| {
             !backup.is_damaged && backup.base.as_ref().is_none_or(|base| self.is_intact(base))
@@ -157,7 +157,7 @@ impl Fixture<'_> {
                 let is_old = self.backups.complete[base].timestamp < self.safe_point;
                 (format!("{full} --since backups/{base}"), is_old || !self.backups.is_intact(base))
             }
-            // The backup may have been killed before its first record, or after its last one.
+            // The backup may have been killed before its first checkpoint, or after its last one.
             Form::Resume => (format!("{full} --resume"), true),
             Form::Series => (format!("backup backups --keep {}", self.rng.range(1..3)), false),
             Form::Nightly => {
@@ -231,7 +231,7 @@ impl Fixture<'_> {
             names.extend(self.backups.interrupted.iter().map(|begun| begun.name.clone()));
         }
         let Some(name) = self.rng.pick(&names) else { return };
-        // Timing decides which range is in which file. Corrupting all data files has the same in each replay.
+        // Timing decides which range is in which file. Corrupting all data files keeps replays equal.
         let mut files = list(&self.backups.directory.join(name));
         if self.rng.chance(1, 2) {
             files.retain(|path| path.extension().is_some_and(|extension| extension == "data"));

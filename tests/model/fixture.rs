@@ -41,22 +41,22 @@ const STORE: [&str; 7] = [
 const LOG_LINES: usize = 12;
 
 /// A cluster with its client.
-pub(crate) struct Site {
+pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) client: Client,
 }
 
-impl Site {
+impl Testbed {
     async fn start(stores: usize) -> Self {
         let scheduler = [&ENGINE[..], &SCHEDULER[..]].concat();
         let store = [&ENGINE[..], &STORE[..]].concat();
         let settings = Settings { scheduler, store, is_one_of_many: true, ..Settings::default() };
         let cluster = Cluster::start(stores, &settings);
-        // A raw write that the client has given up could overtake the next one.
+        // A raw write that the client has timed out on could overtake the next one.
         let config = Config { store_timeout: TIMEOUT, ..Config::default() };
         let connect = async || Ok(Client::connect_with(cluster.address(), config.clone()).await?);
         let client = until("the scheduler", connect).await;
-        Site { cluster, client }
+        Testbed { cluster, client }
     }
 
     /// Reads all keys. This also resolves all locks.
@@ -100,9 +100,9 @@ pub(crate) struct Fixture<'a> {
     pub(crate) rng: Rng,
     pub(crate) history: &'a History,
     pub(crate) model: Model,
-    pub(crate) main: Site,
+    pub(crate) main: Testbed,
     /// The cluster for restores. It is empty between two steps.
-    pub(crate) spare: Site,
+    pub(crate) spare: Testbed,
     /// The stores of the main cluster, by their ids.
     pub(crate) stores: BTreeMap<u64, Store>,
     /// The regions after the last step, in key order.
@@ -120,8 +120,8 @@ pub(crate) struct Fixture<'a> {
 
 impl<'a> Fixture<'a> {
     pub(crate) async fn start(seed: u64, history: &'a History) -> Self {
-        let main = Site::start(0).await;
-        let spare = Site::start(1).await;
+        let main = Testbed::start(0).await;
+        let spare = Testbed::start(1).await;
         let mut fixture = Fixture {
             rng: Rng::new(seed),
             history,

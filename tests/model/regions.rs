@@ -61,7 +61,7 @@ impl Fixture<'_> {
         }
     }
 
-    /// Removes any peer. The command itself must refuse to take the last copy or the majority.
+    /// Removes any peer. The command itself must reject the removal of the last replica, or a loss of the quorum.
     pub(crate) async fn remove_peer(&mut self) {
         let region = self.any_region();
         let store = self.choose(&members(&region));

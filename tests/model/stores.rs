@@ -50,7 +50,7 @@ impl Fixture<'_> {
         }
     }
 
-    /// Kills a store that has replicas, if all regions can do without it.
+    /// Kills a store that has replicas, if all regions keep their quorum without it.
     pub(crate) async fn stop_store(&mut self) {
         let running = self.stores_in(State::Running);
         let mut candidates = running.clone();

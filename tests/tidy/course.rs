@@ -164,7 +164,8 @@ fn named(rows: &str) -> usize {
 #[test]
 fn all_other_tests_of_the_scheduler_have_a_test_or_a_reason() {
     let document = document();
-    let (_, rest) = document.text.split_once("Without a label, 102 tests.").expect("the table");
+    let (_, rest) =
+        document.text.split_once("Without a lesson suffix, 102 tests.").expect("the table");
     assert_eq!(named(rest), 102);
     let is_covered = |line: &&str| line.contains("| none: ") || line.contains("::");
     let rows = rest.lines().filter(|line| line.contains("Test"));

@@ -8,7 +8,7 @@ use toml::Table;
 use crate::{File, assert_none, files, root};
 
 /// The layers of ARCHITECTURE.md: each crate, and which of our crates it may use. Development
-/// dependencies are free. A crate that is not in this list does not belong to the workspace yet.
+/// dependencies are unrestricted. A crate that is not in this list does not belong to the workspace yet.
 const LAYERS: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("codec", &[]),

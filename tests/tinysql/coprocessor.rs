@@ -218,7 +218,7 @@ async fn descending_scans_read_all_ranges_backwards_up_to_their_limit() {
     assert_eq!(response, unhex("1a041a02 080a 4800"));
 }
 
-/// `a = 1 OR a = 3`: both notations of a point select one key.
+/// `a = 1 OR a = 3`: both encodings of a point range select one key.
 #[tokio::test]
 async fn both_notations_of_a_point_select_one_row() {
     let (_cluster, mut sql) = one_store().await;

@@ -1,5 +1,5 @@
 //! Tests TinySQL beside clients that take pessimistic locks and commit in one phase. TinySQL must never get such a
-//! lock: it would ask a primary key that may be wrong, and roll back keys of a committed transaction.
+//! lock: it would check a primary key that may be wrong, and roll back keys of a committed transaction.
 
 use std::cell::Cell;
 

@@ -1,5 +1,5 @@
 //! Counts the allocations and messages of the hot paths, and compares them with the recorded
-//! counts. So the test finds a cost that has grown, on any machine and at any load.
+//! counts. So the test detects a regression, on any machine and at any load.
 //!
 //! The test runs the paths in one thread, without faults, and in the same way each time. It fails
 //! if a count has changed by more than a tenth in either direction: a lower count should be

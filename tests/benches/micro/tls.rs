@@ -34,7 +34,7 @@ pub(crate) fn handshake(criterion: &mut Criterion) {
         let acceptor = server.acceptor(log());
         while let Ok((stream, address)) = listener.accept().await {
             let mut accepted = acceptor.accept(stream, address);
-            // The first read makes the handshake, and returns when the client has gone.
+            // The first read performs the handshake, and returns when the client disconnects.
             let _ = accepted.read(&mut [0; 1]).await;
         }
     });

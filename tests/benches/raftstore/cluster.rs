@@ -22,7 +22,7 @@ use util::metrics::Registry;
 use util::reply::Reply;
 use util::worker::Alarm;
 
-/// The stores that can be reached, and their snapshots.
+/// The router and the snapshot manager of each reachable store.
 #[derive(Default)]
 pub(crate) struct Network(RwLock<BTreeMap<u64, (Router, Arc<SnapManager>)>>);
 

@@ -1,4 +1,4 @@
-//! Checks that the cost of a cluster follows its live data, and not its history.
+//! Checks that the cost of a cluster depends on its live data, and not on deleted versions.
 //!
 //! Each measurement has a new cluster, and runs alone. Disk and memory are sums of all stores. Under load they
 //! fluctuate with compactions, so the scenario compares their means.

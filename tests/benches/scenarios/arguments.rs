@@ -15,7 +15,7 @@ pub(super) enum Scenario {
     Syncs,
     /// Throughput while a store receives a snapshot.
     Snapshot,
-    /// Many regions, leader crashes, a slow disk, a memory ceiling, a restore, and the loss of a zone.
+    /// Many regions, leader crashes, a slow disk, a memory limit, a restore, and the loss of a zone.
     Growth,
     /// Latency at half of the maximum load, compared with etcd.
     HalfLoad,
@@ -34,7 +34,7 @@ pub(super) enum Scenario {
 /// A row of the scenario `growth`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Row {
-    /// Cores that idle regions take.
+    /// CPU usage of idle regions.
     Idle,
     /// Puts next to idle regions, compared with puts alone.
     Beside,
@@ -46,7 +46,7 @@ pub(super) enum Row {
     SlowDisk,
     /// Latency of one client's put, compared with etcd.
     Latency,
-    /// Elections and pauses with more data than memory. Needs the right to make cgroups.
+    /// Elections and pauses with more data than memory. Needs permission to create cgroups.
     Ceiling,
     /// Speed of a restore, compared with a backup.
     Restore,
@@ -57,7 +57,7 @@ pub(super) enum Row {
 /// A part of the scenario `aging`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Part {
-    /// First key, disk and regions of a queue after a rest, compared with the young queue.
+    /// Read latency, disk and regions of a queue after an idle period, compared with a new queue.
     Rest,
     /// Growth of disk, memory and p99 under steady overwrites.
     Overwrites,
@@ -181,7 +181,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = some_seconds)]
     pub(super) period: Duration,
 
-    /// Scenario `aging`: length of the rest after the last write, in seconds.
+    /// Scenario `aging`: length of the idle period after the last write, in seconds.
     #[arg(long, value_name = "SECONDS", default_value = "180", value_parser = seconds)]
     pub(super) rest: Duration,
 

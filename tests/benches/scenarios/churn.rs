@@ -1,4 +1,4 @@
-//! Transactions that make garbage, while the live data stays the same.
+//! Transactions that produce garbage versions, while the live data stays the same.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Contention as applications have it: processes with one client each increment the same two counters.
+//! Realistic contention: processes with one client each increment the same two counters.
 //!
 //! Each process is this executable with a task in its environment. All of them measure the same wall-clock interval.
 //! Afterwards the counters must have grown by the number of successful increments.

@@ -6,8 +6,7 @@
 //!                                                          ^ the store has a peer       ^ the snapshot is installed
 //! ```
 //!
-//! The settings prevent a split of the region. It contains the keys of the load, and more rows that only give it its
-//! size.
+//! The settings prevent a split of the region. It contains the keys of the load, and filler rows.
 
 use std::time::Duration;
 

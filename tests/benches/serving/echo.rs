@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, Streaming};
 
 /// If this environment variable is set, the process is the server without storage. The value [`LIMITED`] adds the limits
-/// and the guard of a node.
+/// and the authorization of a node.
 pub(super) const VARIABLE: &str = "TINYKV_BENCH_ECHO";
 pub(super) const LIMITED: &str = "limited";
 

@@ -99,7 +99,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
             old.kill_scheduler();
             old.start_scheduler();
         }
-        // The records of deletes since this backup remain, and older ones are deleted.
+        // The delete records since this backup remain, and older ones are deleted.
         assert_eq!(collect_garbage(&client).await, at);
     }
     for (pairs, manifest) in &saved[1..] {
@@ -107,7 +107,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
         assert!(manifest.pairs() < pairs.len() as u64, "only changes must be saved");
     }
 
-    // Without the service safe point, GC removes the records of the deletes.
+    // Without the service safe point, GC removes the delete records.
     let last = &saved[3].1;
     let scheduler = client.scheduler();
     scheduler.remove_service_safe_point(&format!("chain-{}", last.timestamp)).await.unwrap();

@@ -68,7 +68,7 @@ impl Playground {
         serde_json::from_str(&output).expect("the output is JSON")
     }
 
-    /// Repeats a command until its output fits. The scheduler learns of some changes a moment later.
+    /// Repeats a command until its output matches. The scheduler learns of some changes a moment later.
     fn until(&self, line: &str, fits: impl Fn(&Value) -> bool) -> Value {
         let mut last = Value::Null;
         // Each command starts a process, so no further pause is needed.

@@ -16,7 +16,7 @@ fn blocks<'a, const N: usize>(document: &'a str, heading: &str) -> [&'a str; N] 
     blocks.collect::<Vec<_>>().try_into().expect("the test knows every block of the section")
 }
 
-/// Returns a text without what differs between two runs: timestamps.
+/// Removes the timestamps, which differ between runs.
 fn shape(text: &str) -> String {
     let is_timestamp = |part: &str| part.len() > 9 && part.bytes().all(|b| b.is_ascii_digit());
     let parts = text.trim_end().split('"');

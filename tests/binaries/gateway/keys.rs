@@ -122,7 +122,7 @@ fn large_values(fixture: &Fixture) {
     let larger = vec![b'v'; MAX + 1];
     let rejected = fixture.send("PUT", "/v1/keys/large/a", &[], &larger);
     rejected.expect_problem(413, "too-large");
-    // Two values are more than a page has, and the third is on the next one.
+    // Two values fill a page, so the third is on the next one.
     let first = fixture.get("/v1/keys?prefix=large/");
     let next = first.json()["next"].clone();
     let cursor = next.as_str().expect("the page ends before the limit");

@@ -17,7 +17,7 @@ impl Drop for Running {
     }
 }
 
-/// Returns the KiB of a process and of each child, without the code, whose size depends on the build.
+/// Returns the memory in KiB of a process and of each child, without the code, whose size depends on the build.
 fn memory(id: u32) -> Vec<u32> {
     let of = |status: String| {
         let field =

@@ -119,10 +119,10 @@ async fn timestamps_catch_up_after_a_pause() {
     let begin = tokio::time::Instant::now();
     let mut running = start(home.path()).await;
     let before = running.timestamps(1).await[0];
-    // So much of the window may have passed before the first timestamp.
+    // This much of the TSO window may have passed before the first timestamp.
     let used = begin.elapsed().as_millis();
     running.process.pause();
-    // The pause must be longer than the window of timestamps.
+    // The pause must be longer than the TSO window.
     tokio::time::sleep(Duration::from_millis(3500)).await;
     running.process.resume();
     let after = running.timestamps(1).await[0];

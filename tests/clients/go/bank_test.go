@@ -2,7 +2,7 @@ package clients
 
 // The Go client in its three modes, and our own client behind the gateway, move money between the same accounts.
 //
-// Every snapshot must show all money. A sum cannot show that a whole transfer was lost, or that a failed one happened,
+// Every snapshot must have the same total balance. A sum cannot show that a whole transfer was lost, or that a failed one happened,
 // so each account also counts its withdrawals, and the total must agree with what the clients were told.
 
 import (
@@ -25,7 +25,7 @@ import (
 
 const accounts = 24
 
-// The errors that contention, faults and GC explain.
+// Expected errors: from contention, faults and GC.
 var explained = regexp.MustCompile(`(?i)conflict|deadlock|lock wait timeout|TxnLockNotFound|rolled back|` +
 	`region unavailable|safe point|GC life time`)
 

@@ -25,7 +25,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// patience limits each wait for something that must happen.
+// patience is the timeout of each wait for an expected event.
 const patience = time.Minute
 
 var ctx = context.Background()

@@ -13,7 +13,7 @@ import (
 
 var rounds = flag.Int("rounds", 3, "how often each fault happens")
 
-// A workload repeats operations concurrently, and counts what happens to them.
+// A workload repeats operations concurrently, and counts their outcomes.
 type workload struct {
 	t       *testing.T
 	workers sync.WaitGroup
@@ -68,8 +68,8 @@ func (w *workload) await(events ...string) {
 	}
 }
 
-// disturb splits the only region, lets leaders fail in three ways, and merges the regions again. It calls progress
-// after each step, so that each fault meets requests in flight.
+// disturb splits the only region, injects three kinds of leader faults, and merges the regions again. It calls progress
+// after each step, so that each fault hits requests in flight.
 func (c *cluster) disturb(progress func(), split ...string) {
 	progress()
 	c.ctl(nil, append([]string{"split"}, split...)...)
@@ -83,7 +83,7 @@ func (c *cluster) disturb(progress func(), split ...string) {
 	progress()
 }
 
-// failLeader keeps up a fault of the store that leads a region until other stores lead all regions.
+// failLeader injects a fault into a leader's store, and keeps it until other stores lead all regions.
 func (c *cluster) failLeader(index int, fault, repair string) {
 	var store uint64
 	waitUntil(c.t, "the region has a leader", func() bool {

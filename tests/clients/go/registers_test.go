@@ -60,7 +60,7 @@ func judge(history []attempt) porcupine.CheckResult {
 	for _, a := range history {
 		lastSeen[a.found] = max(lastSeen[a.found], a.end)
 	}
-	// An unknown swap sees its expected value without saying so. That matters until its own value is seen last.
+	// A swap with an unknown outcome implicitly reads its expected value, up to the last read of its new value.
 	for changed := true; changed; {
 		changed = false
 		for _, a := range history {
@@ -71,7 +71,7 @@ func judge(history []attempt) porcupine.CheckResult {
 	}
 	var operations []porcupine.Operation
 	for _, a := range history {
-		// A write whose value nobody sees any more equals no write. Without this bound, each unknown attempt
+		// A write whose value is never read again is equivalent to no write. Without this bound, each unknown attempt
 		// would double the search for the rest of the history.
 		if a.unknown {
 			a.end = lastSeen[a.value]
@@ -153,7 +153,7 @@ func TestRegistersAreLinearizable(t *testing.T) {
 	r := &recorder{Client: transport, load: load, histories: map[string][]attempt{}}
 	rawkv.ClientProbe{Client: client}.SetRPCClient(r)
 	for worker := range 12 {
-		// Impatient workers reach the new leader while patient ones still wait for the old leader.
+		// Workers with short timeouts reach the new leader while the others still wait for the old leader.
 		timeout := []time.Duration{500 * time.Millisecond, patience}[worker%2]
 		load.repeat(func() {
 			ctx, cancel := context.WithTimeout(ctx, timeout)

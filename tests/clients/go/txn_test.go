@@ -103,7 +103,7 @@ func TestScans(t *testing.T) {
 	}
 }
 
-// The client takes a short page for the end of a region.
+// The client interprets a short page as the end of a region.
 func TestAScanOfLargeValuesIsComplete(t *testing.T) {
 	client := startCluster(t, "--stores=1").txnClient()
 	for number := range 20 {

@@ -7,7 +7,7 @@ from protos import OURS, THEIRS
 # Fields from this number on are our own.
 OWN_FIELDS = 1000
 
-# Ours, and after the colon what TiKV has at that number.
+# Known differences: our field, and after the colon TiKV's field with that number.
 KNOWN = {
     # Newer than the crate. The tests with client-go use them.
     "pdpb.PD.AdvanceTxnSafePoint",

@@ -36,17 +36,17 @@ pub(crate) enum Attack {
     UnsentRequests,
     /// Thousands of requests stop arriving in the middle.
     HalfRequests,
-    /// Requests with millions of empty parts, which are small on the wire and large in memory.
+    /// Requests with millions of empty submessages, which are small on the wire and large in memory.
     EmptyParts,
     /// Hundreds of clients read the whole region at the same time.
     Scans,
     /// Clients ask for the whole region, and do not read the responses.
     UnreadResponses,
-    /// Thousands of responses that are a little too large for the windows of their clients.
+    /// Thousands of responses that are a little too large for the HTTP/2 windows of their clients.
     SmallWindows,
-    /// Clients send as many requests as possible on streams of batches, and do not read the responses.
+    /// Clients send as many requests as possible on batch streams, and do not read the responses.
     UnreadBatches,
-    /// Small requests that ask for one large row very often, and swaps that fail on it. Nobody reads the responses.
+    /// Small requests that repeat the key of a large row, and failing swaps of it. Nobody reads the responses.
     RepeatedKeys,
     /// Queries for ten thousand regions each, whose responses nobody reads.
     RegionQueries,

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 /// How long the driver may take for a response.
 const RESPONSE_MAX: Duration = Duration::from_secs(30);
 
-/// How many drivers a test starts. The driver takes a port that is free for IPv4, and ends if it is not free for IPv6.
+/// Attempts to start a driver. The driver takes a port that is free for IPv4, and ends if it is not free for IPv6.
 const DRIVERS_MAX: usize = 5;
 
 /// Starts a driver. Returns its process and its port, or `None` if it ends immediately.
@@ -63,7 +63,7 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts a browser without a window.
+    /// Starts a headless browser.
     pub(crate) fn start() -> Self {
         let started = (0..DRIVERS_MAX).find_map(|_| start_driver());
         let (driver, port) = started.expect("each driver has ended at once");

@@ -33,7 +33,7 @@ impl Playground {
         let mut output = BufReader::new(child.stdout.as_mut().unwrap()).lines();
         let url = |line: String| Some(line.split_once("in your browser: ")?.1.to_owned());
         let console = output.by_ref().map_while(Result::ok).find_map(url).unwrap();
-        // The playground prints more, and must not wait for a reader.
+        // Read the whole banner, so that the playground does not block on its output.
         output.map_while(Result::ok).find(|line| line.starts_with("Ctrl-c")).unwrap();
         Playground { child, console }
     }
@@ -280,7 +280,7 @@ async fn a_student_cuts_off_a_leader_adds_a_store_and_moves_a_replica() {
     let moves =
         eventually("a free store", async || browser.run(moves).as_str().map(str::to_owned)).await;
     let added = moves.trim_start_matches("Move to ").to_owned();
-    // The scheduler refuses to move a replica while others are not up to date.
+    // The scheduler rejects a replica move while others are not up to date.
     let again = "[...document.querySelectorAll('button')]
         .find((it) => it.textContent === arguments[0])?.click()";
     eventually("the replica on the new store", async || {

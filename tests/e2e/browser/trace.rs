@@ -1,4 +1,4 @@
-//! The page of a simulated run, as `make simulate SEED=n` writes it.
+//! The HTML trace of a simulated run, as `make simulate SEED=n` writes it.
 
 use serde_json::json;
 use sim::store::{Counts, Scenario, play};

@@ -192,7 +192,7 @@ def move_a_machine(network, own):
             server.run(tell)
             own.until("tinykv-ctl members", f"{server.address} ")
     own.run(f"TINYKV_SCHEDULER=${{TINYKV_SCHEDULER/{old.address}/{new.address}}}")
-    # The text now restarts all stores. So does the upgrade, which comes next.
+    # The guide now restarts all stores. So does the upgrade, which comes next.
 
 
 def add_store(network, own):
@@ -207,7 +207,7 @@ def add_store(network, own):
 
 def remove_store(own, old):
     remove, stop = read(CHANGE, "Remove a store").blocks
-    # The scheduler rejects this until it has heard from the new store.
+    # The scheduler rejects this until it has received a heartbeat from the new store.
     own.until(replace(remove, {"remove 4": f"remove {store_at(own, old)}"}))
     old.run(stop)
 
@@ -245,7 +245,7 @@ def upgrade(network, own):
         own.until("tinykv-ctl members", f"{server.address} ")
     look, restart = step.blocks
     servers[0].run(look)
-    # Which lines come before the last one depends on the time.
+    # Which lines come before the last one depends on timing.
     [(command, shown)] = commands(restart)
     own.run(f"$ {command}\n{shown[-1]}")
     until_healthy(own)

@@ -49,11 +49,11 @@ class Section:
 
 
 class Failure(Exception):
-    """The test has failed, for a reason that the reader of the output must know."""
+    """A test failure, with a message for the user."""
 
 
 def replace(text, changes):
-    """The text with other words, as a reader adapts an example. The text must contain the old words."""
+    """Substitutes words in the text, as a reader adapts an example. The text must contain the old words."""
     for old, new in changes.items():
         if old not in text:
             raise Failure(f"the text does not contain '{old}' any more:\n{text}")

@@ -35,7 +35,7 @@ pub struct Phase {
     pub seconds: u64,
     /// Replicas that were added.
     pub moves: u64,
-    /// Moves beyond the replicas that the stores have gained in the end.
+    /// Moves in excess of the stores' net gain of replicas.
     pub needless: u64,
     /// Transfers of leaders.
     pub transfers: u64,
@@ -141,7 +141,7 @@ impl Simulation {
         }
     }
 
-    /// Runs until the scheduler is quiet, or has clearly failed to come to an end.
+    /// Runs until the scheduler is idle, or has clearly failed to converge.
     fn settle(&mut self) -> Phase {
         let loads = |simulation: &Simulation| -> Vec<_> {
             simulation

@@ -55,7 +55,7 @@ enum Command {
 
 #[derive(Args)]
 struct Runs {
-    /// Run only this seed, twice, and write a page that shows the run.
+    /// Run only this seed, twice, and write an HTML trace of the run.
     #[arg(long)]
     seed: Option<u64>,
     /// First seed of many. The default is 1, or a new seed with --seconds.
@@ -67,7 +67,7 @@ struct Runs {
     /// Run seeds for this time, instead of --count.
     #[arg(long)]
     seconds: Option<u64>,
-    /// Number of events that a violation prints. With 0, there is no page either.
+    /// Number of events that a violation prints. With 0, there is no HTML trace either.
     #[arg(long, default_value_t = store::LINES)]
     lines: usize,
     /// Continue after a violation.

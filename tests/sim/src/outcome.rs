@@ -15,7 +15,7 @@ pub struct Run<C> {
     pub counts: C,
     /// The hash of the run's trace. It is the same each time the seed runs.
     pub trace: u64,
-    /// A line that says where the page of the run is, if the run was recorded.
+    /// A line with the path of the HTML trace, if the run was recorded.
     pub page: Option<String>,
 }
 
@@ -32,7 +32,7 @@ pub struct Failure {
     pub events: Vec<String>,
     /// The command that replays the seed.
     pub replay: String,
-    /// A line that says where the page of the run is, if the run was recorded.
+    /// A line with the path of the HTML trace, if the run was recorded.
     pub page: Option<String>,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct RunInfo {
     pub(crate) seed: u64,
     /// The command that replays the seed.
     pub(crate) replay: String,
-    /// What a lane of the page shows.
+    /// The label of a timeline in the HTML trace.
     pub(crate) noun: &'static str,
     /// The number of events that a failure contains. With zero, the run is not recorded.
     pub(crate) lines: usize,
@@ -67,7 +67,7 @@ impl RunInfo {
         Box::new(Failure { seed, violation, after, events: Vec::new(), replay, page: None })
     }
 
-    /// Returns the result of a run that has ended `after` some time, and writes its page.
+    /// Returns the result of a run that has ended `after` some time, and writes its HTML trace.
     pub(crate) fn finish<C>(
         &self,
         verdict: Result<C, Violation>,

@@ -1,6 +1,6 @@
 //! Ends a test that is in an endless loop, and prints where it is.
 //!
-//! A thread cannot be ended alone, so the watchdog ends the process. It is therefore off unless `STUCK_AFTER` contains a
+//! A single thread cannot be killed, so the watchdog exits. It is therefore off unless `STUCK_AFTER` contains a
 //! number of seconds. `scripts/each-test` sets this variable, and gives each test a process of its own.
 //!
 //! The watchdog counts CPU time, so a busy machine does not matter, and the signal goes to the thread that uses

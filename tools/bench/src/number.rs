@@ -1,12 +1,12 @@
-//! Conversions between counts and fractions, and the median of several rounds.
+//! Conversions between integers and floats, and the median of several rounds.
 
-/// Converts a count into a fraction; exact below 2^53.
+/// Converts a count into a float; exact below 2^53.
 #[expect(clippy::cast_precision_loss, reason = "the output has far fewer digits")]
 pub fn float(count: u64) -> f64 {
     count as f64
 }
 
-/// Returns the integer part of a fraction; 0 for negative numbers and NaN.
+/// Returns the integer part of a float; 0 for negative numbers and NaN.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -42,7 +42,7 @@ pub struct Counts {
     pub failed: u64,
     /// Operations with an unknown outcome.
     pub unknown: u64,
-    /// Operations that were due, but did not start before the end of the run.
+    /// Operations that were scheduled, but did not start before the end of the run.
     pub not_started: u64,
 }
 
@@ -67,7 +67,7 @@ pub struct Measurement {
 }
 
 impl Recorder {
-    /// Creates a recorder. Operations that are due before `begin` belong to the warm-up and are not recorded.
+    /// Creates a recorder. Operations that are scheduled before `begin` belong to the warm-up and are not recorded.
     pub fn new(begin: Instant, end: Instant) -> Self {
         Recorder {
             begin,
@@ -82,7 +82,7 @@ impl Recorder {
         }
     }
 
-    /// Records an operation that was due at `due` and has ended at `now`.
+    /// Records an operation that was scheduled for `due` and has ended at `now`.
     pub fn record(&mut self, kind: Kind, due: Instant, now: Instant, ended: Result<Done, Failure>) {
         let done = match ended {
             Ok(done) => done,
@@ -101,7 +101,7 @@ impl Recorder {
         }
     }
 
-    /// Records operations that were due at these times, but did not start before the end.
+    /// Records operations that were scheduled for these times, but did not start before the end.
     pub(crate) fn record_not_started(&mut self, due: impl Iterator<Item = Instant>) {
         for due in due.filter(|due| *due >= self.begin) {
             self.counts.not_started += 1;

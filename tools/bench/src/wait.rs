@@ -1,4 +1,4 @@
-//! Waits for something that other processes do.
+//! Polls for an event in another process.
 
 use std::time::Duration;
 

@@ -295,7 +295,7 @@ mod tests {
         for _ in 0..100 {
             let (_, operation) = generator.next(&mut rng);
             let Operation::Transfer { from, to, amount } = operation else {
-                panic!("{operation:?} is no transfer");
+                panic!("{operation:?} is not a transfer");
             };
             assert_ne!(from, to);
             assert!(amount < 10);
@@ -309,7 +309,7 @@ mod tests {
         for _ in 0..100 {
             let (_, operation) = generator.next(&mut rng);
             let Operation::Scan { key, rows: 90 } = operation else {
-                panic!("{operation:?} is no such scan");
+                panic!("{operation:?} is not the expected scan");
             };
             assert!(key < 10);
         }

@@ -68,7 +68,7 @@ pub(crate) async fn collect(
     ]))
 }
 
-/// Returns the first status for which `describe` has no line of progress.
+/// Polls the GC status until `describe` returns `None`, and returns that status.
 async fn watch(
     scheduler: &SchedulerClient,
     progress: Progress<'_>,

@@ -54,7 +54,7 @@ pub use crate::form::Form;
 pub use crate::output::Output;
 pub use crate::session::{BoxedFuture, Session};
 
-/// Commands that go through all regions report their progress after this number of regions.
+/// Commands that iterate over all regions report their progress after this number of regions.
 const PROGRESS_EVERY: u64 = 64;
 
 /// The result of a command.

@@ -77,7 +77,7 @@ pub(crate) fn ident_of(dir: &Path, engines: &Engines) -> Result<StoreIdent> {
     })
 }
 
-/// Refuses to repair a region without a store that may still exist. Otherwise both could serve the region, and the
+/// Rejects the repair of a region without a store that may still exist. Otherwise both could serve the region, and the
 /// writes of one of them would be deleted later.
 fn check_missing(found: &Recovery, lost: &[u64]) -> Result<()> {
     let Some(id) = missing(found).into_iter().find(|id| !lost.contains(&id.get())) else {

@@ -251,7 +251,7 @@ pub(crate) async fn status(session: &Session) -> Result<Output> {
     if let Ok(Ok(gc)) = timeout(DETAIL_MAX, session.client.scheduler().gc_status()).await {
         record.push(("gc", Cell::Text(gateway::describe_garbage(&gc))));
     }
-    // The status must also appear if regions do not respond, or if the role may not read keys.
+    // The status must be printed even if regions do not respond, or if the role may not read keys.
     if let Ok(Ok(Some(warning))) = timeout(DETAIL_MAX, warn_of_raw_boundary(session)).await {
         record.push(("warning", Cell::Text(warning)));
     }

@@ -1,6 +1,6 @@
 //! The store lifecycle: removal, maintenance, and the loss of a machine.
 //!
-//! The scheduler decides what is safe, and remembers the change. These commands only ask for it and wait for its end,
+//! The scheduler decides what is safe, and persists the change. These commands only request it and wait for it,
 //! so a command can be interrupted and repeated at any time. Whether a store may stop, and whether it is back, follows
 //! from the health assessment of `status`.
 

@@ -25,7 +25,7 @@ pub fn all(lessons: &[Lesson]) -> Result<Vec<Bug>> {
     };
     let mut bugs: Vec<Bug> =
         read_all("tests/mutants", ".patch")?.into_iter().filter_map(bug).collect();
-    // A new patch has the highest number, so the others keep their places.
+    // A new patch has the highest number, so the others keep their numbers.
     bugs.sort_by_key(|bug| {
         bug.name.split('-').next().and_then(|number| number.parse::<u32>().ok())
     });

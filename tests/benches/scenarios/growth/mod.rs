@@ -1,4 +1,4 @@
-//! Checks that a cluster can grow: in regions, in bytes, and over zones.
+//! Checks that a cluster scales: in regions, in bytes, and over zones.
 //!
 //! Most ratios compare one cluster before and after a change. With two running clusters, the idle regions of one would
 //! slow down both. Regions are neither merged nor split by their load, so that their number is known.

@@ -1,4 +1,4 @@
-// Loaded before the C library, it delays each sync by 200 ms while the file SLOW_SYNC exists.
+// An LD_PRELOAD library that delays each sync by 200 ms while the file SLOW_SYNC exists.
 #define _GNU_SOURCE
 #include <stdlib.h>
 #include <sys/syscall.h>

@@ -1,4 +1,4 @@
-//! Counts the events in the runs of the bank. Runs in which an event hardly occurs prove too little.
+//! Counts the events in the runs of the bank. If an event is too rare, the coverage is insufficient.
 
 use std::fmt;
 use std::ops::AddAssign;

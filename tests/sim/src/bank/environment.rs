@@ -126,7 +126,7 @@ impl Environment {
         self.last_ts.get()
     }
 
-    /// Records an event. The hash of the run contains `word`.
+    /// Records an event. `word` is mixed into the trace hash.
     pub(super) fn record(&self, word: u64, describe: impl FnOnce() -> String) {
         let text = if self.is_recorded { describe() } else { String::new() };
         self.events.borrow_mut().push((word, text));
@@ -221,7 +221,7 @@ impl Environment {
         }
     }
 
-    /// Starts what a server runs on top of its regions.
+    /// Starts the layers above raftstore: `Kv` and its background tasks.
     fn start_store(self: &Rc<Self>, store: u64, incarnation: u64, router: &Router) -> Arc<Kv> {
         let slow = SlowStorage {
             inner: Replicated::new(router.clone()),

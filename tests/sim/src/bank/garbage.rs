@@ -1,7 +1,7 @@
 //! Garbage collection and range deletes in the bank.
 //!
 //! The scheduler's [`Round`] and each store's [`GcWorker`] are the production code. Versions live
-//! for a few elections at most, so the safe point overtakes running transactions. Some stores never
+//! for a few election timeouts, so the safe point overtakes running transactions. Some stores never
 //! get the safe point from the scheduler, and learn it only from logs and snapshots.
 //!
 //! The primary key of some transfers is a *receipt*, a new key after all accounts. Range deletes

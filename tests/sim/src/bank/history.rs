@@ -14,7 +14,7 @@ use crate::store::{Property, Violation};
 pub(super) enum Outcome {
     /// The transaction is committed at one of these timestamps.
     Committed(RangeInclusive<u64>),
-    /// The transaction is not committed, unless a range delete up to `deleted` has removed the evidence.
+    /// The transaction is not committed, or a range delete at timestamp `deleted` has removed its commit record.
     RolledBack { deleted: u64 },
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Read {
     pub(super) at: RangeInclusive<u64>,
 }
 
-/// A transaction whose client has asked for the commit.
+/// A transaction whose client has requested the commit.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transaction {
     /// The newest timestamp when the client began to commit.
@@ -62,7 +62,7 @@ impl History {
         read
     }
 
-    /// Records the result of a transaction, if its client has asked for the commit.
+    /// Records the result of a transaction, if its client has requested the commit.
     pub(super) fn report(&mut self, start_ts: u64, outcome: Outcome) {
         if let Some(transaction) = self.transactions.get_mut(&start_ts) {
             transaction.reported = Some(outcome);

@@ -1,6 +1,6 @@
 //! Connects production code to the simulation: the client library, and a store's source of timestamps.
 //!
-//! That code needs futures that are `Send`, and the [`Environment`] belongs to one thread. So a link only leaves
+//! That code needs futures that are `Send`, and the [`Environment`] belongs to one thread. So a link only queues
 //! jobs, which the environment starts as tasks.
 
 use std::rc::Rc;

@@ -31,7 +31,7 @@
 //! 6. Garbage collection and range deletes remove no record that is newer than their timestamps.
 //!    After a last round, only the newest value of each account remains.
 //!
-//! The simulation does not include what the simulation of [`store`](crate::store) leaves out.
+//! The limits of the [`store`](crate::store) simulation apply here too.
 
 mod application;
 mod counts;
@@ -109,7 +109,7 @@ pub fn run_in(scenario: Scenario, seed: u64, lines: usize) -> Result<Run, Box<Fa
     outcome::run_traced(lines, |lines| play(scenario, seed, lines))
 }
 
-/// Runs a seed once. Unless `lines` is zero, the run is recorded, and gets a page.
+/// Runs a seed once. Unless `lines` is zero, the run is recorded, and gets an HTML trace.
 pub fn play(scenario: Scenario, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
     let scenario = Scenario { has_real_scheduler: false, ..scenario };
     let replay = format!("make simulate-bank {}SEED={seed}", scenario.settings());

@@ -25,7 +25,7 @@ const REMEMBERED: usize = 16;
 /// The number of attempts before a client gives up, in the phase with faults.
 const ATTEMPTS: usize = 12;
 
-/// The responses of all regions, or the first error of a key. `None` means that the result is
+/// The responses of all regions, or the first key error. `None` means that the result is
 /// unknown.
 pub(super) type Responses<I, T> = Option<std::result::Result<Vec<(Vec<I>, T)>, KeyError>>;
 

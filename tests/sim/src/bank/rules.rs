@@ -226,7 +226,7 @@ impl Archive {
                 Some(_) | None => WriteKind::Lock,
             };
             WHOLE.require(*record == (commit_ts, kind), detail)?;
-            // A check of the status writes a rollback if the commit record is gone.
+            // A status check writes a rollback if the commit record is gone.
             let horizon = self.rollbacks.get(&(start_ts, key.clone()));
             WHOLE.require(horizon.is_none_or(|horizon| commit_ts <= *horizon), || {
                 format!("{key:?} is rolled back, but {}", detail())

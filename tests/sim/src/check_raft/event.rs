@@ -8,7 +8,7 @@ pub(crate) struct Step {
     /// The index of the machine on which the event occurs.
     pub(crate) idx: u8,
     pub(crate) event: Event,
-    /// Whether the power fails during the event, after the first messages have left and before the
+    /// Whether the power fails during the event, after the first messages are sent and before the
     /// write.
     pub(crate) is_cut_short: bool,
 }

@@ -1,4 +1,4 @@
-//! The part of the state that no machine remembers: the leader of each term, and all committed
+//! Ghost state, which no machine stores: the leader of each term, and all committed
 //! entries.
 
 use raft::{Index, RawNode};

@@ -11,7 +11,7 @@
 //!
 //! Without asynchronous writes, a node does nothing until its `Ready` is on disk. No other node can
 //! see whether the write or the later messages took long. Therefore an event includes its write.
-//! But the power may fail in between, after the first messages have left: the event is then *cut
+//! But the power may fail in between, after the first messages are sent: the event is then *cut
 //! short*.
 
 use std::collections::VecDeque;
@@ -42,7 +42,7 @@ pub(crate) struct Machine {
     saved: State,
     /// The current lease of the driver.
     pub(crate) lease: Option<Lease>,
-    /// The node's last vote that has left the machine, until its disk has a later term.
+    /// The node's last vote that was sent, until its disk has a later term.
     voted: Option<(Term, NodeId)>,
 }
 
@@ -275,7 +275,7 @@ impl Machine {
         self.node.on_applied(self.state.index);
     }
 
-    /// Sends messages, and checks that the machine's disk has what they confirm.
+    /// Sends messages, and checks that the machine's disk has what they acknowledge.
     fn send(&mut self, messages: Vec<Message>, sent: &mut Vec<Message>) -> Verdict {
         for message in messages {
             durable::check_message(&message, self.node.storage())?;

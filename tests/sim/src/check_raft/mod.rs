@@ -1,4 +1,4 @@
-//! A model checker for the Raft core. It tries not some runs, but all runs within given bounds.
+//! A model checker for the Raft core. It explores all runs within given bounds.
 //!
 //! ```text
 //!   Start ──► a state ──► all states after one step ──► all states after two steps ──► ...

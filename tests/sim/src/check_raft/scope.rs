@@ -13,7 +13,7 @@ pub struct Scope {
     pub name: &'static str,
     /// The subject.
     pub about: &'static str,
-    /// The number of machines. The first three are the founding members.
+    /// The number of machines. The first three are the initial members.
     pub machines: u8,
     /// The state in which the search starts.
     pub start: Start,
@@ -97,7 +97,7 @@ pub enum Change {
     Remove(NodeId),
 }
 
-/// The number of founding members.
+/// The number of initial members.
 pub(crate) const FOUNDERS: NodeId = 3;
 
 const ELECTIONS: Scope = Scope {

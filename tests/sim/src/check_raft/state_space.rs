@@ -43,7 +43,7 @@ pub(crate) struct StateSpace {
     pub(crate) scope: Scope,
     /// The last term for which a node may campaign.
     pub(crate) last_term: Term,
-    /// The number of node 1 in its first state.
+    /// The interned id of node 1's initial state.
     pub(crate) first: u32,
     pub(crate) machines: Table<Machine>,
     pub(crate) messages: Table<Message>,
@@ -89,7 +89,7 @@ impl StateSpace {
                     steps.push(Step { idx, event, is_cut_short: false });
                 }
             };
-            // All nodes are equal in the beginning, so it is sufficient that node 1 campaigns
+            // By symmetry, it is sufficient that node 1 campaigns
             // first.
             let has_begun = idx == 0 || cluster.machines[0] != self.first;
             let is_leader = raft.is_leader();

@@ -1,4 +1,4 @@
-//! Tables that store equal items only once, and give each item a number.
+//! Interning tables: they store equal items once, and number them.
 
 use std::fmt::{self, Debug, Write};
 use std::hash::{BuildHasherDefault, Hasher};

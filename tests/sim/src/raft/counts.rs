@@ -1,4 +1,4 @@
-//! Counts the events of a run. A run in which an event hardly occurs proves too little, and fails.
+//! Counts the events of a run. A run in which an event is too rare has insufficient coverage, and fails.
 
 use std::fmt;
 use std::ops::AddAssign;

@@ -23,7 +23,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Creates the disk of a first member. All first members start from the same snapshot, like the
+    /// Creates the disk of an initial member. All of them start from the same snapshot, like the
     /// regions of a store. A later member therefore needs a snapshot too.
     pub(crate) fn first(state: &State) -> Self {
         let snapshot = state.to_snapshot(super::FIRST_TERM);

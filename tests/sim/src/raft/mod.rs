@@ -67,7 +67,7 @@ pub fn run(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
     outcome::run_traced(lines, |lines| play(seed, steps, lines))
 }
 
-/// Runs `seed` once. Unless `lines` is zero, the run is recorded, and gets a page.
+/// Runs `seed` once. Unless `lines` is zero, the run is recorded, and gets an HTML trace.
 pub fn play(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
     let others = if steps == STEPS { String::new() } else { format!(" STEPS={steps}") };
     let replay = format!("make simulate-raft SEED={seed}{others}");

@@ -64,7 +64,7 @@ impl Simulation {
                 vec![cut, NetworkFault::Heal]
             }
             4 => vec![NetworkFault::CutLinks, NetworkFault::Heal],
-            // The machine without a leader campaigns, and the machines that can reach both must
+            // The separated follower campaigns, and the machines that can reach both must
             // decide.
             5 | 6 => vec![NetworkFault::SeparateTwo, NetworkFault::Heal],
             // The links of one machine after the other are blocked, and then opened in another

@@ -72,7 +72,7 @@ impl Network {
         let window = (link.queue.len() as u64).min(params.reorder_window);
         let idx = usize::try_from(rng.below(window)).expect("a window is small");
         let message = link.queue.remove(idx).expect("a ready link has messages");
-        // One random number decides about loss and repetition, in hundredths of a percent.
+        // One random number decides on loss and duplication, in hundredths of a percent.
         let dice = rng.below(10_000);
         let loss = dice / 100;
         let repeat = dice % 100;

@@ -21,8 +21,7 @@ pub struct Params {
     pub heartbeat_ticks: u32,
     /// See [`Config::pre_vote`].
     pub pre_vote: bool,
-    /// See [`Config::check_quorum`]. It also enables leases, and with them clocks that are almost
-    /// equal.
+    /// See [`Config::check_quorum`]. It also enables leases, and therefore bounds the clock drift.
     pub check_quorum: bool,
     /// See [`Config::async_persist`].
     pub async_persist: bool,
@@ -105,7 +104,7 @@ pub(crate) enum Action {
     Report,
 }
 
-/// Each action with its weight in a quiet run and in a wild run, in ten thousandths.
+/// Each action with its minimum and maximum weight, in ten thousandths.
 const ACTIONS: [(Action, u64, u64); 15] = [
     (Action::Deliver, 5000, 7000),
     (Action::PassTime, 300, 1500),

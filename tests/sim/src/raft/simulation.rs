@@ -288,7 +288,7 @@ impl Simulation {
         let mut config = self.params.config(machine.id, seed, machine.starts == 0);
         config.applied = machine.state.index;
         machine.starts += 1;
-        // If leases depend on the clocks, the clocks are almost equal. Otherwise they may differ.
+        // If leases depend on the clocks, the drift is small. Otherwise it may be large.
         let (slowest, fastest) = if self.params.check_quorum { (1050, 950) } else { (3000, 500) };
         machine.period = self.rng.range(fastest..slowest + 1);
         machine.next_tick = self.now + 1 + self.rng.below(machine.period);

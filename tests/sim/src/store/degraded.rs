@@ -2,8 +2,8 @@
 //!
 //! By default, all faults are repaired before the final checks. But a region whose majority runs and is connected must
 //! respond within a limited time, whatever happens to the other stores. Therefore a run in the hard scenario has this
-//! phase between the two others. Some stores are broken in different ways throughout, and all other faults are
-//! repaired.
+//! phase between the fault phase and the final phase. Some stores are broken in different ways throughout, and all
+//! other faults are repaired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -166,7 +166,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Sends a read through the log to every store that believes to be the leader of a region.
+    /// Sends a read through the log to every store that considers itself the leader of a region.
     fn ask(&mut self, region: &Region, round: &Round) {
         let id = region.region_id();
         for store in self.stores() {

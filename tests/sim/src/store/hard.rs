@@ -10,7 +10,7 @@
 //! | peers | are added and removed one by one | are replaced in quick succession, with crashes and one-way partitions in between |
 //! | broken stores | are repaired before the final checks | stay broken for a while, and [regions with a majority](super::degraded) must respond |
 //!
-//! The variant is an option, so that existing seeds keep their runs.
+//! The variant is an option, so that existing seeds still produce the same runs.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Random merges, and faults that target them.
 //!
 //! A merge needs all peers of two regions, and takes a few ticks. Random operators would rarely
-//! start one, and random faults would rarely meet one. So the simulation stays with one source for
+//! start one, and random faults would rarely hit one. So the simulation targets one source for
 //! a while, and adds faults at the moment when a store has applied a step of a merge.
 
 use proto::metapb::{Peer, Region};

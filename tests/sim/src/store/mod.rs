@@ -79,7 +79,7 @@ pub fn run_in(
     outcome::run_traced(lines, |lines| play(scenario, seed, lines))
 }
 
-/// Runs a seed once. Unless `lines` is zero, the run is recorded, and gets a page.
+/// Runs a seed once. Unless `lines` is zero, the run is recorded, and gets an HTML trace.
 pub fn play(
     scenario: Scenario,
     seed: u64,

@@ -11,7 +11,7 @@
 //! simulation scales the time of the scheduler, so that this period takes ten seconds.
 //!
 //! Instead of random operators, there are events to which the scheduler must react: a store fails
-//! permanently, a store is asked to leave, or the scheduler restarts. At least three stores always
+//! permanently, a store is taken offline, or the scheduler restarts. At least three stores always
 //! remain, and no event destroys a majority. After all faults are repaired, every region must get
 //! its replicas on stores that remain in the cluster, and the stores must have similar numbers of
 //! leaders. At any time, no removal of a peer may cost a region its majority, and no store with a
@@ -121,7 +121,7 @@ pub(crate) struct RealScheduler {
     majority: Majority,
     /// The stores that have failed permanently.
     pub(super) lost: BTreeSet<u64>,
-    /// The stores that were asked to leave.
+    /// The stores that were taken offline.
     leaving: BTreeSet<u64>,
     pub(super) counts: SchedulerCounts,
 }

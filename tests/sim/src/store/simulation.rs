@@ -17,18 +17,18 @@ use super::real_scheduler::RealScheduler;
 use super::workload::{APPENDS, Workload};
 use super::{Counts, Scenario, Verdict};
 
-/// The numbers of the alarms. Higher numbers belong to appends.
+/// The ids of the alarms (timers). Higher ids belong to appends.
 const CLIENTS: u64 = 1;
 const FAULTS: u64 = 2;
 const OPERATORS: u64 = 3;
 const CHECKS: u64 = 4;
-/// The first alarm that tries again to corrupt a received file. The difference is the number of
+/// The base id of the alarms that retry corrupting a received file. The offset is the number of
 /// remaining tries.
 pub(super) const CORRUPTION_RETRIES: u64 = 100;
 const SCHEDULER_TICKS: u64 = 5;
 const HARD_FAULTS: u64 = 6;
 const MERGES: u64 = 7;
-/// The first alarm that restarts a store. The difference is the id of the store.
+/// The base id of the alarms that restart a store. The offset is the id of the store.
 pub(super) const RESTARTS: u64 = 1000;
 
 /// A run of the simulation; see the [module](self).
@@ -52,7 +52,7 @@ pub(crate) struct Simulation {
     pub(super) store_faults: BTreeMap<u64, StoreFault>,
     /// The region that is to be merged into its left neighbour.
     pub(super) merge_source: Option<u64>,
-    /// The target of a merge that a store is missing.
+    /// The target of a merge that a partitioned store misses.
     pub(super) missed_target: Option<RegionId>,
     /// The observed steps of merges: region, `version` and `conf_ver`.
     pub(super) merge_steps: BTreeSet<(u64, u64, u64)>,

@@ -29,7 +29,7 @@ fn wait<T>(cluster: &mut SimulatedCluster, request: impl Future<Output = T>) -> 
     panic!("no response");
 }
 
-/// Returns the region of a user key and the access to its leader, as soon as there is one.
+/// Returns the region of a user key with its leader's `Kv` and context, as soon as there is one.
 fn region_of(cluster: &mut SimulatedCluster, user_key: &[u8]) -> (Region, Kv, Context) {
     let key = encode_user_key(user_key);
     let limit = Duration::from_mins(1);

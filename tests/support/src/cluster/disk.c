@@ -1,4 +1,4 @@
-// Makes the disk of one store fail. Loaded before the C library, it intercepts the calls that write and sync.
+// Makes the disk of one store fail. Loaded by LD_PRELOAD, it intercepts the calls that write and sync.
 //
 // The store has its data in `-path=DIR`. The first byte of the file DIR.fault selects the fault, with immediate effect.
 #define _GNU_SOURCE

@@ -1,4 +1,4 @@
-//! Changes what a server sees of its machine: the size of its disk, and the calls of its C library.
+//! Fault injection for a server's machine: a small disk, and intercepted libc calls.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-/// A file system in memory. It is unmounted when this value is dropped.
+/// A tmpfs. It is unmounted when this value is dropped.
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {

@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// The pause between two checks.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// A file system in memory, and the free bytes that it needs. In a container it is often tiny.
+/// A tmpfs, and the free space that it must have. In a container it is often tiny.
 const MEMORY: &str = "/dev/shm";
 const MEMORY_MIN: u64 = 1 << 30;
 

@@ -1,4 +1,4 @@
-//! Counts the events of a run. A run in which an event hardly occurs proves too little, and fails.
+//! Counts the events of a run. A run in which an event is too rare has insufficient coverage, and fails.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -60,7 +60,7 @@ counts! {
     merges_disturbed: "merges disturbed",
     /// Replicas of a source that have rolled a merge back.
     sources_rolled_back: "sources rolled back",
-    /// Replicas of a source that have learned of its end from a snapshot, another store or the scheduler.
+    /// Replicas of a source that have learned of the merge from a snapshot, another store or the scheduler.
     merges_missed: "merges missed",
     /// Changes of the peers of regions.
     changes: "membership changes",
@@ -70,7 +70,7 @@ counts! {
     joints: "joint configurations",
     /// Crashes of a store that has received a part of a snapshot.
     crashed_receivers: "crashes while a snapshot arrives",
-    /// New records of regions on a disk.
+    /// New region states on a disk.
     peers_created: "peers created",
     /// Peers that have left a tombstone.
     peers_removed: "peers removed",

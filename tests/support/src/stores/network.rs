@@ -47,7 +47,7 @@ impl Network {
         self.added_loss = 0;
     }
 
-    /// Drops this many thousandths of the messages that would arrive so far.
+    /// Also drops this many thousandths of the messages that would otherwise arrive.
     pub fn add_loss(&mut self, per_mille: u64) {
         self.added_loss += (1000 - self.added_loss) * per_mille / 1000;
     }

@@ -85,8 +85,7 @@ pub fn whole_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).expect("the time fits into 64 bits")
 }
 
-/// Returns a random duration below `most`. Short durations are as likely as long ones: a thousandth
-/// of `most` is as likely as a half.
+/// Returns a random duration below `most`, roughly log-uniform: a thousandth of `most` is as likely as a half.
 pub fn random_duration(rng: &mut Rng, most: Duration) -> Duration {
     let most = most / (1 << rng.below(11));
     draw(rng, &(Duration::ZERO..most))

@@ -19,7 +19,7 @@ impl Trace {
         Trace { hash: 0, recording: is_recorded.then(Recording::default) }
     }
 
-    /// Adds an event. The hash contains `word`, and `text` is only called if the run is recorded.
+    /// Adds an event. `word` is mixed into the hash, and `text` is only called if the run is recorded.
     pub fn event(&mut self, word: u64, text: impl FnOnce() -> String) {
         self.add(word, |recording| recording.text(Kind::Note, text()));
     }

@@ -1,7 +1,7 @@
 //! Records a simulated run, and writes it as one HTML file that needs no network.
 //!
 //! A [`Recording`] is a list of events. The page computes from them the state of all peers at any step, and draws it
-//! with the console's pictures of messages and logs.
+//! with the console's diagrams of messages and logs.
 //!
 //! The module does not use `raft`, so that the tests of `raft` can use it. Messages and peers therefore arrive as
 //! the text of `raft::Message` and `raft::Status`, which `page.js` reads.
@@ -85,7 +85,7 @@ impl Recording {
         self.now = now;
     }
 
-    /// Lets the page open at this time. A wait that ends in a failure has gone wrong at its beginning.
+    /// Lets the page open at this time. After a timeout, the cause is usually at the start of the wait.
     pub fn open_at(&mut self, time: Duration) {
         self.opens_at = Some(time);
     }

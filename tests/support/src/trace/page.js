@@ -7,7 +7,7 @@ import { messagePicture } from "./messages.js";
 /** The number of events in the list. */
 const EVENTS_SHOWN = 30;
 
-/** More messages than the picture has room for. */
+/** Maximum number of messages to draw. */
 const MESSAGES_SHOWN = 64;
 
 /** The text of `raft::Status`. Without a match, the peer is "down" or "removed". */
@@ -42,7 +42,7 @@ function parse([at, text, kind, region, store, more], step) {
   return { ...event, role, term, first, last, committed, applied, terms: more };
 }
 
-/** Sorts the events of a region by what the pictures need. */
+/** Groups the events of a region for the diagrams. */
 function regionOf(all, id) {
   const events = all.filter((event) => event.region === undefined || event.region === id);
   const peers = Map.groupBy(events.filter(({ kind }) => kind === "peer"), ({ store }) => store);
@@ -60,14 +60,14 @@ function regionOf(all, id) {
   };
 }
 
-/** Returns a message as the console has it. */
+/** Converts a message to the console's format. */
 function drawnMessage({ at, text, kind, store, to }) {
   const body = text.replace(/^\d+ -> \d+ (t\d+ )?/, "");
   const found = BODIES.find(([, pattern]) => pattern.test(body));
   return { at, text, from: store, to, kind: found?.[0] ?? "heartbeat", isLost: kind === "lost" };
 }
 
-/** Returns a peer as the console has it. A peer that is down shows its last log. */
+/** Converts a peer to the console's format. A peer that is down shows its last log. */
 function drawnPeer({ store, states }, step) {
   const known = upTo(states, step);
   const state = states[known - 1];
@@ -98,7 +98,7 @@ function lanesOf(region, noun, last, go) {
   return [...stores, ...lane("faults", region.faults.map(({ step, text }) => part("fault", step, step, text)))];
 }
 
-/** Returns an event in words. */
+/** Formats an event as text. */
 function wordsOf({ kind, text, store, to }, noun) {
   if (kind === "peer") return `${noun} ${store} is now: ${text}`;
   if (to === undefined) return text;

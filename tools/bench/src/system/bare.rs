@@ -1,4 +1,4 @@
-//! A server that serves etcd's API and stores nothing. It shows the maximum speed of this transport.
+//! A server that serves etcd's API and stores nothing. It measures the overhead of the transport alone.
 
 use std::io;
 use std::net::SocketAddr;

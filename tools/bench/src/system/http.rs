@@ -116,7 +116,7 @@ async fn response(stream: &mut (impl AsyncBufRead + Unpin)) -> Result<Option<Byt
         } else if let Some((name, value)) = line.split_once(':')
             && name.eq_ignore_ascii_case("content-length")
         {
-            length = value.trim().parse().map_err(|_| invalid("the length is no number"))?;
+            length = value.trim().parse().map_err(|_| invalid("the length is not a number"))?;
         }
     }
     if length > Values::BYTES_MAX {

@@ -1,4 +1,4 @@
-//! How an operation ends, and the check of the values that a system returns.
+//! The outcome of an operation, and the check of the values that a system returns.
 
 use crate::keys::Values;
 

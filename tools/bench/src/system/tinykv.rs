@@ -12,7 +12,7 @@ use super::outcome::{ConnectError, Done, Failure, check};
 use crate::keys::{Values, key, number};
 use crate::workload::Operation;
 
-/// The money that each account of the bank has at the beginning.
+/// The initial balance of each account.
 const INITIAL_MONEY: u64 = 1000;
 
 /// The number of keys that one transaction writes to fill the cluster.
@@ -163,7 +163,7 @@ impl TinyKv {
         Ok(())
     }
 
-    /// Checks that the total money in the bank has not changed.
+    /// Checks that the total balance has not changed.
     pub(crate) async fn check_bank(&self, accounts: u64) -> Result<(), Failure> {
         let txn = self.client.begin().await.map_err(|error| failure(&error))?;
         let enough = usize::try_from(accounts).unwrap_or(usize::MAX);

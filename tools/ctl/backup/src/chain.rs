@@ -40,7 +40,7 @@ impl Link {
 /// Opens a backup and all its base backups, the full one first.
 pub(crate) fn open(location: &Location) -> Result<Vec<Link>> {
     let manifest = directory::open(location)?;
-    // The path may be a link, or end with a dot. Only the real path shows the parent.
+    // The path may be a symbolic link, or end with a dot. Only the real path shows the parent.
     let location = location.real().map_err(|error| location.error("read", &error))?;
     let mut links = vec![Link { location, manifest }];
     while let Some(newer) = links.last()
@@ -112,7 +112,7 @@ pub struct Restored {
     pub manifest: Manifest,
     /// The number of backups. It is one for a full backup.
     pub backups: usize,
-    /// The files that were not restored or cannot be.
+    /// The corrupt files, which cannot be restored.
     pub missing: Vec<Corrupt>,
 }
 

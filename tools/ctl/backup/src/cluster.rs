@@ -73,7 +73,7 @@ impl Source {
         key == mark::KEY && !matches!(self, Source::Raw(_))
     }
 
-    /// Reads the first keys of a range, at most `limit` of them. The store determines the number of changes.
+    /// Reads the first keys of a range, at most `limit` of them. For changes, the store chooses the page size.
     pub(crate) async fn page(&self, start: Bytes, end: Bytes, limit: u32) -> Result<Page> {
         let page = match self {
             Source::Transactional(snapshot) => snapshot.scan_page(start, end, limit).await?,

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Numbers are little-endian. The length of the file, the number of its pairs and the checksum of the whole file are in
-//! the manifest. So a reader finds a file that ends early, even if it ends between two blocks.
+//! the manifest. So a reader detects a truncated file, even if it ends between two blocks.
 //!
 //! A reader loads a whole file, verifies it, and returns keys and values that point into it, without copies.
 
@@ -72,7 +72,7 @@ impl Writer {
             }
         }
         if let (Some((first, _)), Some((last, _))) = (pairs.first(), pairs.last()) {
-            // A copy, because the key is a part of the response, which would stay in memory with it.
+            // A copy, because the key is a slice of the response buffer, and would keep it in memory.
             self.first.get_or_insert_with(|| Bytes::copy_from_slice(first));
             self.last = Bytes::copy_from_slice(last);
             self.pairs += pairs.len() as u64;
@@ -124,9 +124,9 @@ fn length(bytes: &[u8]) -> io::Result<[u8; 4]> {
 pub(crate) enum Corruption {
     #[error("it has {found} bytes, not {expected}")]
     Length { found: u64, expected: u64 },
-    #[error("the block at byte {at} differs from its checksum")]
+    #[error("the block at byte {at} fails its checksum")]
     Block { at: u64 },
-    #[error("it differs from the checksum in the manifest")]
+    #[error("its checksum differs from the one in the manifest")]
     Checksum,
 }
 
@@ -166,7 +166,7 @@ pub(crate) fn parse(content: Bytes, expected: &DataFile) -> Result<Vec<Vec<Pair>
     Ok(blocks)
 }
 
-/// Returns the pairs of a block, or `None` if their lengths do not fit.
+/// Returns the pairs of a block, or `None` if their lengths are inconsistent.
 fn pairs(mut block: Bytes) -> Option<Vec<Pair>> {
     let mut pairs = Vec::new();
     while !block.is_empty() {

@@ -26,7 +26,7 @@ const NEXT: &str = "manifest.new";
 pub(crate) struct NewDirectory {
     location: Location,
     next_number: AtomicU32,
-    /// The run of this process, see [`Checkpoint::owner`].
+    /// The id of this run, see [`Checkpoint::owner`].
     owner: u64,
 }
 
@@ -115,7 +115,7 @@ impl NewDirectory {
 
     /// Replaces a file atomically.
     fn replace(&self, name: &str, text: &str) -> io::Result<()> {
-        // A crash may have left it.
+        // A crash may have left the temporary file.
         let _ = self.location.remove(NEXT);
         self.write(NEXT, text)?;
         if self.location.read(NEXT)? != text.as_bytes() {
@@ -226,7 +226,7 @@ pub(crate) fn state(location: &Location) -> io::Result<State> {
     })
 }
 
-/// Deletes a backup, and no other files. After an interruption, the rest is an incomplete backup.
+/// Deletes a backup, and no other files. After an interruption, the remainder is an incomplete backup.
 pub(crate) fn delete(location: &Location) -> io::Result<()> {
     let is_missing = |error: &io::Error| error.kind() == ErrorKind::NotFound;
     // Renaming the manifest first makes the backup incomplete, so it cannot be restored.

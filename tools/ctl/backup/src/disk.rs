@@ -60,7 +60,7 @@ impl Files for Disk {
         fs::remove_dir(directory)
     }
 
-    /// The lock ends with the process, so it needs no cleaning up.
+    /// The OS releases the lock when the process exits.
     fn lock(&self, file: &Path) -> io::Result<Box<dyn Lock>> {
         let lock =
             OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(file)?;
@@ -129,7 +129,7 @@ impl NewFile for DiskFile {
 }
 
 impl Lock for File {
-    /// Nobody can take it over while the file is open.
+    /// No other process can take the lock over while the file is open.
     fn check(&self) -> io::Result<()> {
         Ok(())
     }

@@ -12,7 +12,7 @@ pub enum Error {
     #[error(transparent)]
     Cluster(#[from] tinykv_client::Error),
     /// The cluster failed to write some lines of an import. Those before them are written.
-    #[error("the lines from {first} to {last} are not written, or only some of them: {error}")]
+    #[error("lines {first} to {last} were not imported, or only partly: {error}")]
     Lines {
         /// The number of the first line.
         first: u64,

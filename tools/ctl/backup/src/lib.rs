@@ -20,15 +20,15 @@
 //! - [`restore()`] writes nothing before it has verified all files. Any corrupt byte is found.
 //! - An interrupted restore can be repeated. Two restores of transactional data never mix. See [`mark`].
 //! - [`save_and_keep()`] deletes old backups, but never before a new one is complete and verified. See [`series`].
-//! - Neither needs more memory than a few files take ([`data_file::FILE_BYTES`]).
+//! - Backup and restore keep only a few files in memory ([`data_file::FILE_BYTES`]).
 //!
 //! # Modules
 //!
 //! [`location`] is the directory of a backup: on a disk of this machine (`disk`), or in S3 (the Cargo feature `s3`).
-//! `directory`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that
-//! an incremental one is based on. `plan` determines what a backup reads, and `service_safe_point` protects that from
-//! GC. `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes them. [`series`]
-//! names backups by their time, and deletes the oldest ones.
+//! `directory`, [`manifest`] and [`data_file`] define the format, and never contact the cluster. `chain` finds the
+//! backups that an incremental one is based on. `plan` determines what a backup reads, and `service_safe_point`
+//! protects that from GC. `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes
+//! them. [`series`] names backups by their time, and deletes the oldest ones.
 //!
 //! # Not supported
 //!

@@ -61,7 +61,7 @@ pub trait Files: fmt::Debug + Send + Sync {
 
 /// A file that is being written.
 pub trait NewFile: Write + Send {
-    /// Ends the file. A file that is dropped before may be missing or incomplete.
+    /// Completes the file. A file that is dropped without this call may be missing or incomplete.
     fn finish(self: Box<Self>) -> io::Result<()>;
 }
 

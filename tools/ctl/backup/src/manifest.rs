@@ -20,7 +20,7 @@ use crate::Kind;
 /// The version of the format.
 pub const VERSION: u32 = 3;
 
-/// The version in the first line of a checkpoint, so that it is never taken for a manifest.
+/// The version in the first line of a checkpoint, so that it is never mistaken for a manifest.
 const VERSION_BEGUN: u32 = 0;
 
 /// What a backup contains.
@@ -56,7 +56,7 @@ pub(crate) struct Checkpoint {
     pub(crate) done: Vec<(Key, Key)>,
     /// The run that writes the backup: a timestamp that no other run has.
     pub(crate) owner: u64,
-    /// Whether the user has chosen the timestamp of the backup.
+    /// Whether the backup reads at a past timestamp that the user has chosen.
     pub(crate) is_past: bool,
 }
 
@@ -274,7 +274,7 @@ mod tests {
             (&["-f", "f-"], &["f-"], &["-f"]),
             // The regions were split since.
             (&["-c", "c-f", "f-m", "m-"], &["-f", "m-p"], &["f-m", "p-"]),
-            // One of them ends elsewhere.
+            // The finished ranges and the regions have different boundaries.
             (&["-k", "k-"], &["d-f", "h-m"], &["-d", "f-h", "m-"]),
             (&["a-b"], &["b-c", "-a"], &["a-b"]),
         ];

@@ -1,7 +1,7 @@
 //! The restore marker: a transactional key that exists while a restore is unfinished.
 //!
-//! The value names the backup, the cluster's `Losses` and the *session*, which is one run of `restore`. It also says
-//! how many files are complete, or that no session has begun to write.
+//! The value names the backup, the cluster's `Losses` (counts of recoveries and range deletes) and the *session*, which
+//! is one run of `restore`. It also says how many files are complete, or that no session has begun to write.
 //!
 //! ```text
 //!   session 1   mark: 1, 0 files ── file, file ── mark: 1, 2 files ── crash
@@ -169,7 +169,7 @@ impl Mark {
         self.replace(None).await
     }
 
-    /// Replaces the marker. If the outcome is unknown, the next attempt finds it out.
+    /// Replaces the marker. If the outcome is unknown, the next attempt determines it.
     async fn replace(&self, value: Option<String>) -> Result<()> {
         let mut attempts = 1;
         loop {

@@ -84,7 +84,7 @@ struct Files {
     total: usize,
     /// The number of files before the first one that is not restored. A later restore continues there.
     restored: usize,
-    /// The restored files after that one.
+    /// Later files that have completed out of order.
     ahead: BTreeSet<usize>,
     missing: Vec<Corrupt>,
 }

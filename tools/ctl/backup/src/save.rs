@@ -229,7 +229,7 @@ async fn read_region(
     for source in sources {
         let (range, least, is_raw) = match source {
             Source::Transactional(_) => (transactional(boundaries), throttle.page_bytes(), false),
-            // A store that looks for changes reads much more than it returns.
+            // A store that scans for changes reads much more than it returns.
             Source::Changes(..) => (transactional(boundaries), PAGE_BYTES, false),
             Source::Raw(_) => (Some(boundaries.clone()), 0, true),
         };

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! On demand, most backups are incremental: each contains the changes since the one before. Every seventh is full, so
-//! that a corrupt file concerns few backups, and old ones can be deleted.
+//! that a corrupt file affects few backups, and old ones can be deleted.
 //!
 //! # Guarantees
 //!
@@ -20,7 +20,7 @@
 //! - A corrupt backup is not used as a base, and does not count towards `keep`.
 //! - The base of another backup is never deleted, whatever the name of that backup is.
 //! - Only a directory with such a name is deleted, and only if it contains nothing but a backup of the same cluster.
-//!   Links are not followed.
+//!   Symbolic links are not followed.
 //! - The remains of an interrupted backup are deleted by the next one, because nothing can be restored from them. So
 //!   are the remains of an interrupted deletion.
 
@@ -508,7 +508,7 @@ mod tests {
         directory.record(&Checkpoint { manifest, ..Checkpoint::default() }).unwrap();
         assert_eq!(left_after(home.path(), new, 1), [&NAMES[..3], &[new]].concat());
         fs::remove_dir_all(path("photos")).unwrap();
-        // Nor does a new name hide it.
+        // A renamed backup still protects its base.
         fs::rename(path(NAMES[1]), path("renamed")).unwrap();
         assert_eq!(left_after(home.path(), new, 1), [NAMES[0], new]);
         assert_eq!(chain::open(&at(path("renamed"))).unwrap().len(), 2);

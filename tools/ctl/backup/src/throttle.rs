@@ -18,7 +18,7 @@ const PAGE_MIN: usize = 64 << 10;
 pub(crate) struct Throttle {
     /// Bytes per second over all readers, or `None` without a limit.
     limit: Option<u64>,
-    /// The earliest time at which the next read keeps the rate.
+    /// The earliest time at which the next read stays within the rate limit.
     free: Mutex<Instant>,
 }
 
@@ -42,7 +42,7 @@ impl Throttle {
         usize::try_from(limit / 100).unwrap_or(PAGE_BYTES).clamp(PAGE_MIN, PAGE_BYTES)
     }
 
-    /// Accounts for bytes that were read, and sleeps to keep the rate.
+    /// Accounts for bytes that were read, and sleeps to stay within the rate limit.
     pub(crate) async fn consume(&self, bytes: usize) {
         let Some(limit) = self.limit else { return };
         let price = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / limit);

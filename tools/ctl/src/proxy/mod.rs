@@ -13,7 +13,7 @@
 //! - All schedulers are behind one port. The proxy finds their leader, so an application never needs another address,
 //!   also after a restart of the proxy.
 //! - RPCs and streams pass through unchanged: their metadata, deadlines, trailers, cancellation and flow control.
-//! - New connections use new certificates.
+//! - New connections use the current certificate files.
 //!
 //! # Limitations
 //!

@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    /// The messages with an address of their own.
+    /// The messages that directly contain an address.
     const ADDRESSES: [&str; 3] = [".metapb.Store", ".schedulerpb.Member", ".etcdserverpb.Member"];
 
     /// Our schedulers reject these requests.

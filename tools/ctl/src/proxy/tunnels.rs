@@ -1,4 +1,4 @@
-//! Local ports for stores. Everything that arrives at a port goes to its store, and back, as bytes.
+//! Local ports for stores. Each port relays raw bytes between an application and one store.
 //!
 //! A port belongs to one address for as long as the proxy runs. A store that moves to another address gets another
 //! port, which applications learn from the scheduler's responses. So there are as many ports as the stores had
@@ -25,7 +25,7 @@ use tonic::codegen::tokio_stream::StreamExt as _;
 /// The timeout for connecting to a store.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// How many bytes of a connection the proxy holds in each direction.
+/// The buffer size of a connection, in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The ports, by the address of the store.
@@ -88,7 +88,7 @@ async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Log
     }
 }
 
-/// Connects to a store, and carries bytes until both ends have closed. Returns an error if there is no connection.
+/// Connects to a store, and relays bytes until both ends have closed. Returns an error if there is no connection.
 async fn relay(mut client: Connection, store: &Uri, connector: &Connector) -> io::Result<()> {
     let connecting = timeout(CONNECT_MAX, connector.connect(store));
     let mut store = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;

@@ -1,6 +1,6 @@
 //! Other nodes and clients rely only on data that is on disk. No node applies an index, serves a
 //! read from it, or saves it as its commit index if it is above the last index on the node's disk.
-//! No message leaves a machine before what it confirms is on disk (paper, Figure 2: "updated on
+//! No message is sent before the state that it acknowledges is on disk (paper, Figure 2: "updated on
 //! stable storage before responding to RPCs").
 
 use proto::eraftpb::HardState;
@@ -31,7 +31,7 @@ pub(crate) fn check_written(id: NodeId, disk: &Disk) -> Verdict {
     })
 }
 
-/// Checks that `message` may leave its sender, which has this disk.
+/// Checks that `message` may be sent by a node with this disk.
 pub(crate) fn check_message(message: &Message, disk: &Disk) -> Verdict {
     let Message { from, to, term, body } = message;
     let HardState { term: durable_term, vote, .. } = *disk.hard_state();

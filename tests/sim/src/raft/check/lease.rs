@@ -15,7 +15,7 @@ pub(crate) static PROPERTY: Property = Property {
     source: "Raft thesis, section 6.4.1",
 };
 
-/// A lease in the state of its driver.
+/// A lease, as the driver tracks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DriverLease {
     /// The term in which the lease is valid.

@@ -1,5 +1,5 @@
 //! A node votes at most once in a term (paper, section 5.2). The check remembers the votes that
-//! have left a machine, also after the machine has crashed.
+//! a machine has sent, also after the machine has crashed.
 
 use raft::{NodeId, Term};
 

@@ -3,7 +3,7 @@
 //! candidate cannot win (thesis, section 9.6).
 //!
 //! The check compares the logs when a request arrives, before the voter handles it. A granted vote
-//! that leaves the voter later must belong to a request that may be granted.
+//! that the voter sends later must belong to a request that may be granted.
 
 use raft::{Body, Message, NodeId, Position, Term};
 
@@ -58,7 +58,7 @@ impl VoteRequests {
         }
     }
 
-    /// Checks a message that leaves a voter.
+    /// Checks a message that a voter sends.
     pub(crate) fn leaves(&mut self, message: &Message) -> Verdict {
         let kind = if matches!(message.body, Body::VoteResponse { granted: true }) {
             Kind::Vote

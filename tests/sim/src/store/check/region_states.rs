@@ -42,14 +42,14 @@ fn is_tombstone(state: &RegionLocalState) -> bool {
     state.state == i32::from(PeerState::Tombstone)
 }
 
-/// Returns the regions of which a disk has data.
+/// Returns the regions that have data on a disk.
 pub(crate) fn live_regions(kv: &dyn Engine) -> raftstore::Result<Vec<Region>> {
     let states = state::region_states(kv)?;
     let live_regions = states.iter().filter(|(_, state)| !is_tombstone(state));
     Ok(live_regions.map(|(_, state)| region_of(state)).collect())
 }
 
-/// Returns the regions of which a disk knows that they were merged into others.
+/// Returns the regions that a disk records as merged into others.
 pub(crate) fn merged(kv: &dyn Engine) -> raftstore::Result<Vec<u64>> {
     let regions = state::region_states(kv)?.into_iter().filter_map(|(_, state)| state.region);
     Ok(regions.filter(|region| region.epoch().has_ended()).map(|region| region.id).collect())

@@ -13,7 +13,7 @@
 //! only clients of the same store see. Transaction commands work in the same way.
 //!
 //! A client may send a command to the wrong store or with an outdated region: it chooses the leader
-//! that the scheduler knows, a store that believes to be the leader, or any store.
+//! that the scheduler knows, a store that considers itself the leader, or any store.
 
 mod operation;
 mod outcome;

@@ -116,7 +116,7 @@ impl Workload {
                 Some(Target::new(region, peer.store_id, None))
             }
             2..8 => {
-                // All stores that believe to be the leader, also if they no longer are.
+                // All stores that consider themselves the leader, including deposed ones.
                 let mut leaders = Vec::new();
                 for store in cluster.stores() {
                     let delegates = cluster.router(store).map(raftstore::Router::delegates);

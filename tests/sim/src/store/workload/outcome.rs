@@ -14,7 +14,7 @@ use crate::store::Verdict;
 use crate::store::check::zones::Moment;
 use crate::store::check::{Checks, STORES, responses};
 
-/// The first alarm for an append. The difference is the number of the append, which must now write
+/// The base id of the alarms for appends. The offset is the number of the append, which must now write
 /// its lists.
 pub(crate) const APPENDS: u64 = 1 << 32;
 

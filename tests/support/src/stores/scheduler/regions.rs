@@ -25,7 +25,7 @@ pub(super) struct Regions {
     starts: BTreeMap<u64, Bytes>,
     /// Whether regions may merge. A merge raises `conf_ver` without a change of the peers.
     pub(super) has_merges: bool,
-    /// Whether there may be learners. A promotion does the same.
+    /// Whether there may be learners. A promotion also raises `conf_ver` without adding a peer.
     pub(super) has_learners: bool,
 }
 

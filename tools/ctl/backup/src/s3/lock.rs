@@ -1,7 +1,7 @@
 //! A distributed lock: an S3 object that exists while its owner runs.
 //!
 //! The owner writes the object again every five minutes. If it has not done so for half an hour, it has probably been
-//! killed, and the next one takes the lock over. A conditional write ensures that only one of several succeeds.
+//! killed, and another process takes the lock over. A conditional write ensures that only one of several succeeds.
 //!
 //! The age of the object is the difference of two clocks, of this machine and of S3. S3 rejects the requests of a
 //! machine whose clock differs by more than a quarter of an hour.
@@ -39,7 +39,7 @@ impl Lock {
     /// Takes the lock, or returns [`ErrorKind::WouldBlock`].
     pub(crate) fn take(bucket: Bucket, key: Key) -> io::Result<Self> {
         let now = SystemClock.wall();
-        // Another owner writes another text.
+        // The content identifies the owner.
         let owner = format!("process {} at {now:?}\n", process::id());
         let object = Arc::new(Object { store: bucket.store().clone(), key, owner });
         let version = bucket.wait(object.take(now))?.ok_or(ErrorKind::WouldBlock)?;

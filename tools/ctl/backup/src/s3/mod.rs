@@ -57,7 +57,7 @@ pub(crate) fn open(path: &Path) -> crate::Result<Location> {
 pub struct Bucket {
     name: String,
     store: AmazonS3,
-    /// It exists until the process ends, because the last user of the bucket may be inside another runtime.
+    /// The runtime is leaked, because the last user of the bucket may be inside another runtime.
     runtime: &'static Runtime,
 }
 
@@ -155,7 +155,7 @@ impl Files for Bucket {
         Ok(Box::new(Upload::new(self.clone(), self.key(file)?)))
     }
 
-    /// Reads and writes the object: the response to a copy may say "done", and contain an error.
+    /// Avoids S3's copy request, which can return status 200 with an error in the body.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let from = self.key(from)?;
         let to = self.key(to)?;
@@ -243,7 +243,7 @@ pub fn explain(error: &object_store::Error) -> io::Error {
             | "InvalidToken"
             | "SignatureDoesNotMatch",
         ) => ErrorKind::PermissionDenied,
-        // The response to some requests has no text.
+        // The response to some requests has no body.
         _ if matches!(error, PermissionDenied { .. }) => ErrorKind::PermissionDenied,
         _ if matches!(error, NotFound { .. }) => ErrorKind::NotFound,
         _ if matches!(error, AlreadyExists { .. }) => ErrorKind::AlreadyExists,

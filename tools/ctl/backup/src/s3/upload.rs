@@ -14,7 +14,7 @@ use object_store::{Error, MultipartUpload, ObjectStore as _, ObjectStoreExt as _
 
 use super::{ATTEMPTS, Bucket};
 
-/// The size at which a part is sent. S3 accepts no smaller ones than 5 MiB.
+/// The size at which a part is sent. S3's minimum is 5 MiB.
 const PART_BYTES: usize = 8 << 20;
 
 /// An object that is being written.
@@ -81,7 +81,7 @@ async fn create(bucket: &Bucket, key: &Key, content: Bytes) -> object_store::Res
     let mut attempts = 1;
     loop {
         match store.put_opts(key, content.clone().into(), PutMode::Create.into()).await {
-            // An earlier attempt may have created it, and its response was lost. An empty object does not show this.
+            // An earlier attempt whose response was lost may have created it. Only its content proves that.
             Err(Error::AlreadyExists { .. })
                 if !content.is_empty() && store.get(key).await?.bytes().await? == content =>
             {

@@ -61,7 +61,7 @@ const VARIANTS: [&[&str]; 3] = [
 ];
 
 /// A cluster with its client. After a panic, dropping it saves the logs and stack traces.
-pub(crate) struct Site {
+pub(crate) struct Testbed {
     /// Unmounted before the directory of the cluster is deleted.
     pub(crate) small_disk: Option<SmallDisk>,
     pub(crate) cluster: Cluster,
@@ -69,7 +69,7 @@ pub(crate) struct Site {
     pub(crate) has_zones: bool,
     /// The stores that a fault may have stopped or blocked.
     pub(crate) is_faulty: [bool; STORES],
-    /// The highest values that [`Site::check_stores`] has seen.
+    /// The highest values that [`Testbed::check_stores`] has seen.
     pub(crate) peak_memory_mib: u64,
     pub(crate) peak_hibernated: u64,
     library: PathBuf,
@@ -78,7 +78,7 @@ pub(crate) struct Site {
     started: Instant,
 }
 
-impl Site {
+impl Testbed {
     pub(crate) async fn start(seed: u64, rng: &mut Rng) -> Self {
         let variants = VARIANTS.map(|choices| *rng.pick(choices).unwrap());
         let has_zones = rng.chance(1, 2);
@@ -89,7 +89,7 @@ impl Site {
         };
         let cluster = Cluster::start(0, &settings);
         let library_dir = TempDir::new().unwrap();
-        let mut site = Site {
+        let mut testbed = Testbed {
             small_disk: SmallDisk::mount(
                 cluster.home().join(format!("store{ON_SMALL_DISK}")),
                 "1g",
@@ -105,13 +105,13 @@ impl Site {
             seed,
             started: SystemClock.now(),
         };
-        site.note(&format!("zones={has_zones} {}", variants.join(" ")));
+        testbed.note(&format!("zones={has_zones} {}", variants.join(" ")));
         for index in 0..STORES {
-            site.set_disk(index, DiskFault::None);
-            site.set_environment(index);
-            site.cluster.add_store();
+            testbed.set_disk(index, DiskFault::None);
+            testbed.set_environment(index);
+            testbed.cluster.add_store();
         }
-        site
+        testbed
     }
 
     pub(crate) fn note(&self, text: &str) {
@@ -185,7 +185,7 @@ impl Site {
         }
     }
 
-    /// Updates [`Site::peak_hibernated`]. No store may be faulty.
+    /// Updates [`Testbed::peak_hibernated`]. No store may be faulty.
     pub(crate) fn count_hibernated(&mut self) {
         let metrics = self.page(0, "/metrics").unwrap();
         let count = number_after(&metrics, "tinykv_raftstore_regions_hibernated ").unwrap();
@@ -211,7 +211,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for Testbed {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
