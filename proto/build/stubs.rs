@@ -9,7 +9,7 @@ use prost_build::{Method, Service, ServiceGenerator};
 
 pub(crate) struct Stubs;
 
-/// Returns the kind of a call, as `src/rpc` names it. No service has a call with a single request and a
+/// Returns the kind of an RPC, as `src/rpc` names it. No service has an RPC with a single request and a
 /// stream of responses.
 fn kind(method: &Method) -> &'static str {
     match (method.client_streaming, method.server_streaming) {
@@ -154,7 +154,7 @@ fn server(service: &Service, text: &mut String) -> std::fmt::Result {
 }
 
 /// Writes the struct that serves an implementation of the trait. It chooses one of the `arms` by the path of
-/// the call.
+/// the RPC.
 fn serving(service: &Service, arms: &str, text: &mut String) -> std::fmt::Result {
     let name = &service.name;
     let package = &service.package;

@@ -1,7 +1,8 @@
 //! Tables of the repeated fields in requests.
 //!
-//! A server counts the parts of a request before it decodes the request. On the wire, a message looks like a key or a
-//! value, so the server needs these tables. The build script derives them from the .proto files, so no list is missing.
+//! A server counts the *parts* of a request (strings and nested messages) before it decodes the request. On the wire,
+//! a message looks like a key or a value, so the server needs these tables. The build script derives them from the
+//! .proto files, so no repeated field is missing.
 
 /// The fields of a message that can contain any number of parts.
 pub struct Lists {

@@ -1,4 +1,4 @@
-//! The configuration of a node.
+//! The configuration of a node. The *driver* is the code that owns the node; in a store, that is `raftstore`.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub struct Config {
     /// members in the storage's `ConfState`. Only tests and a first start need a list.
     pub peers: Vec<NodeId>,
     /// The election timeout. A follower that hears from no leader for this many ticks, or up to twice as
-    /// many, campaigns. The node draws the exact number again for each wait, so that candidates
+    /// many, campaigns. The node randomizes the exact number again for each wait, so that candidates
     /// rarely collide.
     pub election_ticks: u32,
     /// The interval between heartbeats, in ticks. It must be smaller than `election_ticks`, and
@@ -133,7 +133,7 @@ impl Config {
             "election-ticks",
             "must be greater than heartbeat-ticks",
         );
-        // The node draws its timeouts from up to twice this value.
+        // Randomized timeouts are up to twice this value.
         require(self.election_ticks < 1 << 30, "election-ticks", "must be less than 2^30");
         require(self.message_bytes_max > 0, "message-bytes-max", "must not be zero");
         require(self.inflight_messages_max > 0, "inflight-messages-max", "must not be zero");

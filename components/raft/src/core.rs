@@ -195,7 +195,7 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Decides about a vote in the current term, sends the response, and returns whether the vote
+    /// Handles a vote request in the current term, sends the response, and returns whether the vote
     /// was granted.
     ///
     /// A node votes for the first candidate that requests its vote, unless the candidate's log is

@@ -37,7 +37,7 @@
 //! of index and term, a [`Position`], identifies the log up to there: if two logs have the same
 //! position, they are equal up to it. To preserve this property, each append names the position just
 //! before its new entries, and a follower rejects the append if its log does not have that position.
-//! In the drawing, node 3 rejects the entries after 5@2 and responds that the logs may agree at 4@1.
+//! In the diagram, node 3 rejects the entries after 5@2 and responds that the logs may agree at 4@1.
 //! The leader then sends the entries after 3@1, and node 3 replaces its x by them.
 //!
 //! An entry is *committed* once it cannot be lost any more. State machines apply only committed

@@ -35,7 +35,7 @@ use crate::storage::Storage;
 use crate::unstable::{Unstable, entry_bytes};
 use crate::{Config, Index, Term};
 
-/// The log of one node. See the [module](self) for a drawing and the invariants.
+/// The log of one node. See the [module](self) for a diagram and the invariants.
 #[derive(Clone, Debug)]
 pub struct RaftLog<S> {
     pub(crate) storage: S,

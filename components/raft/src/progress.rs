@@ -64,7 +64,7 @@ pub struct Progress {
     pub(crate) is_installing: bool,
     /// The highest commit index that the leader has sent to the member in this state.
     sent_commit: Index,
-    /// The entries whose commit is not worth an append of its own.
+    /// The entries whose commit is piggybacked on a later message, instead of getting an append of its own.
     pub(crate) deferred: Deferred,
     /// The member needs a snapshot because it does not know the members of the group, even if the
     /// leader still has the whole log.

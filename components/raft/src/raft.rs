@@ -209,7 +209,7 @@ impl<S: Storage> Raft<S> {
         self.role = Role::Leader(leader);
     }
 
-    /// Starts an election unless there is an [`CampaignBlocker`](crate::core::CampaignBlocker) (paper, section 5.2).
+    /// Starts an election unless there is a [`CampaignBlocker`](crate::core::CampaignBlocker) (paper, section 5.2).
     fn campaign(&mut self, reason: CampaignReason) -> Result<()> {
         let forced = reason == CampaignReason::Transfer;
         if self.core.config.check_quorum && !forced {

@@ -1,4 +1,5 @@
-//! The interface of a node to its driver: the driver makes calls, and the node returns a [`Ready`].
+//! The interface of a node to its *driver*, the code that owns it (in a store, `raftstore`): the driver makes calls,
+//! and the node returns a [`Ready`].
 //!
 //! The node decides what must be written, sent and applied, but does none of it. The driver does
 //! the work at its own pace, for many groups together, and reports the results.

@@ -1,4 +1,4 @@
-//! Conversion between a [`Message`] and its protobuf record, [`eraftpb::Message`].
+//! Conversion between a [`Message`] and its protobuf form, [`eraftpb::Message`].
 //!
 //! The record has the fields of all types of messages, and a peer could send any combination. This
 //! file rejects invalid records, so that the rest of the crate can rely on the fields of a

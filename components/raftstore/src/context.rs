@@ -29,13 +29,13 @@ pub(crate) struct Context {
     pub(crate) router: Router,
     pub(crate) liveness: Liveness,
     pub(crate) disk_steps: DiskSteps,
-    /// The queue in which a log write reports its end.
+    /// The queue to which a log write reports its completion.
     pub(crate) completions: Tasks<Completion>,
     pub(crate) transport: Arc<dyn Transport>,
     /// Ticks for which a restarted peer does not vote.
     pub(crate) restart_wait_ticks: u32,
     pub(crate) snapshots: Arc<SnapManager>,
-    /// Each peer gets a fork, so that their election timeouts differ.
+    /// Each peer gets a fork of this generator, so that their election timeouts differ.
     pub(crate) rng: Rng,
     pub(crate) log: Logger,
 }
@@ -58,9 +58,9 @@ pub(crate) struct Outgoing {
     pub(crate) batch: WriteBatch,
     /// The actions that wait for that write, and for the one in progress.
     pub(crate) unpersisted: Unpersisted,
-    /// Messages that may leave now.
+    /// Messages that may be sent now.
     pub(crate) messages: Vec<RaftMessage>,
-    /// The time when the oldest command was proposed that this iteration has committed.
+    /// The proposal time of the oldest command that this iteration has committed.
     pub(crate) oldest_committed: Option<Instant>,
     /// Tasks for the apply worker.
     pub(crate) apply: Vec<ApplyTask>,

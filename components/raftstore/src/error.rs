@@ -156,7 +156,7 @@ pub enum Error {
         acknowledged: u64,
     },
 
-    /// The scheduler has lost its data, so it would found another cluster on the data of this one.
+    /// The scheduler has lost its data, so it would bootstrap another cluster on the data of this one.
     #[error(
         "this store has data, but its scheduler knows no cluster {cluster}; start the scheduler with the data \
          directory that belongs to it, or restore a backup into a new cluster"
@@ -166,7 +166,7 @@ pub enum Error {
         cluster: u64,
     },
 
-    /// Two regions have the same keys, so they cannot be recovered.
+    /// Two regions overlap, so they cannot be recovered.
     #[error(
         "the regions {first} and {second} overlap, because an earlier recovery did not know all \
          directories; repeat it with all of them, from the copies that you made before"

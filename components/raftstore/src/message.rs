@@ -25,7 +25,7 @@ use crate::state::ApplyingState;
 pub struct Header {
     /// The region.
     pub region: RegionId,
-    /// The peer that the client takes for the leader; `None` accepts any leader.
+    /// The peer that the client believes to be the leader; `None` accepts any leader.
     pub peer: Option<Peer>,
     /// The epoch of the region.
     pub epoch: RegionEpoch,
@@ -208,7 +208,7 @@ pub enum PeerMsg {
         /// The id of that peer.
         peer: PeerId,
     },
-    /// The transport has sent a further part of a snapshot.
+    /// The transport has sent another chunk of a snapshot.
     SnapshotProgress {
         /// The id of the receiving peer.
         to: PeerId,

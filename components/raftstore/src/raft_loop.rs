@@ -32,7 +32,7 @@ struct RaftLoop {
     worker: RaftWorker,
     clock: Arc<dyn Clock>,
     ticker: Ticker,
-    /// Each tick and each iteration is a step.
+    /// The watchdog's progress tracker: each tick and each iteration is a step.
     steps: Steps,
     /// Why the store stops. Neither thread runs another iteration then.
     failure: Option<Cow<'static, str>>,

@@ -110,7 +110,7 @@ pub struct Recovered {
 /// Which writes of a region may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// None: the region had its majority, and restarts because of the keys beside it.
+    /// None: the region had its majority, and restarts for another reason, such as a changed range or a merge.
     Nothing,
     /// Writes after the last log entry, if only lost stores have confirmed them.
     LastWrites,
@@ -186,7 +186,7 @@ pub fn recover(
         for (own, region) in corrupt {
             survivors.remove(own, region)?;
         }
-        // The sources of merges come first. Beside a recovered target, the next run could take them for an overlap.
+        // The sources of merges come first. Next to a recovered target, the next run could mistake them for an overlap.
         let is_merged = |replica: &Replica| merged.contains(&replica.region.region_id());
         for replica in changed().filter(|it| is_merged(it)) {
             if !kept().any(|kept| kept.replica.has_data_of(replica)) {
@@ -374,7 +374,7 @@ impl<'a> Survivors<'a> {
             let members = replicas.iter().copied().filter(|it| group(it) == group(latest));
             chosen.insert(start.clone(), choose(&members.collect::<Vec<_>>())?);
         }
-        // A region loses its first key to a merge, or to an earlier recovery, which took the key for lost.
+        // A region loses its first key to a merge, or to an earlier recovery, which considered the key lost.
         for region in self.replicas.values().map(|replicas| newest(replicas)) {
             let first = &chosen[&region.start_key].region;
             let is_merged = self.sources.contains(&region.region_id())

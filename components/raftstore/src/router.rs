@@ -240,7 +240,7 @@ impl Router {
         drop(self.0.inbox.try_send(Inbound::Peer(region, PeerMsg::Unreachable { peer })));
     }
 
-    /// Reports that a further part of a snapshot was sent, so that the leader does not give it up.
+    /// Reports that another chunk of a snapshot was sent, so that the leader does not time the snapshot out.
     pub fn snapshot_progress(&self, region: RegionId, to: PeerId) {
         let message = PeerMsg::SnapshotProgress { to };
         drop(self.0.inbox.try_send(Inbound::Peer(region, message)));
@@ -271,7 +271,7 @@ impl Router {
         drop(self.0.inbox.try_send(Inbound::Store(StoreMsg::ListReplicas(start, reply))));
     }
 
-    /// Returns the flag with which the driver says that the disk is almost full. The store then evicts its leaders.
+    /// Returns the flag that the server sets while the disk is almost full. The store then evicts its leaders.
     pub fn almost_full(&self) -> &Arc<AtomicBool> {
         &self.0.is_almost_full
     }

@@ -242,7 +242,7 @@ pub(crate) fn region_of(state: &RegionLocalState) -> Region {
 
 /// Returns the region as a tombstone records it. `ended_by` is the epoch in which the peer was removed, if
 /// that is known. If this epoch is newer than the one that the peer knew, the present members are unknown.
-/// Then the tombstone contains only the removed peer, so that no present member is taken for a removed one.
+/// Then the tombstone contains only the removed peer, so that no present member is mistaken for a removed one.
 pub(crate) fn tombstone_region(
     region: &Region,
     peer: proto::metapb::Peer,

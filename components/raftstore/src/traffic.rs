@@ -17,7 +17,7 @@ pub(crate) struct Traffic {
     snapshots: AtomicU64,
     computed_writes: AtomicU64,
     blind_writes: AtomicU64,
-    /// The sum of the others at the last report.
+    /// The sum of the other counters at the last report.
     reported: AtomicU64,
 }
 

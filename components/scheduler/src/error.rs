@@ -101,7 +101,7 @@ pub enum NodeError {
     /// The external etcd cannot be used.
     #[error("the etcd behind --etcd-endpoints cannot be used: {0}")]
     Etcd(String),
-    /// A member of the external etcd serves the owners of the cluster's certificates.
+    /// A member of the external etcd accepts the cluster's certificates.
     #[error(
         "the etcd at {0} serves everybody who has a certificate of this cluster, so a viewer could \
          make itself an administrator; let etcd require certificates of a separate CA, \

@@ -11,7 +11,7 @@ use proto::PeerId;
 /// Number of ids that are reserved at a time.
 pub const BATCH: u64 = 1000;
 
-/// Maximum number of ids that a report can skip. A wrong report must not use up all ids.
+/// Maximum number of ids to skip for an id in a heartbeat. A wrong heartbeat must not use up all ids.
 const SKIPPED_MAX: u64 = 1 << 32;
 
 /// Issues ids from the reserved batch.

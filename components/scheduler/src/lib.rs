@@ -39,7 +39,7 @@
 //!
 //! # What is left out
 //!
-//! Rules that place certain keys on certain stores, and moves of followers because of their load.
+//! Placement rules for key ranges, and load-based scheduling of followers.
 
 pub mod cluster;
 pub mod config;

@@ -358,7 +358,7 @@ impl Runner for MetadataWriter {
                 reply.respond(Done(self.update_safe_point(wanted)));
             }
             Task::RemoveServiceSafePoint(name, reply) => {
-                reply.respond(Done(self.remove_service_safe_point(&name)))
+                reply.respond(Done(self.remove_service_safe_point(&name)));
             }
             Task::SetServiceSafePoint(hold, seconds, reply) => {
                 reply.respond(Done(self.set_service_safe_point(hold, seconds)));

@@ -20,10 +20,10 @@
 //!
 //! - If the wall clock is ahead, timestamps follow it up to the end of the window.
 //! - If the wall clock is behind, timestamps advance at the pace of the monotonic clock. That happens when the
-//!   clock was set back, or when the predecessor's window ends in the future. If timestamps stood still
+//!   clock was set back, or when the predecessor's window ends in the future. If timestamps stopped advancing
 //!   instead, locks would never expire, because their age is computed from timestamps.
 //! - If the logical part of a millisecond is used up, timestamps move to the next millisecond, ahead of the
-//!   clock. Time then stands still until the clock has caught up, and no lock expires. Therefore a request for
+//!   clock. The physical part then stalls until the clock has caught up, and no lock expires. Therefore a request for
 //!   many timestamps is rejected at `AHEAD_MS_MAX`. A small request (`SMALL_REQUEST_MAX`) is always served,
 //!   because small requests cannot use up timestamps faster than time passes.
 //!
@@ -173,7 +173,7 @@ impl Tso {
         self.physical(time).is_some_and(|now| timestamp >> LOGICAL_BITS <= now)
     }
 
-    /// Returns the time of the timestamps in milliseconds, if there is a window. It may be ahead of the wall clock.
+    /// Returns the current physical part in milliseconds, if there is a window. It may be ahead of the wall clock.
     pub fn physical(&self, time: Time) -> Option<u64> {
         self.window.as_ref().map(|window| window.current_ms(time).max(window.physical))
     }

@@ -11,7 +11,7 @@ use util::worker::Panicked;
 /// Why a node stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// A running store would not understand this one.
+    /// A running store has an incompatible format version.
     #[error(
         "store {store} is running a version with format {format}, which cannot run beside this one; nothing has changed: \
          start the version of store {store}, or stop all stores and schedulers before you upgrade them"

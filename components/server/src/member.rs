@@ -240,7 +240,7 @@ fn led_regions(router: &Router) -> impl Iterator<Item = ReadDelegate> {
     router.delegates().into_iter().filter(is_led)
 }
 
-/// Asks the last of the peers to become leader, and the one before it if the command fails.
+/// Transfers the leadership to the last of the peers, or to the one before it if the command fails.
 fn transfer_leader(router: &Router, delegate: ReadDelegate, mut others: Vec<Peer>) {
     let Some(to) = others.pop() else { return };
     let header = Header {

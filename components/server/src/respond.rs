@@ -236,7 +236,7 @@ fn not_done(why: &'static str) -> Status {
 }
 
 /// Returns a status that says that the store has not executed the request. gRPC uses the same codes also for requests
-/// that were executed, so the status has a mark.
+/// that were executed, so the status carries a metadata flag.
 fn marked(code: Code, why: &'static str) -> Status {
     let mark = (HeaderName::from_static(proto::NOT_DONE), HeaderValue::from_static("1"));
     Status::with_metadata(code, why, MetadataMap::from_headers(HeaderMap::from_iter([mark])))

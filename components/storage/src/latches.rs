@@ -21,7 +21,7 @@
 //! - *Limited*: if too many commands wait, the next one is rejected as busy.
 //!
 //! Latches are only in memory, and are not part of the data. They do not protect against other
-//! stores; the stamp of a write does that.
+//! stores; the [`Stamp`](crate::Stamp) of a write (the term and the epoch of its snapshot) does that.
 
 mod blind;
 mod published;

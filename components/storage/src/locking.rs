@@ -51,7 +51,7 @@ impl Kv {
     ) -> Result<Option<Vec<Acquired>>> {
         let _latches = self.latches.acquire(command.keys())?.await;
         let reader = self.storage().snapshot(context.region).await?;
-        // A key with a lock is left to the command, because the lock may be its own.
+        // A locked key is left to the command, because the lock may belong to the same transaction.
         let is_free = |key| StagedLocks::new(&self.locks).get(&*reader, key).is_none();
         if let Some(ticket) = ticket
             && let Some(key) = command.keys.iter().find(|key| ticket.is_behind(key) && is_free(key))

@@ -5,7 +5,7 @@
 //! transactions, because the tests of the first project require it.
 //!
 //! No write may come between the read and the write of a compare-and-swap. Latches exclude the writes of this store,
-//! and the stamp excludes those of other leaders and of other regions.
+//! and the write's stamp (the term and the epoch of its snapshot) excludes those of other leaders and of other regions.
 
 use std::sync::Arc;
 

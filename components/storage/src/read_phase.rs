@@ -27,7 +27,7 @@ use crate::txn::{
     Command, DeleteRange, LockTable, LocksFound, Outcome, Query, ScanLocks, StagedLocks, View,
 };
 
-/// A read that may block its thread. It is pending only to yield, so it can be polled again at once.
+/// A read that may block its thread. It is pending only to yield, so it can be polled again immediately.
 pub type DiskRead = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Threads that may wait for the disk.

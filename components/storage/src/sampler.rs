@@ -21,7 +21,7 @@ const KEYS_MAX: usize = 1024;
 pub struct Sample {
     /// The approximate number of all requests.
     pub calls: u64,
-    /// The region and the first key of some requests. The keys have the form of boundaries.
+    /// The region and the first key of some requests. The keys are encoded like region boundaries.
     pub keys: Vec<(RegionId, Vec<u8>)>,
 }
 

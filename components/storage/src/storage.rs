@@ -87,7 +87,7 @@ pub trait Reader: Send + Sync {
     fn cursor<'a>(&'a self, cf: Cf, range: KeyRange<'_>) -> Result<Box<dyn Cursor + 'a>>;
 }
 
-/// The version of a region from which a snapshot was taken.
+/// The term and the epoch of the region in which a snapshot was taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Stamp {
     /// The term of the leader that served the snapshot. It is zero for a storage without terms, and

@@ -95,7 +95,7 @@ function emptiest(stores, region) {
   return free.sort((a, b) => a.replicas - b.replicas)[0]?.id;
 }
 
-/** Shows a playground's actions for a store, and buttons that make it the leader or move its replica to a free store. */
+/** Shows a store's playground actions, and buttons that make it the leader or move its replica to a free store. */
 function drawActions(cell, state, region, free, problem) {
   const id = Number(cell.parentElement.dataset.key);
   const store = state.get(`store/${id}`);

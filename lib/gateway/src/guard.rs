@@ -163,7 +163,7 @@ fn class(path: &str) -> Option<Class> {
     }
 }
 
-/// Passes a request on if the client may make it.
+/// Passes a request to the next handler if the client is authorized.
 pub(crate) async fn guard(
     State(guard): State<Guard>,
     Extension(peer): Extension<Peer>,

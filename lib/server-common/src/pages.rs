@@ -150,7 +150,7 @@ fn identity(peer: &Peer) -> &Identity {
     peer.identity().expect("it is known before the first request")
 }
 
-/// Passes a request on if the client may make it.
+/// Passes a request to the next handler if the client is authorized.
 async fn guard(
     State(pages): Shared,
     Extension(peer): Extension<Peer>,

@@ -1,9 +1,9 @@
-//! The interfaces between our code and the machine, and their replacements for tests.
+//! The interfaces between our code and the machine, and their test doubles.
 //!
 //! A distributed system fails because of the order of events, and this order comes from outside:
 //! from the clock, from the scheduler of threads, from random numbers. Code that uses these
 //! directly cannot be tested reliably. Therefore this crate provides each of them as a value that
-//! the caller passes in. Each has a replacement that a test or the simulator controls by hand. So a
+//! the caller passes in. Each has a test double that a test or the simulator controls by hand. So a
 //! whole store runs in one thread, from one seed, and repeats exactly.
 //!
 //! | source | in production | in tests and simulation |
@@ -15,7 +15,7 @@
 //! | periodic work | [`Ticker`](ticker::Ticker) derives ticks from the clock | the test passes ticks to [`Schedule`](ticker::Schedule) |
 //! | log | [`Log`](log::Log) writes lines | [`Capture`](log::Capture) keeps messages |
 //!
-//! The following need no replacement, because no decision depends on them: [`metrics`],
+//! The following need no test double, because no decision depends on them: [`metrics`],
 //! [`settings`], [`units`], [marks](mod@mark) and the
 //! [`Stop`](shutdown::Stop) of a process.
 //!

@@ -57,7 +57,7 @@ pub enum Unit {
     Bytes,
     /// Seconds.
     Seconds,
-    /// A share between 0 and 1.
+    /// A ratio between 0 and 1.
     Ratio,
 }
 
@@ -147,7 +147,7 @@ impl Registry {
         self.declare(name, unit, help, FloatGauge::default())
     }
 
-    /// Declares a share for each value of a label. Its name gets the suffix `_ratio`.
+    /// Declares a ratio for each value of a label. Its name gets the suffix `_ratio`.
     pub fn ratio_by(&self, name: &str, help: &str, label: &'static str) -> Labelled<FloatGauge> {
         self.declare_by(name, Unit::Ratio, help, label, FloatGauge::default)
     }

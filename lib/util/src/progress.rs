@@ -44,7 +44,7 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// Takes the step that is [running](Steps::running) at this tick, and returns [`ticks`](Self::ticks).
+    /// Records the step that is [running](Steps::running) at this tick, and returns [`ticks`](Self::ticks).
     pub fn tick(&mut self, step: Option<u64>) -> u32 {
         let is_stalled = step.is_some() && step == self.step;
         self.ticks = if is_stalled { self.ticks.saturating_add(1) } else { 0 };

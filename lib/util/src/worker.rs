@@ -1,4 +1,4 @@
-//! Worker threads, and their replacement in tests.
+//! Worker threads, and their test double.
 //!
 //! Slow or ordered work is a [`Runner`], which executes one task after the other and does not know
 //! who calls it. In production a [`Worker`] calls it: a thread with a bounded queue. In tests and

@@ -1,4 +1,4 @@
-//! `+`, `-`, `*`, `/` and the sign.
+//! `+`, `-`, `*`, `/` and unary minus.
 //!
 //! The result of an integer operation is exact. If it does not fit, the operation fails.
 //! Go TinyKV has two exceptions, which are the same here: subtracting the smallest integer always

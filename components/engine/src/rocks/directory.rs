@@ -1,10 +1,10 @@
 //! Checks of a data directory before RocksDB opens it.
 //!
-//! If the file `CURRENT` is missing, RocksDB takes the directory for an empty one, creates a new
+//! If the file `CURRENT` is missing, RocksDB treats the directory as empty, creates a new
 //! database, and removes unknown files. Therefore this module decides whether the directory
 //! contains an engine, by all files that an engine writes. The file `ENGINE`, which is not part of
 //! RocksDB, is written before all others and read before all others. It contains the name of the
-//! engine and the number of the format, as in `kv 2`. With it, the next start continues a start that
+//! engine and the format version, as in `kv 2`. With it, the next start continues a start that
 //! was interrupted while it created the column families.
 
 use std::fs::{self, DirBuilder, File};

@@ -105,7 +105,7 @@ impl Rocks {
             return Ok(false);
         }
         let in_ranges = ranges.iter().map(|range| self.approximate_size(cf, *range));
-        // A tombstone is an entry, and hides another one.
+        // A tombstone counts as an entry, and makes one other entry obsolete.
         let dead_entries = 2 * sum(|file| file.num_deletions);
         Ok(dead_entries > sum(|file| file.num_entries) / 2
             || in_ranges.sum::<Result<u64>>()? > bytes / 2)

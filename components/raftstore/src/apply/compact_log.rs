@@ -12,7 +12,7 @@ use crate::error::RegionError;
 use crate::message::{AdminResponse, Effect};
 
 impl Applier {
-    /// Moves the start of the log behind the entry in the request, if that entry is applied and not compacted yet.
+    /// Moves the start of the log past the entry in the request, if that entry is applied and not compacted yet.
     pub(super) fn compact_log(
         &mut self,
         request: Option<&CompactLogRequest>,

@@ -1,6 +1,6 @@
 //! Adding, promoting and removing a peer.
 //!
-//! *Propose:* the leader, as an entry of a type that Raft reads, one at a time. *Apply:* the region gets the new list
+//! *Propose:* the leader, as an `EntryConfChange`, one at a time. *Apply:* the region gets the new list
 //! of peers and the next `conf_ver`. A peer that applies its own removal writes its tombstone and deletes its data in
 //! the same batch. *Afterwards:* Raft uses the new members, and the leader reports the region to the scheduler.
 

@@ -69,7 +69,7 @@ impl Applier {
         *absorbed
     }
 
-    /// Takes over from the state machine of the source, after Commit.
+    /// Absorbs the state machine of the source, after Commit.
     pub(crate) fn absorb(&mut self, source: &Applier) {
         assert!(source.region.is_frozen(), "the source is frozen on every store");
         assert_eq!(source.region.end_key, self.region.end_key, "the source keeps its range");

@@ -14,7 +14,7 @@ pub(super) fn check(region: &Region, change: &ConfChange, peer: Peer) -> Result<
         return if next == (kind, peer) && change.replaces == 0 { Ok(()) } else { Err(REPLACING) };
     }
     match kind {
-        // Raft reads the change, and the region its own record. Both must enter the same configuration.
+        // Raft takes its configuration from the conf change, and the region from its metadata. Both must agree.
         ConfChangeType::AddNode if change.replaces != region.replaced_by(peer.id) => {
             Err(RegionError::Rejected("the peer does not replace that voter"))
         }

@@ -111,11 +111,11 @@ fn check_request(region: &Region, request: &SplitRequest) -> Result<(), RegionEr
 }
 
 /// Gives the peers of the right part the roles of the region's peers, which are in the same order.
+/// A `Replacement`, the joint-consensus change in progress, continues in both parts.
 fn inherit_roles(right: &mut Region, region: &Region) {
     let pairs = || region.peers.iter().zip(&right.peers);
     let new_id = |id: u64| pairs().find(|(old, _)| old.id == id).map(|(_, new)| new.id);
     right.learners = region.learners.iter().filter_map(|id| new_id(*id)).collect();
-    // A joint-consensus change in progress continues in both parts.
     right.replacement = region.replacement.and_then(|it| {
         Some(Replacement { outgoing: new_id(it.outgoing)?, incoming: new_id(it.incoming)? })
     });

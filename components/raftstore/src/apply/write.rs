@@ -6,7 +6,7 @@
 //!      region                                                keys and values: the length, and the bytes
 //! ```
 //!
-//! The delete of a range has its start as the key, and its end as the value. It ends with the region at the latest.
+//! A range delete has its start as the key, and its end as the value. It is clipped to the end of the region.
 //!
 //! Numbers are varints. Lengths are the signed ones of [`codec::varint`]. A replica takes keys and values
 //! out of the entry without copying them.
@@ -20,19 +20,19 @@ use super::{Applier, ApplyContext, Executed, check_key, malformed};
 use crate::error::RegionError;
 use crate::safe_point;
 
-/// The first byte of a change that gives a key a value, without the number of the column family.
+/// The tag byte of a put, without the column family bits.
 const PUT: u8 = 0x00;
-/// The first byte of a change that deletes a key, without the number of the column family.
+/// The tag byte of a delete, without the column family bits.
 const DELETE: u8 = 0x10;
-/// The first byte of a change that deletes a range, without the number of the column family.
+/// The tag byte of a range delete, without the column family bits.
 const DELETE_RANGE: u8 = 0x20;
-/// The bits of the first byte that contain the number of the column family.
+/// The bits of the tag byte that contain the number of the column family.
 const CF_BITS: u8 = 0x0f;
 
 /// The minimum estimated size of a deleted record.
 const DELETED_BYTES_MIN: usize = 256;
 
-/// A change as an entry contains it.
+/// A decoded change of an entry.
 struct Change<'a> {
     cf: Cf,
     key: &'a [u8],

@@ -49,7 +49,7 @@ impl Peer {
                     self.node.storage_mut().set_region(region.clone());
                     self.node.storage_mut().forget_snapshot();
                     self.node.apply_conf_change(&change).map_err(at(self.region_id()))?;
-                    // The lease may rest on a removed member, whose election timeout was longer than those of the others.
+                    // The lease may depend on a removed member with a longer election timeout than the others.
                     self.end_lease();
                     store_effects.push(StoreEffect::RegionChanged(region));
                 }
@@ -135,7 +135,7 @@ impl Peer {
         self.merge.on_step();
     }
 
-    /// Takes over from the peer of the source.
+    /// Absorbs the peer of the merge source.
     pub(crate) fn absorb(&mut self, source: &Peer) {
         info!(self.log, "regions merged"; "source" => source.region().id);
         self.periodic.absorb(&source.periodic);

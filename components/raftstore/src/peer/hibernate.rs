@@ -177,7 +177,7 @@ impl Peer {
         }
     }
 
-    /// Handles the signal of a peer that hears no leader.
+    /// Handles the wake-up signal of a peer that receives no messages from a leader.
     pub(crate) fn on_wake_up(&mut self, context: &Context, from: NodeId) -> Result<()> {
         self.replay_missed_ticks(context, Some(from))?;
         self.wake();

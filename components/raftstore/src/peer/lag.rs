@@ -29,7 +29,7 @@ impl DelayedIndex {
     }
 }
 
-/// The recent past of a log, against which followers are measured.
+/// Recent indexes of a log, against which the lag of followers is measured.
 #[derive(Debug)]
 pub(super) struct Lag {
     commit: DelayedIndex,

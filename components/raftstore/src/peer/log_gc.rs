@@ -56,7 +56,8 @@ impl LogGc {
         self.log_kept.get_or_insert((index, ticks));
     }
 
-    /// Prolongs this time, because the snapshot is in flight. The transport limits the time of a transfer.
+    /// Extends the time for which the log is kept, because the snapshot is in flight. The transport's timeout bounds
+    /// this.
     pub(crate) fn keep_log_longer(&mut self, ticks: u32) {
         if let Some((_, left)) = &mut self.log_kept {
             *left = ticks;

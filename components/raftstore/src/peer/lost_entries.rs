@@ -1,7 +1,7 @@
 //! Detects a log that has lost acknowledged entries, because the data directory was restored from a copy.
 //!
 //! The scheduler rejects such a directory at the start, unless the copy is only seconds old. This check covers the rest.
-//! The peer could not go on: its leader never sends an acknowledged entry again.
+//! The peer could not catch up: its leader never sends an acknowledged entry again.
 
 use proto::RegionId;
 use proto::eraftpb::{Message, MessageType};

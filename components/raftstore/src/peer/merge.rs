@@ -43,7 +43,7 @@ impl MergeProgress {
         }
     }
 
-    /// Returns the decision of a frozen source, or `None` while the source waits.
+    /// Returns whether a frozen source seals or rolls back, or `None` while it waits.
     pub(crate) fn decide(&self, source: &Region, context: &Context) -> Option<MergeStep> {
         let version = source.epoch().version;
         let is_ready = |peer: &PeerRecord| self.ready.get(&peer.id) == Some(&version);

@@ -212,7 +212,7 @@ impl Peer {
         }
         let status = self.node.status();
         let transferee = status.followers.iter().find(|follower| follower.id == to.id);
-        // A leader that has hibernated knows less than its store.
+        // The Raft progress of a leader that has hibernated is older than the store's liveness information.
         if !context.liveness.is_live(to.on_store())
             || transferee.is_some_and(|transferee| !is_responsive(context, transferee))
         {

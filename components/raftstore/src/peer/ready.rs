@@ -102,7 +102,7 @@ impl Peer {
     }
 
     /// Whether this peer campaigns and waits for its disk. Its election timeout must not run meanwhile: on a slow disk,
-    /// each campaign would end before it has begun.
+    /// each campaign would time out before its vote requests are sent.
     pub(super) fn waits_for_own_vote(&self, out: &Outgoing) -> bool {
         matches!(self.node.raft().role(), Role::Candidate(_))
             && out.unpersisted.contains(self.region_id())

@@ -44,7 +44,7 @@ pub(crate) enum Verdict {
     LastMember,
 }
 
-/// Decides about a message to a region of this store. `region` is the region as this store knows it, and
+/// Classifies a message to a region of this store. `region` is the region as this store knows it, and
 /// `own` is the store's peer.
 pub(crate) fn check_message(
     message: &RaftMessage,
@@ -67,7 +67,7 @@ pub(crate) fn check_message(
     Verdict::Fresh
 }
 
-/// Decides about a message to a region whose peer on this store was removed.
+/// Classifies a message to a region whose peer on this store was removed.
 pub(crate) fn check_tombstone(
     message: &RaftMessage,
     tombstone: &Region,

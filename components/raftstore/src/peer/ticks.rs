@@ -27,7 +27,7 @@ pub(crate) enum PeerTick {
 /// An upper bound of the unflushed bytes of an engine.
 const UNFLUSHED_BYTES_MAX: u64 = 1 << 30;
 
-/// The counters behind the periodic work.
+/// The counters of the periodic tasks.
 #[derive(Debug)]
 pub(crate) struct PeerTicks {
     due: Schedule<PeerTick>,

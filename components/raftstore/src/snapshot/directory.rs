@@ -92,7 +92,7 @@ impl Directory {
             .map_err(|source| Error::io(&path, "creating a snapshot file", source))
     }
 
-    /// Writes and syncs a small file. Its name is not synced yet.
+    /// Writes and syncs a small file. The directory is not synced yet.
     pub(super) fn write(&self, name: FileName, content: &[u8]) -> Result<()> {
         let mut file = self.create(name)?;
         file.write_all(content).and_then(|()| file.sync_all()).map_err(|source| {
@@ -176,7 +176,7 @@ impl Directory {
         }
     }
 
-    /// Syncs the names of all files.
+    /// Syncs the directory, so that the names of its files are durable.
     pub(super) fn sync(&self) -> Result<()> {
         File::open(&self.path)
             .and_then(|directory| directory.sync_all())
@@ -189,7 +189,7 @@ impl Directory {
     }
 }
 
-/// Syncs the name of a new directory. Without it, a crash may lose the directory and its content.
+/// Syncs the directory entry of a new directory. Without it, a crash may lose the directory and its content.
 fn sync_parent(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),

@@ -1,7 +1,7 @@
 //! The keys of snapshots, and the names of their files.
 //!
-//! A file name contains only numbers and fixed words, never a string from another store. So no name leads out
-//! of the directory.
+//! A file name contains only numbers and fixed words, never a string from another store. So there is no path
+//! traversal.
 //!
 //! ```text
 //! rev_7_6_120_write.sst.tmp      gen_7_6_120.meta

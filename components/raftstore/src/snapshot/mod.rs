@@ -9,20 +9,20 @@
 //! ```text
 //!  on the sender                                          on the receiver
 //!
-//!  scan, one engine snapshot                              chunks arrive, counted against the list
+//!  scan, one engine snapshot                              chunks arrive, checked against the list
 //!    | Building     gen_7_6_120_write.sst.tmp               | Receiving    rev_7_6_120_write.sst.tmp
 //!    v                                                      v
-//!  sync, measure, name                                    checksums, sync, name
+//!  sync, checksum, rename                                 checksum, sync, rename
 //!    | Built        gen_7_6_120_write.sst                   | Received     rev_7_6_120_write.sst
 //!    |              gen_7_6_120.meta                        |              rev_7_6_120.meta
 //!    v                                                      v
-//!  read, measured once more                               verify; ingest, by a second link each
+//!  read, verify the checksums                             verify; ingest hard links
 //!    | Sending ======= chunks ======================>>>     | Installing   rev_7_6_120_write.sst.ingest
 //!    v                                                      v
 //!  deleted when no follower requests it                   deleted as the last step of the install
 //! ```
 //!
-//! The numbers are region, term and index ([`SnapKey`]). The list of files (`.meta`) gets its name last and is deleted
+//! The numbers are region, term and index ([`SnapKey`]). The list of files (`.meta`) is renamed last and is deleted
 //! first, so a snapshot with a list is complete.
 //!
 //! # Guarantees
@@ -39,8 +39,8 @@
 //! - **Everything has a limit** ([`Limits`]). A request beyond a limit is rejected as busy.
 //! - **A store always gets space again.** Unneeded snapshots are deleted for others, and built snapshots leave space for
 //!   incoming ones.
-//! - **No other store names a file.** A description becomes a [`Manifest`], or is rejected. File names consist of its
-//!   numbers and of fixed words.
+//! - **No other store names a file.** Received metadata becomes a [`Manifest`], or is rejected. File names consist of
+//!   its numbers and of fixed words.
 //!
 //! # Example
 //!

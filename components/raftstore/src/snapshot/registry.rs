@@ -131,7 +131,7 @@ impl Registry {
         }
     }
 
-    /// Adds a snapshot that the start has found in the directory.
+    /// Adds a snapshot that was found in the directory at startup.
     pub(super) fn found(&mut self, id: SnapId, manifest: Manifest) {
         assert!(!self.entries.contains_key(&id), "the start registers {id} once");
         let entry = self.completed(manifest);

@@ -37,7 +37,7 @@ use crate::{keys, region_index::Reservation};
 pub(crate) struct SnapshotRequest {
     is_wanted: bool,
     is_being_built: bool,
-    /// The built snapshot, and the claim that keeps its files.
+    /// The built snapshot, and the guard that keeps its files.
     built: Option<(Snapshot, Offer)>,
     /// Ticks since a follower has requested or received the snapshot.
     idle_ticks: u32,

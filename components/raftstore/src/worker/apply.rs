@@ -58,7 +58,7 @@ pub struct ApplyWorker {
     has_reads: bool,
     /// The disk has failed, or the worker has panicked. It does nothing more.
     has_failed: bool,
-    /// The panic, which continues after the raft thread has ended.
+    /// The panic, which is resumed after the raft thread has ended.
     panic: Option<Box<dyn Any + Send>>,
     /// The tasks that the failed worker has not finished, with the replies to their clients.
     unfinished: Vec<ApplyTask>,
@@ -324,7 +324,7 @@ impl ApplyWorker {
         drop(self.completions.send(completion));
     }
 
-    /// Does some work, and never anything again if it fails.
+    /// Runs some work. If it fails, the worker stops permanently.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) {
         assert!(!self.has_failed, "a failed worker does nothing");
         self.steps.advance();

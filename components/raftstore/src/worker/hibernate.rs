@@ -32,7 +32,7 @@ pub(super) struct Hibernation {
     queue: BTreeSet<(bool, RegionId)>,
     /// The peers that were leaders at their last tick.
     leaders: BTreeSet<RegionId>,
-    /// The peer that the patrol has visited last.
+    /// The peer that was last woken by the *patrol*, a slow round-robin check for removed peers.
     patrolled: Option<RegionId>,
     sweeps: Sweeps,
 }

@@ -1,6 +1,6 @@
 //! A write of the Raft log.
 //!
-//! The raft worker does not wait for the disk. Its driver takes a [`LogWrite`] and executes it, and may run further
+//! The raft worker does not wait for the disk. The raft loop takes a [`LogWrite`] and executes it, and may run further
 //! iterations meanwhile. [`unpersisted`](crate::unpersisted) keeps what must wait for the write.
 
 use std::sync::Arc;

@@ -43,7 +43,8 @@ impl SchedulerOutbox {
     pub(super) fn add(&mut self, task: SchedulerTask) {
         let subject = Subject::of(&task);
         if self.newest.insert(subject, task).is_none() {
-            // Behind thousands of regions, the store would look disconnected.
+            // Queued behind thousands of region heartbeats, the store heartbeat would be so late that the store
+            // looks disconnected.
             let index = if subject == Subject::Store { 0 } else { self.order.len() };
             self.order.insert(index, subject);
         }

@@ -10,7 +10,7 @@
 //! |---|---|---|
 //! | *stalled* | one step has taken half an election timeout | rejects writes as busy |
 //! | *slow* | more than a fifth of the ticks have been stuck for a while | transfers its leaders, and gets no others |
-//! | *almost full* | the driver says so | transfers its leaders, also the hibernated ones, and gets no others |
+//! | *almost full* | the server reports it | transfers its leaders, also the hibernated ones, and gets no others |
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -34,7 +34,7 @@ pub(super) struct Sweeps {
 struct Cursor {
     /// The lowest id that this lap has not visited.
     next: u64,
-    /// Each region adds one in each tick, and a visit costs the ticks of a period.
+    /// Credit for visits: each region adds one per tick, and a visit costs as many as the period has ticks.
     credit: u64,
 }
 

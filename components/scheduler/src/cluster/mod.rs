@@ -46,11 +46,11 @@ pub struct Cluster {
     pub safe_point: u64,
     /// The service safe points, which the GC safe point does not pass.
     pub service_safe_points: ServiceSafePoints,
-    /// The rounds that advance the safe point.
+    /// The GC rounds, which advance the safe point.
     pub gc: Rounds,
     /// The access tokens of clients without certificates.
     pub tokens: Tokens,
-    /// The heartbeats since the start.
+    /// The counts of regions that have sent heartbeats since the start.
     pub prepared: Prepared,
 }
 
@@ -99,7 +99,7 @@ impl Cluster {
     ///
     /// An operator that is based on half of the regions would overload the stores of the other half. The number
     /// of all regions is known only when the known regions cover all keys. A scheduler that starts without
-    /// regions would otherwise take the first one for the whole cluster.
+    /// regions would otherwise mistake the first one for the whole cluster.
     pub fn is_prepared(&mut self, now: Instant) -> bool {
         if self.prepared.is_done {
             return true;

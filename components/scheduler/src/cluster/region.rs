@@ -122,7 +122,7 @@ impl RegionInfo {
     }
 }
 
-/// Copies the keys of a region. They are slices of a larger network buffer, and the copies do not keep that
+/// Copies the boundary keys of a region. They are slices of a larger network buffer, and the copies do not keep that
 /// buffer in memory.
 fn copy_keys(mut meta: Region) -> Region {
     meta.start_key = Bytes::copy_from_slice(&meta.start_key);

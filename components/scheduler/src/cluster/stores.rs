@@ -344,7 +344,7 @@ fn is_loopback(address: &str) -> bool {
     address.parse().map_or_else(|_| address.starts_with("localhost:"), is_local)
 }
 
-/// Returns whether an address stands for all addresses of a machine, such as `0.0.0.0:20160`.
+/// Returns whether an address is a wildcard address, such as `0.0.0.0:20160`.
 fn is_wildcard(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
 }

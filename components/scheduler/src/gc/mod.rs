@@ -64,7 +64,7 @@ pub struct Rounds {
     /// When this scheduler became the leader, and when the last periodic round began.
     since: Instant,
     last: Instant,
-    /// The physical part of the timestamps at the last poll, and the time of their last jump.
+    /// The physical part of the TSO at the last poll, and the time of its last jump.
     polled: Option<(Instant, u64)>,
     leap: Option<Instant>,
     progress: Progress,
@@ -87,7 +87,7 @@ impl Rounds {
         self.error.clear();
     }
 
-    /// Returns the target of a round, if one begins now. `physical` is the time of the timestamps.
+    /// Returns the target of a round, if one begins now. `physical` is the TSO's physical time.
     pub fn poll(&mut self, config: &Config, now: Instant, physical: u64) -> Option<u64> {
         // After a jump, all transactions look old, and all service safe points look expired.
         if let Some((then, before)) = self.polled.replace((now, physical))
@@ -138,7 +138,7 @@ impl Cluster {
         self.gc.requested.max(self.safe_point)
     }
 
-    /// Returns the state of the garbage collection. `physical` is the time of the timestamps.
+    /// Returns the state of the garbage collection. `physical` is the TSO's physical time.
     pub fn gc_status(&self, config: &Config, time: Time, physical: u64) -> GcStatusResponse {
         let Cluster { gc, safe_point, service_safe_points, .. } = self;
         let hold = service_safe_points

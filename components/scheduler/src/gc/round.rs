@@ -102,7 +102,7 @@ impl Round {
         }
     }
 
-    /// Takes a page of locks. `next` is the start of the next page, and empty after the last region.
+    /// Receives a page of locks. `next` is the start of the next page, and empty after the last region.
     pub fn scanned(&mut self, locks: Vec<LockInfo>, next: Bytes) {
         // A page with locks is scanned again, because its region may split before they are resolved.
         if locks.is_empty() {
@@ -112,7 +112,7 @@ impl Round {
         self.locks = locks;
     }
 
-    /// Takes the status of a transaction, which is alive if it has a time to live.
+    /// Receives the status of a transaction, which is alive if it has a time to live.
     pub fn checked(&mut self, lock_ttl: u64, commit_ts: u64) {
         if lock_ttl == 0 {
             self.commit_ts = Some(commit_ts);

@@ -11,8 +11,8 @@
 //! - **Safe addition:** a peer is added only if the region keeps its majority without the vote of the new peer, even if
 //!   all drained stores stop. Otherwise the operator waits. The exception is the replacement of an unreliable peer,
 //!   which the region does not need.
-//! - **Valid target:** a peer is added only on a store that stays. The operator is canceled if an administrator
-//!   removes, drains or forgets the store, or if the [learner](super::learners) fails.
+//! - **Valid target:** a peer is added only on a store that is not leaving. The operator is canceled if an
+//!   administrator removes, drains or forgets the store, or if the [learner](super::learners) fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! How full each store is: its bytes in relation to the size of its disk, and its free space.
 //!
-//! The free space matters only when little is left. It follows a move only after a compaction, so a scheduler that
-//! evened it out would move too many peers, and then move them back.
+//! The free space matters only when little is left. It reflects a move only after a compaction, so a scheduler that
+//! balanced it would move too many peers, and then move them back.
 
 use std::cmp::Reverse;
 

@@ -119,7 +119,8 @@ impl<'a> ClusterView<'a> {
     fn merge_target(self, source: &RegionInfo) -> Result<&'a RegionInfo, &'static str> {
         let target = self.cluster.regions.before(&source.meta.start_key);
         let target = target.ok_or("it has no left neighbour; name the right one of two regions")?;
-        // Without the fence, transactional keys would be in a region whose boundary TinySQL cannot decode.
+        // A fence is an encoded boundary around raw split keys. Without it, transactional keys would be in a region
+        // whose boundary TinySQL cannot decode.
         let is_raw =
             |boundary: &[u8]| !boundary.is_empty() && codec::boundary::user_key(boundary).is_none();
         if !is_raw(&source.meta.start_key)

@@ -6,8 +6,8 @@
 //! `conf_ver` has grown by more, another membership change has happened, and the scheduler cancels the
 //! operator.
 //!
-//! A step that adds a peer and the removal that follows it are one [replacement](proto::replacement). So no
-//! operator can move a peer through an even number of votes.
+//! A step that adds a peer and the removal that follows it are one joint-consensus [replacement](proto::replacement).
+//! So a move never passes through a configuration with an even number of voters.
 //!
 //! ```text
 //! move the peer of region 1 from store 4 to store 1, created at conf_ver 5

@@ -13,7 +13,7 @@
 //! | two peers share a zone or a host | move one of them, if a store is farther away |
 //!
 //! The old peer remains a voter until its replacement has the data, because a store that is down may return. If it
-//! returns before that, the replacement is canceled. Only the peer of a removed store, which never returns, goes
+//! returns before that, the replacement is canceled. Only the peer of a removed store, which never returns, is removed
 //! without a replacement if no store can take one.
 
 use proto::StoreId;

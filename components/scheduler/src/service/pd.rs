@@ -145,7 +145,7 @@ impl Pd for PdService {
         request: Request<GetMembersRequest>,
     ) -> RpcResult<GetMembersResponse> {
         let response = self.scheduler.get_members(request).await?;
-        // The Rust client panics at a response without a leader.
+        // The Rust client panics on a response without a leader.
         if response.get_ref().leader.is_none() {
             return Err(respond::status(&Error::NotLeader));
         }

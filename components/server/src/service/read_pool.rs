@@ -27,7 +27,7 @@ impl BlockingPool {
 }
 
 impl ReadPool for BlockingPool {
-    /// Takes a thread for each poll only. So a long scan lets short reads pass, and stops when its client has gone.
+    /// Takes a thread for each poll only. So a long scan does not block short reads, and stops if its client is gone.
     fn run(&self, mut read: DiskRead) -> Pending<'_, ()> {
         Box::pin(async move {
             loop {

@@ -47,7 +47,7 @@ impl Service {
             Ok(Prewritten::Committed { commit_ts }) if try_one_pc => {
                 response.one_pc_commit_ts = commit_ts;
             }
-            // TiKV's Go client fails at a commit timestamp that it has not asked for.
+            // TiKV's Go client fails on a commit timestamp that it has not asked for.
             Ok(Prewritten::Locked | Prewritten::Committed { .. }) => {}
             Ok(Prewritten::Rejected(errors)) => {
                 response.errors = errors.iter().map(key_error).map(for_tikv).collect();

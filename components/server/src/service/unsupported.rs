@@ -37,7 +37,7 @@ pub(super) trait Features {
 
 impl Features for tikvpb::PrewriteRequest {
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
-        // A client that sets `max_commit_ts` continues with two phases if the store declines. TiKV's
+        // A client that sets `max_commit_ts` falls back to 2PC if the store declines. TiKV's
         // Rust client does not: it would report a commit that has not happened.
         if self.use_async_commit && self.max_commit_ts == 0 && !self.try_one_pc {
             return Some("async commit is not supported; switch it off in the client");

@@ -106,7 +106,7 @@ impl TikvPrewrite {
                 return Ok(Outcome::unchanged(Prewritten::Rejected(rejected)));
             }
         };
-        // If an earlier attempt of the request fell back to 2PC, its client may be in the second phase.
+        // If an earlier copy of the request was declined, its client may be in the second phase.
         let was_declined = free.len() < self.prewrite.mutations.len();
         if self.options.try_one_pc && !was_declined {
             match self.commit_ts(committer).await {

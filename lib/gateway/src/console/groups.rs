@@ -131,7 +131,7 @@ impl Group {
         self.peers = peers;
         self.committed = committed;
         self.end.clone_from(&region.end);
-        // A change without a description updates the last moment.
+        // A change that produces no sentence updates the last moment.
         if !changes.is_empty() || self.last == 0 {
             let at = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
             self.at = at.max(self.at + 1);

@@ -175,7 +175,7 @@ fn blocks(rows: &[&[u8]], ranges: &[(RegionId, Range)]) -> Vec<Block> {
     let mut blocks: Vec<Block> = Vec::new();
     for range in ranges {
         let covered = rows_of(rows, range);
-        // Regions may share a row. Then the first one has it, unless the next one has no other row.
+        // Regions may share a row. It goes to the first one, unless the next one has no other row.
         match blocks.last_mut() {
             Some(last) if last.0 + last.1 >= covered.end => {
                 last.2 += range.reads;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! - A store that does not respond adds nothing to a point. Its next response counts as an average since its last one.
-//! - If no store responds, the point has no numbers, and the charts have a gap.
+//! - If no store responds, the point has no data, and the charts have a gap.
 //! - The memory is limited: [`POINTS_MAX`] points, and the last response of each store.
 
 use std::collections::{BTreeMap, VecDeque};

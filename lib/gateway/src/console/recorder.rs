@@ -17,7 +17,7 @@ use super::load::{History, PERIOD};
 use super::observer::{SCHEDULER_MAX, STORE_MAX};
 use super::parts::Parts;
 
-/// The heat that a recorder writes, and the page reads.
+/// The per-region load that a recorder writes, and the heat map reads.
 pub(super) type SharedHeat = Arc<Mutex<Heat>>;
 
 /// Records the load of a cluster until it is dropped.

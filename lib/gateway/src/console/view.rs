@@ -1,7 +1,7 @@
 //! The regions that a page shows.
 //!
 //! A page shows a range of the key space. Each region has a column, unless there are more than [`REGIONS_MAX`]. Then a
-//! column is a *span* of neighbouring regions, and leads to the range of that span:
+//! column is a *span* of neighbouring regions, and links to the range of that span:
 //!
 //! ```text
 //!   100,000 regions  ──►  256 spans  ──click──►  391 regions

@@ -44,7 +44,7 @@ impl Caller {
     }
 
     /// Returns the permit of a request whose body has not arrived.
-    pub(crate) fn admit_rpc(&self) -> Result<Permit, Problem> {
+    pub(crate) fn admit_request(&self) -> Result<Permit, Problem> {
         self.limiter.admit_rpc(self.quota.as_ref()).ok_or_else(Problem::busy)
     }
 

@@ -35,7 +35,7 @@ pub(crate) struct ActiveRequest(Arc<Permit>);
 impl ActiveRequest {
     /// Starts a request without a body.
     pub(crate) fn start(caller: &Caller) -> Result<Self, Problem> {
-        let permit = caller.admit_rpc().ok().filter(Permit::acquire_slot);
+        let permit = caller.admit_request().ok().filter(Permit::acquire_slot);
         Ok(ActiveRequest(Arc::new(permit.ok_or_else(Problem::busy)?)))
     }
 
@@ -45,7 +45,7 @@ impl ActiveRequest {
         mut body: Body,
         max: usize,
     ) -> Result<(Self, Bytes), Problem> {
-        let permit = caller.admit_rpc()?;
+        let permit = caller.admit_request()?;
         let mut received = Vec::new();
         let mut skipped = 0;
         loop {
@@ -99,7 +99,7 @@ impl ActiveRequest {
 
 /// Charges bytes until they are dropped, even after the end of their request.
 pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
-    let permit = caller.admit_rpc()?.for_memory();
+    let permit = caller.admit_request()?.for_memory();
     if !permit.acquire_bytes(bytes.len() + KEPT_BYTES) {
         return Err(Problem::busy());
     }

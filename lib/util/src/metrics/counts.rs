@@ -52,7 +52,7 @@ impl Counts {
     }
 
     /// Returns a percentile. It is an estimate, because the
-    /// durations in a bucket are taken as evenly spread. `None` if there are no durations.
+    /// durations in a bucket are assumed to be uniformly distributed. `None` if there are no durations.
     pub fn percentile(&self, percent: u64) -> Option<Duration> {
         let mut rank = self.total().saturating_mul(percent).div_ceil(100);
         if rank == 0 {

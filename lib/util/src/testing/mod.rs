@@ -1,4 +1,4 @@
-//! The replacements for tests and simulations, behind the feature `testing`.
+//! The test doubles for tests and simulations, behind the feature `testing`.
 
 pub(crate) mod capture;
 pub(crate) mod clock;

@@ -1,7 +1,7 @@
 //! The loop of the raft thread, which owns all peers of a store.
 //!
 //! In each iteration, [`RaftWorker`] passes all waiting messages to the peers. Then it executes the effects of all
-//! peers together: one round of messages, and one [`LogWrite`] with one sync, which its driver executes. What arrives
+//! peers together: one round of messages, and one [`LogWrite`] with one sync, which its caller executes. What arrives
 //! meanwhile shares the next write (group commit).
 //!
 //! The worker never waits for another worker. If a queue is full, the worker offers the task again in the
@@ -251,7 +251,7 @@ impl RaftWorker {
         }
     }
 
-    /// Whether a write was taken, and no iteration has seen its end.
+    /// Whether a log write was started, and no iteration has seen its completion.
     pub fn is_writing(&self) -> bool {
         self.out.unpersisted.running.is_some()
     }
@@ -261,7 +261,7 @@ impl RaftWorker {
         !self.is_writing() && !self.out.batch.is_empty()
     }
 
-    /// Returns the next write, unless one is in progress. A driver calls this after each iteration and each tick.
+    /// Returns the next write, unless one is in progress. The raft loop calls this after each iteration and each tick.
     pub fn take_write(&mut self) -> Option<LogWrite> {
         if !self.has_write() {
             self.metrics.on_no_write();
@@ -273,7 +273,7 @@ impl RaftWorker {
         Some(LogWrite::new(&self.context, std::mem::take(&mut self.out.batch)))
     }
 
-    /// Completes the next write immediately, for drivers whose disks take no time. Returns whether there was one.
+    /// Completes the next write immediately, for callers whose disks take no time. Returns whether there was one.
     #[cfg(any(test, feature = "testing"))]
     pub fn write_log(&mut self) -> Result<bool> {
         let Some(write) = self.take_write() else { return Ok(false) };

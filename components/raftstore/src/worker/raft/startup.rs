@@ -69,7 +69,7 @@ impl RaftWorker {
         Ok(worker)
     }
 
-    /// Lets each peer campaign that is the only one of its region. It would wait for another leader in vain.
+    /// Lets each peer that is its region's only member campaign immediately, because there can be no other leader.
     pub(crate) fn campaign_where_alone(&mut self) -> Result<()> {
         let mut campaigning = Vec::new();
         for peer in self.peers.iter_mut() {

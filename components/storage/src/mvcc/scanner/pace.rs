@@ -3,7 +3,7 @@
 //! A seek takes as long as several steps, but the number of records of a key is not known in
 //! advance. Keys of a table are similar: if one has many records, the next one probably has many as
 //! well. So after a key that needed a seek, the cursor seeks immediately for the next keys. Then it
-//! tries steps again, to detect whether the keys have changed.
+//! tries steps again, to detect whether the number of records per key has changed.
 
 /// The number of records that are stepped over before a seek. In measurements on files, a seek took
 /// as long as five to six steps.
