@@ -28,7 +28,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     // A field on the wire, a field of backup manifests, and a metric.
     ("is_asleep", ""),
     ("rename = \"folder\"", ".rs"),
-    ("calls_under_way", ""),
+    ("requests_in_flight", ""),
     // The labels of random generators, on which the recorded seeds depend.
     ("fork(\"world\")", ".rs"),
     ("fork(\"trial", ".rs"),

@@ -63,7 +63,7 @@ pub struct Config {
     pub snapshot_space_max: ByteSize,
     /// Maximum number of snapshots that a store builds at the same time. The same limit applies to sending and to
     /// receiving.
-    pub snapshots_at_once: u32,
+    pub snapshot_concurrency: u32,
     /// Time without progress after which a leader gives up a snapshot, and contacts the follower again. For the same
     /// time, the leader keeps the log entries that follow the snapshot.
     pub snapshot_period_max: Period,
@@ -114,7 +114,7 @@ impl Default for Config {
             snapshot_gc_period: Period::secs(60),
             snapshot_age_max: Period::secs(4 * 3600),
             snapshot_space_max: ByteSize::gib(8),
-            snapshots_at_once: 4,
+            snapshot_concurrency: 4,
             snapshot_period_max: Period::secs(60),
             inbox_size: 16_384,
             applying_size_max: ByteSize::mib(16),
@@ -212,7 +212,7 @@ impl Config {
             "region-size-split",
             "less than region-size-max",
         );
-        require(self.snapshots_at_once > 0, "snapshots-at-once", "at least 1");
+        require(self.snapshot_concurrency > 0, "snapshot-concurrency", "at least 1");
         require(self.inbox_size >= 16, "inbox-size", "at least 16");
         require(self.applying_size_max >= entry, "applying-size-max", "at least entry-size-max");
         let in_flight = self.in_flight_size_max;
@@ -232,7 +232,7 @@ mod tests {
         let config = Config {
             election_ticks: 4,
             region_size_split: ByteSize::mib(144),
-            snapshots_at_once: 0,
+            snapshot_concurrency: 0,
             ..Config::default()
         };
         assert_eq!(
@@ -240,7 +240,7 @@ mod tests {
             [
                 "election-ticks must be more than twice heartbeat-ticks",
                 "region-size-split must be less than region-size-max",
-                "snapshots-at-once must be at least 1",
+                "snapshot-concurrency must be at least 1",
             ]
         );
     }

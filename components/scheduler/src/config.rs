@@ -95,7 +95,7 @@ pub struct Replication {
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
     /// Maximum number of requests in progress, over all clients. Further requests are rejected, and clients retry them.
-    pub calls: u32,
+    pub requests: u32,
     /// Maximum memory for requests in progress and for responses that clients have not received yet. Further requests
     /// are rejected, and clients retry them.
     pub bytes: ByteSize,
@@ -105,7 +105,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { calls: 8192, bytes: ByteSize::mib(64), streams: 8192 }
+        Limits { requests: 8192, bytes: ByteSize::mib(64), streams: 8192 }
     }
 }
 
@@ -241,8 +241,8 @@ impl Config {
         require(self.replication.max_replicas > 0, "replication.max-replicas must not be zero");
         require(self.gc.life_time >= Period::secs(1), "gc.life-time must be at least 1s");
         require(self.gc.period >= Period::millis(100), "gc.period must be at least 100ms");
-        let Limits { calls, bytes, streams } = &self.limits;
-        require(*calls > 0, "limits.calls must not be zero");
+        let Limits { requests, bytes, streams } = &self.limits;
+        require(*requests > 0, "limits.requests must not be zero");
         let message = bytes.as_usize() >= MESSAGE_BYTES_MAX;
         require(message, "limits.bytes must be at least 10MiB, which is one message");
         require(*streams > 0, "limits.streams must not be zero");
@@ -271,6 +271,7 @@ impl server_common::arguments::Config for Config {
          ./default.tinyscheduler. Long flags may also be written with one dash: -data-dir=sched.";
     const VARIABLES: &'static str = "TINYSCHEDULER_";
     const RETIRED: &'static [Retired] = &[
+        Retired::Renamed { from: "limits.calls", to: "limits.requests" },
         Retired::Removed("meta.quota"),
         Retired::Removed("meta.history"),
         Retired::Removed("limits.watchers"),

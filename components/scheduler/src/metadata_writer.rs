@@ -269,14 +269,14 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn set_service_safe_point(&self, hold: Hold, seconds: u64) -> Result<u64> {
-        let timestamp = hold.timestamp;
+    fn set_service_safe_point(&self, point: Hold, seconds: u64) -> Result<u64> {
+        let timestamp = point.timestamp;
         self.check_leader()?;
         let (safe_point, service_safe_points) = {
             let core = self.state.core();
             core.cluster.meta()?;
             let now = self.time().wall_ms / 1000;
-            (core.cluster.safe_point, core.cluster.service_safe_points.with(hold, seconds, now)?)
+            (core.cluster.safe_point, core.cluster.service_safe_points.with(point, seconds, now)?)
         };
         if safe_point <= timestamp || seconds == 0 {
             // This undoes a higher safe point whose write had an unknown outcome. No store has received that one.
@@ -360,8 +360,8 @@ impl Runner for MetadataWriter {
             Task::RemoveServiceSafePoint(name, reply) => {
                 reply.respond(Done(self.remove_service_safe_point(&name)));
             }
-            Task::SetServiceSafePoint(hold, seconds, reply) => {
-                reply.respond(Done(self.set_service_safe_point(hold, seconds)));
+            Task::SetServiceSafePoint(point, seconds, reply) => {
+                reply.respond(Done(self.set_service_safe_point(point, seconds)));
             }
             Task::ReserveIds(wanted, reply) => reply.respond(Done(self.reserve_ids(wanted))),
             Task::BecomeLeader(reply) => reply.respond(Done(self.become_leader())),

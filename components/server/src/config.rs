@@ -77,7 +77,7 @@ pub struct Config {
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
     /// Maximum number of requests in progress, over all clients. Further requests are rejected, and clients retry them.
-    pub calls: u32,
+    pub requests: u32,
     /// Maximum memory for requests in progress and for responses that clients have not received yet. Further requests
     /// are rejected, and clients retry them. `0` means an eighth of `memory`, and at most 256 MiB.
     pub bytes: ByteSize,
@@ -87,7 +87,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { calls: 8192, bytes: ByteSize::new(0), snapshot_bytes: ByteSize::mib(100) }
+        Limits { requests: 8192, bytes: ByteSize::new(0), snapshot_bytes: ByteSize::mib(100) }
     }
 }
 
@@ -98,14 +98,14 @@ pub struct HotRegions {
     /// Reads and writes per second at which a region is split, if it gets two thirds of the requests of its store.
     /// Above a quarter of this rate, the scheduler spreads the leaders of regions and does not merge them. `0` disables
     /// both.
-    pub calls: u64,
+    pub qps_threshold: u64,
     /// Time over which the store measures its request rate. A split needs two such periods.
     pub period: Period,
 }
 
 impl Default for HotRegions {
     fn default() -> Self {
-        HotRegions { calls: 3000, period: Period::secs(10) }
+        HotRegions { qps_threshold: 3000, period: Period::secs(10) }
     }
 }
 
@@ -169,8 +169,8 @@ impl Config {
         if self.reclaim_period < Period::secs(1) {
             problems.push("reclaim-period must be at least 1s".to_owned());
         }
-        if self.limits.calls == 0 {
-            problems.push("limits.calls must not be zero".to_owned());
+        if self.limits.requests == 0 {
+            problems.push("limits.requests must not be zero".to_owned());
         }
         if self.memory.get() != 0 && self.memory < ByteSize::mib(256) {
             problems
@@ -205,8 +205,15 @@ impl server_common::arguments::Config for Config {
          joins the cluster of the scheduler at 127.0.0.1:2379. Long flags may also be written with \
          one dash: -path=data.";
     const VARIABLES: &'static str = "TINYKV_";
-    const RETIRED: &'static [Retired] =
-        &[Retired::Renamed { from: "raftstore.sleep-after", to: "raftstore.hibernate-after" }];
+    const RETIRED: &'static [Retired] = &[
+        Retired::Renamed { from: "limits.calls", to: "limits.requests" },
+        Retired::Renamed { from: "hot-regions.calls", to: "hot-regions.qps-threshold" },
+        Retired::Renamed {
+            from: "raftstore.snapshots-at-once",
+            to: "raftstore.snapshot-concurrency",
+        },
+        Retired::Renamed { from: "raftstore.sleep-after", to: "raftstore.hibernate-after" },
+    ];
     type Flags = Flags;
 
     fn validate(&self) -> Vec<String> {

@@ -65,10 +65,10 @@ impl Watcher {
             let now = SystemClock.now();
             let millis = u64::try_from(now.since(began).as_millis()).unwrap_or(u64::MAX);
             let calls = sample.calls * 1000 / millis.max(1);
-            let hot = hot_regions(&sample, calls, self.config.calls);
+            let hot = hot_regions(&sample, calls, self.config.qps_threshold);
             scheduler.set_heat(calls, hot.clone());
             // Both halves of a split are below this share.
-            let threshold = self.config.calls.max(calls / 3 * 2);
+            let threshold = self.config.qps_threshold.max(calls / 3 * 2);
             if let Some(hottest) = hot.iter().find(|region| region.calls >= threshold)
                 && let Some(delegate) = self.router.delegate(RegionId::new(hottest.region_id))
                 && delegate.leader == Some(delegate.peer)

@@ -346,9 +346,9 @@ fn open_snapshots(config: &Config, log: &Logger) -> Result<Arc<SnapManager>, Nod
     let settings = &config.raftstore;
     let limits = Limits {
         space_bytes: settings.snapshot_space_max.get(),
-        builds: settings.snapshots_at_once,
-        sends: settings.snapshots_at_once,
-        receives: settings.snapshots_at_once,
+        builds: settings.snapshot_concurrency,
+        sends: settings.snapshot_concurrency,
+        receives: settings.snapshot_concurrency,
         age: settings.snapshot_age_max.get(),
     };
     let manager = SnapManager::open(config.path.join("snap"), limits, log.clone());

@@ -103,7 +103,7 @@ fn run_until(
     let (listener, bound) = runtime.block_on(listen(addr, "-addr"))?;
     let address = address::registered(config, bound, logger)?;
     let registry = Registry::new("tinykv");
-    let limiter = Limiter::new(config.limits.calls as usize, config.limits.bytes.as_usize());
+    let limiter = Limiter::new(config.limits.requests as usize, config.limits.bytes.as_usize());
     let certificate = ExpiryGauge::new(security.clone(), &registry);
     let status = Arc::new(NodeStatus::new(
         address.clone(),

@@ -171,7 +171,7 @@ pub fn standalone() -> Status {
 
 /// The limit on streams is reached.
 pub fn too_many_streams() -> Status {
-    not_done("there are too many streams; send unary requests, or raise limits.calls")
+    not_done("there are too many streams; send unary requests, or raise limits.requests")
 }
 
 /// A batch exceeds the limit on requests.

@@ -62,7 +62,7 @@ impl NodeStatus {
         certificate: ExpiryGauge,
         registry: &Registry,
     ) -> Self {
-        let calls = registry.gauge("calls_under_way", Unit::Count, "Requests in progress");
+        let calls = registry.gauge("requests_in_flight", Unit::Count, "Requests in progress");
         let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of requests in progress");
         let limits = LimitMetrics::new(registry);
         let registry = registry.clone();

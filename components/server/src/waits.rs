@@ -14,7 +14,7 @@ use crate::scheduler_adapter::SchedulerAdapter;
 pub(crate) fn limits(config: &Config) -> Limits {
     let limits = Limits::default();
     Limits {
-        lock_waiters: limits.lock_waiters.min(config.limits.calls.div_ceil(4) as usize),
+        lock_waiters: limits.lock_waiters.min(config.limits.requests.div_ceil(4) as usize),
         ..limits
     }
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
+use util::settings::Retired;
 use util::units::ByteSize;
 
 /// The settings of a gateway. Every field is a setting of the same name in kebab case.
@@ -29,7 +30,7 @@ pub struct Limits {
     /// Maximum number of connections. At the limit, a new connection evicts an unauthenticated one, or is closed.
     pub connections: u32,
     /// Maximum number of requests in progress. Further ones are rejected.
-    pub calls: u32,
+    pub requests: u32,
     /// Maximum memory for request bodies, and for responses that clients have not received yet. Further requests are
     /// rejected.
     pub bytes: ByteSize,
@@ -40,7 +41,7 @@ const BYTES_MIN: ByteSize = ByteSize::mib(64);
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { connections: 1024, calls: 256, bytes: ByteSize::mib(256) }
+        Limits { connections: 1024, requests: 256, bytes: ByteSize::mib(256) }
     }
 }
 
@@ -63,6 +64,8 @@ impl server_common::arguments::Config for Config {
          Without arguments, the gateway listens on 127.0.0.1:2383, and connects to the cluster of the scheduler at \
          127.0.0.1:2379. Long flags may also be written with one dash: -addr=127.0.0.1:80.";
     const VARIABLES: &'static str = "TINYGATEWAY_";
+    const RETIRED: &'static [Retired] =
+        &[Retired::Renamed { from: "limits.calls", to: "limits.requests" }];
     type Flags = Flags;
 
     fn validate(&self) -> Vec<String> {
@@ -76,8 +79,8 @@ impl server_common::arguments::Config for Config {
         if self.scheduler.trim().is_empty() {
             problems.push("scheduler must name an address, such as 127.0.0.1:2379".to_owned());
         }
-        if self.limits.connections == 0 || self.limits.calls == 0 {
-            problems.push("limits.connections and limits.calls must not be zero".to_owned());
+        if self.limits.connections == 0 || self.limits.requests == 0 {
+            problems.push("limits.connections and limits.requests must not be zero".to_owned());
         }
         if self.limits.bytes < BYTES_MIN {
             problems.push("limits.bytes must be at least 64MiB".to_owned());
@@ -137,15 +140,15 @@ mod tests {
             Action::Print(text) => panic!("{text}"),
         };
         assert_eq!(config(&[]), Config::default());
-        let changed = config(&["-addr=127.0.0.1:0", "--set", "limits.calls=7"]);
+        let changed = config(&["-addr=127.0.0.1:0", "--set", "limits.requests=7"]);
         assert_eq!(changed.addr, "127.0.0.1:0");
-        assert_eq!(changed.limits.calls, 7);
+        assert_eq!(changed.limits.requests, 7);
     }
 
     #[test]
     fn invalid_settings_are_rejected_with_every_reason() {
         let arguments =
-            ["-addr=x", "-scheduler=", "--set", "limits.bytes=1MiB", "--set", "limits.calls=0"];
+            ["-addr=x", "-scheduler=", "--set", "limits.bytes=1MiB", "--set", "limits.requests=0"];
         let error = action(&arguments).unwrap_err().to_string();
         for name in ["addr", "scheduler", "limits.bytes", "limits.connections", "security.key"] {
             let is_wrong = name != "security.key";

@@ -61,7 +61,7 @@ impl Problem {
     /// Returns the error for a reached request or memory limit.
     pub(crate) fn busy() -> Self {
         let detail = "the gateway has too many requests in progress; try again, or raise \
-                      limits.bytes and limits.calls of the gateway";
+                      limits.bytes and limits.requests of the gateway";
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail)
     }
 }

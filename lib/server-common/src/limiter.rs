@@ -51,11 +51,11 @@ pub use service::{Admission, Bounded, RpcPolicy};
 /// Maximum number of connections, even if the system allows more descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
 
-/// One `BatchCommands` stream is allowed per this many `limits.calls`. Unread data waits in the stream's flow control
+/// One `BatchCommands` stream is allowed per this many `limits.requests`. Unread data waits in the stream's flow control
 /// window, so this also limits memory.
 const REQUESTS_PER_STREAM: usize = 32;
 
-/// Minimum number of `BatchCommands` streams, regardless of `limits.calls`.
+/// Minimum number of `BatchCommands` streams, regardless of `limits.requests`.
 const STREAMS_MIN: usize = 256;
 
 /// Maximum number of streams from other stores: one for Raft messages from each, and snapshots.

@@ -158,7 +158,7 @@ mod tests {
 
     #[derive(Clone, Serialize, Deserialize)]
     struct Limits {
-        calls: u32,
+        requests: u32,
         name: String,
     }
 
@@ -173,7 +173,7 @@ mod tests {
 
     impl Default for Limits {
         fn default() -> Self {
-            Limits { calls: 5, name: "old".to_owned() }
+            Limits { requests: 5, name: "old".to_owned() }
         }
     }
 
@@ -184,7 +184,7 @@ mod tests {
         type Flags = NoFlags;
 
         fn validate(&self) -> Vec<String> {
-            let problem = (self.calls == 0).then(|| "calls must not be zero".to_owned());
+            let problem = (self.requests == 0).then(|| "requests must not be zero".to_owned());
             problem.into_iter().collect()
         }
 
@@ -197,18 +197,18 @@ mod tests {
     fn a_valid_change_is_applied_and_shown() {
         let settings = LiveSettings::new::<Limits>(Settings::defaults(&Limits::default()));
         let applied = Arc::<AtomicU32>::default();
-        let calls = Arc::clone(&applied);
-        settings.on_change("calls", move |limits: &Limits| {
-            calls.store(limits.calls, Ordering::Relaxed);
+        let requests = Arc::clone(&applied);
+        settings.on_change("requests", move |limits: &Limits| {
+            requests.store(limits.requests, Ordering::Relaxed);
         });
-        settings.change("calls", "7").expect("it can change");
+        settings.change("requests", "7").expect("it can change");
         assert_eq!(applied.load(Ordering::Relaxed), 7);
         let shown = settings.describe();
-        assert!(shown.contains("calls = 7  # set at runtime"), "{shown}");
+        assert!(shown.contains("requests = 7  # set at runtime"), "{shown}");
         for (name, value, problem) in [
-            ("calls", "0", "calls must not be zero"),
-            ("calls", "many", "write a whole number"),
-            ("cals", "8", "did you mean calls?"),
+            ("requests", "0", "requests must not be zero"),
+            ("requests", "many", "write a whole number"),
+            ("requets", "8", "did you mean requests?"),
             ("name", "new", "name can only change when the server starts"),
         ] {
             let error = settings.change(name, value).expect_err(problem).to_string();

@@ -178,7 +178,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     // Another new cluster gets the rest without the corrupt file.
     std::fs::write(&second, &corrupt).unwrap();
     let (_new, client) = start().await;
-    let skip = Options { skip_damaged: true, ..Options::default() };
+    let skip = Options { skip_corrupt: true, ..Options::default() };
     let restored = restore_from(&client, &path, skip).await.unwrap();
     let missing: Vec<&DataFile> = restored.missing.iter().map(|corrupt| &corrupt.file).collect();
     assert_eq!(missing, [&manifest.files[1]]);

@@ -228,7 +228,7 @@ async fn service_safe_point_of_an_interrupted_series_expires_soon() {
     let mut ignored = |_| ();
     let slow =
         save_and_keep(&client, &location, NonZeroUsize::MIN, true, Some(64 << 10), &mut ignored);
-    let listed = eventually("a hold", async || {
+    let listed = eventually("a service safe point", async || {
         client.scheduler().service_safe_points().await.unwrap().pop()
     });
     let hold = tokio::select! {

@@ -63,7 +63,7 @@ async fn roles_restrict_peers_service_safe_points_and_hashes() {
     assert_eq!(viewer.service_safe_points().await.unwrap().len(), 1);
     bob.set_service_safe_point("night", at, period).await.unwrap();
     assert_eq!(viewer.service_safe_points().await.unwrap().len(), 2);
-    ctl("hold release night");
+    ctl("safe-point release night");
     assert_eq!(viewer.service_safe_points().await.unwrap().len(), 0);
 
     ctl("token create reports");

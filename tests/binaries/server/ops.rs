@@ -207,7 +207,7 @@ async fn second_signal_exits_immediately() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn requests_without_a_body_take_no_slots() {
     let home = tempfile::tempdir().unwrap();
-    let mut node = Node::start(home.path(), &["--standalone", "--set", "limits.calls=10"]);
+    let mut node = Node::start(home.path(), &["--standalone", "--set", "limits.requests=10"]);
     let channel = node.channel().await;
     let mut opened = JoinSet::new();
     for _ in 0..100 {
@@ -237,7 +237,7 @@ async fn ten_thousand_concurrent_requests_are_served_or_rejected() {
     const CALLS: usize = 10_000;
     const CONNECTIONS: usize = 16;
     let home = tempfile::tempdir().unwrap();
-    let mut node = Node::start(home.path(), &["--standalone", "--set", "limits.calls=1000"]);
+    let mut node = Node::start(home.path(), &["--standalone", "--set", "limits.requests=1000"]);
     let mut channels = vec![node.channel().await];
     let address = node.address();
     for _ in 1..CONNECTIONS {
@@ -280,7 +280,7 @@ async fn ten_thousand_concurrent_requests_are_served_or_rejected() {
     }
     let resident = node.metric("tinykv_process_resident_bytes");
     assert!(resident < 512e6, "{resident}");
-    until("free slots", async || node.metric("tinykv_calls_under_way") < 0.5).await;
+    until("free slots", async || node.metric("tinykv_requests_in_flight") < 0.5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -338,7 +338,7 @@ async fn disconnected_clients_leave_nothing_behind() {
     }
     until("all permits to be released", async || {
         node.metric("tinykv_engine_kv_snapshots") < 0.5
-            && node.metric("tinykv_calls_under_way") < 0.5
+            && node.metric("tinykv_requests_in_flight") < 0.5
             && node.metric("tinykv_process_descriptors") <= before + 1.0
     })
     .await;

@@ -30,7 +30,7 @@ async fn a_cluster_survives_the_loss_of_a_zone_once_its_status_says_so() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn read_load_splits_a_hot_region() {
-    let store = vec!["hot-regions.calls=10", "hot-regions.period=2s"];
+    let store = vec!["hot-regions.qps-threshold=10", "hot-regions.period=2s"];
     let cluster = Cluster::start(1, &Settings { store, ..Settings::default() });
     let client = Client::connect(cluster.address()).await.unwrap();
     let raw = client.raw();

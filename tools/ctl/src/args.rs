@@ -17,10 +17,10 @@ use crate::backup::{Backup, Restore};
 use crate::certificates::Cert;
 use crate::export::{Export, Import};
 use crate::form::Form;
-use crate::hold::HoldCommand;
 use crate::output::Style;
 use crate::proxy::Proxy;
 use crate::rolling_restart::RollingRestart;
+use crate::safe_point::SafePointCommand;
 use crate::settings::ConfigCommand;
 use crate::store::StoreCommand;
 use crate::token::TokenCommand;
@@ -193,9 +193,9 @@ pub enum Command {
     ///
     /// The cluster does this by itself. The command starts a GC round immediately, and shows its progress.
     Gc(Gc),
-    /// List and release service safe points (holds), with which backups, exports and transactions keep old versions.
-    #[command(subcommand)]
-    Hold(HoldCommand),
+    /// List and release service safe points, with which backups, exports and transactions keep old versions.
+    #[command(subcommand, alias = "hold")]
+    SafePoint(SafePointCommand),
     /// Copy all data into a new directory, and with --keep also delete old copies.
     Backup(Backup),
     /// Write the data of a backup into an empty cluster.
@@ -535,11 +535,11 @@ mod tests {
             let since = since.map(PathBuf::from);
             Command::Backup(Backup { dir: "b".into(), keep, since, ..Backup::default() })
         };
-        let restore = |check, skip_damaged| {
+        let restore = |check, skip_corrupt| {
             Command::Restore(Restore {
                 dir: Some("b".into()),
                 check,
-                skip_damaged,
+                skip_corrupt,
                 ..Restore::default()
             })
         };
@@ -555,7 +555,7 @@ mod tests {
             ("backup b --keep 3", backup(NonZeroUsize::new(3), None)),
             ("backup b --keep 3 --since last", backup(NonZeroUsize::new(3), Some("last"))),
             ("restore b --check", restore(true, false)),
-            ("restore b --skip-damaged", restore(false, true)),
+            ("restore b --skip-corrupt", restore(false, true)),
             ("export --prefix a", export(Some("a"), None)),
             ("export f", export(None, Some("f"))),
             ("import --raw", Command::Import(Import { file: None, raw: true })),

@@ -32,8 +32,8 @@ pub struct Backup {
     #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
     pub at: Option<u64>,
     /// Keep old versions for up to three days, so that a backup with --since can be based on this one.
-    #[arg(long, conflicts_with_all = ["keep", "at", "resume"])]
-    pub hold: bool,
+    #[arg(long, alias = "hold", conflicts_with_all = ["keep", "at", "resume"])]
+    pub as_base: bool,
     /// Read at most this many bytes per second, such as 30MiB, to leave time for other clients.
     #[arg(long, value_name = "SIZE")]
     pub rate: Option<ByteSize>,
@@ -50,16 +50,16 @@ pub struct Restore {
     #[arg(required_unless_present = "abandon")]
     pub dir: Option<PathBuf>,
     /// Only verify the backup. This needs no cluster.
-    #[arg(long, conflicts_with_all = ["skip_damaged", "into_existing"])]
+    #[arg(long, conflicts_with_all = ["skip_corrupt", "into_existing"])]
     pub check: bool,
     /// Restore the other files if some are corrupt, and list what is missing.
-    #[arg(long)]
-    pub skip_damaged: bool,
+    #[arg(long, alias = "skip-damaged")]
+    pub skip_corrupt: bool,
     /// Write into a cluster that contains data. The backup overwrites its keys; all other keys remain.
     #[arg(long)]
     pub into_existing: bool,
     /// Give up an unfinished restore, so that backups work again. The keys that it has written remain.
-    #[arg(long, conflicts_with_all = ["dir", "check", "skip_damaged", "into_existing"])]
+    #[arg(long, conflicts_with_all = ["dir", "check", "skip_corrupt", "into_existing"])]
     pub abandon: bool,
 }
 
@@ -67,7 +67,7 @@ pub struct Restore {
 const RATE_MIN: u64 = 64 << 10;
 
 const IF_CORRUPT: &str =
-    "use another copy of the backup, or restore all other files with --skip-damaged";
+    "use another copy of the backup, or restore all other files with --skip-corrupt";
 
 impl From<Error> for CtlError {
     fn from(error: Error) -> Self {
@@ -119,7 +119,7 @@ pub(crate) async fn save(
     let content = match (&args.since, args.at) {
         (Some(since), _) => Content::Since(since),
         (None, Some(at)) => Content::At(Timestamp::new(at)),
-        (None, None) if args.hold => Content::FirstOfChain,
+        (None, None) if args.as_base => Content::FirstOfChain,
         (None, None) => Content::Present,
     };
     let manifest = backup::save(&session.client, &location, content, rate, progress).await?;
@@ -136,7 +136,7 @@ pub(crate) async fn restore(
         backup::mark::abandon(&session.client).await?;
         return Ok(Output::Text("no restore is unfinished now".to_owned()));
     };
-    let options = Options { skip_damaged: args.skip_damaged, into_existing: args.into_existing };
+    let options = Options { skip_corrupt: args.skip_corrupt, into_existing: args.into_existing };
     let location = Location::open(dir)?;
     let restored = backup::restore(&session.client, &location, options, progress).await?;
     let mut fields = chain_summary(&restored);

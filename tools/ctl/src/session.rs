@@ -14,8 +14,8 @@ use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Output, Style};
 use crate::{
-    Progress, Result, backup, certificates, change, check, data, export, garbage, hold, inventory,
-    offline, proxy, recover, rolling_restart, settings, show, store, token,
+    Progress, Result, backup, certificates, change, check, data, export, garbage, inventory,
+    offline, proxy, recover, rolling_restart, safe_point, settings, show, store, token,
 };
 
 /// The timeout for connecting to a scheduler. A running scheduler responds immediately.
@@ -96,7 +96,7 @@ impl Session {
             Command::MovePeer(args) => change::move_peer(self, *args).await,
             Command::Check => check::replicas(self, progress).await,
             Command::Gc(args) => garbage::collect(self, args, progress).await,
-            Command::Hold(command) => hold::run(self, command).await,
+            Command::SafePoint(command) => safe_point::run(self, command).await,
             Command::Backup(args) => backup::save(self, args, progress).await,
             Command::Restore(args) if !args.check => backup::restore(self, args, progress).await,
             Command::Export(args) => export::write(self, args, progress).await,
@@ -179,7 +179,7 @@ impl Session {
             | Command::MovePeer(_)
             | Command::Check
             | Command::Gc(_)
-            | Command::Hold(_)
+            | Command::SafePoint(_)
             | Command::Backup(_)
             | Command::Restore(_)
             | Command::Export(_)

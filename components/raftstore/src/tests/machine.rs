@@ -136,9 +136,9 @@ impl Machine {
     pub(crate) fn setup(&self, env: &Environment) -> crate::Result<Setup> {
         let limits = Limits {
             space_bytes: env.config.snapshot_space_max.get(),
-            builds: env.config.snapshots_at_once,
-            sends: env.config.snapshots_at_once,
-            receives: env.config.snapshots_at_once,
+            builds: env.config.snapshot_concurrency,
+            sends: env.config.snapshot_concurrency,
+            receives: env.config.snapshot_concurrency,
             age: env.config.snapshot_age_max.get(),
         };
         let dir = env.dir.join(format!("snap-{}", self.id));

@@ -77,7 +77,7 @@ fn a_region_can_move_any_number_of_times() {
 
 #[test]
 fn snapshot_rejected_for_space_is_resent_without_rebuild() {
-    let mut cluster = Cluster::new(3, &[1, 2], Config { snapshots_at_once: 1, ..short_logs() });
+    let mut cluster = Cluster::new(3, &[1, 2], Config { snapshot_concurrency: 1, ..short_logs() });
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     // Another snapshot is arriving slowly at this store.

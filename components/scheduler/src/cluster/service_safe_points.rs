@@ -40,25 +40,27 @@ pub struct ServiceSafePoints(Vec<Hold>);
 
 impl ServiceSafePoints {
     /// Returns a copy in which `hold` replaces the entry with the same owner and name, and expires after `seconds`.
-    pub fn with(&self, hold: Hold, seconds: u64, now: u64) -> Result<Self> {
+    pub fn with(&self, point: Hold, seconds: u64, now: u64) -> Result<Self> {
         if seconds > SECONDS_MAX {
             return Err(Error::invalid("the safe point can be held for a week at most"));
         }
-        if !(1..=NAME_MAX).contains(&hold.name.len()) || hold.name.contains(char::is_control) {
+        if !(1..=NAME_MAX).contains(&point.name.len()) || point.name.contains(char::is_control) {
             return Err(Error::invalid(format!(
-                "a hold needs a name of 1 to {NAME_MAX} printable bytes"
+                "a service safe point needs a name of 1 to {NAME_MAX} printable bytes"
             )));
         }
-        let is_other = |known: &&Hold| known.owner != hold.owner || known.name != hold.name;
+        let is_other = |known: &&Hold| known.owner != point.owner || known.name != point.name;
         let mut points: Vec<Hold> = self.valid(now).filter(is_other).cloned().collect();
         if seconds > 0 {
-            let owned = points.iter().filter(|known| known.owner == hold.owner).count();
-            let reserved = if hold.name.starts_with(LEASE_PREFIX) { RESERVED } else { 0 };
+            let owned = points.iter().filter(|known| known.owner == point.owner).count();
+            let reserved = if point.name.starts_with(LEASE_PREFIX) { RESERVED } else { 0 };
             if points.len() + reserved >= SERVICE_SAFE_POINTS_MAX || owned + reserved >= OWNED_MAX {
-                return Err(Error::invalid("there are too many holds; see `tinykv-ctl hold list`"));
+                let why =
+                    "there are too many service safe points; see `tinykv-ctl safe-point list`";
+                return Err(Error::invalid(why));
             }
-            points.push(Hold { ends: now.saturating_add(seconds), ..hold });
-            points.sort_by_key(|hold| hold.timestamp);
+            points.push(Hold { ends: now.saturating_add(seconds), ..point });
+            points.sort_by_key(|point| point.timestamp);
         }
         Ok(ServiceSafePoints(points))
     }
@@ -66,17 +68,17 @@ impl ServiceSafePoints {
     /// Returns a copy without the entries that have this name.
     #[must_use]
     pub fn without(&self, name: &str) -> Self {
-        ServiceSafePoints(self.0.iter().filter(|hold| hold.name != name).cloned().collect())
+        ServiceSafePoints(self.0.iter().filter(|point| point.name != name).cloned().collect())
     }
 
     /// Returns the entries that have not expired.
     pub fn valid(&self, now: u64) -> impl Iterator<Item = &Hold> {
-        self.0.iter().filter(move |hold| is_valid(hold.ends, now))
+        self.0.iter().filter(move |point| is_valid(point.ends, now))
     }
 
     /// Returns the highest GC safe point up to `wanted` that passes no service safe point.
     pub fn limit(&self, wanted: u64, now: u64) -> u64 {
-        self.valid(now).map(|hold| hold.timestamp).fold(wanted, u64::min)
+        self.valid(now).map(|point| point.timestamp).fold(wanted, u64::min)
     }
 
     /// Encodes the entries as length-delimited messages.

@@ -141,11 +141,11 @@ impl Cluster {
     /// Returns the state of the garbage collection. `physical` is the TSO's physical time.
     pub fn gc_status(&self, config: &Config, time: Time, physical: u64) -> GcStatusResponse {
         let Cluster { gc, safe_point, service_safe_points, .. } = self;
-        let hold = service_safe_points
+        let point = service_safe_points
             .valid(time.wall_ms / 1000)
-            .find(|hold| hold.timestamp <= *safe_point);
-        let held_by = match (hold, gc.progress.living) {
-            (Some(hold), _) => format!("the hold {} of {}", hold.name, hold.owner),
+            .find(|point| point.timestamp <= *safe_point);
+        let held_by = match (point, gc.progress.living) {
+            (Some(point), _) => format!("the service safe point {} of {}", point.name, point.owner),
             _ if !gc.error.is_empty() => "an error; run `tinykv-ctl gc` to see it".to_owned(),
             (None, Some(start)) => format!("a lock of the transaction {start}"),
             (None, None) => String::new(),

@@ -35,9 +35,9 @@ pub struct RpcLimits {
 impl RpcLimits {
     /// Creates the limits from the settings.
     pub fn new(limits: &config::Limits) -> Self {
-        let config::Limits { calls, bytes, streams } = *limits;
+        let config::Limits { requests, bytes, streams } = *limits;
         RpcLimits {
-            limiter: Limiter::with_streams(calls as usize, bytes.as_usize(), streams as usize),
+            limiter: Limiter::with_streams(requests as usize, bytes.as_usize(), streams as usize),
         }
     }
 

@@ -44,7 +44,7 @@ async fn rejected(responses: &mut Responses) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_over_the_limit_is_rejected_and_timestamps_continue() {
-    let mut fixture = limited(Limits { calls: 2, ..Limits::default() }).await;
+    let mut fixture = limited(Limits { requests: 2, ..Limits::default() }).await;
     fixture.faults.stall();
     let mut responses = puts(&fixture, 3, "v");
     assert_eq!(rejected(&mut responses).await, "too many requests are in progress; try again");

@@ -16,7 +16,7 @@ const THREADS_PER_CORE: usize = 4;
 /// The other blocking threads of the runtime remain for snapshots and query plans.
 const THREADS_MAX: usize = 128;
 
-/// A share of the runtime's blocking threads. Further reads wait, and count against `limits.calls` meanwhile.
+/// A share of the runtime's blocking threads. Further reads wait, and count against `limits.requests` meanwhile.
 pub(crate) struct BlockingPool(Arc<Semaphore>);
 
 impl BlockingPool {

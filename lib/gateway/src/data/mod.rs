@@ -176,7 +176,7 @@ where
 
 /// Returns the routes below `/v1`.
 pub(crate) fn routes(client: Client, config: &Config) -> Router {
-    let calls = config.limits.calls as usize;
+    let calls = config.limits.requests as usize;
     let bytes = config.limits.bytes.as_usize();
     let caller = Caller::new(Limiter::with_streams(calls, bytes, session::OPEN_MAX));
     let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);

@@ -101,9 +101,9 @@ pub fn draw(rng: &mut Rng, range: &Range<Duration>) -> Duration {
 pub fn snapshot_limits(config: &Config) -> Limits {
     Limits {
         space_bytes: config.snapshot_space_max.get(),
-        builds: config.snapshots_at_once,
-        sends: config.snapshots_at_once,
-        receives: config.snapshots_at_once,
+        builds: config.snapshot_concurrency,
+        sends: config.snapshot_concurrency,
+        receives: config.snapshot_concurrency,
         age: config.snapshot_age_max.get(),
     }
 }

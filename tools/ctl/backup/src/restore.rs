@@ -33,7 +33,7 @@ const PROGRESS_EVERY: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// Restore the other files if some are corrupt.
-    pub skip_damaged: bool,
+    pub skip_corrupt: bool,
     /// Write into a cluster that contains data. Keys that the backup does not contain remain.
     pub into_existing: bool,
 }
@@ -49,7 +49,7 @@ pub async fn restore(
     let links = chain::open(location)?;
     let newest = links.last().expect("a chain has a full backup");
     let manifest = &newest.manifest;
-    if !options.skip_damaged {
+    if !options.skip_corrupt {
         let done = mark::peek(client, manifest, options.into_existing).await?;
         let all = links.clone();
         let corrupt = finished(spawn_blocking(move || chain::corrupt(&all, done)).await)?;
@@ -123,7 +123,7 @@ impl Files {
             let Some(done) = running.join_next().await else { break };
             match finished(done) {
                 (index, Ok(())) => drop(self.ahead.insert(first + index)),
-                (_, Err(Error::Corrupt(corrupt))) if self.options.skip_damaged => {
+                (_, Err(Error::Corrupt(corrupt))) if self.options.skip_corrupt => {
                     missing.push(*corrupt);
                 }
                 (_, Err(error)) => return Err(error),

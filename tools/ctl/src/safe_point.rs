@@ -1,4 +1,4 @@
-//! The command `hold`: service safe points, with which backups protect old versions from GC.
+//! The command `safe-point`: service safe points, with which backups protect old versions from GC.
 
 use clap::Subcommand;
 use proto::tinykvext::Hold;
@@ -11,8 +11,8 @@ use crate::{Result, Session};
 
 /// A command for service safe points.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum HoldCommand {
-    /// List the service safe points (holds). The first one limits the GC safe point.
+pub enum SafePointCommand {
+    /// List the service safe points. The first one limits the GC safe point.
     List,
     /// Remove a service safe point. After the next GC round, its backup cannot be resumed or used as a base. A running
     /// backup registers it again.
@@ -23,20 +23,20 @@ pub enum HoldCommand {
 }
 
 /// Runs a command for service safe points.
-pub(crate) async fn run(session: &Session, command: &HoldCommand) -> Result<Output> {
+pub(crate) async fn run(session: &Session, command: &SafePointCommand) -> Result<Output> {
     let scheduler = session.client.scheduler();
-    let holds = scheduler.service_safe_points().await?;
+    let points = scheduler.service_safe_points().await?;
     match command {
-        HoldCommand::List => {
+        SafePointCommand::List => {
             let columns = &["name", "owner", "timestamp", "ends in"];
-            Ok(Output::Table(Table { columns, rows: holds.into_iter().map(row).collect() }))
+            Ok(Output::Table(Table { columns, rows: points.into_iter().map(row).collect() }))
         }
-        HoldCommand::Release { name } => {
-            if !holds.iter().any(|hold| hold.name == *name) {
-                return Err(CtlError::not_found(format!("there is no hold {name}")));
+        SafePointCommand::Release { name } => {
+            if !points.iter().any(|point| point.name == *name) {
+                return Err(CtlError::not_found(format!("there is no service safe point {name}")));
             }
             scheduler.remove_service_safe_point(name).await?;
-            Ok(Output::Text(format!("the hold {name} is released")))
+            Ok(Output::Text(format!("the service safe point {name} is released")))
         }
     }
 }
