@@ -25,5 +25,5 @@ async fn the_safe_point_can_be_read_without_a_store() {
         Some(kv.clone().range(read.clone()).await.ok()?.into_inner())
     })
     .await;
-    assert_eq!(found.kvs[0].value, "413", "a decimal number, or the poll has failed");
+    assert_eq!(found.kvs[0].value, "413", "TinySQL can parse only a decimal safe point");
 }

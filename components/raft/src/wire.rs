@@ -35,7 +35,7 @@ impl TryFrom<eraftpb::Message> for Message {
         require(from != to || body.has_no_term(), "a message to oneself")?;
         require(
             body.has_no_term() == (term == 0),
-            "a request with a term, or another message without one",
+            "the term must be 0 for TransferLeader and ReadIndex, and only for them",
         )?;
         Ok(Message { from, to, term, body })
     }
@@ -91,7 +91,7 @@ fn read_body(kind: MessageType, wire: eraftpb::Message) -> Result<Body> {
 /// Checks that the entries have no gap, that their terms never decrease, and that no term is later
 /// than `term`.
 fn check_entries(base: Position, entries: &[Entry], term: u64) -> Result<()> {
-    require(base.term <= term, "a log from a later term")?;
+    require(base.term <= term, "the log term exceeds the message's term")?;
     require((base.index == 0) == (base.term == 0), "a base that has only an index or only a term")?;
     let mut last = base;
     for entry in entries {

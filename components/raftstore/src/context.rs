@@ -8,7 +8,7 @@ use proto::raft_serverpb::RaftMessage;
 use slog::Logger;
 use util::Rng;
 use util::clock::Instant;
-use util::progress::Steps;
+use util::progress::ProgressTracker;
 use util::worker::Tasks;
 
 use crate::config::{Config, Ticks};
@@ -28,7 +28,7 @@ pub(crate) struct Context {
     pub(crate) engines: Engines,
     pub(crate) router: Router,
     pub(crate) liveness: Liveness,
-    pub(crate) disk_steps: DiskSteps,
+    pub(crate) disk_progress: DiskProgress,
     /// The queue to which a log write reports its completion.
     pub(crate) completions: Tasks<Completion>,
     pub(crate) transport: Arc<dyn Transport>,
@@ -42,11 +42,11 @@ pub(crate) struct Context {
 
 /// The progress trackers of disk work, for stall detection. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DiskSteps {
-    /// The writes of the Raft log.
-    pub(crate) log: Steps,
-    /// The steps of the apply worker.
-    pub(crate) apply: Steps,
+pub(crate) struct DiskProgress {
+    /// Tracks the running write of the Raft log.
+    pub(crate) log: ProgressTracker,
+    /// Tracks the running work of the apply worker.
+    pub(crate) apply: ProgressTracker,
 }
 
 /// The effects of one iteration: one write for all regions, messages, and tasks for the other workers.

@@ -9,7 +9,7 @@
 //! | raft | `01 store-epoch` | [`StoreEpoch`](proto::metapb::StoreEpoch): tells this directory from its older copies |
 //! | raft | `01 02 region 01 index` | [`Entry`](proto::eraftpb::Entry): the log |
 //! | raft | `01 02 region 02` | [`RaftLocalState`](proto::raft_serverpb::RaftLocalState): term, vote, and the end of the log |
-//! | raft | `01 02 region 04` | [`Region`](proto::metapb::Region): the peer for which a message created this log |
+//! | raft | `01 02 region 04` | [`Region`](proto::metapb::Region): the uninitialized peer that owns this Raft state |
 //! | raft | `01 02 region 06` | [`RaftTruncatedState`](proto::raft_serverpb::RaftTruncatedState): the snapshot before the first entry of the log |
 //! | kv | `01 02 region 03` | [`RaftApplyState`](proto::raft_serverpb::RaftApplyState): the applied index, and the start of the log |
 //! | kv | `01 02 region 05` | [`ApplyingState`](crate::state::ApplyingState): the snapshot that is being installed |
@@ -77,7 +77,7 @@ pub fn raft_state(region: RegionId) -> Bytes {
     region_key(REGION_RAFT, region, RAFT_STATE).into()
 }
 
-/// Returns the key of the record that names the peer for which a message created this log.
+/// Returns the key of the record that names the uninitialized peer that owns this Raft state.
 pub fn raft_owner(region: RegionId) -> Bytes {
     region_key(REGION_RAFT, region, RAFT_OWNER).into()
 }

@@ -12,7 +12,7 @@
 //!                                          completions
 //! ```
 //!
-//! A store stops in the direction of the work: first the raft thread, then, when their queues are empty, the
+//! A store stops producers before consumers: first the raft thread, then, when their queues are empty, the
 //! other workers.
 
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use slog::{Logger, info, o};
 use util::Rng;
 use util::clock::Clock;
 use util::metrics::Registry;
-use util::progress::Steps;
+use util::progress::ProgressTracker;
 use util::worker::{self, Alarm, Queue, Tasks, Thread, Worker};
 
 use crate::bootstrap;
 use crate::config::Config;
-use crate::context::{Context, DiskSteps};
+use crate::context::{Context, DiskProgress};
 use crate::error::{Error, Result};
 use crate::liveness::Liveness;
 use crate::message::{Completion, StoreMsg};
@@ -73,7 +73,7 @@ pub struct Setup {
     pub clock: Arc<dyn Clock>,
     /// Random numbers, for election timeouts.
     pub rng: Rng,
-    /// The log for operators.
+    /// The logger.
     pub log: Logger,
 }
 
@@ -87,7 +87,7 @@ pub struct StoreParts {
     pub region: RegionWorker,
     /// Sends requests to the scheduler.
     pub scheduler: SchedulerWorker,
-    /// Creates the owner of the peers.
+    /// Builds the [`RaftWorker`], which owns the peers.
     pub raft: RaftWorkerBuilder,
 }
 
@@ -131,20 +131,20 @@ impl Setup {
             Tasks::clone(&reports),
             log.clone(),
         );
-        let disk_steps = DiskSteps::default();
+        let disk_progress = DiskProgress::default();
         let apply = ApplyWorker::new(
             kv,
             router.clone(),
             Tasks::clone(&reports),
             apply_metrics,
-            disk_steps.apply.clone(),
+            disk_progress.apply.clone(),
             log.clone(),
         );
         let scheduler = SchedulerWorker::new(scheduler, Tasks::clone(&reports), log.clone());
         let ticks = config.ticks();
         let context = Context {
             liveness: Liveness::new(&config),
-            disk_steps,
+            disk_progress,
             config,
             ticks,
             store,
@@ -227,7 +227,7 @@ pub struct Node {
     stop: Tasks<Inbound>,
     raft: Thread,
     workers: Vec<Worker>,
-    steps: Vec<(&'static str, Steps)>,
+    trackers: Vec<(&'static str, ProgressTracker)>,
     engines: Engines,
     log: Logger,
 }
@@ -253,16 +253,18 @@ impl Node {
         worker.send_store_heartbeat();
         worker.campaign_where_alone()?;
         let stop = router.inbox();
-        let loop_steps = Steps::default();
-        // A stalled loop does not end the step of the log, so the loop comes first.
-        let steps = vec![
-            ("the Raft loop", loop_steps.clone()),
-            ("the Raft log", worker.context.disk_steps.log.clone()),
-            ("the apply thread", worker.context.disk_steps.apply.clone()),
+        let loop_progress = ProgressTracker::default();
+        // A stalled Raft loop never marks the log write as finished, so the log looks stalled too. The loop is listed
+        // first, so that the watchdog reports the real cause.
+        let trackers = vec![
+            ("the Raft loop", loop_progress.clone()),
+            ("the Raft log", worker.context.disk_progress.log.clone()),
+            ("the apply thread", worker.context.disk_progress.apply.clone()),
         ];
-        let (raft, standby) = raft_loop::spawn(worker, clock, tick, loop_steps, alarm)?;
+        // The standby thread runs the Raft loop while the raft thread is blocked in a slow log write.
+        let (raft, standby) = raft_loop::spawn(worker, clock, tick, loop_progress, alarm)?;
         let workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];
-        Ok(Node { router, stop, raft, workers, steps, engines, log })
+        Ok(Node { router, stop, raft, workers, trackers, engines, log })
     }
 
     /// Returns the router.
@@ -271,8 +273,8 @@ impl Node {
     }
 
     /// Returns the named progress trackers of the work that all writes depend on.
-    pub fn steps(&self) -> Vec<(&'static str, Steps)> {
-        self.steps.clone()
+    pub fn trackers(&self) -> Vec<(&'static str, ProgressTracker)> {
+        self.trackers.clone()
     }
 
     /// Makes the scheduler give no more leaders and peers to this store.

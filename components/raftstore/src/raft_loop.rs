@@ -18,7 +18,7 @@ use crossbeam_channel::Select;
 use parking_lot::Mutex;
 use util::busy::Activity;
 use util::clock::Clock;
-use util::progress::Steps;
+use util::progress::ProgressTracker;
 use util::ticker::Ticker;
 use util::worker::{Alarm, Runner, Thread, Worker};
 
@@ -33,7 +33,7 @@ struct RaftLoop {
     clock: Arc<dyn Clock>,
     ticker: Ticker,
     /// The watchdog's progress tracker: each tick and each iteration is a step.
-    steps: Steps,
+    tracker: ProgressTracker,
     /// Why the store stops. Neither thread runs another iteration then.
     failure: Option<Cow<'static, str>>,
 }
@@ -48,7 +48,7 @@ impl RaftLoop {
     fn step(&mut self) -> Result<()> {
         let mut now = self.clock.now();
         if self.ticker.is_due(now) {
-            self.steps.during(|| self.worker.tick(now))?;
+            self.tracker.during(|| self.worker.tick(now))?;
             now = self.clock.now();
         }
         let activity = if self.worker.is_writing() { Activity::Syncing } else { Activity::Waiting };
@@ -56,7 +56,7 @@ impl RaftLoop {
         wait(&self.worker, self.ticker.until_due(now));
         let now = self.clock.now();
         self.worker.metrics.begin(Activity::Working, now);
-        self.steps.during(|| self.worker.run_once(now))
+        self.tracker.during(|| self.worker.run_once(now))
     }
 }
 
@@ -65,11 +65,11 @@ pub(crate) fn spawn(
     worker: RaftWorker,
     clock: Arc<dyn Clock>,
     tick: Duration,
-    steps: Steps,
+    tracker: ProgressTracker,
     alarm: &Alarm,
 ) -> Result<(Thread, Worker)> {
     let ticker = Ticker::new(tick, clock.now());
-    let shared = Arc::new(Mutex::new(RaftLoop { worker, clock, ticker, steps, failure: None }));
+    let shared = Arc::new(Mutex::new(RaftLoop { worker, clock, ticker, tracker, failure: None }));
     let standby = Standby(Arc::downgrade(&shared));
     let (alive, standby) =
         Worker::spawn_ticking("raft-standby", 1, STANDBY_PERIOD, alarm, standby)?;

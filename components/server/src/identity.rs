@@ -12,9 +12,9 @@
 //!                   └── copy ──► (10, 20) ──► rejected       it does not know 30
 //! ```
 //!
-//! A copy that is younger than one period still passes. A clone is then rejected because the running store responds. A
-//! restored directory is stopped by a leader that finds an acknowledged entry missing (`raftstore`), if that leader
-//! still leads.
+//! A copy that is younger than one period still passes. If it is a clone, [`reject_clone`] finds that the original
+//! store still responds at its registered address. A restored directory is stopped by a leader that finds an
+//! acknowledged entry missing (`raftstore`), if that leader still leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub(crate) struct Renewer {
     /// The registration, with the epoch that is on disk.
     store: Store,
     /// Whether the scheduler is known to have recorded that epoch. Only then may the next one follow. Otherwise a
-    /// copy could overtake the scheduler by restarting.
+    /// stale copy could advance its epoch at each restart until it is newer than the recorded one, and be accepted.
     is_recorded: bool,
 }
 
@@ -85,6 +85,7 @@ impl Renewer {
 
     /// The write may block the thread. An unreachable scheduler is no error: the heartbeats already log it.
     pub(crate) async fn renew(&mut self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
+        // Fault injection: a simulated network partition also blocks the renewal.
         if scheduler.cut_off().is_on() {
             return Ok(());
         }

@@ -152,7 +152,7 @@ impl Member {
         status::BackendStatus {
             engines: vec![("kv", kv), ("raft", raft)],
             membership: Some(membership),
-            steps: self.node.steps(),
+            trackers: self.node.trackers(),
         }
     }
 

@@ -133,9 +133,9 @@ fn run_until(
     };
     runtime.spawn(reserve.renew());
     watch_disk(config, &disk, &backend_status, runtime.handle(), logger);
-    let steps = backend_status.steps.clone();
+    let trackers = backend_status.trackers.clone();
     let _watchdog =
-        Watchdog::new(steps, config.watchdog_timeout, Arc::clone(failure), logger.clone())
+        Watchdog::new(trackers, config.watchdog_timeout, Arc::clone(failure), logger.clone())
             .spawn()?;
     status.set_backend(backend_status);
     if let Backend::Member { member, .. } = &backend {

@@ -6,7 +6,7 @@ use engine::{Engine, Instrumented, Layout, OpenMode, Recovery, Rocks};
 use storage::{GroupWriter, Standalone};
 use util::clock::SystemClock;
 use util::metrics::Registry;
-use util::progress::Steps;
+use util::progress::ProgressTracker;
 use util::worker::{Alarm, Worker};
 
 use crate::config::Config;
@@ -30,11 +30,11 @@ pub(crate) fn open(
     let rocks = Rocks::open(&path, Layout::Kv, &config.engine, mode, recovery)?;
     let measured = Instrumented::new(Arc::new(rocks), Arc::new(SystemClock), registry, "kv");
     let engine: Arc<dyn Engine> = Arc::new(measured);
-    let steps = Steps::default();
+    let tracker = ProgressTracker::default();
     let status = status::BackendStatus {
         engines: vec![("kv", Arc::clone(&engine))],
         membership: None,
-        steps: vec![("the write thread", steps.clone())],
+        trackers: vec![("the write thread", tracker.clone())],
     };
     if raftstore::state::store_ident(&*engine)?.is_some() {
         return Err(NodeError::BelongsToCluster { path: config.path.clone() });
@@ -42,7 +42,7 @@ pub(crate) fn open(
     if !config.sync {
         return Ok((Standalone::unsynced(engine)?, None, status));
     }
-    let runner = Watched { runner: GroupWriter::new(Arc::clone(&engine)), steps };
+    let runner = Watched { runner: GroupWriter::new(Arc::clone(&engine)), tracker };
     let (tasks, writer) = Worker::spawn("write", WRITES_WAITING_MAX, alarm, runner)?;
     Ok((Standalone::synced(engine, tasks)?, Some(writer), status))
 }

@@ -14,7 +14,7 @@ use server_common::pages::{NotReady, StatusSource};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use util::metrics::{Gauge, Registry, Unit};
-use util::progress::Steps;
+use util::progress::ProgressTracker;
 use util::shutdown::Stopping;
 
 use crate::metrics::EngineGauges;
@@ -29,7 +29,7 @@ pub(crate) struct BackendStatus {
     /// `None` on a standalone node.
     pub(crate) membership: Option<Membership>,
     /// The progress counters of the threads that all writes depend on, by name.
-    pub(crate) steps: Vec<(&'static str, Steps)>,
+    pub(crate) trackers: Vec<(&'static str, ProgressTracker)>,
 }
 
 /// The membership in a cluster.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use server_common::Failure;
 use slog::{Logger, error};
-use util::progress::{StallDetector, Steps};
+use util::progress::{ProgressTracker, StallDetector};
 use util::units::Period;
 use util::worker::{Alarm, Runner, Tasks, Worker};
 
@@ -17,22 +17,22 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Reports a failure if one step of a watched thread exceeds the timeout.
 pub(crate) struct Watchdog {
-    watched: Vec<(&'static str, Steps, StallDetector)>,
+    watched: Vec<(&'static str, ProgressTracker, StallDetector)>,
     timeout: Period,
     failure: Arc<Failure>,
     log: Logger,
 }
 
 impl Watchdog {
-    /// Watches these steps, each with its name. A timeout of zero watches nothing.
+    /// Watches these progress trackers, each with its name. A timeout of zero watches nothing.
     pub(crate) fn new(
-        steps: Vec<(&'static str, Steps)>,
+        trackers: Vec<(&'static str, ProgressTracker)>,
         timeout: Period,
         failure: Arc<Failure>,
         log: Logger,
     ) -> Self {
-        let enabled = steps.into_iter().filter(|_| !timeout.get().is_zero());
-        let watched = enabled.map(|(name, steps)| (name, steps, StallDetector::default()));
+        let enabled = trackers.into_iter().filter(|_| !timeout.get().is_zero());
+        let watched = enabled.map(|(name, tracker)| (name, tracker, StallDetector::default()));
         Watchdog { watched: watched.collect(), timeout, failure, log }
     }
 
@@ -52,8 +52,8 @@ impl Runner for Watchdog {
 
     fn tick(&mut self) {
         let timeout = self.timeout;
-        self.watched.retain_mut(|(name, steps, detector)| {
-            let has_timed_out = TICK * detector.tick(steps.running()) >= timeout.get();
+        self.watched.retain_mut(|(name, tracker, detector)| {
+            let has_timed_out = TICK * detector.tick(tracker.running()) >= timeout.get();
             if has_timed_out {
                 let reason = format!(
                     "{name} has made no progress for {timeout}; check the disk, and restart the store"
@@ -69,26 +69,26 @@ impl Runner for Watchdog {
 /// Wraps a runner, so that the watchdog sees each of its method invocations as a step.
 pub(crate) struct Watched<R> {
     pub(crate) runner: R,
-    pub(crate) steps: Steps,
+    pub(crate) tracker: ProgressTracker,
 }
 
 impl<R: Runner> Runner for Watched<R> {
     type Task = R::Task;
 
     fn run(&mut self, task: R::Task) {
-        self.steps.during(|| self.runner.run(task));
+        self.tracker.during(|| self.runner.run(task));
     }
 
     fn flush(&mut self) {
-        self.steps.during(|| self.runner.flush());
+        self.tracker.during(|| self.runner.flush());
     }
 
     fn tick(&mut self) {
-        self.steps.during(|| self.runner.tick());
+        self.tracker.during(|| self.runner.tick());
     }
 
     fn stop(&mut self) {
-        self.steps.during(|| self.runner.stop());
+        self.tracker.during(|| self.runner.stop());
     }
 }
 
@@ -98,17 +98,18 @@ mod tests {
 
     use super::*;
 
-    /// Returns the failure after 100 ticks. Before each tick, `work` gets the steps and the number of the tick.
-    fn failure_after(timeout: u64, work: impl Fn(&Steps, u32)) -> Option<String> {
+    /// Returns the failure after 100 ticks. Before each tick, `work` gets the tracker and the number of the tick.
+    fn failure_after(timeout: u64, work: impl Fn(&ProgressTracker, u32)) -> Option<String> {
         let stop = Stop::new();
         let failure = Arc::new(Failure::new(stop.trigger()));
-        let steps = Steps::default();
-        let watched = vec![("idle work", Steps::default()), ("the work", steps.clone())];
+        let tracker = ProgressTracker::default();
+        let watched =
+            vec![("idle work", ProgressTracker::default()), ("the work", tracker.clone())];
         let log = Logger::root(slog::Discard, slog::o!());
         let mut watchdog = Watchdog::new(watched, Period::secs(timeout), Arc::clone(&failure), log);
-        steps.advance();
+        tracker.advance();
         for tick in 0..100 {
-            work(&steps, tick);
+            work(&tracker, tick);
             watchdog.tick();
         }
         assert_eq!(stop.stopping().is_asked(), failure.reason().is_some());
@@ -117,9 +118,9 @@ mod tests {
 
     #[test]
     fn only_a_step_that_exceeds_the_timeout_stops_the_node() {
-        let slow_steps = |steps: &Steps, tick: u32| {
+        let slow_steps = |tracker: &ProgressTracker, tick: u32| {
             if tick.is_multiple_of(20) {
-                steps.next_step();
+                tracker.next_step();
             }
         };
         assert_eq!(failure_after(20, slow_steps), None);

@@ -264,9 +264,9 @@ impl Latency {
     /// Adds a duration.
     pub fn observe(&self, duration: Duration) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        let firsts = nanos.div_ceil(FIRST_NANOS).max(1);
+        let multiples_of_first_bound = nanos.div_ceil(FIRST_NANOS).max(1);
         // The smallest power of two that is greater than or equal to it.
-        let power = (u64::BITS - (firsts - 1).leading_zeros()) as usize;
+        let power = (u64::BITS - (multiples_of_first_bound - 1).leading_zeros()) as usize;
         self.0.counts[power.min(BOUNDED)].fetch_add(1, Ordering::Relaxed);
         self.0.nanos.fetch_add(nanos, Ordering::Relaxed);
     }
@@ -279,7 +279,10 @@ impl Latency {
 
 impl Amount {
     /// Adds an amount.
-    #[expect(clippy::cast_precision_loss, reason = "beyond 2^53 a bucket is chosen as well")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "rounding above 2^53 does not change the bucket"
+    )]
     pub fn observe(&self, amount: u64) {
         self.0.observe(amount as f64);
     }

@@ -1,16 +1,17 @@
 //! Shows to other threads whether a thread makes progress.
 //!
-//! The thread marks the beginning and the end of each step in its [`Steps`]. Another thread samples them once per tick
-//! with a [`StallDetector`]. It counts ticks and not time, so a pause of the whole process does not look like a stall.
+//! A *step* is one unit of work, such as a disk write. The thread marks its beginning and its end in a
+//! [`ProgressTracker`]. Another thread samples the tracker once per tick with a [`StallDetector`]. It counts ticks and
+//! not time, so a pause of the whole process does not look like a stall.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The steps of some work. Clones share the count, which is odd during a step.
+/// Tracks which step of some work is running. Clones share the counter, which is odd during a step.
 #[derive(Clone, Debug, Default)]
-pub struct Steps(Arc<AtomicU64>);
+pub struct ProgressTracker(Arc<AtomicU64>);
 
-impl Steps {
+impl ProgressTracker {
     /// Begins or ends a step.
     pub fn advance(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
@@ -44,7 +45,7 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// Records the step that is [running](Steps::running) at this tick, and returns [`ticks`](Self::ticks).
+    /// Records the step that is [running](ProgressTracker::running) now, and returns [`ticks`](Self::ticks).
     pub fn tick(&mut self, step: Option<u64>) -> u32 {
         let is_stalled = step.is_some() && step == self.step;
         self.ticks = if is_stalled { self.ticks.saturating_add(1) } else { 0 };

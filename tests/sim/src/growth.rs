@@ -40,18 +40,18 @@ pub struct Phase {
     /// Transfers of leaders.
     pub transfers: u64,
     /// How much more data the fullest store has than the emptiest, in percent.
-    pub spread: u64,
+    pub imbalance_percent: u64,
     /// Regions that do not have three replicas on live stores in three zones.
     pub misplaced: usize,
 }
 
 impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Phase { seconds, moves, needless, transfers, spread, misplaced } = self;
+        let Phase { seconds, moves, needless, transfers, imbalance_percent, misplaced } = self;
         write!(f, "{} min, {moves} moves ({needless} needless), ", seconds / 60)?;
         write!(
             f,
-            "{transfers} transfers; stores differ by {spread} %, {misplaced} regions misplaced"
+            "{transfers} transfers; stores differ by {imbalance_percent} %, {misplaced} regions misplaced"
         )
     }
 }
@@ -168,7 +168,8 @@ impl Simulation {
         Phase {
             seconds: (busy - began) / TICKS_PER_SECOND,
             needless: phase.moves - gains.sum::<u64>(),
-            spread: sizes.clone().max().unwrap_or(1) * 100 / sizes.min().unwrap_or(1) - 100,
+            imbalance_percent: sizes.clone().max().unwrap_or(1) * 100 / sizes.min().unwrap_or(1)
+                - 100,
             misplaced: self.core.cluster.regions.iter().filter(|it| !self.is_placed(it)).count(),
             ..phase
         }

@@ -11,7 +11,10 @@ mod limits;
     reason = "the model handles only generated plans, and compares floats exactly"
 )]
 mod model;
-#[expect(clippy::wildcard_enum_match_arm, reason = "it knows what is generated and nothing else")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the reference evaluator handles only generated plans"
+)]
 mod naive;
 mod random;
 mod script;

@@ -93,8 +93,12 @@ fn malformed_messages_are_rejected() {
         (&append, |m| m.from = 0, "no sender"),
         (&append, |m| m.to = 0, "no receiver"),
         (&append, |m| m.to = 1, "a message to oneself"),
-        (&append, |m| m.term = 0, "a log from a later term"),
-        (&heartbeat, |m| m.term = 0, "a request with a term, or another message without one"),
+        (&append, |m| m.term = 0, "the log term exceeds the message's term"),
+        (
+            &heartbeat,
+            |m| m.term = 0,
+            "the term must be 0 for TransferLeader and ReadIndex, and only for them",
+        ),
         (&append, |m| m.msg_type = 10, "unknown type of message"),
         (
             &append,
@@ -143,7 +147,7 @@ fn malformed_messages_are_rejected() {
 }
 
 #[test]
-fn arbitrary_records_never_cause_a_panic() {
+fn arbitrary_protobuf_messages_never_cause_a_panic() {
     let mut rng = util_core::Rng::new(11);
     let mut nodes = [1, 2, 3].map(|id| raft(id, &[1, 2, 3], 10, 1));
     nodes[0].lead();
@@ -183,7 +187,7 @@ fn arbitrary_records_never_cause_a_panic() {
             node.check_invariants();
         }
     }
-    assert!(accepted > 5_000, "only {accepted} records were accepted");
+    assert!(accepted > 5_000, "only {accepted} messages were accepted");
 }
 
 /// The number of corrupt messages, unless the environment sets another one.

@@ -37,7 +37,8 @@ impl Peer {
         self.node.storage_mut().accept_snapshot(&ready, &applying, &mut out.batch);
         self.stage = Stage::Installing;
         out.unpersisted.add(self.region_id());
-        // The install removes the applying state, without which a start could not replace the log.
+        // Install only after the new log state is persisted: the install deletes the applying state, which crash
+        // recovery needs to redo the replacement of the log.
         out.unpersisted.next.tasks.push(RegionTask::Install(applying));
         let messages = std::mem::take(&mut ready.messages);
         self.send_all(messages, &mut out.messages);
@@ -62,7 +63,7 @@ impl Peer {
         let index = self.storage().applied_index();
         info!(self.log, "snapshot installed"; "index" => index);
         self.node.on_applied(index);
-        self.periodic.was_replaced();
+        self.periodic.on_snapshot_installed();
         self.log_gc.compacted(index);
         out.apply.push(self.registration());
         Some(self.region().clone())

@@ -96,6 +96,7 @@ pub(crate) struct Peer {
     learners: Learners,
     transfer_attempt: replacement::TransferAttempt,
     lag: Lag,
+    /// The schedule and the state of the peer's periodic tasks, such as the split check.
     periodic: PeerTicks,
     hibernation: HibernationState,
     pub(crate) log_gc: LogGc,

@@ -14,7 +14,7 @@
 //! - **One header:** all writes of a batch have the same header. An entry has one epoch, so all of its writes are applied, or
 //!   none.
 //! - **Reads are alone:** a read through the log has an entry of its own, because all clients of a batch get the same response.
-//! - **One term:** a batch is proposed in the term in which its writes were admitted, or never.
+//! - **One term:** a batch is not proposed if the term has changed since its writes passed their checks.
 //! - **No overtaking:** a batch is proposed before any later entry or leader transfer.
 
 use engine::WriteBatch;

@@ -129,7 +129,7 @@ impl PeerTicks {
     }
 
     /// Forgets size and counters, because a snapshot has replaced all data.
-    pub(crate) fn was_replaced(&mut self) {
+    pub(crate) fn on_snapshot_installed(&mut self) {
         self.written = 0;
         self.written_since = 0;
         self.forget_size();

@@ -66,7 +66,7 @@ impl Fixture {
             router,
             reports,
             unexported_metrics(),
-            util::progress::Steps::default(),
+            util::progress::ProgressTracker::default(),
             log,
         );
         let (tasks, worker) = Inline::new(100, worker);

@@ -19,7 +19,7 @@ use proto::RegionId;
 use proto::eraftpb::Entry;
 use proto::metapb::Region;
 use slog::{Logger, error, info};
-use util::progress::Steps;
+use util::progress::ProgressTracker;
 use util::reply::Reply;
 use util::worker::{Runner, Tasks};
 
@@ -46,7 +46,7 @@ pub struct ApplyWorker {
     router: Router,
     completions: Tasks<Completion>,
     metrics: ApplyMetrics,
-    steps: Steps,
+    tracker: ProgressTracker,
     log: Logger,
     appliers: BTreeMap<RegionId, Applier>,
     context: ApplyContext,
@@ -81,7 +81,7 @@ impl ApplyWorker {
         router: Router,
         completions: Tasks<Completion>,
         metrics: ApplyMetrics,
-        steps: Steps,
+        tracker: ProgressTracker,
         log: Logger,
     ) -> Self {
         ApplyWorker {
@@ -89,7 +89,7 @@ impl ApplyWorker {
             router,
             completions,
             metrics,
-            steps,
+            tracker,
             log,
             appliers: BTreeMap::new(),
             context: ApplyContext::default(),
@@ -281,7 +281,7 @@ impl ApplyWorker {
         }
         self.kv.write(batch, durability(self.context.must_sync))?;
         // A long backlog is not a stall, as long as batches are written.
-        self.steps.next_step();
+        self.tracker.next_step();
         batch.clear();
         self.context.must_sync = false;
         for Applied { region, .. } in &reports {
@@ -327,9 +327,9 @@ impl ApplyWorker {
     /// Runs some work. If it fails, the worker stops permanently.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) {
         assert!(!self.has_failed, "a failed worker does nothing");
-        self.steps.advance();
+        self.tracker.advance();
         let done = catch_unwind(AssertUnwindSafe(|| work(self)));
-        self.steps.advance();
+        self.tracker.advance();
         let error = match done {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),

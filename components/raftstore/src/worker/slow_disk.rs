@@ -22,7 +22,7 @@ use slog::{info, warn};
 use util::progress::StallDetector;
 
 use super::peers::Peers;
-use crate::context::{Context, DiskSteps, Outgoing};
+use crate::context::{Context, DiskProgress, Outgoing};
 use crate::error::RegionError;
 use crate::message::{Admin, Command};
 
@@ -58,7 +58,7 @@ impl SlowDisk {
     /// Counts a tick. Returns whether the state of the disks has changed, which the scheduler must learn.
     pub(super) fn tick(&mut self, context: &Context) -> bool {
         let was_slow = self.is_slow;
-        let DiskSteps { log, apply } = &context.disk_steps;
+        let DiskProgress { log, apply } = &context.disk_progress;
         self.update_score(log.running(), apply.running(), context.config.election_ticks);
         match (was_slow, self.is_slow) {
             (false, true) => warn!(context.log, "a disk is slow, the store evicts its leaders"),

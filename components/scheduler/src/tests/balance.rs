@@ -1,4 +1,5 @@
-//! Balancing beyond the course: exact numbers of leaders and regions, and the replication of a new cluster.
+//! Balancing that the course's tests do not cover: evening out the leader and region counts of the stores, and
+//! replicating a new cluster.
 
 use std::time::Duration;
 

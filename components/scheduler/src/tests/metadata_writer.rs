@@ -201,8 +201,8 @@ fn only_the_leader_persists_metadata() {
     assert_eq!(fixture.state.core().cluster.safe_point, 7);
 }
 
-/// A store may fail between its registration and the start of its regions. As a member of a small region it would
-/// then take away the majority.
+/// A store may fail between its registration and the start of its regions. If it were added to a region with one
+/// replica, that region would lose its quorum.
 #[test]
 fn registration_does_not_count_as_a_heartbeat() {
     let mut fixture = Fixture::new();
@@ -270,7 +270,7 @@ fn a_safe_point_in_the_future_is_rejected() {
 }
 
 #[test]
-fn a_request_moves_no_safe_point_and_waits_for_the_next_leader() {
+fn requested_safe_point_is_persisted_but_does_not_advance_the_gc_safe_point() {
     let mut fixture = Fixture::new();
     let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };
     fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();

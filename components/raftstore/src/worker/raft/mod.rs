@@ -268,7 +268,7 @@ impl RaftWorker {
             return None;
         }
         self.metrics.on_write_begun();
-        self.context.disk_steps.log.advance();
+        self.context.disk_progress.log.advance();
         self.out.unpersisted.running = Some(std::mem::take(&mut self.out.unpersisted.next));
         Some(LogWrite::new(&self.context, std::mem::take(&mut self.out.batch)))
     }
@@ -288,7 +288,7 @@ impl RaftWorker {
         let done = self.out.unpersisted.running.take().expect("a write was in progress");
         self.send(done.messages);
         self.metrics.on_write_ended();
-        self.context.disk_steps.log.advance();
+        self.context.disk_progress.log.advance();
         self.out.region.extend(done.tasks);
         if done.has_probe {
             self.out.apply.push(ApplyTask::Probe);
