@@ -102,7 +102,7 @@ impl Bench {
 
     fn gets(&self) -> usize {
         let get = |number| {
-            let get = Get { key: key(number), version: 1000 };
+            let get = Get::new(key(number), 1000);
             wait(self.kv.read(&self.region, get)).expect("the disk works").expect("it is there")
         };
         self.numbers(OPERATIONS, KEYS).map(|number| get(number).len()).sum()
@@ -120,7 +120,8 @@ impl Bench {
         let scan = |number| {
             let start = key(number);
             let direction = Direction::Forward;
-            let scan = Scan { start, limit: SCAN_ROWS, version: 1000, direction };
+            let scan =
+                Scan { start, limit: SCAN_ROWS, version: 1000, direction, ..Default::default() };
             wait(self.kv.read(&self.region, scan)).expect("the disk works").len()
         };
         self.numbers(count, KEYS - u64::from(SCAN_ROWS)).map(scan).sum()

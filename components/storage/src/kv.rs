@@ -24,10 +24,10 @@ use crate::latches::{Keys, LatchGuard, Latches};
 use crate::limits::Limits;
 use crate::read_phase::{OfCommand, OfQuery, ReadExecutor, ReadPhase, ReadPool, Short, Source};
 use crate::storage::{Changes, Reader, Storage};
-use crate::txn::one_phase::{Committer, PrewriteOptions, Prewritten, TikvPrewrite, Timestamps};
+use crate::txn::one_phase::{Committer, Timestamps};
 use crate::txn::{
-    Command, DeleteRange, LockTable, LocksFound, Mutation, Paged, Prewrite, Query, ResolveLock,
-    Rollback, ScanLocks, View,
+    Command, DeleteRange, LockTable, LocksFound, Mutation, Paged, Prewrite, Prewritten, Query,
+    ResolveLock, Rollback, ScanLocks, View,
 };
 use crate::waits::LockWaits;
 use crate::yield_now::YieldNow;
@@ -142,34 +142,36 @@ impl Kv {
         self.perform(context.into(), command).await
     }
 
-    /// Executes TiKV's prewrite, which may also commit.
+    /// Executes a prewrite. Unlike a [`Command`], it may wait for a timestamp between its read phase and its write.
     pub async fn prewrite<'a>(
         &self,
         context: impl Into<RequestContext<'a>>,
-        mut prewrite: Prewrite,
-        options: PrewriteOptions,
+        prewrite: Prewrite,
     ) -> Result<Prewritten> {
-        let context = context.into();
+        prewrite.check(&self.limits)?;
+        self.perform_prewrite(context.into(), prewrite).await
+    }
+
+    /// Executes a prewrite that has been checked.
+    pub(crate) async fn perform_prewrite(
+        &self,
+        context: RequestContext<'_>,
+        mut prewrite: Prewrite,
+    ) -> Result<Prewritten> {
         // A retry must reach a key with its commit record before the list of conflicts is full.
         prewrite.mutations.sort_by_key(Mutation::only_checks);
-        let request = TikvPrewrite { prewrite, options };
-        request.check(&self.limits)?;
-        let latches = self.latches.acquire(request.prewrite.keys())?.await;
+        let latches = self.latches.acquire(prewrite.keys())?.await;
         let reader = self.storage.snapshot(context.region).await?;
-        let (request, checked) = self.read_phase(request, &reader, context.budget).await?;
-        let outcome = {
-            let region = context.region.region_id;
-            let committer = Committer {
-                region: RegionId::new(region),
-                latches: &self.latches,
-                timestamps: self.timestamps.as_deref(),
-            };
-            request.decide(checked, &*reader, &self.limits, context.budget, committer).await?
+        let (prewrite, checked) = self.read_phase(prewrite, &reader, context.budget).await?;
+        let committer = Committer {
+            region: RegionId::new(context.region.region_id),
+            latches: &self.latches,
+            timestamps: self.timestamps.as_deref(),
         };
+        let outcome =
+            prewrite.decide(checked, &*reader, &self.limits, context.budget, committer).await?;
         let is_rejected = matches!(outcome.response, Prewritten::Rejected(_));
-        self.notify((!is_rejected).then_some(request.prewrite.start_ts), || {
-            request.prewrite.keys()
-        });
+        self.notify((!is_rejected).then_some(prewrite.start_ts), || prewrite.keys());
         self.write(context.region, reader, outcome.writes, latches).await?;
         Ok(outcome.response)
     }

@@ -19,24 +19,25 @@
 //!
 //! ```
 //! use std::sync::Arc;
-//! use storage::txn::{Commit, Get, Mutation, Prewrite};
+//! use storage::txn::{Commit, Get, Mutation, Prewrite, Prewritten};
 //! use storage::{Kv, Limits, Standalone};
 //!
 //! # async fn example() -> storage::Result<()> {
 //! let kv = Kv::new(Arc::new(Standalone::in_memory()), Limits::default());
 //! let region = proto::kvrpcpb::Context::default(); // which region, and what the client knows of it
 //!
-//! let rejected = kv.run(&region, Prewrite {
+//! let prewritten = kv.prewrite(&region, Prewrite {
 //!     mutations: vec![Mutation::Put("k".into(), "v".into())],
 //!     primary: "k".into(),
 //!     start_ts: 10,
 //!     ttl: 3000,
+//!     ..Prewrite::default()
 //! }).await?;
-//! assert!(rejected.is_empty());
+//! assert_eq!(prewritten, Prewritten::Locked);
 //! kv.run(&region, Commit { keys: vec!["k".into()], start_ts: 10, commit_ts: 11 }).await?;
 //!
-//! assert_eq!(kv.read(&region, Get { key: "k".into(), version: 10 }).await?, None);
-//! assert_eq!(kv.read(&region, Get { key: "k".into(), version: 11 }).await?, Some("v".into()));
+//! assert_eq!(kv.read(&region, Get::new("k".into(), 10)).await?, None);
+//! assert_eq!(kv.read(&region, Get::new("k".into(), 11)).await?, Some("v".into()));
 //! # Ok(())
 //! # }
 //! ```

@@ -20,11 +20,11 @@ use crate::budget::Budget;
 use crate::error::Result;
 use crate::limits::Limits;
 use crate::storage::{Pending, Reader};
-use crate::txn::one_phase::TikvPrewrite;
 use crate::txn::pessimistic::LockChange;
 use crate::txn::prewrite::Checked;
 use crate::txn::{
-    Command, DeleteRange, LockTable, LocksFound, Outcome, Query, ScanLocks, StagedLocks, View,
+    Command, DeleteRange, LockTable, LocksFound, Outcome, Prewrite, Query, ScanLocks, StagedLocks,
+    View,
 };
 
 /// A read that may block its thread. It is pending only to yield, so it can be polled again immediately.
@@ -66,11 +66,11 @@ impl<C: Command> ReadPhase for OfCommand<C> {
     }
 }
 
-impl ReadPhase for TikvPrewrite {
+impl ReadPhase for Prewrite {
     type Output = Checked;
 
     fn read(&self, view: &View<'_>) -> impl Future<Output = Result<Checked>> + Send {
-        self.prewrite.check_keys(view, &self.options.locking)
+        self.check_keys(view)
     }
 }
 

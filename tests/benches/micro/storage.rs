@@ -38,9 +38,11 @@ fn prewrite(kv: &Kv, number: u64) {
     let ttl = 3000;
     let primary = key(number);
     let mutations = vec![Mutation::Put(primary.clone(), Bytes::from_static(&[7; 100]))];
-    let rejected =
-        wait(kv.run(&Context::default(), Prewrite { mutations, primary, start_ts, ttl }));
-    assert!(rejected.is_empty(), "there is no conflict");
+    let prewritten = wait(kv.prewrite(
+        &Context::default(),
+        Prewrite { mutations, primary, start_ts, ttl, ..Default::default() },
+    ));
+    assert!(prewritten.into_errors().is_empty(), "there is no conflict");
 }
 
 fn commit(kv: &Kv, number: u64) {
@@ -88,7 +90,7 @@ pub(crate) fn get(criterion: &mut Criterion) {
     criterion.bench_function("storage/get of a key with two versions", |bencher| {
         bencher.iter(|| {
             number += 7919;
-            let get = Get { key: key(number), version: u64::MAX };
+            let get = Get::new(key(number), u64::MAX);
             wait(kv.read(&Context::default(), get)).expect("it is there")
         });
     });

@@ -71,9 +71,9 @@ impl Fixture {
         self.clock += 2;
         let start_ts = self.clock;
         let commit_ts = self.clock + 1;
-        let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0 };
+        let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() };
         let context = Context::default();
-        assert_eq!(wait(self.kv.run(&context, prewrite)).unwrap(), []);
+        assert_eq!(wait(self.kv.prewrite(&context, prewrite)).unwrap().into_errors(), []);
         wait(self.kv.run(&context, Commit { keys, start_ts, commit_ts })).unwrap();
     }
 
@@ -102,8 +102,12 @@ impl Fixture {
     /// Locks a key.
     pub(super) fn lock(&self, key: Vec<u8>, primary: Vec<u8>, start_ts: u64, ttl: u64) {
         let mutations = vec![Mutation::Put(key.into(), Bytes::new())];
-        let prewrite = Prewrite { mutations, primary: primary.into(), start_ts, ttl };
-        assert_eq!(wait(self.kv.run(&Context::default(), prewrite)).unwrap(), []);
+        let prewrite =
+            Prewrite { mutations, primary: primary.into(), start_ts, ttl, ..Default::default() };
+        assert_eq!(
+            wait(self.kv.prewrite(&Context::default(), prewrite)).unwrap().into_errors(),
+            []
+        );
     }
 
     /// Sends a request.

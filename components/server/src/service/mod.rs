@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the RPC table in [`proto::calls`] |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
+//! | `compat` | workarounds for particular clients of TiKV |
 //! | `batch` | the same RPCs, many in each message of one stream |
 //! | `read_pool` | the threads for reads that miss the block cache |
 //! | `store` | Raft messages and snapshots from other stores |
@@ -15,6 +16,7 @@
 
 mod admin;
 mod batch;
+mod compat;
 mod coprocessor;
 mod delete_range;
 mod limiter;

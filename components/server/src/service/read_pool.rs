@@ -162,8 +162,9 @@ mod tests {
             primary: "k".into(),
             start_ts,
             ttl: 1000,
+            ..Default::default()
         };
-        kv.run(&region, prewrite(10)).await.unwrap();
+        kv.prewrite(&region, prewrite(10)).await.unwrap();
         engine.flush().unwrap();
 
         pool.0.forget_permits(THREADS_MAX);
@@ -172,10 +173,10 @@ mod tests {
         assert!(commit.as_mut().now_or_never().is_none(), "the lock is not in the cache");
         // Fills the cache, so that only the latch can stop the next command.
         engine.get(engine::Cf::Lock, b"k").unwrap().unwrap();
-        let mut next = pin!(kv.run(&region, prewrite(20)));
+        let mut next = pin!(kv.prewrite(&region, prewrite(20)));
         assert!(next.as_mut().now_or_never().is_none());
         pool.0.add_permits(1);
         commit.await.unwrap();
-        assert_eq!(next.await.unwrap(), []);
+        assert_eq!(next.await.unwrap().into_errors(), []);
     }
 }

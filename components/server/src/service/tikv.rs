@@ -12,16 +12,16 @@ use proto::tikvpb::{
     ScanLockRequest, ScanLockResponse, TxnHeartBeatRequest, TxnHeartBeatResponse, WakeUpMode,
 };
 use server_common::limiter::Permit;
+use storage::mvcc::TS_MAX;
 use storage::txn::{
-    AcquireLocks, Acquired, BatchGet, CheckStatus, CheckTxnStatus, Commit, Heartbeat, Locking,
-    Mutation, Prewrite, PrewriteOptions, Prewritten, ReleaseLocks, ScanLocks, StrictCommit,
-    TikvTxnStatus, TxnStatus,
+    AcquireLocks, Acquired, BatchGet, CheckStatus, Commit, Heartbeat, Locking, Mutation, Prewrite,
+    PrewriteOptions, Prewritten, PrimaryLock, ReleaseLocks, ScanLocks, StatusOptions, TxnStatus,
 };
-use storage::{Error, KeyError, RequestContext};
+use storage::{Abort, Error, KeyError, RequestContext};
 
 use super::read_pool::ResponseMemory;
-use super::txn::{known_locks, pair};
-use super::{Service, check_pairs, context};
+use super::txn::{pair, read_options};
+use super::{Service, check_pairs, compat, context};
 use crate::respond::{
     Protocol, RequestError, for_tikv, key_error, lock_info, pessimistic_lock_info,
 };
@@ -41,9 +41,9 @@ impl Service {
             self.check_space(&context)?;
         }
         let budget = ResponseMemory::new(permit);
-        let (prewrite, options) = prewrite(request)?;
+        let prewrite = prewrite(request)?;
         let mut response = PrewriteResponse::default();
-        match self.kv.prewrite(RequestContext::new(&context, &budget), prewrite, options).await {
+        match self.kv.prewrite(RequestContext::new(&context, &budget), prewrite).await {
             Ok(Prewritten::Committed { commit_ts }) if try_one_pc => {
                 response.one_pc_commit_ts = commit_ts;
             }
@@ -64,52 +64,53 @@ impl Service {
         _: &Permit,
     ) -> Result<CommitResponse, RequestError> {
         let context = context(request.context);
-        let commit = StrictCommit(Commit {
+        let commit = Commit {
             keys: request.keys,
             start_ts: request.start_version,
             commit_ts: request.commit_version,
-        });
-        self.kv.run(&context, commit).await.map_err(RequestError::of_commit)?;
+        };
+        match self.kv.run(&context, commit).await {
+            // A client may have missed the response to its one-phase commit, and gone on in two phases.
+            Err(Error::Key(error))
+                if matches!(*error, KeyError::Abort(Abort::Committed { .. })) => {}
+            result => result.map_err(RequestError::of_commit)?,
+        }
         Ok(CommitResponse::default())
     }
 
     pub(super) async fn kv_check_txn_status(
         &self,
-        request: CheckTxnStatusRequest,
+        mut request: CheckTxnStatusRequest,
         _: &Permit,
     ) -> Result<CheckTxnStatusResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(request.context.take());
         let mut response = CheckTxnStatusResponse::default();
-        // TiKV's Rust client treats an undecided status as a rollback, and then removes all locks of the transaction.
-        // So it must get a real rollback. Only this client names its own transaction and sets no time limit.
-        let needs_outcome = request.caller_start_ts != 0 && context.max_execution_duration_ms == 0;
-        let check = CheckTxnStatus {
-            check: CheckStatus {
-                primary: request.primary_key,
-                lock_ts: request.lock_ts,
-                current_ts: request.current_ts,
-            },
-            rollback_if_not_exist: request.rollback_if_not_exist,
-            resolving_pessimistic_lock: request.resolving_pessimistic_lock && !needs_outcome,
+        let options = StatusOptions {
+            awaits_prewrite: !request.rollback_if_not_exist,
+            resolving_pessimistic_lock: compat::accepts_undecided_status(&request, &context),
+        };
+        let check = CheckStatus {
+            primary: request.primary_key,
+            lock_ts: request.lock_ts,
+            current_ts: request.current_ts,
+            options,
         };
         match self.kv.run(&context, check).await? {
-            TikvTxnStatus::Locked(locked) => response.lock_info = Some(lock_info(&locked)),
-            TikvTxnStatus::PessimisticallyLocked(locked) => {
-                response.lock_info = Some(pessimistic_lock_info(&locked));
+            TxnStatus::Alive(lock) => {
+                response.lock_ttl = lock.ttl();
+                response.lock_info = Some(match *lock {
+                    PrimaryLock::Prewritten(locked) => lock_info(&locked),
+                    PrimaryLock::Pessimistic(locked) => pessimistic_lock_info(&locked),
+                });
             }
-            TikvTxnStatus::Released => response.set_action(Action::TtlExpirePessimisticRollback),
-            TikvTxnStatus::Missing => response.set_action(Action::LockNotExistDoNothing),
-            TikvTxnStatus::Decided(status) => match status {
-                TxnStatus::Alive { ttl } => response.lock_ttl = ttl,
-                TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
-                TxnStatus::RolledBack => {}
-                TxnStatus::Expired => response.set_action(Action::TtlExpireRollback),
-                TxnStatus::NeverSeen => response.set_action(Action::LockNotExistRollback),
-            },
-        }
-        if let Some(lock) = &response.lock_info {
-            // Zero would mean that the transaction has ended.
-            response.lock_ttl = lock.lock_ttl.max(1);
+            TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
+            TxnStatus::RolledBack => {}
+            TxnStatus::Expired => response.set_action(Action::TtlExpireRollback),
+            TxnStatus::NeverSeen => response.set_action(Action::LockNotExistRollback),
+            TxnStatus::Abandoned { was_locked: true } => {
+                response.set_action(Action::TtlExpirePessimisticRollback);
+            }
+            TxnStatus::Abandoned { .. } => response.set_action(Action::LockNotExistDoNothing),
         }
         Ok(response)
     }
@@ -191,8 +192,8 @@ impl Service {
         permit: &Permit,
     ) -> Result<BatchGetResponse, RequestError> {
         let mut context = context(request.context);
-        let known = known_locks(&mut context);
-        let get = BatchGet { keys: request.keys, version: request.version, known };
+        let options = read_options(&mut context);
+        let get = BatchGet { keys: request.keys, version: request.version, options };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let rows = self.kv.read(RequestContext::new(&context, &budget), get).await?;
@@ -205,16 +206,26 @@ impl Service {
         request: CleanupRequest,
         _: &Permit,
     ) -> Result<CleanupResponse, RequestError> {
-        let check = CheckTxnStatus::cleanup(request.key, request.start_version, request.current_ts);
+        let check = CheckStatus {
+            primary: request.key,
+            lock_ts: request.start_version,
+            // Without a current timestamp, a cleanup also rolls back a live transaction.
+            current_ts: if request.current_ts == 0 { TS_MAX } else { request.current_ts },
+            options: StatusOptions::default(),
+        };
         let commit_version = match self.kv.run(&context(request.context), check).await? {
-            TikvTxnStatus::Locked(locked) => {
-                return Err(Error::from(KeyError::Locked(locked)).into());
+            TxnStatus::Alive(lock) => {
+                let locked = match *lock {
+                    PrimaryLock::Prewritten(locked) => KeyError::Locked(locked),
+                    PrimaryLock::Pessimistic(locked) => KeyError::PessimisticallyLocked(locked),
+                };
+                return Err(Error::from(locked).into());
             }
-            TikvTxnStatus::PessimisticallyLocked(locked) => {
-                return Err(Error::from(KeyError::PessimisticallyLocked(locked)).into());
-            }
-            TikvTxnStatus::Decided(TxnStatus::Committed { commit_ts }) => commit_ts,
-            TikvTxnStatus::Decided(_) | TikvTxnStatus::Released | TikvTxnStatus::Missing => 0,
+            TxnStatus::Committed { commit_ts } => commit_ts,
+            TxnStatus::RolledBack
+            | TxnStatus::Expired
+            | TxnStatus::NeverSeen
+            | TxnStatus::Abandoned { .. } => 0,
         };
         Ok(CleanupResponse { commit_version, ..CleanupResponse::default() })
     }
@@ -243,7 +254,7 @@ fn invalid<T>(reason: impl Into<String>) -> storage::Result<T> {
     Err(Error::Invalid(reason.into()))
 }
 
-fn prewrite(request: PrewriteRequest) -> storage::Result<(Prewrite, PrewriteOptions)> {
+fn prewrite(request: PrewriteRequest) -> storage::Result<Prewrite> {
     let options = PrewriteOptions {
         try_one_pc: request.try_one_pc,
         min_commit_ts: request.min_commit_ts,
@@ -251,13 +262,13 @@ fn prewrite(request: PrewriteRequest) -> storage::Result<(Prewrite, PrewriteOpti
         for_update_ts: request.for_update_ts,
         locking: locking(&request)?,
     };
-    let prewrite = Prewrite {
+    Ok(Prewrite {
         mutations: request.mutations.into_iter().map(mutation).collect::<Result<_, _>>()?,
         primary: request.primary_lock,
         start_ts: request.start_version,
         ttl: request.lock_ttl,
-    };
-    Ok((prewrite, options))
+        options,
+    })
 }
 
 fn mutation(
@@ -319,8 +330,7 @@ fn acquire_locks(request: &PessimisticLockRequest) -> storage::Result<AcquireLoc
         read: request.return_values || request.check_existence,
         only_if_exists: request.lock_only_if_exists,
         force,
-        // TiKV's Rust client locks a key again when it writes the key, and sets none of these.
-        may_be_relock: !request.return_values && !force && request.min_commit_ts == 0,
+        may_be_relock: compat::may_lock_again(request),
     })
 }
 

@@ -10,12 +10,12 @@ use proto::kvrpcpb::{
     ScanResponse,
 };
 use server_common::limiter::Permit;
-use storage::RequestContext;
 use storage::mvcc::{Direction, Row};
 use storage::txn::{
-    CheckStatus, Commit, Get, KnownLocks, Mutation, Prewrite, ResolveLock, Rollback, Scan, TikvGet,
-    TikvScan, TxnStatus,
+    CheckStatus, Commit, Get, Locking, Mutation, Prewrite, PrewriteOptions, ReadOptions,
+    ResolveLock, Rollback, Scan, StatusOptions, TxnStatus,
 };
+use storage::{Error, KeyError, RequestContext, Retryable};
 
 use super::read_pool::ResponseMemory;
 use super::{Service, check_pairs, context};
@@ -28,8 +28,8 @@ impl Service {
         _: &Permit,
     ) -> Result<GetResponse, RequestError> {
         let mut context = context(request.context);
-        let get = Get { key: request.key, version: request.version };
-        let get = TikvGet { get, known: known_locks(&mut context) };
+        let get =
+            Get { key: request.key, version: request.version, options: read_options(&mut context) };
         Ok(match self.kv.read(&context, get).await? {
             Some(value) => GetResponse { value, ..GetResponse::default() },
             None => GetResponse { not_found: true, ..GetResponse::default() },
@@ -47,9 +47,10 @@ impl Service {
             limit: request.limit,
             version: request.version,
             direction: if request.reverse { Direction::Reverse } else { Direction::Forward },
+            end: request.end_key,
+            keys_only: request.key_only,
+            options: read_options(&mut context),
         };
-        let known = known_locks(&mut context);
-        let scan = TikvScan { scan, end: request.end_key, keys_only: request.key_only, known };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let rows = self.kv.read(RequestContext::new(&context, &budget), scan).await?;
@@ -73,10 +74,12 @@ impl Service {
             primary: request.primary_lock,
             start_ts: request.start_version,
             ttl: request.lock_ttl,
+            options: PrewriteOptions { locking: Locking::Course, ..PrewriteOptions::default() },
         };
         // The conflicts that the response reports can be larger than the request.
         let budget = ResponseMemory::new(permit);
-        let errors = self.kv.run(RequestContext::new(&context, &budget), prewrite).await?;
+        let context = RequestContext::new(&context, &budget);
+        let errors = self.kv.prewrite(context, prewrite).await?.into_errors();
         Ok(PrewriteResponse { region_error: None, errors: errors.iter().map(key_error).collect() })
     }
 
@@ -91,7 +94,15 @@ impl Service {
             start_ts: request.start_version,
             commit_ts: request.commit_version,
         };
-        self.kv.run(&context, commit).await?;
+        let is_single = commit.keys.len() == 1;
+        match self.kv.run(&context, commit).await {
+            // Go TinyKV succeeds for a key that was never prewritten, and the course's tests require it. With more
+            // keys, a success would claim that the others are committed.
+            Err(Error::Key(error))
+                if is_single
+                    && matches!(*error, KeyError::Retryable(Retryable::LockNotFound { .. })) => {}
+            result => result?,
+        }
         Ok(CommitResponse::default())
     }
 
@@ -106,13 +117,15 @@ impl Service {
             primary: request.primary_key,
             lock_ts: request.lock_ts,
             current_ts: request.current_ts,
+            options: StatusOptions::default(),
         };
         match self.kv.run(&context, check).await? {
-            TxnStatus::Alive { ttl } => response.lock_ttl = ttl,
+            TxnStatus::Alive(lock) => response.lock_ttl = lock.ttl(),
             TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
             TxnStatus::RolledBack => response.set_action(Action::NoAction),
             TxnStatus::Expired => response.set_action(Action::TtlExpireRollback),
             TxnStatus::NeverSeen => response.set_action(Action::LockNotExistRollback),
+            TxnStatus::Abandoned { .. } => unreachable!("the course resolves no pessimistic locks"),
         }
         Ok(response)
     }
@@ -150,8 +163,8 @@ impl Service {
 }
 
 /// Takes the transactions whose outcome the client knows out of a context.
-pub(super) fn known_locks(context: &mut kvrpcpb::Context) -> KnownLocks {
-    KnownLocks {
+pub(super) fn read_options(context: &mut kvrpcpb::Context) -> ReadOptions {
+    ReadOptions {
         resolved: take(&mut context.resolved_locks),
         committed: take(&mut context.committed_locks),
     }

@@ -293,3 +293,12 @@ async fn the_rust_client_gets_a_real_rollback_of_an_expired_pessimistic_lock() {
     assert_eq!(node.ask(check).await.action(), Action::TtlExpireRollback);
     assert_ne!(node.ask(locked_put("a", 60, 60)).await.errors, []);
 }
+
+#[tokio::test]
+async fn commit_after_an_unseen_one_phase_commit_succeeds() {
+    let node = Node::new().await;
+    let keys = vec!["old".into()];
+    let commit =
+        CommitRequest { context: None, start_version: 1, keys, commit_version: COMMIT + 1 };
+    assert_eq!(node.ask(commit).await.error, None);
+}

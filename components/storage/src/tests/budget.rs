@@ -20,16 +20,28 @@ const ROWS: u8 = 60;
 fn ask(builder: &Builder, context: RequestContext<'_>, limit: u8) -> [Result<usize>; 4] {
     let start = Bytes::new();
     let direction = Direction::Forward;
-    let scan = Scan { start: start.clone(), limit: limit.into(), version: 10, direction };
+    let scan = Scan {
+        start: start.clone(),
+        limit: limit.into(),
+        version: 10,
+        direction,
+        ..Default::default()
+    };
     let locks =
         ScanLocks { start: start.clone(), end: Bytes::new(), max_ts: 100, limit: limit.into() };
     let mutations = (0..limit).map(|key| delete(&[b'l', key])).collect();
-    let prewrite = Prewrite { mutations, primary: Bytes::from_static(b"p"), start_ts: 60, ttl: 0 };
+    let prewrite = Prewrite {
+        mutations,
+        primary: Bytes::from_static(b"p"),
+        start_ts: 60,
+        ttl: 0,
+        ..Default::default()
+    };
     [
         wait(builder.kv.read(context, scan)).map(|rows| rows.len()),
         wait(builder.kv.raw_scan(context, "", start, limit.into())).map(|pairs| pairs.len()),
         wait(builder.kv.scan_locks(context, locks)).map(|found| found.locks.len()),
-        wait(builder.kv.run(context, prewrite)).map(|conflicts| conflicts.len()),
+        wait(builder.kv.prewrite(context, prewrite)).map(|it| it.into_errors().len()),
     ]
 }
 
@@ -95,12 +107,13 @@ fn prewrite_over_budget_writes_nothing() {
         primary: vec![7; 8 << 10].into(),
         start_ts: 60,
         ttl: 0,
+        ..Default::default()
     };
-    let rejected = wait(builder.kv.run(RequestContext::new(&region, &budget), prewrite(100)));
+    let rejected = wait(builder.kv.prewrite(RequestContext::new(&region, &budget), prewrite(100)));
     let Err(Error::Region(error)) = rejected else { panic!("{rejected:?}") };
     assert!(matches!(*error, RegionError::Busy(_)), "{error}");
     assert_eq!(builder.storage.writes(), 0);
     used.store(0, Ordering::Relaxed);
-    let written = wait(builder.kv.run(RequestContext::new(&region, &budget), prewrite(5)));
-    assert_eq!(written.unwrap(), []);
+    let written = wait(builder.kv.prewrite(RequestContext::new(&region, &budget), prewrite(5)));
+    assert_eq!(written.unwrap().into_errors(), []);
 }

@@ -24,13 +24,14 @@ use crate::txn::{
 use crate::{Abort, Error, KeyError, Kv, Limits};
 
 fn get(builder: &Builder, key: &'static [u8], version: u64) -> crate::Result<Option<Bytes>> {
-    let get = Get { key: Bytes::from_static(key), version };
+    let get = Get::new(Bytes::from_static(key), version);
     wait(builder.kv.read(&Context::default(), get))
 }
 
 fn scan(builder: &Builder, start: &'static [u8], limit: u32) -> crate::Result<usize> {
     let start = Bytes::from_static(start);
-    let scan = Scan { start, limit, version: 1000, direction: Direction::Forward };
+    let scan =
+        Scan { start, limit, version: 1000, direction: Direction::Forward, ..Default::default() };
     wait(builder.kv.read(&Context::default(), scan)).map(|rows| rows.len())
 }
 
@@ -54,6 +55,7 @@ fn oversized_or_empty_input_is_rejected() {
         primary: primary.clone(),
         start_ts: 10,
         ttl: 0,
+        ..Default::default()
     };
     let cases = [
         prewrite(Mutation::Delete(long.clone()), &k),
@@ -68,7 +70,8 @@ fn oversized_or_empty_input_is_rejected() {
     for key in [Bytes::new(), long.clone()] {
         let keys = vec![k.clone(), key.clone()];
         assert!(is_invalid(builder.run(Commit { keys, start_ts: 10, commit_ts: 11 })));
-        let check = CheckStatus { primary: key.clone(), lock_ts: 10, current_ts: 11 };
+        let check =
+            CheckStatus { primary: key.clone(), lock_ts: 10, current_ts: 11, ..Default::default() };
         assert!(is_invalid(builder.run(check)));
         let region = Context::default();
         assert!(is_invalid(wait(builder.kv.raw_put(&region, "", key.clone(), k.clone()))));
@@ -89,7 +92,7 @@ fn the_longest_key_and_an_empty_value_are_stored_and_found() {
     let prewrite = builder.prewrite(&[put(&key, b"")]);
     assert_eq!(builder.run(prewrite).unwrap(), []);
     builder.run(Commit { keys: vec![key.clone().into()], start_ts: 100, commit_ts: 101 }).unwrap();
-    let get = Get { key: key.into(), version: TS_MAX };
+    let get = Get::new(key.into(), TS_MAX);
     let found = wait(builder.kv.read(&Context::default(), get)).unwrap();
     assert_eq!(found, Some(Bytes::new()), "an empty value is a value");
 }
@@ -130,13 +133,14 @@ fn the_maximum_timestamp_is_rejected_for_writes() {
     let builder = Builder::new();
     let k = || Bytes::from_static(b"k");
     let mutations = vec![delete(b"k")];
-    let prewrite = Prewrite { mutations, primary: k(), start_ts: TS_MAX, ttl: 1 };
+    let prewrite =
+        Prewrite { mutations, primary: k(), start_ts: TS_MAX, ttl: 1, ..Default::default() };
     assert!(is_invalid(builder.run(prewrite)));
     let commit = Commit { keys: vec![k()], start_ts: 1, commit_ts: TS_MAX };
     assert!(is_invalid(builder.run(commit)));
     let rollback = crate::txn::Rollback { keys: vec![k()], start_ts: TS_MAX };
     assert!(is_invalid(builder.run(rollback)));
-    let check = CheckStatus { primary: k(), lock_ts: TS_MAX, current_ts: 1 };
+    let check = CheckStatus { primary: k(), lock_ts: TS_MAX, current_ts: 1, ..Default::default() };
     assert!(is_invalid(builder.run(check)));
     let resolve = ResolveLock::new(1, Some(TS_MAX));
     assert!(is_invalid(wait(builder.kv.resolve_lock(&Context::default(), resolve))));
@@ -154,7 +158,9 @@ fn commit_retry_below_safe_point_does_not_report_rollback() {
     let rejected = builder.run(commit.clone()).unwrap_err().to_string();
     assert!(rejected.contains("older than the safe point"), "{rejected}");
     // A slow reader leaves a rollback record.
-    builder.run(CheckStatus { primary: "k".into(), lock_ts: 10, current_ts: 40 }).unwrap();
+    builder
+        .run(CheckStatus { primary: "k".into(), lock_ts: 10, current_ts: 40, ..Default::default() })
+        .unwrap();
     assert_eq!(builder.run(commit).unwrap_err().to_string(), rejected);
 }
 
@@ -164,7 +170,12 @@ fn txn_record_lookup_skips_later_versions() {
     let mut batch = WriteBatch::new();
     batch.put(Cf::Write, encode_key(b"k", 20), "unreadable");
     wait(builder.storage.write(&Context::default(), Changes::blind(batch))).unwrap();
-    let status = builder.run(CheckStatus { primary: "k".into(), lock_ts: 10, current_ts: 40 });
+    let status = builder.run(CheckStatus {
+        primary: "k".into(),
+        lock_ts: 10,
+        current_ts: 40,
+        ..Default::default()
+    });
     assert_eq!(status.unwrap(), TxnStatus::Committed { commit_ts: 12 });
 }
 
@@ -225,7 +236,8 @@ fn long_empty_scan_yields() {
     for direction in [Direction::Forward, Direction::Reverse] {
         mark::reset();
         let region = Context::default();
-        let query = Scan { start: Bytes::new(), limit: 3, version: 1000, direction };
+        let query =
+            Scan { start: Bytes::new(), limit: 3, version: 1000, direction, ..Default::default() };
         let (pauses, rows) = pauses(builder.kv.read(&region, query));
         assert!(pauses >= 2, "{direction:?}: {pauses}");
         assert!(mark::hits("a scan pauses") >= 2, "{direction:?}");
@@ -313,8 +325,9 @@ fn live_lock_never_reports_zero_ttl() {
     let lock_ts = 50 << crate::mvcc::LOGICAL_BITS;
     let builder = Builder::with(&[lock(b"a", b"a", Put, lock_ts, 0)]);
     let primary = Bytes::from_static(b"a");
-    let status = builder.run(CheckStatus { primary, lock_ts, current_ts: 1 }).unwrap();
-    assert_eq!(status, TxnStatus::Alive { ttl: 1 });
+    let status =
+        builder.run(CheckStatus { primary, lock_ts, current_ts: 1, ..Default::default() }).unwrap();
+    assert!(matches!(status, TxnStatus::Alive(lock) if lock.ttl() == 1));
 }
 
 #[test]
@@ -322,14 +335,11 @@ fn commit_without_lock_or_record_is_rejected_below_safe_point() {
     let builder = Builder::new();
     let commit = |start_ts| {
         let keys = vec![Bytes::from_static(b"a")];
-        builder.run(Commit { keys, start_ts, commit_ts: 40 })
+        builder.rejected(Commit { keys, start_ts, commit_ts: 40 })
     };
-    mark::reset();
-    commit(10).unwrap();
-    assert_eq!(mark::hits("a commit found neither a lock nor a record"), 1);
     wait(builder.kv.raise_safe_point(20)).unwrap();
-    for (start_ts, is_rejected) in [(10, true), (20, true), (21, false)] {
-        assert_eq!(commit(start_ts).is_err(), is_rejected, "{start_ts}");
+    for (start_ts, is_too_old) in [(10, true), (20, true), (21, false)] {
+        assert_eq!(matches!(commit(start_ts), KeyError::Abort(_)), is_too_old, "{start_ts}");
     }
 }
 
@@ -344,7 +354,9 @@ fn reads_are_rejected_below_the_safe_point_and_prewrites_also_at_it() {
     let prewrite = |start_ts| {
         let primary = Bytes::from_static(b"a");
         let mutations = vec![delete(b"a")];
-        builder.run(Prewrite { mutations, primary, start_ts, ttl: 0 }).unwrap()
+        builder
+            .run(Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() })
+            .unwrap()
     };
     assert_eq!(prewrite(20).len(), 1);
     assert_eq!(prewrite(21), []);
@@ -503,7 +515,7 @@ fn a_lock_that_was_resolved_after_the_search_is_ignored() {
     builder.run(Commit { keys: page.keys(), start_ts: 10, commit_ts: 20 }).unwrap();
 
     mark::reset();
-    builder.run_unchecked(page).unwrap();
+    builder.run(page).unwrap();
     assert_eq!(mark::hits("a lock was resolved after the search"), 1);
     assert_eq!(builder.lens(), (1, 0, 1));
 }
@@ -532,7 +544,12 @@ fn status_check_requires_the_primary_key() {
     mark::reset();
     let rows = [lock(b"b", b"a", Put, 10, 0)];
     let builder = Builder::with(&rows);
-    let check = CheckStatus { primary: Bytes::from_static(b"b"), lock_ts: 10, current_ts: TS_MAX };
+    let check = CheckStatus {
+        primary: Bytes::from_static(b"b"),
+        lock_ts: 10,
+        current_ts: TS_MAX,
+        ..Default::default()
+    };
     assert!(is_invalid(builder.run(check)));
     assert_eq!(mark::hits("the status was asked at a key that is not the primary"), 1);
     builder.check_untouched(&rows);

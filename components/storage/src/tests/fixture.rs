@@ -146,6 +146,30 @@ pub(super) fn course_limits() -> Limits {
     Limits { short_value_bytes: 0, ..Limits::default() }
 }
 
+/// A command or a prewrite.
+pub(super) trait Request {
+    type Output;
+
+    fn run(self, kv: &Kv) -> Result<Self::Output>;
+}
+
+impl<C: Command> Request for C {
+    type Output = C::Output;
+
+    fn run(self, kv: &Kv) -> Result<C::Output> {
+        wait(kv.run(&Context::default(), self))
+    }
+}
+
+impl Request for Prewrite {
+    /// The conflicts.
+    type Output = Vec<KeyError>;
+
+    fn run(self, kv: &Kv) -> Result<Vec<KeyError>> {
+        Ok(wait(kv.prewrite(&Context::default(), self))?.into_errors())
+    }
+}
+
 /// A server with a storage in memory. Its first request has the start timestamp 100.
 pub(super) struct Builder {
     pub(super) kv: Kv,
@@ -181,7 +205,13 @@ impl Builder {
     /// Returns a request with the next start timestamp.
     pub(super) fn prewrite(&mut self, mutations: &[Mutation]) -> Prewrite {
         let primary = Bytes::from_static(&[1]);
-        Prewrite { mutations: mutations.to_vec(), primary, start_ts: self.next_ts(), ttl: 0 }
+        Prewrite {
+            mutations: mutations.to_vec(),
+            primary,
+            start_ts: self.next_ts(),
+            ttl: 0,
+            ..Default::default()
+        }
     }
 
     pub(super) fn commit(&mut self, of: &[&[u8]]) -> Commit {
@@ -197,22 +227,27 @@ impl Builder {
         let low = self.next_ts();
         let lock_ts = (5 << 40) + low;
         let current_ts = (6 << 40) + low;
-        CheckStatus { primary: Bytes::copy_from_slice(primary), lock_ts, current_ts }
+        CheckStatus {
+            primary: Bytes::copy_from_slice(primary),
+            lock_ts,
+            current_ts,
+            ..Default::default()
+        }
     }
 
-    pub(super) fn run<C: Command>(&self, command: C) -> Result<C::Output> {
-        wait(self.kv.run(&Context::default(), command))
+    pub(super) fn run<C: Request>(&self, command: C) -> Result<C::Output> {
+        command.run(&self.kv)
     }
 
-    /// Runs a command without its check, which rejects a prewrite that contains a key twice. Two
+    /// Runs a prewrite without its check, which rejects a key that appears twice. Two
     /// tests of the course contain such a prewrite.
-    pub(super) fn run_unchecked<C: Command>(&self, command: C) -> Result<C::Output> {
-        wait(self.kv.perform((&Context::default()).into(), command))
+    pub(super) fn run_unchecked(&self, prewrite: Prewrite) -> Result<Vec<KeyError>> {
+        Ok(wait(self.kv.perform_prewrite((&Context::default()).into(), prewrite))?.into_errors())
     }
 
     /// Runs a command that the state of a key does not permit. Returns the key error.
     #[track_caller]
-    pub(super) fn rejected<C: Command>(&self, command: C) -> KeyError
+    pub(super) fn rejected<C: Request>(&self, command: C) -> KeyError
     where
         C::Output: std::fmt::Debug,
     {

@@ -13,9 +13,9 @@ use super::fixture::{Recorder, keys, put, wait};
 use crate::mvcc::{Direction, TS_MAX};
 use crate::storage::Pending;
 use crate::txn::{
-    AcquireLocks, BatchGet, CheckStatus, CheckTxnStatus, Command, Commit, Get, KnownLocks, Locking,
-    Mutation, Prewrite, PrewriteOptions, Prewritten, Query, ReleaseLocks, Rollback, Scan,
-    StrictCommit, TikvScan, TikvTxnStatus,
+    AcquireLocks, BatchGet, CheckStatus, Command, Commit, Get, Locking, Mutation, Prewrite,
+    PrewriteOptions, Prewritten, Query, ReadOptions, ReleaseLocks, Rollback, Scan, StatusOptions,
+    TxnStatus,
 };
 use crate::yield_now::YieldNow;
 use crate::{KeyError, Kv, Limits, Result, Timestamps};
@@ -51,7 +51,7 @@ impl Store {
     }
 
     fn send(&self, prewrite: Prewrite, options: PrewriteOptions) -> Prewritten {
-        wait(self.kv.prewrite(&Context::default(), prewrite, options)).unwrap()
+        wait(self.kv.prewrite(&Context::default(), Prewrite { options, ..prewrite })).unwrap()
     }
 
     /// Writes keys in one phase, and returns the commit timestamp.
@@ -70,7 +70,13 @@ impl Store {
 /// Returns a prewrite with a key for each letter. The first one is the primary key.
 fn puts(start_ts: u64, names: &str) -> Prewrite {
     let mutations: Vec<_> = names.bytes().map(|name| put(&[name], b"new")).collect();
-    Prewrite { primary: mutations[0].key().clone(), mutations, start_ts, ttl: 3000 }
+    Prewrite {
+        primary: mutations[0].key().clone(),
+        mutations,
+        start_ts,
+        ttl: 3000,
+        ..Default::default()
+    }
 }
 
 fn one_phase() -> PrewriteOptions {
@@ -115,7 +121,8 @@ fn read_during_commit<Q: Query>(query: Q) -> Q::Output {
     }
     let store = Store::new();
     let context = Context::default();
-    let mut commit = pin!(store.kv.prewrite(&context, puts(10, "b"), one_phase()));
+    let mut commit =
+        pin!(store.kv.prewrite(&context, Prewrite { options: one_phase(), ..puts(10, "b") }));
     while store.timestamps.0.load(Relaxed) == 0 {
         assert!(is_pending(commit.as_mut()));
     }
@@ -128,8 +135,13 @@ fn read_during_commit<Q: Query>(query: Q) -> Q::Output {
 #[test]
 fn a_reverse_scan_waits_for_a_commit_below_its_start() {
     for start in ["c", ""] {
-        let scan =
-            Scan { start: start.into(), limit: 9, version: 101, direction: Direction::Reverse };
+        let scan = Scan {
+            start: start.into(),
+            limit: 9,
+            version: 101,
+            direction: Direction::Reverse,
+            ..Default::default()
+        };
         assert_eq!(read_during_commit(scan).len(), 1);
     }
 }
@@ -139,21 +151,21 @@ fn batch_gets_and_scans_with_an_end_wait_for_a_commit() {
     let keys = vec!["a".into(), "b".into()];
     let version = 101;
     assert_eq!(
-        read_during_commit(BatchGet { keys, version, known: KnownLocks::default() }).len(),
+        read_during_commit(BatchGet { keys, version, options: ReadOptions::default() }).len(),
         1
     );
     for (start, end, direction) in [("b", "c", Direction::Forward), ("c", "b", Direction::Reverse)]
     {
-        let scan = Scan { start: start.into(), limit: 9, version, direction };
+        let scan = Scan { start: start.into(), limit: 9, version, direction, ..Default::default() };
         let scan =
-            TikvScan { scan, end: end.into(), keys_only: true, known: KnownLocks::default() };
+            Scan { end: end.into(), keys_only: true, options: ReadOptions::default(), ..scan };
         assert_eq!(read_during_commit(scan).len(), 1);
     }
 }
 
 #[test]
 fn a_get_of_the_newest_version_waits_for_a_commit() {
-    assert_eq!(read_during_commit(Get { key: "b".into(), version: TS_MAX }).unwrap(), "new");
+    assert_eq!(read_during_commit(Get::new("b".into(), TS_MAX)).unwrap(), "new");
 }
 
 #[test]
@@ -173,7 +185,7 @@ fn a_rollback_rejects_late_requests_below_newer_records() {
 fn other_requests_do_not_move_a_commit_timestamp() {
     let store = Store::new();
     store.run(Rollback { keys: keys(&[b"a"]), start_ts: 11 }).unwrap();
-    wait(store.kv.read(&Context::default(), Get { key: "a".into(), version: 1 << 62 })).unwrap();
+    wait(store.kv.read(&Context::default(), Get::new("a".into(), 1 << 62))).unwrap();
     assert_eq!(store.commit(10, "a"), 100);
 }
 
@@ -244,19 +256,15 @@ fn a_repeated_lock_checks_that_its_key_is_absent() {
 #[test]
 fn a_stale_lock_does_not_decide_its_transaction() {
     let store = Store::new();
-    let check = CheckTxnStatus {
-        check: CheckStatus { primary: "a".into(), lock_ts: 10, current_ts: TS_MAX },
-        rollback_if_not_exist: true,
-        resolving_pessimistic_lock: true,
-    };
+    let options = StatusOptions { resolving_pessimistic_lock: true, ..StatusOptions::default() };
+    let check = CheckStatus { primary: "a".into(), lock_ts: 10, current_ts: TS_MAX, options };
     // The transaction begins with the primary key `a`, and commits with the primary key `b`.
     store.run(lock(10)).unwrap();
-    assert!(matches!(store.run(check.clone()), Ok(TikvTxnStatus::Released)));
-    assert!(matches!(store.run(check.clone()), Ok(TikvTxnStatus::Missing)));
+    assert!(matches!(store.run(check.clone()), Ok(TxnStatus::Abandoned { was_locked: true })));
+    assert!(matches!(store.run(check.clone()), Ok(TxnStatus::Abandoned { was_locked: false })));
     let two_phases = PrewriteOptions { try_one_pc: false, ..locked_at(10) };
     assert_eq!(store.send(puts(10, "ba"), two_phases), Prewritten::Locked);
-    let commit =
-        |key: &[u8]| StrictCommit(Commit { keys: keys(&[key]), start_ts: 10, commit_ts: 20 });
+    let commit = |key: &[u8]| Commit { keys: keys(&[key]), start_ts: 10, commit_ts: 20 };
     store.run(commit(b"b")).unwrap();
     let error = store.run(check).unwrap_err();
     assert!(matches!(error.as_key_error(), Some(KeyError::PrimaryMismatch(_))), "{error}");

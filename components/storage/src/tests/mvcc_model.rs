@@ -19,9 +19,7 @@ use crate::mvcc::{
     split_key,
 };
 use crate::storage::{Reader, Storage};
-use crate::txn::{
-    BatchGet, Get, KnownLocks, Mutation, Prewrite, Scan, ScanChanges, TikvGet, TikvScan,
-};
+use crate::txn::{BatchGet, Get, Mutation, Prewrite, ReadOptions, Scan, ScanChanges};
 
 /// Keys with common prefixes, with zero bytes, and with lengths around the groups of eight bytes.
 const KEYS: [&[u8]; 7] =
@@ -201,8 +199,8 @@ impl Model {
 }
 
 /// Prewrites a transaction for each key, and returns what a reader knows about them, and the rows that it must find.
-fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (KnownLocks, Vec<Row>) {
-    let mut known = KnownLocks::default();
+fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (ReadOptions, Vec<Row>) {
+    let mut known = ReadOptions::default();
     let mut rows = Vec::new();
     for ((start_ts, key), &(change, outcome)) in (model.end..).zip(KEYS).zip(cases) {
         let old = model.value(key, start_ts);
@@ -216,7 +214,12 @@ fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (Know
         if outcome > 0 {
             let mutations = vec![mutation];
             let primary = Bytes::from("p");
-            assert_eq!(builder.run(Prewrite { mutations, primary, start_ts, ttl: 0 }).unwrap(), []);
+            assert_eq!(
+                builder
+                    .run(Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() })
+                    .unwrap(),
+                []
+            );
         }
         known.resolved.extend((outcome == 1).then_some(start_ts));
         known.committed.extend((outcome == 2).then_some(start_ts));
@@ -232,14 +235,14 @@ fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (Know
 }
 
 /// Compares the reads of TiKV's protocol with `all` rows, which are in the order of [`KEYS`].
-fn check_tikv_reads(builder: &Builder, known: &KnownLocks, mut all: Vec<Row>, limit: u32) {
+fn check_tikv_reads(builder: &Builder, known: &ReadOptions, mut all: Vec<Row>, limit: u32) {
     let context = Context::default();
     let version = 1000;
     let batch =
-        BatchGet { keys: KEYS.map(Bytes::from_static).into(), version, known: known.clone() };
+        BatchGet { keys: KEYS.map(Bytes::from_static).into(), version, options: known.clone() };
     assert_eq!(wait(builder.kv.read(&context, batch)).unwrap(), all);
     for row in &all {
-        let get = TikvGet { get: Get { key: row.key().clone(), version }, known: known.clone() };
+        let get = Get { key: row.key().clone(), version, options: known.clone() };
         let found = wait(builder.kv.read(&context, get));
         match row {
             Row::Value { value, .. } => assert_eq!(found.unwrap().unwrap(), *value),
@@ -259,8 +262,9 @@ fn check_tikv_reads(builder: &Builder, known: &KnownLocks, mut all: Vec<Row>, li
             for (start, end, direction) in
                 [(lower, upper, Direction::Forward), (upper, lower, Direction::Reverse)]
             {
-                let scan = Scan { start: start.into(), limit, version, direction };
-                let scan = TikvScan { scan, end: end.into(), keys_only, known: known.clone() };
+                let scan =
+                    Scan { start: start.into(), limit, version, direction, ..Default::default() };
+                let scan = Scan { end: end.into(), keys_only, options: known.clone(), ..scan };
                 let found = wait(builder.kv.read(&context, scan)).unwrap();
                 assert_eq!(found, expected[..expected.len().min(limit as usize)]);
                 expected.reverse();

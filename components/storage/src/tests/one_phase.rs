@@ -96,6 +96,7 @@ fn prewrite(start_ts: u64, mutations: &[Mutation]) -> Prewrite {
         primary: mutations[0].key().clone(),
         start_ts,
         ttl: 9,
+        ..Default::default()
     }
 }
 
@@ -106,13 +107,16 @@ fn one_phase() -> PrewriteOptions {
 async fn commit(builder: &Builder, start_ts: u64, mutations: &[Mutation]) -> Prewritten {
     builder
         .kv
-        .prewrite(&Context::default(), prewrite(start_ts, mutations), one_phase())
+        .prewrite(
+            &Context::default(),
+            Prewrite { options: one_phase(), ..prewrite(start_ts, mutations) },
+        )
         .await
         .unwrap()
 }
 
 async fn get(builder: &Builder, key: &'static str, version: u64) -> Result<Option<Bytes>> {
-    builder.kv.read(&Context::default(), Get { key: key.into(), version }).await
+    builder.kv.read(&Context::default(), Get::new(key.into(), version)).await
 }
 
 /// Starts a request that must not finish yet.
@@ -146,7 +150,10 @@ fn readers_wait_for_abandoned_one_phase_commit() {
     let changes = fixture.abandon_commit(&builder);
     let kv = &builder.kv;
     let scan = |start: &'static str, direction| {
-        kv.read(&region, Scan { start: start.into(), limit: 9, version: 25, direction })
+        kv.read(
+            &region,
+            Scan { start: start.into(), limit: 9, version: 25, direction, ..Default::default() },
+        )
     };
     mark::reset();
     let gets = [25, TS_MAX].map(|version| waiting(get(&builder, "k", version)));
@@ -256,12 +263,16 @@ fn unsuitable_commit_ts_falls_back_or_fails() {
     {
         let (builder, fixture) = store();
         let mutations = [put(b"k", b"v")];
-        let send = |max_commit_ts| {
-            fixture.now.store(now, Relaxed);
-            let options =
-                PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, ..one_phase() };
-            wait(builder.kv.prewrite(&Context::default(), prewrite(10, &mutations), options))
-        };
+        let send =
+            |max_commit_ts| {
+                fixture.now.store(now, Relaxed);
+                let options =
+                    PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, ..one_phase() };
+                wait(builder.kv.prewrite(
+                    &Context::default(),
+                    Prewrite { options, ..prewrite(10, &mutations) },
+                ))
+            };
         if now <= 50 {
             assert!(!send(0).unwrap_err().is_undetermined());
             assert_eq!(builder.storage.writes(), 0);
@@ -293,6 +304,8 @@ fn an_insert_and_a_check_reject_a_key_with_a_value() {
 fn a_commit_without_its_primary_key_is_invalid() {
     let (builder, _) = store();
     let request = Prewrite { primary: "p".into(), ..prewrite(10, &[put(b"k", b"v")]) };
-    let rejected = wait(builder.kv.prewrite(&Context::default(), request, one_phase()));
+    let rejected = wait(
+        builder.kv.prewrite(&Context::default(), Prewrite { options: one_phase(), ..request }),
+    );
     assert!(matches!(rejected, Err(crate::Error::Invalid(_))), "{rejected:?}");
 }

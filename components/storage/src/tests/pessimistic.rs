@@ -6,9 +6,8 @@ use proto::kvrpcpb::Context;
 use super::fixture::{Builder, keys, put, wait};
 use crate::mvcc::{LOGICAL_BITS, TS_MAX};
 use crate::txn::{
-    AcquireLocks, Acquired, CheckStatus, CheckTxnStatus, Commit, Get, Heartbeat, Locking, Prewrite,
-    PrewriteOptions, Prewritten, ReleaseLocks, ResolveLock, Rollback, StrictCommit, TikvTxnStatus,
-    TxnStatus,
+    AcquireLocks, Acquired, CheckStatus, Commit, Get, Heartbeat, Locking, Prewrite,
+    PrewriteOptions, Prewritten, ReleaseLocks, ResolveLock, Rollback, StatusOptions, TxnStatus,
 };
 use crate::{Abort, Error, KeyError, Retryable};
 
@@ -26,12 +25,21 @@ fn forced() -> AcquireLocks {
 }
 
 fn prewrite(start_ts: u64) -> Prewrite {
-    Prewrite { mutations: vec![put(b"k", b"v")], primary: K, start_ts, ttl: TTL }
+    Prewrite {
+        mutations: vec![put(b"k", b"v")],
+        primary: K,
+        start_ts,
+        ttl: TTL,
+        ..Default::default()
+    }
 }
 
-fn status(current_ts: u64, rollback_if_not_exist: bool, is_pessimistic: bool) -> CheckTxnStatus {
-    let check = CheckStatus { primary: K, lock_ts: 10, current_ts };
-    CheckTxnStatus { check, rollback_if_not_exist, resolving_pessimistic_lock: is_pessimistic }
+fn status(current_ts: u64, rollback_if_not_exist: bool, is_pessimistic: bool) -> CheckStatus {
+    let options = StatusOptions {
+        awaits_prewrite: !rollback_if_not_exist,
+        resolving_pessimistic_lock: is_pessimistic,
+    };
+    CheckStatus { primary: K, lock_ts: 10, current_ts, options }
 }
 
 fn commit(store: &Builder, start_ts: u64) {
@@ -43,7 +51,9 @@ fn commit(store: &Builder, start_ts: u64) {
 fn prewrite_locked(store: &Builder, known_ts: u64) -> Option<KeyError> {
     let locking = Locking::Pessimistic([(K, known_ts)].into());
     let options = PrewriteOptions { locking, ..PrewriteOptions::default() };
-    match wait(store.kv.prewrite(&Context::default(), prewrite(10), options)).unwrap() {
+    match wait(store.kv.prewrite(&Context::default(), Prewrite { options, ..prewrite(10) }))
+        .unwrap()
+    {
         Prewritten::Rejected(mut errors) => errors.pop(),
         Prewritten::Locked | Prewritten::Committed { .. } => None,
     }
@@ -77,10 +87,10 @@ fn a_lock_writes_nothing_and_stops_only_writers() {
     let store = locked();
     let context = Context::default();
     assert_eq!(store.storage.writes(), 2);
-    assert_eq!(wait(store.kv.read(&context, Get { key: K, version: 30 })).unwrap().unwrap(), "v");
+    assert_eq!(wait(store.kv.read(&context, Get::new(K, 30))).unwrap().unwrap(), "v");
     assert!(matches!(store.rejected(acquire(30, 30)), KeyError::PessimisticallyLocked(_)));
     let options = PrewriteOptions { locking: Locking::Optimistic, ..PrewriteOptions::default() };
-    let response = wait(store.kv.prewrite(&context, prewrite(30), options)).unwrap();
+    let response = wait(store.kv.prewrite(&context, Prewrite { options, ..prewrite(30) })).unwrap();
     assert_eq!(response, Prewritten::Rejected(vec![store.rejected(acquire(30, 30))]));
     assert_eq!((prewrite_locked(&store, TS_MAX), lock_count(&store)), (None, 0));
     assert!(matches!(store.rejected(acquire(30, 30)), KeyError::Locked(_)));
@@ -203,7 +213,8 @@ fn a_full_table_drops_its_older_locks() {
 fn a_client_of_the_course_sees_a_conflict_until_the_lock_expires() {
     let store = locked();
     assert!(matches!(store.run(prewrite(EXPIRY - 1)).unwrap()[..], [KeyError::Conflict(_)]));
-    assert_eq!(store.run(status(30, true, false).check).unwrap(), TxnStatus::Alive { ttl: TTL });
+    let status = store.run(status(30, true, false)).unwrap();
+    assert!(matches!(status, TxnStatus::Alive(lock) if lock.ttl() == TTL));
     assert_eq!(lock_count(&store), 1);
     commit(&store, EXPIRY);
     assert_eq!(lock_count(&store), 0);
@@ -215,26 +226,32 @@ fn heartbeats_keep_a_transaction_alive_before_and_after_its_prewrite() {
     let beat = |ttl| Heartbeat { primary: K, start_ts: 10, ttl };
     let at = |now| store.run(status(now, true, false)).unwrap();
     assert_eq!([2 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [2 * TTL; 2]);
-    assert!(matches!(at(EXPIRY), TikvTxnStatus::PessimisticallyLocked(_)));
+    assert!(matches!(at(EXPIRY), TxnStatus::Alive(_)));
     assert_eq!(prewrite_locked(&store, 22), None);
-    assert!(matches!(at(EXPIRY), TikvTxnStatus::Locked(_)));
+    assert!(matches!(at(EXPIRY), TxnStatus::Alive(_)));
     assert_eq!([3 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [3 * TTL; 2]);
-    assert!(matches!(at(3 * EXPIRY - 1), TikvTxnStatus::Locked(_)));
-    assert_eq!(at(3 * EXPIRY), TikvTxnStatus::Decided(TxnStatus::Expired));
+    assert!(matches!(at(3 * EXPIRY - 1), TxnStatus::Alive(_)));
+    assert_eq!(at(3 * EXPIRY), TxnStatus::Expired);
     assert!(matches!(store.rejected(beat(TTL)), KeyError::TxnNotFound { .. }));
 }
 
 #[test]
 fn a_status_is_final_only_with_a_record() {
     let store = locked();
-    assert_eq!(store.run(status(EXPIRY, false, true)).unwrap(), TikvTxnStatus::Released);
-    assert_eq!(store.run(status(EXPIRY, true, true)).unwrap(), TikvTxnStatus::Missing);
+    assert_eq!(
+        store.run(status(EXPIRY, false, true)).unwrap(),
+        TxnStatus::Abandoned { was_locked: true }
+    );
+    assert_eq!(
+        store.run(status(EXPIRY, true, true)).unwrap(),
+        TxnStatus::Abandoned { was_locked: false }
+    );
     assert!(matches!(store.rejected(status(EXPIRY, false, false)), KeyError::TxnNotFound { .. }));
     assert_eq!(store.storage.writes(), 2);
     for (store, first) in [(store, TxnStatus::NeverSeen), (locked(), TxnStatus::Expired)] {
         for expected in [first, TxnStatus::RolledBack] {
             let response = store.run(status(EXPIRY, true, false)).unwrap();
-            assert_eq!((response, lock_count(&store)), (TikvTxnStatus::Decided(expected), 0));
+            assert_eq!((response, lock_count(&store)), (expected, 0));
         }
     }
 }
@@ -250,29 +267,31 @@ fn status_check_reports_primary_mismatch() {
 }
 
 #[test]
-fn a_strict_commit_succeeds_only_for_a_committed_transaction() {
+fn a_commit_succeeds_only_for_a_committed_transaction() {
     let store = locked();
-    let strict = |keys, commit_ts| StrictCommit(Commit { keys, start_ts: 10, commit_ts });
+    let commit = |keys, commit_ts| Commit { keys, start_ts: 10, commit_ts };
     let not_found = KeyError::Retryable(Retryable::LockNotFound { start_ts: 10 });
-    assert_eq!(store.rejected(strict(vec![K], 30)), not_found);
+    assert_eq!(store.rejected(commit(vec![K], 30)), not_found);
     assert_eq!(prewrite_locked(&store, 22), None);
-    assert_eq!(store.rejected(strict(keys(&[b"k", b"l"]), 30)), not_found);
-    for commit_ts in [30, 30, 31] {
-        store.run(strict(vec![K], commit_ts)).unwrap();
+    assert_eq!(store.rejected(commit(keys(&[b"k", b"l"]), 30)), not_found);
+    for _ in 0..2 {
+        store.run(commit(vec![K], 30)).unwrap();
         assert_eq!(store.storage.writes(), 4);
     }
     wait(store.kv.raise_safe_point(40)).unwrap();
-    assert!(matches!(store.rejected(strict(numbered(1), 30)), KeyError::Abort(_)));
+    assert!(matches!(store.rejected(commit(numbered(1), 30)), KeyError::Abort(_)));
 }
 
 #[test]
-fn cleanup_without_current_ts_rolls_back_live_txn() {
+fn status_check_at_max_ts_rolls_back_live_txn() {
     let store = locked();
-    let cleanup = |start_ts, now| store.run(CheckTxnStatus::cleanup(K, start_ts, now)).unwrap();
-    assert_eq!(cleanup(20, 0), TikvTxnStatus::Decided(TxnStatus::Committed { commit_ts: 21 }));
-    assert!(matches!(cleanup(10, 30), TikvTxnStatus::PessimisticallyLocked(_)));
-    assert_eq!(cleanup(10, 0), TikvTxnStatus::Decided(TxnStatus::Expired));
-    assert_eq!(cleanup(10, 30), TikvTxnStatus::Decided(TxnStatus::RolledBack));
+    let cleanup = |start_ts, now| {
+        store.run(CheckStatus { lock_ts: start_ts, ..status(now, true, false) }).unwrap()
+    };
+    assert_eq!(cleanup(20, TS_MAX), TxnStatus::Committed { commit_ts: 21 });
+    assert!(matches!(cleanup(10, 30), TxnStatus::Alive(_)));
+    assert_eq!(cleanup(10, TS_MAX), TxnStatus::Expired);
+    assert_eq!(cleanup(10, 30), TxnStatus::RolledBack);
 }
 
 #[test]

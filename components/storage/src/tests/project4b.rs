@@ -10,7 +10,7 @@ use crate::txn::Get;
 use crate::{KeyError, Result, Retryable};
 
 fn get(builder: &Builder, key: &[u8], version: u64) -> Result<Option<Bytes>> {
-    let get = Get { key: Bytes::copy_from_slice(key), version };
+    let get = Get::new(Bytes::copy_from_slice(key), version);
     wait(builder.kv.read(&Context::default(), get))
 }
 
@@ -276,7 +276,9 @@ fn commit_missing_prewrite() {
     let rows = [committed(&[4], 80, 84, &[15]), committed(&[3, 0], 80, 84, &[150])].concat();
     let mut builder = Builder::with(&rows);
     let commit = builder.commit(&[&[3]]);
-    builder.run(commit).unwrap();
+    // The handler of the course's RPC reports this as a success, as Go TinyKV does.
+    let not_found = KeyError::Retryable(Retryable::LockNotFound { start_ts: commit.start_ts });
+    assert_eq!(builder.rejected(commit), not_found);
     assert_eq!(builder.lens(), (2, 0, 2));
     builder.check_untouched(&rows);
 }

@@ -98,7 +98,11 @@ fn check_txn_status_ttl_not_expired() {
     let rows = [value(&[3], T, &[42]), lock(&[3], &[3], Put, T, 4_294_967_304)];
     let mut builder = Builder::with(&rows);
     let check = builder.check_status(&[3]);
-    assert_eq!(builder.run(check).unwrap(), TxnStatus::Alive { ttl: 4_294_967_304 });
+    let status = builder.run(check).unwrap();
+    let TxnStatus::Alive(lock) = status else {
+        panic!("the lock has not expired, but the status is {status:?}")
+    };
+    assert_eq!(lock.ttl(), 4_294_967_304);
     assert_eq!(builder.lens(), (1, 1, 0));
     builder.check_untouched(&rows);
 }
@@ -228,7 +232,7 @@ fn scan_fixture() -> Builder {
 
 fn scan(builder: &Builder, start: &[u8], limit: u32, version: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     let start = Bytes::copy_from_slice(start);
-    let scan = Scan { start, limit, version, direction: Direction::Forward };
+    let scan = Scan { start, limit, version, direction: Direction::Forward, ..Default::default() };
     let rows = wait(builder.kv.read(&Context::default(), scan)).unwrap();
     let pairs = rows.into_iter().map(|row| match row {
         Found::Value { key, value } => (key.to_vec(), value.to_vec()),

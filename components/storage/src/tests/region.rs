@@ -94,15 +94,18 @@ fn regions() -> (Kv, Kv) {
 fn prewrite(kv: &Kv, mutations: &[Mutation], start_ts: u64) -> Result<()> {
     let mutations = mutations.to_vec();
     let primary = Bytes::from_static(b"a");
-    let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0 };
-    let rejected = wait(kv.run(&Context::default(), prewrite))?;
+    let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() };
+    let rejected = wait(kv.prewrite(&Context::default(), prewrite))?.into_errors();
     assert_eq!(rejected, []);
     Ok(())
 }
 
 fn scan(kv: &Kv, start: &'static [u8], direction: Direction) -> Result<Vec<Row>> {
     let start = Bytes::from_static(start);
-    wait(kv.read(&Context::default(), Scan { start, limit: 100, version: 100, direction }))
+    wait(kv.read(
+        &Context::default(),
+        Scan { start, limit: 100, version: 100, direction, ..Default::default() },
+    ))
 }
 
 fn shown(rows: &[Row]) -> Vec<String> {
@@ -127,9 +130,12 @@ fn a_key_outside_of_the_region_is_rejected_by_every_command() {
             prewrite(&kv, &[delete(b"z"), put(outside, b"v")], 10),
             wait(kv.run(&region, Commit { keys: both(), start_ts: 10, commit_ts: 11 })),
             wait(kv.rollback(&region, Rollback { keys: both(), start_ts: 10 })),
-            wait(kv.run(&region, CheckStatus { primary: one(), lock_ts: 10, current_ts: 11 }))
-                .map(drop),
-            wait(kv.read(&region, Get { key: one(), version: 11 })).map(drop),
+            wait(kv.run(
+                &region,
+                CheckStatus { primary: one(), lock_ts: 10, current_ts: 11, ..Default::default() },
+            ))
+            .map(drop),
+            wait(kv.read(&region, Get::new(one(), 11))).map(drop),
             wait(kv.raw_get(&region, "", one())).map(drop),
             wait(kv.raw_scan(&region, "", one(), 1)).map(drop),
             scan(&kv, b"a", Direction::Forward).map(drop),
@@ -158,7 +164,8 @@ fn cross_region_txn_is_resolved_per_region() {
 
     let commit = Commit { keys: keys(&[b"a"]), start_ts: 10, commit_ts: 12 };
     wait(left.run(&region, commit)).unwrap();
-    let check = CheckStatus { primary: "a".into(), lock_ts: 10, current_ts: TS_MAX };
+    let check =
+        CheckStatus { primary: "a".into(), lock_ts: 10, current_ts: TS_MAX, ..Default::default() };
     let status = wait(left.run(&region, check)).unwrap();
     assert_eq!(status, TxnStatus::Committed { commit_ts: 12 });
 

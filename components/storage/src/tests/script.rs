@@ -151,9 +151,9 @@ impl Script {
                 let keys = client.keys(args);
                 let named = client.buffer.iter().filter(|mutation| keys.contains(mutation.key()));
                 let mutations = named.cloned().collect();
-                let prewrite = Prewrite { mutations, primary, start_ts, ttl };
-                let rejected = match wait(self.kv.run(&region, prewrite)) {
-                    Ok(rejected) => rejected,
+                let prewrite = Prewrite { mutations, primary, start_ts, ttl, ..Default::default() };
+                let rejected = match wait(self.kv.prewrite(&region, prewrite)) {
+                    Ok(prewritten) => prewritten.into_errors(),
                     Err(error) => return Ok(rejection(&error)),
                 };
                 if rejected.is_empty() {
@@ -196,7 +196,7 @@ impl Script {
                 let current_ts = timestamp(args.take_key("now").ok_or("what time is it?")?)?;
                 let primary = text(args.next_pos().ok_or("which key?")?);
                 match self.check(primary, lock_ts, current_ts) {
-                    Ok(status) => Ok(format!("{}\n", status_text(status))),
+                    Ok(status) => Ok(format!("{}\n", status_text(&status))),
                     Err(error) => Ok(rejection(&error)),
                 }
             }
@@ -217,7 +217,7 @@ impl Script {
     }
 
     fn get(&self, key: &str, version: u64) -> String {
-        match wait(self.kv.read(&Context::default(), Get { key: text(key), version })) {
+        match wait(self.kv.read(&Context::default(), Get::new(text(key), version))) {
             Ok(None) => format!("{key}: none\n"),
             Ok(Some(value)) => format!("{key} = {}\n", show(&value)),
             Err(error) => rejection(&error),
@@ -231,7 +231,7 @@ impl Script {
             Some("reverse") => Direction::Reverse,
             Some(_) | None => Direction::Forward,
         };
-        let scan = Scan { start, limit, version, direction };
+        let scan = Scan { start, limit, version, direction, ..Default::default() };
         match wait(self.kv.read(&Context::default(), scan)) {
             Ok(rows) => Ok(rows.iter().map(row_text).collect()),
             Err(error) => Ok(rejection(&error)),
@@ -239,7 +239,7 @@ impl Script {
     }
 
     fn check(&self, primary: Bytes, lock_ts: u64, current_ts: u64) -> crate::Result<TxnStatus> {
-        let check = CheckStatus { primary, lock_ts, current_ts };
+        let check = CheckStatus { primary, lock_ts, current_ts, ..Default::default() };
         wait(self.kv.run(&Context::default(), check))
     }
 
@@ -255,9 +255,9 @@ impl Script {
         };
         let lock = Lock::parse(record)?;
         let status = self.check(lock.primary.clone(), lock.ts, now)?;
-        let mut output = format!("{}: {}\n", show(&lock.primary), status_text(status));
+        let mut output = format!("{}: {}\n", show(&lock.primary), status_text(&status));
         output += &match status {
-            TxnStatus::Alive { .. } => "wait\n".to_owned(),
+            TxnStatus::Alive(_) | TxnStatus::Abandoned { .. } => "wait\n".to_owned(),
             TxnStatus::Committed { commit_ts } => self.resolve(lock.ts, Some(commit_ts)),
             TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen => {
                 self.resolve(lock.ts, None)
@@ -348,10 +348,11 @@ fn row_text(row: &Row) -> String {
     }
 }
 
-fn status_text(status: TxnStatus) -> String {
+fn status_text(status: &TxnStatus) -> String {
     match status {
-        TxnStatus::Alive { ttl } => format!("alive, time to live {ttl} ms"),
-        TxnStatus::Committed { commit_ts } => format!("committed at {}", stamp(commit_ts)),
+        TxnStatus::Alive(lock) => format!("alive, time to live {} ms", lock.ttl()),
+        TxnStatus::Abandoned { .. } => "abandoned".to_owned(),
+        TxnStatus::Committed { commit_ts } => format!("committed at {}", stamp(*commit_ts)),
         TxnStatus::RolledBack => "was rolled back".to_owned(),
         TxnStatus::Expired => "expired, rolled back now".to_owned(),
         TxnStatus::NeverSeen => "never seen, rolled back now".to_owned(),

@@ -3,17 +3,22 @@
 //! A status is final unless the transaction is still active, because clients cache it. If the
 //! primary key has no record, or if its lock has expired, this command rolls the transaction back.
 //! A later commit of this transaction then fails.
+//!
+//! TiKV's clients use [options](StatusOptions) with which the command writes no rollback record in two cases:
+//!
+//! - Clients may prewrite their regions in parallel, so a healthy transaction may have no primary lock yet.
+//! - A pessimistic lock may name an outdated primary key, which must not decide about the transaction.
 
 use bytes::Bytes;
 
 use super::rollback::{put_rollback, rollback_lock};
 use super::{Command, Outcome, View, check_write_ts};
-use crate::error::{Error, Result};
+use crate::error::{Error, KeyError, Locked, PessimisticallyLocked, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
 
 /// Checks the status of a transaction at its primary key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckStatus {
     /// The primary key.
     pub primary: Bytes,
@@ -21,17 +26,24 @@ pub struct CheckStatus {
     pub lock_ts: u64,
     /// The current timestamp of the client.
     pub current_ts: u64,
+    /// What TiKV's protocol adds.
+    pub options: StatusOptions,
+}
+
+/// The options of a status check. The course uses the defaults.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StatusOptions {
+    /// Whether the primary lock may still arrive. Without a lock or a record, the check then fails and writes nothing.
+    pub awaits_prewrite: bool,
+    /// Whether the client has the primary key from a pessimistic lock.
+    pub resolving_pessimistic_lock: bool,
 }
 
 /// The status of a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnStatus {
     /// The transaction may still be committed.
-    Alive {
-        /// The time to live of its primary lock in milliseconds, counted from its start. It is
-        /// never zero.
-        ttl: u64,
-    },
+    Alive(Box<PrimaryLock>),
     /// The transaction is committed.
     Committed {
         /// The commit timestamp.
@@ -44,6 +56,31 @@ pub enum TxnStatus {
     /// There was no record of the transaction. This request has rolled it back, so that a late
     /// prewrite fails.
     NeverSeen,
+    /// The outcome is still open, but the caller may remove the pessimistic lock that it has found.
+    Abandoned {
+        /// Whether this request has released an expired pessimistic lock on the primary key.
+        was_locked: bool,
+    },
+}
+
+/// The lock on the primary key of a live transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PrimaryLock {
+    /// The transaction has prewritten the key.
+    Prewritten(Locked),
+    /// The transaction has only a pessimistic lock.
+    Pessimistic(PessimisticallyLocked),
+}
+
+impl PrimaryLock {
+    /// Returns the time to live. It is never zero, which would tell clients that the transaction has ended.
+    pub fn ttl(&self) -> u64 {
+        let ttl = match self {
+            PrimaryLock::Prewritten(locked) => locked.lock.ttl,
+            PrimaryLock::Pessimistic(locked) => locked.lock.ttl,
+        };
+        ttl.max(1)
+    }
 }
 
 impl Command for CheckStatus {
@@ -59,7 +96,7 @@ impl Command for CheckStatus {
     }
 
     fn unlocks(&self, status: &TxnStatus) -> Option<u64> {
-        (!matches!(status, TxnStatus::Alive { .. })).then_some(self.lock_ts)
+        (!matches!(status, TxnStatus::Alive(_))).then_some(self.lock_ts)
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<TxnStatus>> {
@@ -68,7 +105,7 @@ impl Command for CheckStatus {
         let mut txn = MvccTxn::new(view.reader, self.lock_ts);
         let lock = txn.get_lock(key)?.filter(|lock| lock.ts == self.lock_ts);
         if let Some(lock) = lock {
-            return self.check_lock(txn, &lock);
+            return self.check_lock(txn, lock);
         }
         match txn.current_write(key)? {
             Some((Write { kind: WriteKind::Rollback, .. }, _)) => {
@@ -76,8 +113,8 @@ impl Command for CheckStatus {
             }
             Some((_, commit_ts)) => Ok(Outcome::unchanged(TxnStatus::Committed { commit_ts })),
             None => {
-                let response = self.status_without_record(view);
-                if !matches!(response, TxnStatus::Alive { .. }) {
+                let response = self.status_without_record(view)?;
+                if matches!(response, TxnStatus::Expired | TxnStatus::NeverSeen) {
                     put_rollback(&mut txn, key)?;
                 }
                 Ok(Outcome { writes: txn.into_writes(), response })
@@ -87,29 +124,57 @@ impl Command for CheckStatus {
 }
 
 impl CheckStatus {
-    /// Returns the status of a transaction that has neither a lock record nor a commit or rollback record at its primary
-    /// key. It is `NeverSeen`, unless the transaction has a pessimistic lock.
-    fn status_without_record(&self, view: &View<'_>) -> TxnStatus {
-        match view.locks.primary(view.reader, &self.primary, self.lock_ts) {
-            None => TxnStatus::NeverSeen,
-            Some(lock) if lock.is_expired_at(self.current_ts) => TxnStatus::Expired,
-            Some(lock) => TxnStatus::Alive { ttl: lock.ttl.max(1) },
-        }
-    }
-
     /// Returns the status of a transaction that still has its lock, and rolls it back if the lock has expired.
-    fn check_lock(&self, mut txn: MvccTxn<'_>, lock: &Lock) -> Result<Outcome<TxnStatus>> {
+    fn check_lock(&self, mut txn: MvccTxn<'_>, lock: Lock) -> Result<Outcome<TxnStatus>> {
         if lock.primary != self.primary {
             // If another key were rolled back although the primary key is committed, the
             // transaction would be half committed.
-            util::mark!("the status was asked at a key that is not the primary");
-            return Err(Error::invalid("the key is not the primary key of the transaction"));
+            return Err(self.not_primary(lock));
         }
         if !lock.is_expired_at(self.current_ts) {
-            // For clients, a time to live of zero means that the transaction is not active.
-            return Ok(Outcome::unchanged(TxnStatus::Alive { ttl: lock.ttl.max(1) }));
+            return Ok(self.alive(lock));
         }
-        rollback_lock(&mut txn, &self.primary, lock)?;
+        rollback_lock(&mut txn, &self.primary, &lock)?;
         Ok(Outcome { writes: txn.into_writes(), response: TxnStatus::Expired })
+    }
+
+    /// Returns the error for a lock that names another primary key.
+    fn not_primary(&self, lock: Lock) -> Error {
+        util::mark!("the status was asked at a key that is not the primary");
+        let locked = KeyError::Locked(Locked { key: self.primary.clone(), lock });
+        KeyError::PrimaryMismatch(Box::new(locked)).into()
+    }
+
+    /// Returns the result for a transaction that keeps its primary lock.
+    fn alive(&self, lock: Lock) -> Outcome<TxnStatus> {
+        let locked = Locked { key: self.primary.clone(), lock };
+        Outcome::unchanged(TxnStatus::Alive(Box::new(PrimaryLock::Prewritten(locked))))
+    }
+
+    /// Returns the status of a transaction that has neither a lock record nor a commit or rollback record at its primary
+    /// key. In the course, this is always `NeverSeen`.
+    fn status_without_record(&self, view: &View<'_>) -> Result<TxnStatus> {
+        let key = self.primary.clone();
+        let start_ts = self.lock_ts;
+        let is_tentative = self.options.resolving_pessimistic_lock;
+        match view.locks.get(view.reader, &key).filter(|lock| lock.start_ts == start_ts) {
+            Some(lock) if lock.primary == key && !lock.is_expired_at(self.current_ts) => {
+                let locked = PessimisticallyLocked { key, lock };
+                Ok(TxnStatus::Alive(Box::new(PrimaryLock::Pessimistic(locked))))
+            }
+            Some(lock) if lock.primary == key && is_tentative => {
+                Ok(TxnStatus::Abandoned { was_locked: true })
+            }
+            Some(lock) if lock.primary == key => Ok(TxnStatus::Expired),
+            Some(lock) if is_tentative => {
+                let locked = KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock });
+                Err(KeyError::PrimaryMismatch(Box::new(locked)).into())
+            }
+            _ if self.options.awaits_prewrite => {
+                Err(KeyError::TxnNotFound { start_ts, primary: key }.into())
+            }
+            _ if is_tentative => Ok(TxnStatus::Abandoned { was_locked: false }),
+            _ => Ok(TxnStatus::NeverSeen),
+        }
     }
 }

@@ -85,13 +85,7 @@ impl Commit {
             (None, Some(holder_ts)) => {
                 KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts })
             }
-            (None, None) => {
-                // The key was never prewritten. Go TinyKV succeeds in this case, and its tests
-                // require it. A client that commits only prewritten keys never gets here,
-                // because a lock disappears only when a record replaces it.
-                util::mark!("a commit found neither a lock nor a record");
-                return Ok(());
-            }
+            (None, None) => KeyError::Retryable(Retryable::LockNotFound { start_ts }),
         };
         Err(rejected.into())
     }

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{Keys, Query, View};
+use super::{Keys, Query, ReadOptions, View};
 use crate::error::{KeyError, Locked, Result};
 use crate::limits::Limits;
-use crate::mvcc::{MvccReader, TS_MAX, encode_user_key};
+use crate::mvcc::{Lock, MvccReader, Row, TS_MAX, encode_user_key};
 
 /// Reads one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub struct Get {
     pub key: Bytes,
     /// The timestamp to read at.
     pub version: u64,
+    /// The locks that do not stop the read.
+    pub options: ReadOptions,
 }
 
 impl Query for Get {
@@ -21,6 +23,7 @@ impl Query for Get {
     type Output = Option<Bytes>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
+        self.options.check(limits)?;
         limits.check_key(&self.key)
     }
 
@@ -37,20 +40,35 @@ impl Query for Get {
         let mut reader = MvccReader::new(view.reader);
         if let Some(lock) = reader.lock(&self.key)?
             && lock.blocks_read_at(self.version)
-            && !self.may_bypass_lock(&lock.primary)
+            && !self.may_bypass_lock(&lock)
         {
-            return Err(KeyError::Locked(Locked { key: self.key.clone(), lock }).into());
+            return self.on_lock(view, lock);
         }
         reader.value(&self.key, self.version)
     }
 }
 
 impl Get {
-    /// Returns whether a read ignores the lock of a transaction with this primary key. A read at
+    /// Creates a read that stops at locks.
+    pub fn new(key: Bytes, version: u64) -> Self {
+        Get { key, version, options: ReadOptions::default() }
+    }
+
+    /// Fails with a lock that blocks the read, unless the client knows the outcome of its transaction.
+    fn on_lock(&self, view: &View<'_>, lock: Lock) -> Result<Option<Bytes>> {
+        let locked = Locked { key: self.key.clone(), lock };
+        match self.options.row(view, locked, self.version)? {
+            Some(Row::Locked(locked)) => Err(KeyError::Locked(locked).into()),
+            Some(Row::Value { value, .. }) => Ok(Some(value)),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns whether a read ignores this lock. A read at
     /// the maximum timestamp ignores the lock on the primary key itself: while this lock exists,
     /// the transaction is not committed. It does not ignore a lock on another key, because then the
     /// transaction may already be committed.
-    fn may_bypass_lock(&self, primary: &Bytes) -> bool {
-        self.version == TS_MAX && *primary == self.key
+    fn may_bypass_lock(&self, lock: &Lock) -> bool {
+        self.version == TS_MAX && lock.primary == self.key
     }
 }

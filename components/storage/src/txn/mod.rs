@@ -31,19 +31,19 @@
 //! | | latches | writes | |
 //! |---|---|---|---|
 //! | [`Query`] | none | nothing | [`Get`], [`Scan`], [`ScanChanges`] |
-//! | [`Command`] | of all its keys | once | [`Prewrite`], [`Commit`], [`Rollback`], [`CheckStatus`] |
+//! | [`Command`] | of all its keys | once | [`Commit`], [`Rollback`], [`CheckStatus`] |
 //! | [`Paged`] | page by page | once per page | [`ResolveLock`] |
 //!
 //! No command waits, so a test can run commands one after the other. [`Kv`](crate::Kv) takes the
 //! [`Latches`] and a snapshot, runs the command, and writes the changes. A prewrite or commit is a
 //! single write, regardless of its number of keys.
-//! Beyond the course, [`one_phase`] prewrites and commits in one write (1PC); it waits for a timestamp.
+//! [`Prewrite`] runs like a command, but may wait for a timestamp before it writes, to commit in [`one_phase`].
 //!
-//! The course does not need [`pessimistic`], [`heartbeat`], [`check_txn_status`], [`strict_commit`] and [`tikv_reads`].
-//! They belong to TiKV's protocol.
+//! Each command serves the course and TiKV's clients. The course uses the default options, and does not need
+//! [`pessimistic`], [`heartbeat`], [`batch_get`] and [`read_options`].
 
+pub mod batch_get;
 pub mod check_status;
-pub mod check_txn_status;
 pub mod commit;
 pub mod delete_range;
 pub mod gc;
@@ -52,36 +52,34 @@ pub mod heartbeat;
 pub mod one_phase;
 pub mod pessimistic;
 pub mod prewrite;
+pub mod read_options;
 pub mod resolve_lock;
 pub mod rollback;
 pub mod scan;
 pub mod scan_changes;
 pub mod scan_locks;
-pub mod strict_commit;
-pub mod tikv_reads;
 
 use bytes::Bytes;
 use engine::WriteBatch;
 
 pub use crate::latches::{Acquire, Keys, LatchGuard, Latches};
-pub use check_status::{CheckStatus, TxnStatus};
-pub use check_txn_status::{CheckTxnStatus, TikvTxnStatus};
+pub use batch_get::BatchGet;
+pub use check_status::{CheckStatus, PrimaryLock, StatusOptions, TxnStatus};
 pub use commit::Commit;
 pub use delete_range::DeleteRange;
 pub use get::Get;
 pub use heartbeat::Heartbeat;
-pub use one_phase::{PrewriteOptions, Prewritten, Timestamps};
+pub use one_phase::Timestamps;
 pub use pessimistic::{
     AcquireLocks, Acquired, LockTable, Locking, PessimisticLock, ReleaseLocks, StagedLocks,
 };
-pub use prewrite::{Mutation, Prewrite};
+pub use prewrite::{Mutation, Prewrite, PrewriteOptions, Prewritten};
+pub use read_options::ReadOptions;
 pub use resolve_lock::ResolveLock;
 pub use rollback::Rollback;
 pub use scan::Scan;
 pub use scan_changes::{ChangesFound, ScanChanges};
 pub use scan_locks::{LocksFound, ScanLocks};
-pub use strict_commit::StrictCommit;
-pub use tikv_reads::{BatchGet, KnownLocks, TikvGet, TikvScan};
 
 use crate::budget::Budget;
 use crate::error::{Error, Result};

@@ -1,4 +1,4 @@
-//! TiKV's prewrite, which can commit a transaction within one region in a single write.
+//! One-phase commit: a prewrite commits a transaction within one region in a single write.
 //!
 //! ```text
 //!   latch -> snapshot -> check -> publish -> fetch the commit timestamp -> write the commit records
@@ -20,9 +20,9 @@ use engine::WriteBatch;
 use proto::RegionId;
 
 use super::prewrite::Checked;
-use super::{Command, KEYS_PER_YIELD, Latches, Locking, Outcome, Prewrite};
+use super::{KEYS_PER_YIELD, Latches, Outcome, Prewrite, PrewriteOptions, Prewritten};
 use crate::budget::Budget;
-use crate::error::{Error, KeyError, Result};
+use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::mvcc::MvccTxn;
 use crate::storage::{Pending, Reader};
@@ -35,42 +35,6 @@ pub trait Timestamps: Send + Sync {
     fn next(&self) -> Pending<'_, u64>;
 }
 
-/// The options that TiKV's prewrite has in addition to those of the course.
-#[derive(Clone, Debug, Default)]
-pub struct PrewriteOptions {
-    /// Whether the request contains the whole transaction, and the store should commit it.
-    pub try_one_pc: bool,
-    /// The lowest timestamp for this commit.
-    pub min_commit_ts: u64,
-    /// The highest timestamp for this commit. A client that sends zero has no limit, but cannot fall back to 2PC. It
-    /// gets an error instead.
-    pub max_commit_ts: u64,
-    /// The newest timestamp at which the transaction has read under a pessimistic lock.
-    pub for_update_ts: u64,
-    /// The pessimistic locks of the transaction.
-    pub locking: Locking,
-}
-
-/// The result of TiKV's prewrite.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Prewritten {
-    /// All keys are locked. The client continues with the second phase.
-    Locked,
-    /// This request or an earlier one has committed the transaction.
-    Committed {
-        /// The commit timestamp.
-        commit_ts: u64,
-    },
-    /// Keys have conflicts, and this request has written nothing.
-    Rejected(Vec<KeyError>),
-}
-
-/// A prewrite with its options.
-pub(crate) struct TikvPrewrite {
-    pub(crate) prewrite: Prewrite,
-    pub(crate) options: PrewriteOptions,
-}
-
 /// The dependencies of a one-phase commit.
 #[derive(Clone, Copy)]
 pub(crate) struct Committer<'a> {
@@ -79,15 +43,7 @@ pub(crate) struct Committer<'a> {
     pub(crate) timestamps: Option<&'a dyn Timestamps>,
 }
 
-impl TikvPrewrite {
-    pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
-        let Prewrite { mutations, primary, .. } = &self.prewrite;
-        if self.options.try_one_pc && !mutations.iter().any(|mutation| mutation.key() == primary) {
-            return Err(Error::invalid("a one-phase commit must contain its primary key"));
-        }
-        self.prewrite.check(limits)
-    }
-
+impl Prewrite {
     /// Returns what to write after the keys were checked. This may wait for a timestamp, but reads nothing.
     pub(crate) async fn decide(
         &self,
@@ -107,7 +63,7 @@ impl TikvPrewrite {
             }
         };
         // If an earlier copy of the request was declined, its client may be in the second phase.
-        let was_declined = free.len() < self.prewrite.mutations.len();
+        let was_declined = free.len() < self.mutations.len();
         if self.options.try_one_pc && !was_declined {
             match self.commit_ts(committer).await {
                 Ok(commit_ts) => {
@@ -121,7 +77,7 @@ impl TikvPrewrite {
             }
         }
         Ok(Outcome {
-            writes: self.prewrite.lock(reader, limits, budget, &free).await?,
+            writes: self.lock(reader, limits, budget, &free).await?,
             response: Prewritten::Locked,
         })
     }
@@ -132,10 +88,10 @@ impl TikvPrewrite {
                 "a standalone node has no timestamps; commit in two phases",
             ));
         };
-        committer.latches.publish(&self.prewrite.primary, committer.region, self.prewrite.start_ts);
+        committer.latches.publish(&self.primary, committer.region, self.start_ts);
         let ts = timestamps.next().await?;
         let PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, .. } = self.options;
-        let is_early = ts <= self.prewrite.start_ts.max(for_update_ts) || ts < min_commit_ts;
+        let is_early = ts <= self.start_ts.max(for_update_ts) || ts < min_commit_ts;
         if is_early || (1..ts).contains(&max_commit_ts) {
             return Err(Error::invalid(format!(
                 "commit timestamp {ts} is out of bounds; use timestamps from the scheduler"
@@ -146,14 +102,14 @@ impl TikvPrewrite {
 
     /// Returns the records that both phases together would leave.
     async fn commit(&self, reader: &dyn Reader, limits: &Limits, commit_ts: u64) -> WriteBatch {
-        let mut txn = MvccTxn::new(reader, self.prewrite.start_ts);
-        for (count, mutation) in (1..).zip(&self.prewrite.mutations) {
+        let mut txn = MvccTxn::new(reader, self.start_ts);
+        for (count, mutation) in (1..).zip(&self.mutations) {
             if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             // A status check needs a record at the primary key.
-            if !mutation.only_checks() || *mutation.key() == self.prewrite.primary {
-                let lock = self.prewrite.prepare(limits, &mut txn, mutation, 0);
+            if !mutation.only_checks() || *mutation.key() == self.primary {
+                let lock = self.prepare(limits, &mut txn, mutation, 0);
                 txn.put_commit(mutation.key(), commit_ts, &lock);
             }
         }

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use engine::WriteBatch;
 
-use super::{Command, KEYS_PER_YIELD, Locking, Outcome, View, check_write_ts};
+use super::{KEYS_PER_YIELD, Locking, View, check_write_ts};
 use crate::budget::{Budget, Reservation};
 use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
@@ -27,7 +27,7 @@ use crate::yield_now::YieldNow;
 pub const REJECTION_BYTES_MAX: usize = 64 << 10;
 
 /// Locks keys for a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Prewrite {
     /// The changes of the transaction.
     pub mutations: Vec<Mutation>,
@@ -38,6 +38,45 @@ pub struct Prewrite {
     /// The time to live of the locks in milliseconds, counted from the start of the transaction.
     /// After it, other clients may roll the transaction back.
     pub ttl: u64,
+    /// What TiKV's protocol adds.
+    pub options: PrewriteOptions,
+}
+
+/// The options of a prewrite. The course uses the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PrewriteOptions {
+    /// Whether the request contains the whole transaction, and the store should commit it.
+    pub try_one_pc: bool,
+    /// The lowest timestamp for this commit.
+    pub min_commit_ts: u64,
+    /// The highest timestamp for this commit. A client that sends zero has no limit, but cannot fall back to 2PC. It
+    /// gets an error instead.
+    pub max_commit_ts: u64,
+    /// The newest timestamp at which the transaction has read under a pessimistic lock.
+    pub for_update_ts: u64,
+    /// The pessimistic locks of the transaction.
+    pub locking: Locking,
+}
+
+/// The result of a prewrite.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Prewritten {
+    /// All keys are locked. The client continues with the second phase.
+    Locked,
+    /// This request or an earlier one has committed the transaction.
+    Committed {
+        /// The commit timestamp.
+        commit_ts: u64,
+    },
+    /// Keys have conflicts, and this request has written nothing.
+    Rejected(Vec<KeyError>),
+}
+
+impl Prewritten {
+    /// Returns the conflicts. There are none if the prewrite has succeeded.
+    pub fn into_errors(self) -> Vec<KeyError> {
+        if let Prewritten::Rejected(errors) = self { errors } else { Vec::new() }
+    }
 }
 
 /// The change of one key.
@@ -88,11 +127,9 @@ impl Mutation {
     }
 }
 
-impl Command for Prewrite {
-    /// The conflicts. If there are none, all keys are locked.
-    type Output = Vec<KeyError>;
-
-    fn check(&self, limits: &Limits) -> Result<()> {
+impl Prewrite {
+    /// Fails if the request is invalid.
+    pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_key(&self.primary)?;
         limits.check_count(self.mutations.len())?;
         check_write_ts(self.start_ts)?;
@@ -109,22 +146,15 @@ impl Command for Prewrite {
                 return Err(Error::invalid("the same key appears twice in a prewrite"));
             }
         }
+        if self.options.try_one_pc && !keys.contains(&self.primary) {
+            return Err(Error::invalid("a one-phase commit must contain its primary key"));
+        }
         limits.check_prewrite(bytes)
     }
 
-    fn keys(&self) -> Vec<Bytes> {
+    /// Returns the keys to latch.
+    pub(crate) fn keys(&self) -> Vec<Bytes> {
         self.mutations.iter().map(|mutation| mutation.key().clone()).collect()
-    }
-
-    async fn execute(&self, view: &View<'_>) -> Result<Outcome<Vec<KeyError>>> {
-        Ok(match self.check_keys(view, &Locking::Course).await? {
-            Checked::Free(free) => Outcome {
-                writes: self.lock(view.reader, &view.limits, view.budget, &free).await?,
-                response: vec![],
-            },
-            Checked::Committed(_) => Outcome::unchanged(vec![]),
-            Checked::Rejected(rejected) => Outcome::unchanged(rejected),
-        })
     }
 }
 
@@ -148,7 +178,8 @@ enum KeyState {
 }
 
 impl Prewrite {
-    pub(crate) async fn check_keys(&self, view: &View<'_>, locking: &Locking) -> Result<Checked> {
+    /// Checks all keys for conflicts. This is the read phase; [`Kv::prewrite`](crate::Kv::prewrite) continues with `decide`.
+    pub(crate) async fn check_keys(&self, view: &View<'_>) -> Result<Checked> {
         let ts = self.start_ts;
         if view.may_be_collected(ts) {
             // GC may have deleted the rollback record of the transaction, so the prewrite could
@@ -171,7 +202,7 @@ impl Prewrite {
                 break;
             }
             view.reader.check(&encode_user_key(mutation.key()))?;
-            match self.check_conflict(view, &mut txn, mutation, locking)? {
+            match self.check_conflict(view, &mut txn, mutation)? {
                 KeyState::Free(ttl) => free.push((count - 1, ttl)),
                 KeyState::Duplicate => {}
                 KeyState::Rejected(error) => {
@@ -196,13 +227,12 @@ impl Prewrite {
         view: &View<'_>,
         txn: &mut MvccTxn<'_>,
         mutation: &Mutation,
-        locking: &Locking,
     ) -> Result<KeyState> {
         let key = mutation.key();
         if let Some(state) = self.check_lock(txn, key)? {
             return Ok(state);
         }
-        let admitted = match locking.admit(view, self, key) {
+        let admitted = match self.options.locking.admit(view, self, key) {
             Ok(admitted) => admitted,
             Err(error) => return Ok(KeyState::Rejected(error)),
         };

@@ -3,24 +3,30 @@
 use bytes::Bytes;
 use proto::region::is_before_end;
 
-use super::{Keys, KnownLocks, Query, View};
+use super::{Keys, Query, ReadOptions, View};
 use crate::error::Result;
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{Direction, Row, Scanner, Step, encode_user_key};
 use crate::yield_now::YieldNow;
 
 /// Reads the keys from `start` on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scan {
     /// The first user key. In reverse direction, the first user key that is not read. Empty means
     /// the start of the region, or its end in reverse direction.
     pub start: Bytes,
+    /// The first user key that is not read. In reverse direction, the last one that is read. Empty means no end.
+    pub end: Bytes,
     /// The maximum number of rows. The response has fewer rows only at the end of the region.
     pub limit: u32,
     /// The timestamp to read at.
     pub version: u64,
     /// The direction.
     pub direction: Direction,
+    /// Whether the values in the response are empty.
+    pub keys_only: bool,
+    /// The locks that do not stop the read.
+    pub options: ReadOptions,
 }
 
 impl Query for Scan {
@@ -28,7 +34,9 @@ impl Query for Scan {
     type Output = Vec<Row>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
-        limits.check_start(&self.start)
+        self.options.check(limits)?;
+        limits.check_start(&self.start)?;
+        limits.check_start(&self.end)
     }
 
     fn version(&self) -> u64 {
@@ -36,34 +44,13 @@ impl Query for Scan {
     }
 
     fn reads(&self) -> (Keys<'_>, u64) {
-        let (lower, upper) = self.bounds(b"");
+        let (lower, upper) = self.bounds();
         (Keys::Range(lower, upper), self.version)
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Vec<Row>> {
-        self.rows(view, b"", false, &KnownLocks::default()).await
-    }
-}
-
-impl Scan {
-    /// Returns the lower and the upper bound of a scan that stops at `end`.
-    pub(super) fn bounds<'a>(&'a self, end: &'a [u8]) -> (&'a [u8], &'a [u8]) {
-        match self.direction {
-            Direction::Forward => (self.start.as_ref(), end),
-            Direction::Reverse => (end, self.start.as_ref()),
-        }
-    }
-
-    /// Collects the rows. Only [`TikvScan`](super::TikvScan) uses the options.
-    pub(super) async fn rows(
-        &self,
-        view: &View<'_>,
-        end: &[u8],
-        keys_only: bool,
-        known: &KnownLocks,
-    ) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
-        let (lower, upper) = self.bounds(end);
+        let (lower, upper) = self.bounds();
         if self.limit == 0 || !is_before_end(lower, upper) {
             return Ok(rows);
         }
@@ -72,10 +59,10 @@ impl Scan {
         }
         let mut size = ResponseSize::new(&view.limits, view.budget);
         let scanner = Scanner::new(view.reader, lower, upper, self.version, self.direction)?;
-        let mut scanner = scanner.expect_rows(self.limit as usize).keys_only(keys_only);
+        let mut scanner = scanner.expect_rows(self.limit as usize).keys_only(self.keys_only);
         loop {
             let row = match scanner.step()? {
-                Step::Row(Row::Locked(locked)) => known.row(view, locked, self.version)?,
+                Step::Row(Row::Locked(locked)) => self.options.row(view, locked, self.version)?,
                 Step::Row(row) => Some(row),
                 Step::Pause => None,
                 Step::End => break,
@@ -84,7 +71,9 @@ impl Scan {
                 YieldNow::default().await;
                 continue;
             };
-            if keys_only && let Row::Value { value, .. } = &mut row {
+            if self.keys_only
+                && let Row::Value { value, .. } = &mut row
+            {
                 *value = Bytes::new(); // a row read through a lock has its value
             }
             size.add_row(&row)?;
@@ -97,5 +86,15 @@ impl Scan {
             }
         }
         Ok(rows)
+    }
+}
+
+impl Scan {
+    /// Returns the lower and the upper bound.
+    fn bounds(&self) -> (&[u8], &[u8]) {
+        match self.direction {
+            Direction::Forward => (&self.start, &self.end),
+            Direction::Reverse => (&self.end, &self.start),
+        }
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use storage::mvcc::{Direction, Row};
 use storage::txn::TxnStatus;
 use storage::txn::{CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Rollback, Scan};
-use storage::{Abort, KeyError, Kv, Locked};
+use storage::{Abort, KeyError, Kv, Locked, Retryable};
 
 use super::environment::Environment;
 use super::history::{Outcome, Transaction};
@@ -90,10 +90,16 @@ impl CourseClient {
                 |key| key,
                 move |kv, context, keys: Vec<Bytes>| async move {
                     if !scans {
-                        return kv.read(&context, Get { key: keys[0].clone(), version }).await;
+                        return kv.read(&context, Get::new(keys[0].clone(), version)).await;
                     }
                     let start = tinykv_client::prefix_end(&keys[0]);
-                    let scan = Scan { start, limit: 1, version, direction: Direction::Reverse };
+                    let scan = Scan {
+                        start,
+                        limit: 1,
+                        version,
+                        direction: Direction::Reverse,
+                        ..Default::default()
+                    };
                     match kv.read(&context, scan).await?.pop() {
                         Some(Row::Locked(locked)) => Err(KeyError::Locked(locked).into()),
                         Some(Row::Value { key, value }) => Ok((key == keys[0]).then_some(value)),
@@ -126,14 +132,20 @@ impl CourseClient {
                 Mutation::key,
                 move |kv, context, mutations| {
                     let primary = primary.clone();
-                    let prewrite = Prewrite { mutations, primary, start_ts, ttl: ttl.max(1) };
-                    async move { kv.run(&context, prewrite).await }
+                    let prewrite = Prewrite {
+                        mutations,
+                        primary,
+                        start_ts,
+                        ttl: ttl.max(1),
+                        ..Default::default()
+                    };
+                    async move { kv.prewrite(&context, prewrite).await }
                 },
             );
             let Some(Ok(responses)) = call.await else { return false };
             self.environment.update_counts(|counts| counts.wide += u64::from(responses.len() > 1));
             let rejected: Vec<KeyError> =
-                responses.into_iter().flat_map(|(_, rejected)| rejected).collect();
+                responses.into_iter().flat_map(|(_, response)| response.into_errors()).collect();
             if rejected.is_empty() {
                 return true;
             }
@@ -180,7 +192,7 @@ impl CourseClient {
                     }
                     return false;
                 }
-                Some(TxnStatus::Alive { .. }) | None => {}
+                Some(TxnStatus::Alive(_) | TxnStatus::Abandoned { .. }) | None => {}
             }
             self.environment.time.sleep(self.environment.some_time(1000)).await;
         }
@@ -201,7 +213,11 @@ impl CourseClient {
             async move { kv.run(&context, commit).await }
         };
         let call = self.environment.request_at_most(attempts, mutations, Mutation::key, request);
-        let response = call.await?.map(drop);
+        let response = match call.await? {
+            // As in the course's handler. A range delete may have removed the commit record.
+            Ok(_) | Err(KeyError::Retryable(Retryable::LockNotFound { .. })) => Ok(()),
+            Err(error) => Err(error),
+        };
         let reported = self.environment.history.borrow().transactions[&start_ts].reported.clone();
         if let (Err(error), Some(Outcome::Committed(_))) = (&response, reported) {
             self.rejected("a secondary key", error);
@@ -233,7 +249,7 @@ impl CourseClient {
             |key| key,
             move |kv, context, keys: Vec<Bytes>| {
                 let primary = keys[0].clone();
-                let check = CheckStatus { primary, lock_ts, current_ts };
+                let check = CheckStatus { primary, lock_ts, current_ts, ..Default::default() };
                 async move { kv.run(&context, check).await }
             },
         );
@@ -252,14 +268,14 @@ impl CourseClient {
         let lock_ts = locked.lock.ts;
         let Some(status) = self.status(lock_ts, &locked.lock.primary).await else { return };
         self.environment.update_counts(|counts| match status {
-            TxnStatus::Alive { .. } => counts.waited += 1,
+            TxnStatus::Alive(_) => counts.waited += 1,
             TxnStatus::Committed { .. } => counts.resolved += 1,
             TxnStatus::Expired => counts.expired += 1,
             TxnStatus::NeverSeen => counts.never_seen += 1,
-            TxnStatus::RolledBack => {}
+            TxnStatus::RolledBack | TxnStatus::Abandoned { .. } => {}
         });
         let commit_ts = match status {
-            TxnStatus::Alive { .. } => {
+            TxnStatus::Alive(_) | TxnStatus::Abandoned { .. } => {
                 self.environment.time.sleep(self.environment.delay() * 10).await;
                 return;
             }

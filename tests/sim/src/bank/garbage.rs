@@ -141,13 +141,21 @@ impl Environment {
                     round.scanned(locks, found.next.unwrap_or(end));
                 }
                 Step::CheckStatus { primary, lock_ts, current_ts } => {
-                    let check = CheckStatus { primary: primary.clone(), lock_ts, current_ts };
+                    let check = CheckStatus {
+                        primary: primary.clone(),
+                        lock_ts,
+                        current_ts,
+                        ..Default::default()
+                    };
                     let call = self.ask(primary, check, |kv, context, check| async move {
                         kv.run(&context, check).await
                     });
                     let Some((status, _)) = call.await else { continue };
                     match status {
-                        TxnStatus::Alive { ttl } => round.checked(ttl, 0),
+                        TxnStatus::Alive(lock) => round.checked(lock.ttl(), 0),
+                        TxnStatus::Abandoned { .. } => {
+                            unreachable!("a round finds no pessimistic locks")
+                        }
                         TxnStatus::Committed { commit_ts } => round.checked(0, commit_ts),
                         TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen => {
                             round.checked(0, 0);

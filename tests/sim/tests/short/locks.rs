@@ -88,14 +88,15 @@ fn after_a_split_a_lock_is_found_in_the_region_of_its_key() {
     let put = |key: &Bytes| Mutation::Put(key.clone(), "v".into());
     let mutations = [&a, &b, &c, &d].map(put).to_vec();
     let (_, kv, context) = region_of(&mut cluster, &a);
-    let prewrite = Prewrite { mutations, primary: a.clone(), start_ts: 10, ttl: 1000 };
-    assert_eq!(wait(&mut cluster, kv.run(&context, prewrite)).unwrap(), []);
+    let prewrite =
+        Prewrite { mutations, primary: a.clone(), start_ts: 10, ttl: 1000, ..Default::default() };
+    assert_eq!(wait(&mut cluster, kv.prewrite(&context, prewrite)).unwrap().into_errors(), []);
 
     split(&mut cluster, &c);
     assert_eq!(locks_around(&mut cluster, &a), [&a, &b]);
     assert_eq!(locks_around(&mut cluster, &d), [&c, &d]);
     let (_, right, right_context) = region_of(&mut cluster, &c);
-    let get = Get { key: c.clone(), version: 20 };
+    let get = Get::new(c.clone(), 20);
     let rejected = wait(&mut cluster, right.read(&right_context, get.clone())).unwrap_err();
     let Some(KeyError::Locked(locked)) = rejected.as_key_error() else { panic!("{rejected}") };
     assert_eq!((&locked.key, &locked.lock.primary), (&c, &a));
@@ -103,7 +104,7 @@ fn after_a_split_a_lock_is_found_in_the_region_of_its_key() {
     // A client that finds the lock checks the primary key, which is in the other region, and
     // resolves only this lock.
     let (_, left, left_context) = region_of(&mut cluster, &a);
-    let check = CheckStatus { primary: a, lock_ts: 10, current_ts: TS_MAX };
+    let check = CheckStatus { primary: a, lock_ts: 10, current_ts: TS_MAX, ..Default::default() };
     let status = wait(&mut cluster, left.run(&left_context, check)).unwrap();
     assert_eq!(status, TxnStatus::Expired);
     let resolve = ResolveLock::new(10, None);

@@ -63,9 +63,10 @@ pub const RECORDS_PER_YIELD: u64 = 4096;
 const KEYS_BETWEEN_COUNTS: usize = 256;
 
 /// The direction of a scan.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Direction {
     /// From the first key to the last.
+    #[default]
     Forward,
     /// From the last key to the first.
     Reverse,

@@ -76,9 +76,9 @@ impl Client {
         let is_scan = self.rng.chance(1, 3);
         let limit = u32::try_from(self.rng.range(1..6)).unwrap();
         let direction = *self.rng.pick(&[Direction::Forward, Direction::Reverse]).unwrap();
-        let scan = Scan { start: key.clone(), limit, version, direction };
+        let scan = Scan { start: key.clone(), limit, version, direction, ..Default::default() };
         for _ in 0..ATTEMPTS_MAX {
-            let get = Get { key: key.clone(), version };
+            let get = Get::new(key.clone(), version);
             let locked = if is_scan {
                 let rows =
                     simulation.ask(async |kv| kv.read(&Context::default(), scan.clone()).await);
@@ -152,11 +152,13 @@ impl Client {
         let start_ts = self.start_ts;
         let ttl = self.rng.range(1..40);
         let simulation = Rc::clone(&self.simulation);
-        let prewrite = Prewrite { mutations, primary: primary.clone(), start_ts, ttl };
+        let prewrite =
+            Prewrite { mutations, primary: primary.clone(), start_ts, ttl, ..Default::default() };
         for _ in 0..ATTEMPTS_MAX {
-            let rejected =
-                simulation.ask(async |kv| kv.run(&Context::default(), prewrite.clone()).await);
-            let Some(Ok(rejected)) = rejected.await else { return false };
+            let response =
+                simulation.ask(async |kv| kv.prewrite(&Context::default(), prewrite.clone()).await);
+            let Some(Ok(response)) = response.await else { return false };
+            let rejected = response.into_errors();
             if rejected.is_empty() {
                 if self.rng.chance(1, 6) {
                     continue; // as if the response were lost

@@ -13,14 +13,14 @@ use super::client::Client;
 use super::simulation::{Outcome, Simulation};
 use super::slow::Delay;
 use crate::txn::{
-    AcquireLocks, CheckStatus, CheckTxnStatus, Locking, Mutation, Prewrite, PrewriteOptions,
-    Prewritten, ReleaseLocks, TikvTxnStatus, TxnStatus,
+    AcquireLocks, CheckStatus, Locking, Mutation, Prewrite, PrewriteOptions, Prewritten,
+    ReleaseLocks, StatusOptions, TxnStatus,
 };
 use crate::{KeyError, PessimisticallyLocked};
 
 /// A delayed request whose client no longer waits for the response.
 pub(super) enum Late {
-    Prewrite(Prewrite, PrewriteOptions),
+    Prewrite(Prewrite),
     Acquire(AcquireLocks),
 }
 
@@ -29,9 +29,7 @@ impl Late {
         let kv = Rc::clone(&simulation.kv.borrow());
         let context = Context::default();
         let is_executed = match self {
-            Late::Prewrite(prewrite, options) => {
-                kv.prewrite(&context, prewrite, options).await.is_ok()
-            }
+            Late::Prewrite(prewrite) => kv.prewrite(&context, prewrite).await.is_ok(),
             Late::Acquire(acquire) => kv.run(&context, acquire).await.is_ok(),
         };
         simulation.seen.borrow_mut().late += u64::from(is_executed);
@@ -68,8 +66,14 @@ impl Client {
         for request in requests {
             let start_ts = self.start_ts;
             let ttl = self.rng.range(1..40);
-            let prewrite = Prewrite { mutations: request, primary: primary.clone(), start_ts, ttl };
-            match self.prewrite_with(&prewrite, &options).await {
+            let prewrite = Prewrite {
+                mutations: request,
+                primary: primary.clone(),
+                start_ts,
+                ttl,
+                options: options.clone(),
+            };
+            match self.prewrite_with(&prewrite).await {
                 Some(Prewritten::Locked) => {}
                 Some(Prewritten::Committed { commit_ts }) => {
                     self.simulation.seen.borrow_mut().one_phase += 1;
@@ -119,19 +123,14 @@ impl Client {
         None
     }
 
-    async fn prewrite_with(
-        &mut self,
-        prewrite: &Prewrite,
-        options: &PrewriteOptions,
-    ) -> Option<Prewritten> {
+    async fn prewrite_with(&mut self, prewrite: &Prewrite) -> Option<Prewritten> {
         let simulation = Rc::clone(&self.simulation);
         let context = Context::default();
         if self.rng.chance(1, 4) {
-            simulation.late.borrow_mut().push(Late::Prewrite(prewrite.clone(), options.clone()));
+            simulation.late.borrow_mut().push(Late::Prewrite(prewrite.clone()));
         }
         for _ in 0..ATTEMPTS_MAX {
-            let response = simulation
-                .ask(async |kv| kv.prewrite(&context, prewrite.clone(), options.clone()).await);
+            let response = simulation.ask(async |kv| kv.prewrite(&context, prewrite.clone()).await);
             let response = response.await?.ok()?;
             let Prewritten::Rejected(errors) = &response else { return Some(response) };
             for error in errors {
@@ -144,12 +143,17 @@ impl Client {
     /// Ends a transaction whose prewrite has failed. Another copy of the prewrite may commit it until then.
     async fn decide(&self, mutations: &[Mutation]) {
         let primary = mutations[0].key().clone();
-        let check = CheckStatus { primary, lock_ts: self.start_ts, current_ts: u64::MAX };
+        let check = CheckStatus {
+            primary,
+            lock_ts: self.start_ts,
+            current_ts: u64::MAX,
+            ..Default::default()
+        };
         match self.simulation.status(check, false).await {
-            Some(TikvTxnStatus::Decided(TxnStatus::Committed { commit_ts })) => {
+            Some(TxnStatus::Committed { commit_ts }) => {
                 self.report(Outcome::CommittedAt(commit_ts));
             }
-            Some(TikvTxnStatus::Decided(_)) => {
+            Some(TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen) => {
                 self.report(Outcome::RolledBack);
                 self.roll_back(&mutations[1..]).await;
             }
@@ -175,9 +179,9 @@ impl Simulation {
         &self,
         check: CheckStatus,
         resolving_pessimistic_lock: bool,
-    ) -> Option<TikvTxnStatus> {
-        let check =
-            CheckTxnStatus { check, rollback_if_not_exist: true, resolving_pessimistic_lock };
+    ) -> Option<TxnStatus> {
+        let options = StatusOptions { resolving_pessimistic_lock, ..StatusOptions::default() };
+        let check = CheckStatus { options, ..check };
         self.ask(async |kv| kv.run(&Context::default(), check.clone()).await)
             .await
             .map(Result::unwrap)
@@ -194,11 +198,9 @@ impl Simulation {
         };
         let primary = lock.primary.clone();
         let lock_ts = lock.start_ts;
-        let check = CheckStatus { primary, lock_ts, current_ts: self.next_ts() };
-        if !matches!(
-            self.status(check, true).await?,
-            TikvTxnStatus::Locked(_) | TikvTxnStatus::PessimisticallyLocked(_)
-        ) {
+        let check =
+            CheckStatus { primary, lock_ts, current_ts: self.next_ts(), ..Default::default() };
+        if !matches!(self.status(check, true).await?, TxnStatus::Alive(_)) {
             self.release(lock_ts).await;
             self.seen.borrow_mut().released += 1;
         }

@@ -107,12 +107,12 @@ impl Simulation {
     pub(super) async fn settle(&self, locked: &Locked, now: u64) -> bool {
         let lock_ts = locked.lock.ts;
         let primary = locked.lock.primary.clone();
-        let check = CheckStatus { primary, lock_ts, current_ts: now };
+        let check = CheckStatus { primary, lock_ts, current_ts: now, ..Default::default() };
         let status = self.ask(async |kv| kv.run(&Context::default(), check.clone()).await).await;
         let Some(Ok(status)) = status else { return false };
-        self.seen.borrow_mut().note(status);
+        self.seen.borrow_mut().note(&status);
         let commit_ts = match status {
-            TxnStatus::Alive { .. } => return false,
+            TxnStatus::Alive(_) | TxnStatus::Abandoned { .. } => return false,
             TxnStatus::Committed { commit_ts } => Some(commit_ts),
             TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen => None,
         };
@@ -144,12 +144,12 @@ impl Transaction {
 }
 
 impl Coverage {
-    pub(super) fn note(&mut self, status: TxnStatus) {
+    pub(super) fn note(&mut self, status: &TxnStatus) {
         match status {
-            TxnStatus::Alive { .. } => self.waited += 1,
+            TxnStatus::Alive(_) => self.waited += 1,
             TxnStatus::Expired => self.expired += 1,
             TxnStatus::NeverSeen => self.unknown += 1,
-            TxnStatus::Committed { .. } | TxnStatus::RolledBack => {}
+            TxnStatus::Committed { .. } | TxnStatus::RolledBack | TxnStatus::Abandoned { .. } => {}
         }
     }
 

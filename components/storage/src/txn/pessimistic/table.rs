@@ -72,16 +72,6 @@ impl<'a> StagedLocks<'a> {
         self.entry(reader, key).map(|entry| entry.lock)
     }
 
-    /// Returns the lock on a key if it is the primary lock of this transaction.
-    pub(crate) fn primary(
-        &self,
-        reader: &dyn Reader,
-        key: &[u8],
-        start_ts: u64,
-    ) -> Option<PessimisticLock> {
-        self.get(reader, key).filter(|lock| lock.start_ts == start_ts && lock.primary == key)
-    }
-
     pub(super) fn entry(&self, reader: &dyn Reader, key: &[u8]) -> Option<Entry> {
         self.table
             .entries()

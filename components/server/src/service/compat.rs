@@ -1,0 +1,30 @@
+//! Workarounds for particular clients of TiKV.
+//!
+//! A request does not name its client library, so each function infers it from fields with another purpose. No other
+//! module does that. `docs/transactions.md` has the counter-example for each case.
+
+use proto::kvrpcpb::Context;
+use proto::tikvpb::{CheckTxnStatusRequest, PessimisticLockRequest, WakeUpMode};
+
+/// Only the Go client sends a time limit.
+fn is_go_client(context: &Context) -> bool {
+    context.max_execution_duration_ms != 0
+}
+
+/// Returns whether a status check may leave the outcome of the transaction open.
+///
+/// The Rust client takes an open outcome for a rollback, and then removes all locks of the transaction. So it must get a
+/// real rollback. Unlike our client, it names its own transaction when it resolves a pessimistic lock.
+pub(super) fn accepts_undecided_status(request: &CheckTxnStatusRequest, context: &Context) -> bool {
+    let is_rust_client = request.caller_start_ts != 0 && !is_go_client(context);
+    request.resolving_pessimistic_lock && !is_rust_client
+}
+
+/// Returns whether the client may have locked and read the key before.
+///
+/// The Rust client locks a key again when it writes the key, and sets none of these fields. If the first lock was lost,
+/// the second one would hide a lost update.
+pub(super) fn may_lock_again(request: &PessimisticLockRequest) -> bool {
+    let is_forced = request.wake_up_mode() == WakeUpMode::ForceLock;
+    !request.return_values && !is_forced && request.min_commit_ts == 0
+}
