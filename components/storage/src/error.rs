@@ -267,8 +267,8 @@ pub enum Abort {
         /// The safe point.
         safe_point: u64,
     },
-    /// Another transaction has a record with this timestamp. A timestamp belongs to one
-    /// transaction, so either a client invented one, or the timestamps went back.
+    /// Another transaction has committed the key at this timestamp. The scheduler issues a timestamp only once, so
+    /// a client has invented it.
     #[error("timestamp {ts} is already used by the transaction that started at {start_ts}")]
     TimestampTaken {
         /// The timestamp.

@@ -122,8 +122,10 @@ pub(super) fn commit_lock(
     if lock.kind == WriteKind::Rollback {
         return Err(Error::corrupt("lock", "its kind is rollback"));
     }
-    if let Some(taken) = txn.reader().write_at(key, commit_ts)? {
-        // Overwriting the record would lose a rollback or the commit of another transaction.
+    if let Some(taken) = txn.reader().write_at(key, commit_ts)?
+        && taken.kind != WriteKind::Rollback
+    {
+        // The commit may replace a rollback record, because it stops the same prewrite. It must not replace a commit.
         let taken = Abort::TimestampTaken { ts: commit_ts, start_ts: taken.start_ts };
         return Err(KeyError::Abort(taken).into());
     }

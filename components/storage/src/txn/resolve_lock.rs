@@ -13,7 +13,7 @@ use engine::{Cf, KeyRange, WriteBatch};
 use super::commit::{check_timestamps, commit_lock};
 use super::rollback::rollback_lock;
 use super::{Command, Outcome, Paged, View};
-use crate::error::Result;
+use crate::error::{Abort, Error, KeyError, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccReader, MvccTxn};
 
@@ -119,7 +119,8 @@ impl Command for ResolvePage {
             if pessimistic.is_some_and(|lock| self.outcomes.contains_key(&lock.start_ts)) {
                 view.locks.remove(key.clone());
             }
-            writes.append(self.resolve(view, key)?);
+            writes
+                .append(self.resolve(view, key).or_else(|error| drop_if_taken(view, key, error))?);
         }
         Ok(Outcome { writes, response: () })
     }
@@ -141,6 +142,19 @@ impl ResolvePage {
         }
         Ok(txn.into_writes())
     }
+}
+
+/// Rolls back a lock whose commit timestamp belongs to another commit of the key, and passes on all other errors. Only
+/// an invented timestamp can cause this, and the lock would otherwise stay for ever.
+fn drop_if_taken(view: &View<'_>, key: &Bytes, error: Error) -> Result<WriteBatch> {
+    if !matches!(error.as_key_error(), Some(KeyError::Abort(Abort::TimestampTaken { .. }))) {
+        return Err(error);
+    }
+    util::mark!("a lock cannot be committed at the timestamp of its primary key");
+    let lock = MvccReader::new(view.reader).lock(key)?.ok_or(error)?;
+    let mut txn = MvccTxn::new(view.reader, lock.ts);
+    rollback_lock(&mut txn, key, &lock)?;
+    Ok(txn.into_writes())
 }
 
 /// The result of a search for locks.

@@ -93,13 +93,9 @@ pub(super) fn rollback_lock(txn: &mut MvccTxn<'_>, key: &Bytes, lock: &Lock) -> 
 /// Writes a record that prevents a later prewrite of the transaction.
 pub(super) fn put_rollback(txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<()> {
     let start_ts = txn.start_ts();
-    if let Some(taken) = txn.reader().write_at(key, start_ts)?
-        && taken.start_ts != start_ts
-    {
-        // Overwriting the record would undo the commit of another transaction.
-        let taken = Abort::TimestampTaken { ts: start_ts, start_ts: taken.start_ts };
-        return Err(KeyError::Abort(taken).into());
+    // Another transaction may have committed at this timestamp. Its record must stay, and stops the prewrite as well.
+    if txn.reader().write_at(key, start_ts)?.is_none() {
+        txn.put_write(key, start_ts, Write { kind: WriteKind::Rollback, start_ts });
     }
-    txn.put_write(key, start_ts, Write { kind: WriteKind::Rollback, start_ts });
     Ok(())
 }
