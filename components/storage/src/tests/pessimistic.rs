@@ -2,14 +2,17 @@
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
+use proto::metapb::RegionEpoch;
 
 use super::fixture::{Builder, keys, put, wait};
+use super::si_model::slow::Stamped;
 use crate::mvcc::{LOGICAL_BITS, TS_MAX};
 use crate::txn::{
-    AcquireLocks, Acquired, CheckStatus, Commit, Get, Heartbeat, Locking, Prewrite,
-    PrewriteOptions, Prewritten, ReleaseLocks, ResolveLock, Rollback, StatusOptions, TxnStatus,
+    AcquireLocks, Acquired, CheckStatus, Commit, Get, Heartbeat, Locking, PessimisticLock,
+    Prewrite, PrewriteOptions, Prewritten, ReleaseLocks, ResolveLock, Rollback, StatusOptions,
+    TxnStatus,
 };
-use crate::{Abort, Error, KeyError, Retryable};
+use crate::{Abort, Error, KeyError, Retryable, Stamp};
 
 const K: Bytes = Bytes::from_static(b"k");
 const TTL: u64 = 3000;
@@ -301,4 +304,18 @@ fn the_release_of_a_range_keeps_the_locks_outside() {
         store.kv.release_range(start.as_bytes(), end.as_bytes()).unwrap();
         assert_eq!(lock_count(&store), left);
     }
+}
+
+#[test]
+fn a_lock_is_invalid_in_another_version_of_the_region_with_the_same_term() {
+    let store = Builder::new();
+    let at = |version| Stamped {
+        reader: wait(store.kv.storage().snapshot(&Context::default())).unwrap(),
+        stamp: Stamp { term: 6, epoch: RegionEpoch { conf_ver: 1, version } },
+    };
+    let lock = PessimisticLock { primary: K, start_ts: 10, ttl: TTL, for_update_ts: 10 };
+    store.kv.locks.put(&at(1), &K, lock.clone(), 0);
+    let locks = crate::txn::StagedLocks::new(&store.kv.locks);
+    assert_eq!(locks.get(&at(1), &K), Some(lock));
+    assert_eq!(locks.get(&at(2), &K), None);
 }

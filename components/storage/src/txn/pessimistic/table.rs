@@ -41,10 +41,24 @@ pub(super) struct Entry {
     pub(super) lock: PessimisticLock,
     /// The transaction has seen the commits of the key up to this timestamp.
     pub(super) checked_ts: u64,
-    /// In another term the lock is invalid, because the transaction may have ended at another leader.
-    term: u64,
+    leadership: Leadership,
     /// [`Entries::added`] before this lock.
     position: u64,
+}
+
+/// The term and the version of the region in which a lock was granted. In others it is invalid, because its transaction
+/// may have ended at another leader. The term alone is not enough: a region that is split off starts with a low term again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Leadership {
+    term: u64,
+    version: u64,
+}
+
+impl Leadership {
+    fn of(reader: &dyn Reader) -> Self {
+        let stamp = reader.stamp();
+        Leadership { term: stamp.term, version: stamp.epoch.version }
+    }
 }
 
 /// A read phase's view of the table. Its changes are only staged, so the phase can be abandoned or retried.
@@ -77,7 +91,7 @@ impl<'a> StagedLocks<'a> {
             .entries()
             .by_key
             .get(key)
-            .filter(|entry| entry.term == reader.stamp().term)
+            .filter(|entry| entry.leadership == Leadership::of(reader))
             .cloned()
     }
 
@@ -134,9 +148,9 @@ impl LockTable {
         mut checked_ts: u64,
     ) {
         let mut entries = self.entries();
-        let term = reader.stamp().term;
+        let leadership = Leadership::of(reader);
         if let Some(old) = entries.remove(key)
-            && (old.term, old.lock.start_ts) == (term, lock.start_ts)
+            && (old.leadership, old.lock.start_ts) == (leadership, lock.start_ts)
         {
             let ttl = lock.ttl.max(old.lock.ttl);
             if old.lock.for_update_ts > lock.for_update_ts {
@@ -149,7 +163,7 @@ impl LockTable {
         let position = entries.added;
         // A slice of the request would keep the whole message in memory.
         lock.primary = Bytes::copy_from_slice(&lock.primary);
-        let entry = Entry { lock, checked_ts, term, position };
+        let entry = Entry { lock, checked_ts, leadership, position };
         entries.by_key.insert(Bytes::copy_from_slice(key), entry);
         entries.bytes += bytes;
         entries.added += bytes as u64;
