@@ -1,4 +1,4 @@
-//! Gets the timestamps of one-phase commits from the scheduler.
+//! Gets commit timestamps from the scheduler, and estimates its clock.
 //!
 //! The connection belongs to the runtime of the requests, which avoids a thread switch. Concurrent commits share a
 //! round trip.
@@ -25,6 +25,8 @@ pub(crate) struct CommitTimestamps {
     client: SchedulerClient,
     cut_off: CutOff,
     paused_until: Mutex<Instant>,
+    /// The physical part of the last timestamp, and when it arrived. Before the first one, the wall clock.
+    last: Mutex<(u64, Instant)>,
     log: Logger,
 }
 
@@ -33,7 +35,8 @@ impl CommitTimestamps {
         let _inside = runtime.enter();
         let client = scheduler.client.with_own_connection(WAIT_MAX);
         let cut_off = scheduler.cut_off();
-        CommitTimestamps { client, cut_off, paused_until: Mutex::default(), log }
+        let last = Mutex::new((whole_ms(SystemClock.wall()), SystemClock.now()));
+        CommitTimestamps { client, cut_off, paused_until: Mutex::default(), last, log }
     }
 }
 
@@ -43,7 +46,10 @@ impl Timestamps for CommitTimestamps {
             let is_paused = SystemClock.now() < *self.paused_until.lock();
             if !is_paused && !self.cut_off.is_on() {
                 let error = match self.client.timestamp().await {
-                    Ok(timestamp) => return Ok(timestamp.get()),
+                    Ok(timestamp) => {
+                        *self.last.lock() = (timestamp.physical_ms(), SystemClock.now());
+                        return Ok(timestamp.get());
+                    }
                     Err(error) => error,
                 };
                 let now = SystemClock.now();
@@ -54,4 +60,13 @@ impl Timestamps for CommitTimestamps {
             Err(RegionError::Busy("the store gets no timestamp from the scheduler").into())
         })
     }
+
+    fn now_ms(&self) -> u64 {
+        let (physical_ms, at) = *self.last.lock();
+        physical_ms + whole_ms(SystemClock.now().since(at))
+    }
+}
+
+fn whole_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).expect("the clock is far from overflowing")
 }

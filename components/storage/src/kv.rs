@@ -24,10 +24,11 @@ use crate::latches::{Keys, LatchGuard, Latches};
 use crate::limits::Limits;
 use crate::read_phase::{OfCommand, OfQuery, ReadExecutor, ReadPhase, ReadPool, Short, Source};
 use crate::storage::{Changes, Reader, Storage};
-use crate::txn::one_phase::{Committer, Timestamps};
+use crate::timestamps::{Oracle, Timestamps};
+use crate::txn::one_phase::Committer;
 use crate::txn::{
-    Command, DeleteRange, LockTable, LocksFound, Mutation, Paged, Prewrite, Prewritten, Query,
-    ResolveLock, Rollback, ScanLocks, View,
+    Command, DeleteRange, Heartbeat, LockTable, LocksFound, Mutation, Paged, Prewrite, Prewritten,
+    Query, ResolveLock, Rollback, ScanLocks, View,
 };
 use crate::waits::LockWaits;
 use crate::yield_now::YieldNow;
@@ -35,7 +36,7 @@ use crate::yield_now::YieldNow;
 /// Executes raw and transactional requests on a storage.
 pub struct Kv {
     storage: Arc<dyn Storage>,
-    timestamps: Option<Arc<dyn Timestamps>>,
+    pub(crate) oracle: Oracle,
     pub(crate) waits: LockWaits,
     pub(crate) latches: Arc<Latches>,
     /// Raw keys have their own latches, because they are independent of transactional keys with the same bytes.
@@ -51,7 +52,7 @@ impl Kv {
         let locks = Arc::<LockTable>::default();
         Kv {
             storage,
-            timestamps: None,
+            oracle: Oracle::default(),
             waits: LockWaits::new(limits.lock_waiters),
             latches: Latches::new(limits.waiting_commands),
             raw_latches: Latches::new(limits.waiting_commands),
@@ -64,7 +65,7 @@ impl Kv {
     /// Sets the source of timestamps, without which no transaction commits in one phase.
     #[must_use]
     pub fn with_timestamps(mut self, timestamps: Arc<dyn Timestamps>) -> Self {
-        self.timestamps = Some(timestamps);
+        self.oracle = Oracle(Some(timestamps));
         self
     }
 
@@ -139,6 +140,7 @@ impl Kv {
         command: C,
     ) -> Result<C::Output> {
         command.check(&self.limits)?;
+        self.oracle.check_issued(command.newest_ts()).await?;
         self.perform(context.into(), command).await
     }
 
@@ -146,9 +148,11 @@ impl Kv {
     pub async fn prewrite<'a>(
         &self,
         context: impl Into<RequestContext<'a>>,
-        prewrite: Prewrite,
+        mut prewrite: Prewrite,
     ) -> Result<Prewritten> {
         prewrite.check(&self.limits)?;
+        self.oracle.check_issued(prewrite.newest_ts()).await?;
+        prewrite.ttl = self.oracle.limit_ttl(prewrite.start_ts, prewrite.ttl);
         self.perform_prewrite(context.into(), prewrite).await
     }
 
@@ -166,7 +170,7 @@ impl Kv {
         let committer = Committer {
             region: RegionId::new(context.region.region_id),
             latches: &self.latches,
-            timestamps: self.timestamps.as_deref(),
+            oracle: &self.oracle,
         };
         let outcome =
             prewrite.decide(checked, &*reader, &self.limits, context.budget, committer).await?;
@@ -176,9 +180,14 @@ impl Kv {
         Ok(outcome.response)
     }
 
-    /// Executes a request in pages, and returns its final state.
-    pub async fn run_pages<P: Paged>(&self, context: &Context, mut request: P) -> Result<P> {
-        request.check(&self.limits)?;
+    /// Extends the time to live of a primary lock, and returns the new one.
+    pub async fn heartbeat(&self, context: &Context, mut heartbeat: Heartbeat) -> Result<u64> {
+        heartbeat.ttl = self.oracle.limit_ttl(heartbeat.start_ts, heartbeat.ttl);
+        self.run(context, heartbeat).await
+    }
+
+    /// Executes a checked request in pages, and returns its final state.
+    async fn run_pages<P: Paged>(&self, context: &Context, mut request: P) -> Result<P> {
         loop {
             let reader = self.storage.snapshot(context).await?;
             let find = Short(move |view: &View<'_>| {
@@ -251,6 +260,7 @@ impl Kv {
     /// Rolls back any number of keys.
     pub async fn rollback(&self, context: &Context, rollback: Rollback) -> Result<()> {
         rollback.check(&self.limits)?;
+        self.oracle.check_issued(rollback.start_ts).await?;
         for page in rollback.pages() {
             self.perform(context.into(), page).await?;
             YieldNow::default().await;
@@ -260,12 +270,15 @@ impl Kv {
 
     /// Resolves all locks of a transaction in the region.
     pub async fn resolve_lock(&self, context: &Context, resolve: ResolveLock) -> Result<()> {
+        resolve.check(&self.limits)?;
+        self.oracle.check_issued(resolve.newest_ts()).await?;
         self.run_pages(context, resolve).await.map(drop)
     }
 
     /// Deletes the part of a range that is in the region.
     pub async fn delete_range(&self, context: &Context, mut range: DeleteRange) -> Result<()> {
         range.check(&self.limits)?;
+        self.oracle.check_issued(range.version).await?;
         loop {
             let latches = self.latches.acquire_range(&range.start, &range.end).await;
             let reader = self.storage.snapshot(context).await?;

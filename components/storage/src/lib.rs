@@ -78,6 +78,7 @@ mod safe_point;
 mod sampler;
 mod standalone;
 mod storage;
+mod timestamps;
 pub mod txn;
 mod txn_types;
 mod waits;
@@ -98,7 +99,7 @@ pub use crate::replicated::Replicated;
 pub use crate::sampler::{Sample, Sampler};
 pub use crate::standalone::{GroupWriter, Standalone, WriteTask, Written};
 pub use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
-pub use crate::txn::Timestamps;
+pub use crate::timestamps::{TTL_MAX_MS, Timestamps};
 pub use crate::waits::WAIT_TICK;
 pub use crate::wrapper::Wrapper;
 

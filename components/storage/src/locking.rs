@@ -23,12 +23,14 @@ impl Kv {
     pub async fn lock<'a>(
         &self,
         context: impl Into<RequestContext<'a>>,
-        command: AcquireLocks,
+        mut command: AcquireLocks,
         timeout: Duration,
     ) -> Result<Vec<Acquired>> {
         let context = context.into();
         let ticket = self.waits.ticket(command.start_ts, timeout.min(WAIT_MAX));
         command.check(self.limits())?;
+        self.oracle.check_issued(command.start_ts.max(command.for_update_ts)).await?;
+        command.ttl = self.oracle.limit_ttl(command.start_ts, command.ttl);
         let mut may_wait = !timeout.is_zero();
         loop {
             if let Some(acquired) =

@@ -182,7 +182,7 @@ impl Service {
             start_ts: request.start_version,
             ttl: request.advise_lock_ttl,
         };
-        let lock_ttl = self.kv.run(&context, heartbeat).await?;
+        let lock_ttl = self.kv.heartbeat(&context, heartbeat).await?;
         Ok(TxnHeartBeatResponse { lock_ttl, ..TxnHeartBeatResponse::default() })
     }
 

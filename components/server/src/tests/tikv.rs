@@ -23,6 +23,10 @@ const COMMIT: u64 = 50;
 pub(super) struct Fixed;
 
 impl Timestamps for Fixed {
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
     fn next(&self) -> Pending<'_, u64> {
         Box::pin(async { Ok(COMMIT) })
     }

@@ -25,6 +25,10 @@ use crate::{KeyError, Kv, Limits, Result, Timestamps};
 struct Hundreds(AtomicU64);
 
 impl Timestamps for Hundreds {
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
     fn next(&self) -> Pending<'_, u64> {
         Box::pin(async move {
             let ts = self.0.fetch_add(100, Relaxed) + 100;

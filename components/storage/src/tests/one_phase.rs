@@ -36,6 +36,10 @@ struct Fixture {
 }
 
 impl Timestamps for Fixture {
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
     fn next(&self) -> Pending<'_, u64> {
         Box::pin(poll_fn(|_| match self.now.load(Relaxed) {
             PENDING => Poll::Pending,

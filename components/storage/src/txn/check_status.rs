@@ -95,6 +95,10 @@ impl Command for CheckStatus {
         vec![self.primary.clone()]
     }
 
+    fn newest_ts(&self) -> u64 {
+        self.lock_ts
+    }
+
     fn unlocks(&self, status: &TxnStatus) -> Option<u64> {
         (!matches!(status, TxnStatus::Alive(_))).then_some(self.lock_ts)
     }

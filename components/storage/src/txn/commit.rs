@@ -42,6 +42,10 @@ impl Command for Commit {
         self.keys.clone()
     }
 
+    fn newest_ts(&self) -> u64 {
+        self.commit_ts
+    }
+
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);
         // The search for a record can take long, and a request may repeat a key.

@@ -69,7 +69,6 @@ pub use commit::Commit;
 pub use delete_range::DeleteRange;
 pub use get::Get;
 pub use heartbeat::Heartbeat;
-pub use one_phase::Timestamps;
 pub use pessimistic::{
     AcquireLocks, Acquired, LockTable, Locking, PessimisticLock, ReleaseLocks, StagedLocks,
 };
@@ -151,6 +150,11 @@ pub trait Command: Send + Sync + 'static {
 
     /// Returns the keys that the command may write. It holds their latches.
     fn keys(&self) -> Vec<Bytes>;
+
+    /// Returns the newest timestamp that the command may write. It must not be in the future.
+    fn newest_ts(&self) -> u64 {
+        0
+    }
 
     /// Returns the start timestamp of the transaction whose pessimistic locks on these keys this command releases.
     fn unlocks(&self, _response: &Self::Output) -> Option<u64> {

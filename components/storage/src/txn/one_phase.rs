@@ -25,22 +25,16 @@ use crate::budget::Budget;
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::mvcc::MvccTxn;
-use crate::storage::{Pending, Reader};
+use crate::storage::Reader;
+use crate::timestamps::Oracle;
 use crate::yield_now::YieldNow;
-
-/// The source of commit timestamps.
-pub trait Timestamps: Send + Sync {
-    /// Returns a timestamp that is greater than all that anybody has received before this call. Readers wait
-    /// meanwhile, so the call must fail soon if the scheduler is unreachable.
-    fn next(&self) -> Pending<'_, u64>;
-}
 
 /// The dependencies of a one-phase commit.
 #[derive(Clone, Copy)]
 pub(crate) struct Committer<'a> {
     pub(crate) region: RegionId,
     pub(crate) latches: &'a Latches,
-    pub(crate) timestamps: Option<&'a dyn Timestamps>,
+    pub(crate) oracle: &'a Oracle,
 }
 
 impl Prewrite {
@@ -83,13 +77,8 @@ impl Prewrite {
     }
 
     async fn commit_ts(&self, committer: Committer<'_>) -> Result<u64> {
-        let Some(timestamps) = committer.timestamps else {
-            return Err(Error::invalid(
-                "a standalone node has no timestamps; commit in two phases",
-            ));
-        };
         committer.latches.publish(&self.primary, committer.region, self.start_ts);
-        let ts = timestamps.next().await?;
+        let ts = committer.oracle.next().await?;
         let PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, .. } = self.options;
         let is_early = ts <= self.start_ts.max(for_update_ts) || ts < min_commit_ts;
         if is_early || (1..ts).contains(&max_commit_ts) {

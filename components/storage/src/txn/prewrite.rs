@@ -152,6 +152,11 @@ impl Prewrite {
         limits.check_prewrite(bytes)
     }
 
+    /// Returns the newest timestamp of the request, which must not be in the future.
+    pub(crate) fn newest_ts(&self) -> u64 {
+        self.start_ts.max(self.options.for_update_ts).max(self.options.min_commit_ts)
+    }
+
     /// Returns the keys to latch.
     pub(crate) fn keys(&self) -> Vec<Bytes> {
         self.mutations.iter().map(|mutation| mutation.key().clone()).collect()

@@ -61,6 +61,10 @@ impl Link {
 }
 
 impl Timestamps for Link {
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.time.now().as_millis()).expect("the time fits into 64 bits")
+    }
+
     fn next(&self) -> Pending<'_, u64> {
         Box::pin(async {
             let timestamp = self.ask_scheduler(Environment::next_ts).await;

@@ -119,6 +119,10 @@ impl Slow {
 }
 
 impl Timestamps for Slow {
+    fn now_ms(&self) -> u64 {
+        self.state.lock().clock
+    }
+
     fn next(&self) -> Pending<'_, u64> {
         Box::pin(async move {
             self.delay().await;

@@ -1,0 +1,74 @@
+//! The scheduler's clock, as a store sees it.
+//!
+//! Clients choose the timestamps and the time to live of their locks. Two limits keep a faulty client from blocking a
+//! key for ever:
+//!
+//! - A write at a future timestamp is rejected. Its record would conflict with all transactions until that time.
+//! - A lock expires at most [`TTL_MAX_MS`] after its last request or heartbeat.
+//!
+//! A standalone node has no scheduler, and so neither limit.
+
+use std::sync::Arc;
+
+use crate::error::{Error, Result};
+use crate::mvcc::physical_ms;
+use crate::storage::Pending;
+
+/// The longest time for which one request keeps a lock alive.
+pub const TTL_MAX_MS: u64 = 10 * 60 * 1000;
+
+/// How far a timestamp may be ahead of the scheduler's clock. Within this margin, the estimate suffices.
+const AHEAD_MAX_MS: u64 = 1000;
+
+/// The margin while the scheduler is unreachable. A store that is cut off from it must still commit in two phases.
+const AHEAD_UNVERIFIED_MAX_MS: u64 = 10 * 60 * 1000;
+
+/// The source of timestamps.
+pub trait Timestamps: Send + Sync {
+    /// Returns a timestamp that is greater than all that anybody has received before this call. Readers wait
+    /// meanwhile, so the call must fail soon if the scheduler is unreachable.
+    fn next(&self) -> Pending<'_, u64>;
+
+    /// Estimates the physical part of the next timestamp, without a request.
+    fn now_ms(&self) -> u64;
+}
+
+/// The timestamps of a store, if it has any.
+#[derive(Default)]
+pub(crate) struct Oracle(pub(crate) Option<Arc<dyn Timestamps>>);
+
+impl Oracle {
+    /// Returns a new timestamp.
+    pub(crate) async fn next(&self) -> Result<u64> {
+        let why = "a standalone node has no timestamps; commit in two phases";
+        self.0.as_ref().ok_or_else(|| Error::invalid(why))?.next().await
+    }
+
+    /// Fails if the scheduler cannot have issued `ts`.
+    pub(crate) async fn check_issued(&self, ts: u64) -> Result<()> {
+        let Some(timestamps) = &self.0 else { return Ok(()) };
+        let ahead_ms = physical_ms(ts).saturating_sub(timestamps.now_ms());
+        if ahead_ms <= AHEAD_MAX_MS {
+            return Ok(());
+        }
+        // The scheduler's clock may have jumped.
+        match timestamps.next().await {
+            Ok(now) if physical_ms(ts) <= physical_ms(now) + AHEAD_MAX_MS => Ok(()),
+            Ok(now) => {
+                util::mark!("a timestamp is in the future");
+                Err(Error::invalid(format!(
+                    "timestamp {ts} is in the future, it is {now} now; take timestamps from the scheduler"
+                )))
+            }
+            Err(_) if ahead_ms <= AHEAD_UNVERIFIED_MAX_MS => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the time to live that a lock gets if its client asks for `ttl`.
+    pub(crate) fn limit_ttl(&self, start_ts: u64, ttl: u64) -> u64 {
+        let Some(timestamps) = &self.0 else { return ttl };
+        let age_ms = timestamps.now_ms().saturating_sub(physical_ms(start_ts));
+        ttl.min(age_ms + TTL_MAX_MS)
+    }
+}
