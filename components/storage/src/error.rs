@@ -177,7 +177,7 @@ impl KeyError {
 
 /// A locked key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the key is locked by the transaction that started at {}", lock.ts)]
+#[error("the key \"{}\" is locked by the transaction that started at {}", key.escape_ascii(), lock.ts)]
 pub struct Locked {
     /// The user key.
     pub key: Bytes,
@@ -187,7 +187,7 @@ pub struct Locked {
 
 /// A key with a pessimistic lock.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the key is locked by the transaction that started at {}", lock.start_ts)]
+#[error("the key \"{}\" is locked by the transaction that started at {}", key.escape_ascii(), lock.start_ts)]
 pub struct PessimisticallyLocked {
     /// The user key.
     pub key: Bytes,
@@ -226,18 +226,30 @@ pub enum Retryable {
         start_ts: u64,
     },
     /// A key of a commit was never prewritten.
-    #[error("the transaction that started at {start_ts} has not prewritten the key")]
+    #[error("the transaction that started at {start_ts} has no lock on the key \"{}\"", key.escape_ascii())]
     LockNotFound {
         /// Its start timestamp.
         start_ts: u64,
+        /// The user key.
+        key: Bytes,
     },
     /// The lock of the transaction is gone, and another transaction has locked the key.
-    #[error("the transaction that started at {start_ts} lost its lock to the one of {holder_ts}")]
+    #[error("the transaction that started at {start_ts} lost its lock on the key \"{}\" to the one of {holder_ts}", key.escape_ascii())]
     LockLost {
         /// Its start timestamp.
         start_ts: u64,
         /// The start timestamp of the transaction that holds the lock.
         holder_ts: u64,
+        /// The user key.
+        key: Bytes,
+    },
+    /// A pessimistic lock was lost, and another transaction has committed the key since.
+    #[error("pessimistic lock not found: the transaction that started at {start_ts} lost the key \"{}\"", key.escape_ascii())]
+    PessimisticLockNotFound {
+        /// Its start timestamp.
+        start_ts: u64,
+        /// The user key.
+        key: Bytes,
     },
 }
 

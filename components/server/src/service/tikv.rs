@@ -1,7 +1,9 @@
 //! The handlers of the RPCs that `tikvpb.Tikv` adds to the course, or gives another meaning.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use proto::calls::Effect;
 use proto::kvrpcpb::{Action, CommitResponse};
 use proto::tikvpb::{
@@ -261,6 +263,7 @@ fn prewrite(request: PrewriteRequest) -> storage::Result<Prewrite> {
         max_commit_ts: request.max_commit_ts,
         for_update_ts: request.for_update_ts,
         locking: locking(&request)?,
+        unchecked: unchecked(&request),
     };
     Ok(Prewrite {
         mutations: request.mutations.into_iter().map(mutation).collect::<Result<_, _>>()?,
@@ -311,6 +314,16 @@ fn locking(request: &PrewriteRequest) -> storage::Result<Locking> {
     let locked = (0..mutations.len()).filter(|&index| actions[index] == check);
     let locks = locked.map(|index| (mutations[index].key.clone(), expected[index]));
     Ok(Locking::Pessimistic(locks.collect()))
+}
+
+/// Returns the keys for which a pessimistic transaction skips the check for write conflicts.
+fn unchecked(request: &PrewriteRequest) -> BTreeSet<Bytes> {
+    if request.for_update_ts == 0 {
+        return BTreeSet::new();
+    }
+    let skip = i32::from(PessimisticAction::SkipPessimisticCheck);
+    let actions = request.mutations.iter().zip(&request.pessimistic_actions);
+    actions.filter(|(_, action)| **action == skip).map(|(it, _)| it.key.clone()).collect()
 }
 
 fn acquire_locks(request: &PessimisticLockRequest) -> storage::Result<AcquireLocks> {

@@ -121,7 +121,7 @@ fn lost_lock_fails_prewrite_only_on_conflict() {
     release(&store, 10, TS_MAX);
     assert!(matches!(prewrite_locked(&store, TS_MAX), Some(KeyError::Conflict(_))));
     store.run(acquire(30, 30)).unwrap();
-    let lost = Retryable::LockLost { start_ts: 10, holder_ts: 30 };
+    let lost = Retryable::LockLost { start_ts: 10, holder_ts: 30, key: K };
     assert_eq!(prewrite_locked(&store, TS_MAX), Some(KeyError::Retryable(lost)));
 }
 
@@ -273,10 +273,10 @@ fn status_check_reports_primary_mismatch() {
 fn a_commit_succeeds_only_for_a_committed_transaction() {
     let store = locked();
     let commit = |keys, commit_ts| Commit { keys, start_ts: 10, commit_ts };
-    let not_found = KeyError::Retryable(Retryable::LockNotFound { start_ts: 10 });
-    assert_eq!(store.rejected(commit(vec![K], 30)), not_found);
+    let not_found = |key| KeyError::Retryable(Retryable::LockNotFound { start_ts: 10, key });
+    assert_eq!(store.rejected(commit(vec![K], 30)), not_found(K));
     assert_eq!(prewrite_locked(&store, 22), None);
-    assert_eq!(store.rejected(commit(keys(&[b"k", b"l"]), 30)), not_found);
+    assert_eq!(store.rejected(commit(keys(&[b"k", b"l"]), 30)), not_found("l".into()));
     for _ in 0..2 {
         store.run(commit(vec![K], 30)).unwrap();
         assert_eq!(store.storage.writes(), 4);
@@ -318,4 +318,39 @@ fn a_lock_is_invalid_in_another_version_of_the_region_with_the_same_term() {
     let locks = crate::txn::StagedLocks::new(&store.kv.locks);
     assert_eq!(locks.get(&at(1), &K), Some(lock));
     assert_eq!(locks.get(&at(2), &K), None);
+}
+
+/// Prewrites the key for a pessimistic transaction that has not locked it, and waives the conflict check.
+fn prewrite_unchecked(store: &Builder, start_ts: u64, for_update_ts: u64) -> Vec<KeyError> {
+    let options = PrewriteOptions {
+        for_update_ts,
+        locking: Locking::Pessimistic([].into()),
+        unchecked: [K].into(),
+        ..PrewriteOptions::default()
+    };
+    store.run(Prewrite { options, ..prewrite(start_ts) }).unwrap()
+}
+
+#[test]
+fn an_unchecked_key_conflicts_only_with_its_own_rollback() {
+    let store = Builder::new();
+    commit(&store, 20);
+    store.run(Rollback { keys: vec![K], start_ts: 9 }).unwrap();
+    for rolled_back in [9, 21] {
+        assert!(matches!(prewrite_unchecked(&store, rolled_back, 22)[..], [KeyError::Conflict(_)]));
+    }
+    assert_eq!(prewrite_unchecked(&store, 10, 10), []);
+}
+
+#[test]
+fn an_unchecked_key_waits_only_where_no_deadlock_is_possible() {
+    let store = locked();
+    for start_ts in [5, 30] {
+        assert!(matches!(prewrite_unchecked(&store, start_ts, 30)[..], [KeyError::Conflict(_)]));
+    }
+    let expired = prewrite_unchecked(&store, 30, EXPIRY);
+    assert!(matches!(expired[..], [KeyError::PessimisticallyLocked(_)]));
+    assert_eq!(prewrite_locked(&store, 22), None);
+    assert!(matches!(prewrite_unchecked(&store, 5, 30)[..], [KeyError::Conflict(_)]));
+    assert!(matches!(prewrite_unchecked(&store, 30, 30)[..], [KeyError::Locked(_)]));
 }

@@ -255,7 +255,7 @@ fn commit_conflict_race() {
     let mut builder = Builder::with(&rows);
     let commit = builder.commit(&[&[3]]);
     let rejected = builder.rejected(commit);
-    let lost = Retryable::LockLost { start_ts: 100, holder_ts: 90 };
+    let lost = Retryable::LockLost { start_ts: 100, holder_ts: 90, key: vec![3].into() };
     assert_eq!(rejected, KeyError::Retryable(lost));
     assert_eq!(builder.lens(), (1, 1, 0));
     builder.check_untouched(&rows);
@@ -277,7 +277,10 @@ fn commit_missing_prewrite() {
     let mut builder = Builder::with(&rows);
     let commit = builder.commit(&[&[3]]);
     // The handler of the course's RPC reports this as a success, as Go TinyKV does.
-    let not_found = KeyError::Retryable(Retryable::LockNotFound { start_ts: commit.start_ts });
+    let not_found = KeyError::Retryable(Retryable::LockNotFound {
+        start_ts: commit.start_ts,
+        key: vec![3].into(),
+    });
     assert_eq!(builder.rejected(commit), not_found);
     assert_eq!(builder.lens(), (2, 0, 2));
     builder.check_untouched(&rows);

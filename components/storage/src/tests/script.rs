@@ -391,7 +391,9 @@ fn key_error(error: &KeyError) -> String {
         | KeyError::PessimisticallyLocked(_)
         | KeyError::PrimaryMismatch(_)
         | KeyError::TxnNotFound { .. }
-        | KeyError::Retryable(Retryable::LockNotFound { .. })
+        | KeyError::Retryable(
+            Retryable::LockNotFound { .. } | Retryable::PessimisticLockNotFound { .. },
+        )
         | KeyError::Abort(Abort::Prewritten { .. }) => error.to_string(),
         KeyError::Retryable(Retryable::RolledBack { .. }) => "it was rolled back".to_owned(),
         KeyError::Retryable(Retryable::LockLost { holder_ts, .. }) => {

@@ -87,9 +87,11 @@ impl Commit {
             (Some((_, commit_ts)), _) if commit_ts == self.commit_ts => return Ok(()),
             (Some((_, commit_ts)), _) => KeyError::Abort(Abort::Committed { start_ts, commit_ts }),
             (None, Some(holder_ts)) => {
-                KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts })
+                KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts, key: key.clone() })
             }
-            (None, None) => KeyError::Retryable(Retryable::LockNotFound { start_ts }),
+            (None, None) => {
+                KeyError::Retryable(Retryable::LockNotFound { start_ts, key: key.clone() })
+            }
         };
         Err(rejected.into())
     }

@@ -16,7 +16,7 @@ use engine::WriteBatch;
 
 use super::{KEYS_PER_YIELD, Locking, View, check_write_ts};
 use crate::budget::{Budget, Reservation};
-use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result};
+use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result, Retryable};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
 use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
 use crate::storage::Reader;
@@ -56,6 +56,8 @@ pub struct PrewriteOptions {
     pub for_update_ts: u64,
     /// The pessimistic locks of the transaction.
     pub locking: Locking,
+    /// The keys that a pessimistic transaction has not locked, and writes without a check for write conflicts.
+    pub unchecked: BTreeSet<Bytes>,
 }
 
 /// The result of a prewrite.
@@ -234,12 +236,16 @@ impl Prewrite {
         mutation: &Mutation,
     ) -> Result<KeyState> {
         let key = mutation.key();
-        if let Some(state) = self.check_lock(txn, key)? {
-            return Ok(state);
+        match self.check_lock(txn, key)? {
+            Some(KeyState::Rejected(error)) => {
+                return Ok(KeyState::Rejected(self.avoid_deadlock(error)));
+            }
+            Some(state) => return Ok(state),
+            None => {}
         }
         let admitted = match self.options.locking.admit(view, self, key) {
             Ok(admitted) => admitted,
-            Err(error) => return Ok(KeyState::Rejected(error)),
+            Err(error) => return Ok(KeyState::Rejected(self.avoid_deadlock(error))),
         };
         let check = |write, ts| {
             if admitted.has_seen(self.start_ts, write, ts) {
@@ -248,10 +254,15 @@ impl Prewrite {
             self.check_write(write, ts)
         };
         if let Some(conflict_ts) = txn.reader().walk(key, TS_MAX, check)?.flatten() {
-            let key = key.clone();
-            let primary = self.primary.clone();
-            let conflict = Conflict { start_ts: self.start_ts, conflict_ts, key, primary };
-            return Ok(KeyState::Rejected(KeyError::Conflict(conflict)));
+            let error = if admitted.is_replaced {
+                KeyError::Retryable(Retryable::PessimisticLockNotFound {
+                    start_ts: self.start_ts,
+                    key: key.clone(),
+                })
+            } else {
+                self.conflict(key, conflict_ts)
+            };
+            return Ok(KeyState::Rejected(error));
         }
         if matches!(mutation, Mutation::Insert(..) | Mutation::CheckNotExists(_))
             && txn.reader().value(key, TS_MAX)?.is_some()
@@ -259,6 +270,13 @@ impl Prewrite {
             return Ok(KeyState::Rejected(KeyError::AlreadyExists { key: key.clone() }));
         }
         Ok(KeyState::Free(admitted.ttl))
+    }
+
+    /// Returns the error for a write conflict on a key.
+    pub(super) fn conflict(&self, key: &Bytes, conflict_ts: u64) -> KeyError {
+        let key = key.clone();
+        let primary = self.primary.clone();
+        KeyError::Conflict(Conflict { start_ts: self.start_ts, conflict_ts, key, primary })
     }
 
     /// Returns what the lock on a key means for this prewrite, or `None` if there is no lock.

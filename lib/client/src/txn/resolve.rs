@@ -95,7 +95,8 @@ impl<E: Environment> Requests<E> {
                 TxnStatus::Alive(left) => {
                     waiting.insert(lock.lock_version);
                     let transaction = format!("the transaction of {}", lock.lock_version);
-                    operation.record_failure(transaction, &"the key is locked");
+                    let failure = format!("the key \"{}\" is locked", lock.key.escape_ascii());
+                    operation.record_failure(transaction, &failure);
                     alive.push((lock, left));
                 }
                 TxnStatus::Ended(outcome) => self.resolve_region(operation, &lock, outcome).await?,

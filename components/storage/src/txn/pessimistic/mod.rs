@@ -26,8 +26,8 @@ pub(crate) use table::LockChange;
 pub use table::{LockTable, PessimisticLock, StagedLocks};
 
 use super::{Prewrite, View};
-use crate::error::{Conflict, KeyError, PessimisticallyLocked, Retryable};
-use crate::mvcc::Write;
+use crate::error::{KeyError, Locked, PessimisticallyLocked, Retryable};
+use crate::mvcc::{TS_MAX, Write};
 
 /// The locking mode of a prewrite.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub(crate) struct Admitted {
     checked_ts: u64,
     /// The time to live of the new lock, which keeps the effect of heartbeats.
     pub(crate) ttl: u64,
+    /// Whether a late request has replaced a lost lock, after a commit that the transaction has not seen.
+    pub(crate) is_replaced: bool,
 }
 
 impl Admitted {
@@ -68,7 +70,8 @@ impl Locking {
         key: &Bytes,
     ) -> Result<Admitted, KeyError> {
         let Prewrite { start_ts, ttl, .. } = *prewrite;
-        let unlocked = Admitted { checked_ts: 0, ttl };
+        let seen_ts = if prewrite.options.unchecked.contains(key) { TS_MAX } else { 0 };
+        let unlocked = Admitted { checked_ts: seen_ts, ttl, is_replaced: false };
         let Some(entry) = view.locks.entry(view.reader, key) else { return Ok(unlocked) };
         let lock = entry.lock;
         let key = key.clone();
@@ -77,25 +80,42 @@ impl Locking {
             Locking::Pessimistic(keys) => keys.get(&key).copied(),
         };
         if lock.start_ts == start_ts {
-            let checked_ts = entry.checked_ts.min(known_ts.unwrap_or(0));
-            return Ok(Admitted { checked_ts, ttl: ttl.max(lock.ttl) });
+            let checked_ts = entry.checked_ts.min(known_ts.unwrap_or(0)).max(seen_ts);
+            let is_replaced = known_ts.is_some_and(|known_ts| known_ts < entry.checked_ts);
+            return Ok(Admitted { checked_ts, ttl: ttl.max(lock.ttl), is_replaced });
         }
         Err(match self {
             Locking::Course if lock.is_expired_at(start_ts) => {
                 view.locks.remove(key);
                 return Ok(unlocked);
             }
-            Locking::Course => {
-                let primary = prewrite.primary.clone();
-                KeyError::Conflict(Conflict { start_ts, conflict_ts: lock.start_ts, key, primary })
-            }
+            Locking::Course => prewrite.conflict(&key, lock.start_ts),
             // If the client waited for the new holder, no store would see a deadlock of the two.
             Locking::Pessimistic(_) if known_ts.is_some() => {
-                KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts: lock.start_ts })
+                KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts: lock.start_ts, key })
             }
             Locking::Optimistic | Locking::Pessimistic(_) => {
                 KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock })
             }
         })
+    }
+}
+
+impl Prewrite {
+    /// Turns the lock on an unchecked key into a write conflict, if a wait for it could be part of a deadlock.
+    ///
+    /// The client would wait, where no store sees it, and keep its own locks meanwhile. So it may only wait for
+    /// the prewrite of an older transaction, or resolve a lock that has expired.
+    pub(super) fn avoid_deadlock(&self, error: KeyError) -> KeyError {
+        let (key, holder_ts) = match &error {
+            KeyError::Locked(Locked { key, lock }) if lock.ts > self.start_ts => (key, lock.ts),
+            KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock })
+                if !lock.is_expired_at(self.options.for_update_ts) =>
+            {
+                (key, lock.start_ts)
+            }
+            _ => return error,
+        };
+        if self.options.unchecked.contains(key) { self.conflict(key, holder_ts) } else { error }
     }
 }
