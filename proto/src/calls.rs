@@ -84,6 +84,8 @@ macro_rules! for_each_rpc {
                 $crate::tikvpb::CheckTxnStatusRequest => $crate::tikvpb::CheckTxnStatusResponse;
             kv_txn_heart_beat as TxnHeartBeat, Idempotent:
                 $crate::tikvpb::TxnHeartBeatRequest => $crate::tikvpb::TxnHeartBeatResponse;
+            kv_check_secondary_locks as CheckSecondaryLocks, Idempotent:
+                $crate::tikvpb::CheckSecondaryLocksRequest => $crate::tikvpb::CheckSecondaryLocksResponse;
             raw_compare_and_swap as RawCompareAndSwap, NonIdempotent:
                 $crate::tikvpb::RawCasRequest => $crate::tikvpb::RawCasResponse;
         }

@@ -195,6 +195,7 @@ fn rejected(error: Error, data: Bytes) -> storage::Result<Response> {
             | KeyError::Retryable(_)
             | KeyError::Abort(_)
             | KeyError::AlreadyExists { .. }
+            | KeyError::CommitTsExpired { .. }
             | KeyError::Deadlock { .. }
             | KeyError::PessimisticallyLocked(_)
             | KeyError::PrimaryMismatch(_)

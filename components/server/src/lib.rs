@@ -34,6 +34,7 @@ mod member;
 mod metadata_copy;
 pub mod metrics;
 pub mod node;
+pub mod recovery;
 mod reserve;
 pub mod respond;
 mod scheduler_adapter;

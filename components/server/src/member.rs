@@ -31,6 +31,7 @@ use crate::hot::Watcher;
 use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
+use crate::recovery::ClusterRecovery;
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;
@@ -159,6 +160,11 @@ impl Member {
     /// Returns a source of timestamps for the requests on `runtime`.
     pub(crate) fn timestamps(&self, runtime: &Handle) -> CommitTimestamps {
         CommitTimestamps::new(&self.scheduler, runtime, self.log.clone())
+    }
+
+    /// Returns the access to other regions, for the recovery of transactions.
+    pub(crate) fn recovery(&self) -> ClusterRecovery<tinykv_client::Network> {
+        ClusterRecovery { client: self.scheduler.stores.clone(), log: self.log.clone() }
     }
 
     /// Returns the id of the store, and its connection to the scheduler.

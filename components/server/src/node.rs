@@ -276,7 +276,8 @@ impl Backend {
         let kv = match self {
             Backend::Standalone { storage, .. } => Kv::new(Arc::clone(storage) as _, limits),
             Backend::Member { storage, member } => Kv::new(Arc::clone(storage) as _, limits)
-                .with_timestamps(Arc::new(member.timestamps(runtime))),
+                .with_timestamps(Arc::new(member.timestamps(runtime)))
+                .with_recovery(Arc::new(member.recovery())),
         };
         kv.with_read_pool(Arc::new(BlockingPool::new()))
     }

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{
-    AlreadyExist, Deadlock, KeyError, LockInfo, LockType, PrimaryMismatch, TxnNotFound,
-    WriteConflict,
+    AlreadyExist, CommitTsExpired, Deadlock, KeyError, LockInfo, LockType, PrimaryMismatch,
+    TxnNotFound, WriteConflict,
 };
 use proto::{coprocessor as wire, errorpb, kvrpcpb, tikvpb};
 use storage::{Locked, PessimisticallyLocked, RegionError};
@@ -97,6 +97,14 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
             let lock_key = key.clone();
             out.deadlock = Some(Deadlock { lock_ts, lock_key, deadlock_key_hash: 0 });
         }
+        Ours::CommitTsExpired { start_ts, commit_ts, min_commit_ts, key } => {
+            out.commit_ts_expired = Some(CommitTsExpired {
+                start_ts: *start_ts,
+                attempted_commit_ts: *commit_ts,
+                key: key.clone(),
+                min_commit_ts: *min_commit_ts,
+            });
+        }
         Ours::TxnNotFound { start_ts, primary } => {
             out.txn_not_found =
                 Some(TxnNotFound { start_ts: *start_ts, primary_key: primary.clone() });
@@ -127,6 +135,9 @@ pub fn lock_info(locked: &Locked) -> LockInfo {
         lock_version: locked.lock.ts,
         key: locked.key.clone(),
         lock_ttl: locked.lock.ttl,
+        txn_size: locked.lock.txn_size,
+        use_async_commit: locked.lock.is_async,
+        min_commit_ts: locked.lock.min_commit_ts,
         ..LockInfo::default()
     }
 }
@@ -140,6 +151,7 @@ pub fn pessimistic_lock_info(locked: &PessimisticallyLocked) -> LockInfo {
         lock_ttl: locked.lock.ttl,
         lock_type: LockType::Pessimistic.into(),
         lock_for_update_ts: locked.lock.for_update_ts,
+        ..LockInfo::default()
     }
 }
 

@@ -144,6 +144,19 @@ pub enum KeyError {
         key: Bytes,
     },
 
+    /// A reader has pushed the commit. The client commits again, with a new timestamp.
+    #[error("the commit at {commit_ts} is too early; the lock on the key \"{}\" needs {min_commit_ts}", key.escape_ascii())]
+    CommitTsExpired {
+        /// The start timestamp of the transaction.
+        start_ts: u64,
+        /// The rejected timestamp.
+        commit_ts: u64,
+        /// The lowest timestamp that the lock permits.
+        min_commit_ts: u64,
+        /// The user key.
+        key: Bytes,
+    },
+
     /// The primary key has no lock of the transaction. The lock may still arrive.
     #[error("the transaction that started at {start_ts} has no lock on its primary key")]
     TxnNotFound {
@@ -168,7 +181,9 @@ impl KeyError {
             KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock }) => {
                 (key, &lock.primary)
             }
-            KeyError::Deadlock { key, .. } | KeyError::AlreadyExists { key } => (key, b""),
+            KeyError::Deadlock { key, .. }
+            | KeyError::CommitTsExpired { key, .. }
+            | KeyError::AlreadyExists { key } => (key, b""),
             KeyError::TxnNotFound { primary, .. } => (b"", primary),
             KeyError::PrimaryMismatch(lock) => lock.keys(),
         }

@@ -23,9 +23,10 @@ use crate::error::{Abort, KeyError, Result};
 use crate::latches::{Keys, LatchGuard, Latches};
 use crate::limits::Limits;
 use crate::read_phase::{OfCommand, OfQuery, ReadExecutor, ReadPhase, ReadPool, Short, Source};
+use crate::recovery::Recovery;
 use crate::storage::{Changes, Reader, Storage};
 use crate::timestamps::{Oracle, Timestamps};
-use crate::txn::one_phase::Committer;
+use crate::txn::one_phase::Writer;
 use crate::txn::{
     Command, DeleteRange, Heartbeat, LockTable, LocksFound, Mutation, Paged, Prewrite, Prewritten,
     Query, ResolveLock, Rollback, ScanLocks, View,
@@ -37,6 +38,7 @@ use crate::yield_now::YieldNow;
 pub struct Kv {
     storage: Arc<dyn Storage>,
     pub(crate) oracle: Oracle,
+    pub(crate) recovery: Option<Arc<dyn Recovery>>,
     pub(crate) waits: LockWaits,
     pub(crate) latches: Arc<Latches>,
     /// Raw keys have their own latches, because they are independent of transactional keys with the same bytes.
@@ -53,6 +55,7 @@ impl Kv {
         Kv {
             storage,
             oracle: Oracle::default(),
+            recovery: None,
             waits: LockWaits::new(limits.lock_waiters),
             latches: Latches::new(limits.waiting_commands),
             raw_latches: Latches::new(limits.waiting_commands),
@@ -62,10 +65,17 @@ impl Kv {
         }
     }
 
-    /// Sets the source of timestamps, without which no transaction commits in one phase.
+    /// Sets the source of timestamps, without which all transactions commit in two phases.
     #[must_use]
     pub fn with_timestamps(mut self, timestamps: Arc<dyn Timestamps>) -> Self {
         self.oracle = Oracle(Some(timestamps));
+        self
+    }
+
+    /// Sets the access to other regions, without which the locks of an async commit never expire.
+    #[must_use]
+    pub fn with_recovery(mut self, recovery: Arc<dyn Recovery>) -> Self {
+        self.recovery = Some(recovery);
         self
     }
 
@@ -92,7 +102,7 @@ impl Kv {
         self.snapshot_at(context, version).await
     }
 
-    /// Waits for the one-phase commits that a read may have to see. The read takes its snapshot afterwards.
+    /// Waits for the published commits that a read may have to see. The read takes its snapshot afterwards.
     async fn await_commits(
         &self,
         context: &Context,
@@ -152,7 +162,7 @@ impl Kv {
     ) -> Result<Prewritten> {
         prewrite.check(&self.limits)?;
         self.oracle.check_issued(prewrite.newest_ts()).await?;
-        prewrite.ttl = self.oracle.limit_ttl(prewrite.start_ts, prewrite.ttl);
+        prewrite.ttl = self.oracle.limit_ttl(&self.limits, prewrite.start_ts, prewrite.ttl);
         self.perform_prewrite(context.into(), prewrite).await
     }
 
@@ -167,13 +177,15 @@ impl Kv {
         let latches = self.latches.acquire(prewrite.keys())?.await;
         let reader = self.storage.snapshot(context.region).await?;
         let (prewrite, checked) = self.read_phase(prewrite, &reader, context.budget).await?;
-        let committer = Committer {
+        let writer = Writer {
             region: RegionId::new(context.region.region_id),
-            latches: &self.latches,
+            reader: &*reader,
+            latches: &latches,
             oracle: &self.oracle,
+            limits: &self.limits,
+            budget: context.budget,
         };
-        let outcome =
-            prewrite.decide(checked, &*reader, &self.limits, context.budget, committer).await?;
+        let outcome = prewrite.decide(checked, &writer).await?;
         let is_rejected = matches!(outcome.response, Prewritten::Rejected(_));
         self.notify((!is_rejected).then_some(prewrite.start_ts), || prewrite.keys());
         self.write(context.region, reader, outcome.writes, latches).await?;
@@ -182,7 +194,7 @@ impl Kv {
 
     /// Extends the time to live of a primary lock, and returns the new one.
     pub async fn heartbeat(&self, context: &Context, mut heartbeat: Heartbeat) -> Result<u64> {
-        heartbeat.ttl = self.oracle.limit_ttl(heartbeat.start_ts, heartbeat.ttl);
+        heartbeat.ttl = self.oracle.limit_ttl(&self.limits, heartbeat.start_ts, heartbeat.ttl);
         self.run(context, heartbeat).await
     }
 
@@ -262,7 +274,7 @@ impl Kv {
         rollback.check(&self.limits)?;
         self.oracle.check_issued(rollback.start_ts).await?;
         for page in rollback.pages() {
-            self.perform(context.into(), page).await?;
+            self.rollback_page(context, page).await?;
             YieldNow::default().await;
         }
         Ok(())
@@ -297,6 +309,9 @@ impl Kv {
     ) -> Result<LocksFound> {
         let context = context.into();
         scan.check(&self.limits)?;
+        // An async commit may already have its commit timestamp, although a lock is not written yet.
+        self.await_commits(context.region, (Keys::Range(&scan.start, &scan.end), scan.max_ts))
+            .await?;
         let reader = self.storage.snapshot(context.region).await?;
         Ok(self.read_phase(scan, &reader, context.budget).await?.1)
     }

@@ -64,6 +64,8 @@ mod boundary;
 mod budget;
 mod error;
 mod gc_worker;
+#[cfg(any(test, feature = "testing"))]
+pub mod hostile;
 mod kv;
 mod latches;
 mod limits;
@@ -72,6 +74,7 @@ mod locking;
 pub mod mvcc;
 mod raw;
 mod read_phase;
+mod recovery;
 mod region_reader;
 mod replicated;
 mod safe_point;
@@ -92,14 +95,14 @@ pub use crate::error::{
 pub use crate::gc_worker::GcWorker;
 pub use crate::kv::Kv;
 pub use crate::limits::Limits;
-pub use crate::lock_free::list_lock_free;
 pub use crate::raw::{RawPair, RawScan};
 pub use crate::read_phase::{DiskRead, ReadPool};
+pub use crate::recovery::{Recovery, Undecided};
 pub use crate::replicated::Replicated;
 pub use crate::sampler::{Sample, Sampler};
 pub use crate::standalone::{GroupWriter, Standalone, WriteTask, Written};
 pub use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
-pub use crate::timestamps::{TTL_MAX_MS, Timestamps};
+pub use crate::timestamps::Timestamps;
 pub use crate::waits::WAIT_TICK;
 pub use crate::wrapper::Wrapper;
 

@@ -32,6 +32,8 @@ pub struct Limits {
     pub lock_waiters: usize,
     /// Maximum number of commands that wait for latches. Further commands are rejected as busy.
     pub waiting_commands: usize,
+    /// Maximum time for which one request keeps a lock alive, in milliseconds.
+    pub lock_ttl_ms: u64,
 }
 
 impl Default for Limits {
@@ -45,6 +47,7 @@ impl Default for Limits {
             response_bytes: 64 << 20,
             lock_waiters: 768,
             waiting_commands: 10_000,
+            lock_ttl_ms: 10 * 60 * 1000,
         }
     }
 }

@@ -30,7 +30,7 @@ impl Kv {
         let ticket = self.waits.ticket(command.start_ts, timeout.min(WAIT_MAX));
         command.check(self.limits())?;
         self.oracle.check_issued(command.start_ts.max(command.for_update_ts)).await?;
-        command.ttl = self.oracle.limit_ttl(command.start_ts, command.ttl);
+        command.ttl = self.oracle.limit_ttl(self.limits(), command.start_ts, command.ttl);
         let mut may_wait = !timeout.is_zero();
         loop {
             if let Some(acquired) =

@@ -4,18 +4,16 @@
 //! key for ever:
 //!
 //! - A write at a future timestamp is rejected. Its record would conflict with all transactions until that time.
-//! - A lock expires at most [`TTL_MAX_MS`] after its last request or heartbeat.
+//! - A lock expires at most [`Limits::lock_ttl_ms`](crate::Limits::lock_ttl_ms) after its last request or heartbeat.
 //!
 //! A standalone node has no scheduler, and so neither limit.
 
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
+use crate::limits::Limits;
 use crate::mvcc::physical_ms;
 use crate::storage::Pending;
-
-/// The longest time for which one request keeps a lock alive.
-pub const TTL_MAX_MS: u64 = 10 * 60 * 1000;
 
 /// How far a timestamp may be ahead of the scheduler's clock. Within this margin, the estimate suffices.
 const AHEAD_MAX_MS: u64 = 1000;
@@ -66,9 +64,9 @@ impl Oracle {
     }
 
     /// Returns the time to live that a lock gets if its client asks for `ttl`.
-    pub(crate) fn limit_ttl(&self, start_ts: u64, ttl: u64) -> u64 {
+    pub(crate) fn limit_ttl(&self, limits: &Limits, start_ts: u64, ttl: u64) -> u64 {
         let Some(timestamps) = &self.0 else { return ttl };
         let age_ms = timestamps.now_ms().saturating_sub(physical_ms(start_ts));
-        ttl.min(age_ms + TTL_MAX_MS)
+        ttl.min(age_ms + limits.lock_ttl_ms)
     }
 }

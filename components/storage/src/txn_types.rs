@@ -31,6 +31,12 @@ pub struct Lock {
     pub kind: WriteKind,
     /// The value of a put, if it is short. The commit moves it into its record.
     pub short_value: Option<Bytes>,
+    /// The transaction commits at this timestamp or later. Zero, as in the course, if its client cannot guarantee that.
+    pub min_commit_ts: u64,
+    /// Whether the transaction is committed as soon as all its keys have such locks. The course does not have this.
+    pub is_async: bool,
+    /// The number of the transaction's keys in this region, as a hint for clients; zero if it is unknown.
+    pub txn_size: u64,
 }
 
 /// A pessimistic lock: an active transaction intends to write this key.

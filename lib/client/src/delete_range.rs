@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use proto::kvrpcpb::LockInfo;
 use proto::region::{ends_within, is_before_end};
 use proto::tikvpb::{DeleteRangeRequest, RawDeleteRangeRequest};
 
@@ -51,8 +52,8 @@ impl Client {
         }
     }
 
-    /// Resolves the locks in the range, and those in any region whose primary key is in the range. Without the commit
-    /// record of its primary key, the rest of a committed transaction would be rolled back.
+    /// Resolves the locks in the range, and those in any region that a key in the range decides. Without the commit
+    /// record of that key, the rest of a committed transaction would be rolled back.
     ///
     /// Returns the timestamp up to which no such lock is left. With `force`, it rolls live transactions back instead of
     /// waiting for them.
@@ -65,8 +66,15 @@ impl Client {
         loop {
             let page = async |operation: &mut Operation| loop {
                 let found = admin.scan_locks(start.clone(), version).await;
-                let (mut locks, next) = found.map_err(|error| error.cause().clone())?;
-                locks.retain(|lock| covers(&lock.key) || covers(&lock.primary_lock));
+                let (all, next) = found.map_err(|error| error.cause().clone())?;
+                let mut locks = Vec::new();
+                for lock in all {
+                    let keys =
+                        self.deciding_keys(&lock).await.map_err(|error| error.cause().clone())?;
+                    if covers(&lock.key) || keys.iter().any(covers) {
+                        locks.push(lock);
+                    }
+                }
                 if locks.is_empty() {
                     return Ok(next);
                 }
@@ -87,6 +95,16 @@ impl Client {
                 return Ok(version);
             }
         }
+    }
+
+    /// Returns the keys whose records decide about a lock.
+    async fn deciding_keys(&self, lock: &LockInfo) -> Result<Vec<Bytes>> {
+        if !lock.use_async_commit || lock.key != lock.primary_lock {
+            return Ok(vec![lock.primary_lock.clone()]);
+        }
+        // Only a status check returns the secondary keys. At the timestamp zero, it changes nothing.
+        let status = self.admin().check_txn_status(lock.key.clone(), lock.lock_version, 0).await?;
+        Ok(status.lock_info.map(|lock| lock.secondaries).unwrap_or_default())
     }
 }
 

@@ -16,7 +16,7 @@
 //! |---|---|---|
 //! | reads | yes | no effect |
 //! | lock, heartbeat, prewrite, rollback, status check, lock resolution, commit of secondary keys | yes, they are idempotent | other clients find the outcome |
-//! | commit of the primary key, one-phase commit | yes, it is idempotent | **the operation is undetermined** |
+//! | commit of the primary key, prewrite of a one-phase or async commit | yes, it is idempotent | **the operation is undetermined** |
 //! | raw put, raw delete, compare-and-swap | no: it could overwrite a newer write | **the operation is undetermined** |
 //! | split, change of peers | no: if the first request succeeded, the second one is rejected | **the operation is undetermined** |
 
@@ -40,6 +40,7 @@ use crate::error::{Attempts, Cause, Error, Result};
 use crate::failure::{CacheUpdate, Failure, Outcome};
 use crate::region_cache::{RegionCache, Route};
 use crate::rpc::Rpc;
+use crate::timestamp::Timestamp;
 use crate::txn::lease::Leases;
 use crate::txn::outcomes::TxnOutcomes;
 
@@ -59,6 +60,10 @@ pub(crate) struct Operation {
     is_unknown: bool,
     /// Such a request is in flight. If the operation times out now, its outcome is unknown.
     is_in_flight: bool,
+    /// The timestamp of a read that has found a lock.
+    pub(crate) read_version: Option<Timestamp>,
+    /// The start timestamps of the transactions that this read has pushed. Its requests ignore their locks.
+    pub(crate) pushed: Vec<u64>,
 }
 
 impl Operation {
@@ -75,6 +80,11 @@ impl Operation {
     /// Adds a failed attempt to the list for the error message.
     pub(crate) fn record_failure(&mut self, target: impl Into<String>, failure: &impl ToString) {
         self.attempts.add(target, failure.to_string());
+    }
+
+    /// Returns the number of failed attempts.
+    pub(crate) fn failed_attempts(&self) -> u32 {
+        self.attempts.count()
     }
 
     /// Returns the backoff delay before the next attempt. Fails if the attempt limit is reached.
@@ -168,6 +178,8 @@ impl<E: Environment> Requests<E> {
             scheduler_wait: SCHEDULER_WAIT,
             is_unknown: false,
             is_in_flight: false,
+            read_version: None,
+            pushed: Vec::new(),
         }
     }
 
@@ -215,7 +227,7 @@ impl<E: Environment> Requests<E> {
         loop {
             let route = self.locate(operation, key).await?;
             operation.set_in_flight(R::EFFECT.decides_outcome());
-            let attempt = self.attempt(&route, request).await;
+            let attempt = self.attempt_past(&route, request, &operation.pushed).await;
             operation.set_in_flight(false);
             match attempt {
                 Ok(response) => {
@@ -234,7 +246,7 @@ impl<E: Environment> Requests<E> {
         route: &Route,
         request: &R,
     ) -> Result<Option<R::Response>, Cause> {
-        let failure = match self.attempt(route, request).await {
+        let failure = match self.attempt_past(route, request, &operation.pushed).await {
             Ok(response) => {
                 operation.backoff.on_response();
                 return Ok(Some(response));
@@ -357,7 +369,18 @@ impl<E: Environment> Requests<E> {
         route: &Route,
         request: &R,
     ) -> Result<R::Response, Failure> {
+        self.attempt_past(route, request, &[]).await
+    }
+
+    /// Sends a request once. A read ignores the locks of the `pushed` transactions.
+    async fn attempt_past<R: Rpc>(
+        &self,
+        route: &Route,
+        request: &R,
+        pushed: &[u64],
+    ) -> Result<R::Response, Failure> {
         let region = Context {
+            resolved_locks: pushed.to_vec(),
             region_id: route.region.id,
             region_epoch: route.region.region_epoch,
             peer: Some(route.peer),

@@ -34,9 +34,12 @@ fn store(method: &str) -> Option<Class> {
 fn tikv(method: &str) -> Option<Class> {
     Some(match method {
         // A store that gets UnsafeDestroyRange sends KvDeleteRange to the leaders.
-        "KvCheckTxnStatus" | "KvResolveLock" | "KvCleanup" | "KvScanLock" | "KvDeleteRange" => {
-            Class::Locks
-        }
+        "KvCheckTxnStatus"
+        | "KvResolveLock"
+        | "KvCleanup"
+        | "KvCheckSecondaryLocks"
+        | "KvScanLock"
+        | "KvDeleteRange" => Class::Locks,
         // A batch contains no request that needs more than this.
         "BatchCommands"
         | "KvGet"

@@ -166,7 +166,10 @@ impl<'a> Ranges<'a> {
 
     /// Fails because of a lock, unless the read ignores it.
     fn reject(&self, locked: Locked) -> Result<()> {
-        if self.context.version == TS_MAX && locked.lock.primary != locked.key {
+        if self.context.version == TS_MAX
+            && locked.lock.primary != locked.key
+            && !locked.lock.is_async
+        {
             return Ok(());
         }
         Err(Error::Storage(KeyError::Locked(locked).into()))

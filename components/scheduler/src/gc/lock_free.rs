@@ -3,7 +3,11 @@
 //! After the round has begun, each store lists its replicas that have applied their whole log and have no lock. A lock
 //! that was committed earlier is in the logs of a majority. So if a majority is listed, one of these replicas has
 //! applied the lock, and also its removal. For the same reason, that replica would show another epoch after a split or
-//! a membership change. The argument needs no leader, and the scheduler's record of the region may be old.
+//! a membership change. The scheduler's record of the region may be old.
+//!
+//! A prewrite with async commit fetches its timestamp before it reaches any log, and only its leader knows of it. So that
+//! leader must be listed, too. If a majority is listed with the term of a listed leader, no later leader was elected before
+//! the round began, and the writes of earlier ones can no longer succeed.
 
 use std::collections::BTreeMap;
 
@@ -19,16 +23,24 @@ pub struct LockFree(pub BTreeMap<StoreId, Vec<LockFreeReplica>>);
 impl LockFree {
     /// Returns the first user key after a region, if the round may continue there.
     pub fn skip(&self, region: &Region) -> Option<Bytes> {
-        let is_majority = region.has_majority(|peer| self.lists(region, peer));
+        let listed = |peer: &Peer| self.find(region, peer);
+        let term = region
+            .peers
+            .iter()
+            .filter_map(listed)
+            .filter(|it| it.is_leader)
+            .map(|it| it.term)
+            .max()?;
+        let is_majority =
+            region.has_majority(|peer| listed(peer).is_some_and(|it| it.term == term));
         is_majority.then(|| codec::boundary::first_key(&region.end_key).into())
     }
 
-    fn lists(&self, region: &Region, peer: &Peer) -> bool {
-        let Some(list) = self.0.get(&peer.on_store()) else { return false };
-        let found = list.binary_search_by_key(&region.id, |replica| replica.region_id);
-        found.is_ok_and(|at| {
-            list[at].peer_id == peer.id && list[at].region_epoch == region.region_epoch
-        })
+    fn find(&self, region: &Region, peer: &Peer) -> Option<&LockFreeReplica> {
+        let list = self.0.get(&peer.on_store())?;
+        let replica = &list[list.binary_search_by_key(&region.id, |it| it.region_id).ok()?];
+        (replica.peer_id == peer.id && replica.region_epoch == region.region_epoch)
+            .then_some(replica)
     }
 }
 
@@ -45,16 +57,25 @@ mod tests {
         let mut region = Region::new(RegionId::new(7), "", codec::boundary::at(b"m"));
         region.peers = (1..=3).map(|id| Peer::new(PeerId::new(id), StoreId::new(id))).collect();
         region.region_epoch = epoch(5);
-        let list = |peer_id, version| {
-            vec![LockFreeReplica { region_id: 7, peer_id, region_epoch: epoch(version) }]
+        let list = |peer_id, version, term| {
+            let is_leader = peer_id == 1;
+            vec![LockFreeReplica {
+                region_id: 7,
+                peer_id,
+                region_epoch: epoch(version),
+                term,
+                is_leader,
+            }]
         };
-        let skip = |second| {
-            LockFree([(StoreId::new(1), list(1, 5)), (StoreId::new(2), second)].into())
-                .skip(&region)
+        let skip_of = |store, first, second| {
+            LockFree([(StoreId::new(store), first), (StoreId::new(2), second)].into()).skip(&region)
         };
-        assert_eq!(skip(list(2, 5)), Some("m".into()));
+        let skip = |second| skip_of(1, list(1, 5, 9), second);
+        assert_eq!(skip(list(2, 5, 9)), Some("m".into()));
         assert_eq!(skip(Vec::new()), None, "the other two may have a lock");
-        assert_eq!(skip(list(2, 6)), None, "a lock may be in the other part of a split");
-        assert_eq!(skip(list(1, 5)), None, "store 1 has responded at the address of store 2");
+        assert_eq!(skip(list(2, 6, 9)), None, "a lock may be in the other part of a split");
+        assert_eq!(skip(list(1, 5, 9)), None, "store 1 has responded at the address of store 2");
+        assert_eq!(skip(list(2, 5, 10)), None, "store 3 may lead, and be about to write a lock");
+        assert_eq!(skip_of(3, list(3, 5, 9), list(2, 5, 9)), None, "so may store 1");
     }
 }

@@ -12,7 +12,8 @@
 //!
 //! One pass is enough, although clients write locks meanwhile. A transaction takes its commit timestamp after its last
 //! prewrite, and the target is older than the round. So a transaction whose lock the pass misses commits after the
-//! target, and its record stays until a later round has seen the lock.
+//! target, and its record stays until a later round has seen the lock. An async commit takes its timestamps before it
+//! writes its locks, but a scan waits for such writes.
 
 use bytes::Bytes;
 use proto::kvrpcpb::LockInfo;

@@ -129,7 +129,8 @@ error_responses! {
     (key, _) => Ok(Self { error: Some(key.into()), ..Self::default() }), [
         kvrpcpb::GetResponse, kvrpcpb::CommitResponse, kvrpcpb::BatchRollbackResponse,
         kvrpcpb::ResolveLockResponse, tikvpb::CheckTxnStatusResponse, tikvpb::TxnHeartBeatResponse,
-        tikvpb::CleanupResponse, tikvpb::ScanLockResponse
+        tikvpb::CleanupResponse, tikvpb::CheckSecondaryLocksResponse,
+        tikvpb::ScanLockResponse
     ];
     (key, _) => Ok(Self { errors: vec![key], ..Self::default() }), [
         kvrpcpb::PrewriteResponse, tikvpb::PrewriteResponse, tikvpb::PessimisticLockResponse,

@@ -295,9 +295,9 @@ impl TinyKvExt for Service {
     ) -> RpcResult<ListLockFreeResponse> {
         let router = self.store()?.router.clone();
         let start = request.into_inner().start_id;
-        let page = tokio::task::spawn_blocking(move || {
-            storage::list_lock_free(&router, RegionId::new(start))
-        });
+        let kv = Arc::clone(&self.kv);
+        let page =
+            tokio::task::spawn_blocking(move || kv.list_lock_free(&router, RegionId::new(start)));
         Ok(Response::new(page.await.unwrap_or_default()))
     }
 
@@ -340,12 +340,13 @@ impl TinyKvExt for Service {
         };
         let budget = ResponseMemory::new(&permit);
         let request = request.into_inner();
-        let context = context(request.context);
+        let mut context = context(request.context);
+        let resolved = std::mem::take(&mut context.resolved_locks);
         let start = request.start_key;
         let since = request.since;
         let until = request.version;
         let _scans = permit.begin_scan().await;
-        let scan = ScanChanges { start, since, until };
+        let scan = ScanChanges { start, since, until, resolved };
         match self.kv.read(RequestContext::new(&context, &budget), scan).await {
             Ok(found) => {
                 let change = |(key, value): (Bytes, Option<Bytes>)| {

@@ -270,10 +270,12 @@ fn list_length(request: &AnyRequest) -> usize {
             let actions = &request.pessimistic_actions;
             let constraints = &request.for_update_ts_constraints;
             request.mutations.len().max(actions.len()).max(constraints.len())
+                + request.secondaries.len()
         }
         AnyRequest::PessimisticLock(request) => request.mutations.len(),
         AnyRequest::PessimisticRollback(request) => request.keys.len(),
         AnyRequest::ResolveLock(request) => request.keys.len() + request.txn_infos.len(),
+        AnyRequest::CheckSecondaryLocks(request) => request.keys.len(),
         AnyRequest::Commit(request) => request.keys.len(),
         AnyRequest::BatchRollback(request) => request.keys.len(),
         AnyRequest::Coprocessor(request) => request.ranges.len(),

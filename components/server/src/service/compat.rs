@@ -4,7 +4,7 @@
 //! module does that. `docs/transactions.md` has the counter-example for each case.
 
 use proto::kvrpcpb::Context;
-use proto::tikvpb::{CheckTxnStatusRequest, PessimisticLockRequest, WakeUpMode};
+use proto::tikvpb::{CheckTxnStatusRequest, PessimisticLockRequest, PrewriteRequest, WakeUpMode};
 
 /// Only the Go client sends a time limit.
 fn is_go_client(context: &Context) -> bool {
@@ -27,4 +27,19 @@ pub(super) fn accepts_undecided_status(request: &CheckTxnStatusRequest, context:
 pub(super) fn may_lock_again(request: &PessimisticLockRequest) -> bool {
     let is_forced = request.wake_up_mode() == WakeUpMode::ForceLock;
     !request.return_values && !is_forced && request.min_commit_ts == 0
+}
+
+/// Returns whether the secondary keys of an async commit include the keys that the transaction only checks.
+///
+/// The Rust client lists them, and sets no `max_commit_ts`. Without locks on them, recovery would roll back an
+/// acknowledged transaction.
+pub(super) fn lists_checked_keys(request: &PrewriteRequest) -> bool {
+    request.max_commit_ts == 0
+}
+
+/// Returns whether the client recovers an async commit when it finds the primary lock expired.
+///
+/// The Go client does, and expects to see the lock. The Rust client would wait for ever in a read.
+pub(super) fn recovers_async_commits(context: &Context) -> bool {
+    is_go_client(context)
 }

@@ -5,19 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::calls::Effect;
-use proto::kvrpcpb::{Action, CommitResponse};
+use proto::kvrpcpb::{Action, CommitResponse, LockInfo};
 use proto::tikvpb::{
-    self, Assertion, BatchGetRequest, BatchGetResponse, CheckTxnStatusRequest,
-    CheckTxnStatusResponse, CleanupRequest, CleanupResponse, CommitRequest, LockResult, Op,
-    PessimisticAction, PessimisticLockKeyResult, PessimisticLockRequest, PessimisticLockResponse,
-    PessimisticRollbackRequest, PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse,
-    ScanLockRequest, ScanLockResponse, TxnHeartBeatRequest, TxnHeartBeatResponse, WakeUpMode,
+    self, Assertion, BatchGetRequest, BatchGetResponse, CheckSecondaryLocksRequest,
+    CheckSecondaryLocksResponse, CheckTxnStatusRequest, CheckTxnStatusResponse, CleanupRequest,
+    CleanupResponse, CommitRequest, LockResult, Op, PessimisticAction, PessimisticLockKeyResult,
+    PessimisticLockRequest, PessimisticLockResponse, PessimisticRollbackRequest,
+    PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse, ScanLockRequest,
+    ScanLockResponse, TxnHeartBeatRequest, TxnHeartBeatResponse, WakeUpMode,
 };
 use server_common::limiter::Permit;
 use storage::mvcc::TS_MAX;
 use storage::txn::{
-    AcquireLocks, Acquired, BatchGet, CheckStatus, Commit, Heartbeat, Locking, Mutation, Prewrite,
-    PrewriteOptions, Prewritten, PrimaryLock, ReleaseLocks, ScanLocks, StatusOptions, TxnStatus,
+    AcquireLocks, Acquired, AsyncCommit, BatchGet, CheckSecondaries, CheckStatus, Commit,
+    Heartbeat, Locking, Mutation, Prewrite, PrewriteOptions, Prewritten, PrimaryLock, ReleaseLocks,
+    ScanLocks, SecondaryStatus, StatusOptions, TxnStatus,
 };
 use storage::{Abort, Error, KeyError, RequestContext};
 
@@ -39,6 +41,7 @@ impl Service {
     ) -> Result<PrewriteResponse, RequestError> {
         let context = context(request.context.take());
         let try_one_pc = request.try_one_pc;
+        let is_async = request.use_async_commit;
         if request.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert)) {
             self.check_space(&context)?;
         }
@@ -49,12 +52,16 @@ impl Service {
             Ok(Prewritten::Committed { commit_ts }) if try_one_pc => {
                 response.one_pc_commit_ts = commit_ts;
             }
+            Ok(Prewritten::AsyncLocked { min_commit_ts }) => response.min_commit_ts = min_commit_ts,
+            Ok(Prewritten::Committed { commit_ts }) if is_async => {
+                response.min_commit_ts = commit_ts
+            }
             // TiKV's Go client fails on a commit timestamp that it has not asked for.
             Ok(Prewritten::Locked | Prewritten::Committed { .. }) => {}
             Ok(Prewritten::Rejected(errors)) => {
                 response.errors = errors.iter().map(key_error).map(for_tikv).collect();
             }
-            Err(error) if try_one_pc => return Err(RequestError::of_commit(error)),
+            Err(error) if try_one_pc || is_async => return Err(RequestError::of_commit(error)),
             Err(error) => return Err(error.into()),
         }
         Ok(response)
@@ -90,6 +97,9 @@ impl Service {
         let options = StatusOptions {
             awaits_prewrite: !request.rollback_if_not_exist,
             resolving_pessimistic_lock: compat::accepts_undecided_status(&request, &context),
+            caller_recovers: compat::recovers_async_commits(&context),
+            force_sync_commit: request.force_sync_commit,
+            caller_start_ts: request.caller_start_ts,
         };
         let check = CheckStatus {
             primary: request.primary_key,
@@ -97,11 +107,16 @@ impl Service {
             current_ts: request.current_ts,
             options,
         };
-        match self.kv.run(&context, check).await? {
+        match self.kv.check_status(&context, check).await? {
             TxnStatus::Alive(lock) => {
                 response.lock_ttl = lock.ttl();
                 response.lock_info = Some(match *lock {
-                    PrimaryLock::Prewritten(locked) => lock_info(&locked),
+                    PrimaryLock::Prewritten { locked, secondaries, is_pushed } => {
+                        if is_pushed {
+                            response.action = Action::MinCommitTsPushed.into();
+                        }
+                        LockInfo { secondaries, ..lock_info(&locked) }
+                    }
                     PrimaryLock::Pessimistic(locked) => pessimistic_lock_info(&locked),
                 });
             }
@@ -113,6 +128,25 @@ impl Service {
                 response.set_action(Action::TtlExpirePessimisticRollback);
             }
             TxnStatus::Abandoned { .. } => response.set_action(Action::LockNotExistDoNothing),
+        }
+        Ok(response)
+    }
+
+    pub(super) async fn kv_check_secondary_locks(
+        &self,
+        request: CheckSecondaryLocksRequest,
+        permit: &Permit,
+    ) -> Result<CheckSecondaryLocksResponse, RequestError> {
+        let context = context(request.context);
+        let check = CheckSecondaries { keys: request.keys, start_ts: request.start_version };
+        let budget = ResponseMemory::new(permit);
+        let mut response = CheckSecondaryLocksResponse::default();
+        match self.kv.run(RequestContext::new(&context, &budget), check).await? {
+            SecondaryStatus::Locked(locks) => {
+                response.locks = locks.iter().map(lock_info).collect()
+            }
+            SecondaryStatus::Committed { commit_ts } => response.commit_ts = commit_ts,
+            SecondaryStatus::RolledBack => {}
         }
         Ok(response)
     }
@@ -215,10 +249,10 @@ impl Service {
             current_ts: if request.current_ts == 0 { TS_MAX } else { request.current_ts },
             options: StatusOptions::default(),
         };
-        let commit_version = match self.kv.run(&context(request.context), check).await? {
+        let commit_version = match self.kv.check_status(&context(request.context), check).await? {
             TxnStatus::Alive(lock) => {
                 let locked = match *lock {
-                    PrimaryLock::Prewritten(locked) => KeyError::Locked(locked),
+                    PrimaryLock::Prewritten { locked, .. } => KeyError::Locked(locked),
                     PrimaryLock::Pessimistic(locked) => KeyError::PessimisticallyLocked(locked),
                 };
                 return Err(Error::from(locked).into());
@@ -256,9 +290,15 @@ fn invalid<T>(reason: impl Into<String>) -> storage::Result<T> {
     Err(Error::Invalid(reason.into()))
 }
 
-fn prewrite(request: PrewriteRequest) -> storage::Result<Prewrite> {
+fn prewrite(mut request: PrewriteRequest) -> storage::Result<Prewrite> {
+    let async_commit = AsyncCommit {
+        secondaries: std::mem::take(&mut request.secondaries),
+        lists_checked_keys: compat::lists_checked_keys(&request),
+    };
     let options = PrewriteOptions {
         try_one_pc: request.try_one_pc,
+        async_commit: request.use_async_commit.then_some(async_commit),
+        txn_size: request.txn_size,
         min_commit_ts: request.min_commit_ts,
         max_commit_ts: request.max_commit_ts,
         for_update_ts: request.for_update_ts,

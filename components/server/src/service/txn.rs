@@ -119,7 +119,7 @@ impl Service {
             current_ts: request.current_ts,
             options: StatusOptions::default(),
         };
-        match self.kv.run(&context, check).await? {
+        match self.kv.check_status(&context, check).await? {
             TxnStatus::Alive(lock) => response.lock_ttl = lock.ttl(),
             TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
             TxnStatus::RolledBack => response.set_action(Action::NoAction),

@@ -37,11 +37,6 @@ pub(super) trait Features {
 
 impl Features for tikvpb::PrewriteRequest {
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
-        // A client that sets `max_commit_ts` falls back to 2PC if the store declines. TiKV's
-        // Rust client does not: it would report a commit that has not happened.
-        if self.use_async_commit && self.max_commit_ts == 0 && !self.try_one_pc {
-            return Some("async commit is not supported; switch it off in the client");
-        }
         let why = "TiDB's assertions are not supported; set the assertion level to Off";
         (self.assertion_level != 0).then_some(why)
     }
@@ -90,6 +85,7 @@ impl Features for kvrpcpb::RawScanRequest {}
 impl Features for tikvpb::BatchGetRequest {}
 impl Features for tikvpb::CommitRequest {}
 impl Features for tikvpb::CheckTxnStatusRequest {}
+impl Features for tikvpb::CheckSecondaryLocksRequest {}
 impl Features for tikvpb::CleanupRequest {}
 impl Features for tikvpb::ScanLockRequest {}
 impl Features for tikvpb::PessimisticLockRequest {}

@@ -1,9 +1,9 @@
-//! The in-memory locks of a [one-phase commit](crate::txn::one_phase).
+//! The in-memory locks of a [one-phase commit](crate::txn::one_phase), or of a prewrite with async commit.
 //!
 //! Such a lock must stay until the outcome of the write is known, and so do latches. Therefore the commit only
 //! *publishes* its latches: from then on, readers wait for them too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use proto::RegionId;
 
-use super::Latches;
+use super::{LatchGuard, Latches};
 
 /// The user keys that a request may read.
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +38,18 @@ impl Published {
     }
 }
 
+impl LatchGuard {
+    /// Publishes the latches of a command.
+    pub(crate) fn publish(&self, region: RegionId, start_ts: u64) {
+        let published = Published { region, start_ts, readers: BTreeMap::new() };
+        self.latches.lock().published.insert(self.command, published);
+    }
+}
+
 impl Latches {
-    /// Publishes all latches of the command that holds the latch of `key`.
-    pub(crate) fn publish(&self, key: &[u8], region: RegionId, start_ts: u64) {
-        let mut queues = self.lock();
-        let command = queues.by_key[key][0];
-        queues.published.insert(command, Published { region, start_ts, readers: BTreeMap::new() });
+    /// Returns the regions in which commands have published their latches.
+    pub(crate) fn publishing_regions(&self) -> BTreeSet<RegionId> {
+        self.lock().published.values().map(|commit| commit.region).collect()
     }
 
     /// Returns the commits in progress that a read at `version` may have to see, if there are any. Those that are

@@ -6,6 +6,15 @@
 //! ```
 //!
 //! A put with a short value has the kind `81`, and before the kind the value and its length (one byte).
+//!
+//! A lock of TiKV's protocol has the bit `40` in its kind, and an *extension* after the primary key:
+//!
+//! ```text
+//! secondary keys          their size  min_commit_ts  txn_size  is_async
+//! (length: 2, key) ...    4           8              8         1          bytes
+//! ```
+//!
+//! Only the primary lock of an async commit has secondary keys. They can be large, so [`Lock`] does not contain them.
 
 use bytes::Bytes;
 
@@ -24,59 +33,126 @@ pub fn physical_ms(ts: u64) -> u64 {
 /// The length of the record after the primary key.
 const TAIL: usize = 1 + 8 + 8;
 
-/// The kind of a put whose value is in the lock.
-const SHORT_PUT: u8 = 0x81;
+/// The bit in the kind of a put whose value is in the lock.
+const HAS_VALUE: u8 = 0x80;
+
+/// The bit in the kind of a lock with an extension.
+const HAS_EXTENSION: u8 = 0x40;
+
+/// The length of the extension without its secondary keys.
+const EXTENSION: usize = 4 + 8 + 8 + 1;
+
+/// The end of a record that is not parsed yet. The fields are read from the last to the first.
+struct Unparsed<'a>(&'a [u8]);
+
+impl<'a> Unparsed<'a> {
+    fn take(&mut self, len: usize) -> Result<&'a [u8]> {
+        let start = self.0.len().checked_sub(len).ok_or_else(cut_off)?;
+        let (head, field) = self.0.split_at(start);
+        self.0 = head;
+        Ok(field)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        Ok(self.take(N)?.try_into().expect("the field has this length"))
+    }
+
+    fn number(&mut self) -> Result<u64> {
+        self.array().map(u64::from_be_bytes)
+    }
+}
+
+fn cut_off() -> Error {
+    Error::corrupt("lock", "it is cut off")
+}
 
 impl Lock {
     /// Encodes the record.
     pub fn to_bytes(&self) -> Vec<u8> {
+        self.to_bytes_with_secondaries(&[])
+    }
+
+    /// Encodes the record with the secondary keys of an async commit.
+    pub fn to_bytes_with_secondaries(&self, secondaries: &[Bytes]) -> Vec<u8> {
         let value_bytes = self.short_value.as_ref().map_or(0, |value| value.len() + 1);
-        let mut out = Vec::with_capacity(self.primary.len() + value_bytes + TAIL);
+        let mut out = Vec::with_capacity(self.primary.len() + EXTENSION + value_bytes + TAIL);
+        let mut kind = self.kind.to_byte();
         out.extend_from_slice(&self.primary);
-        if let Some(value) = &self.short_value {
-            out.extend_from_slice(value);
-            out.extend([u8::try_from(value.len()).expect("the value is short"), SHORT_PUT]);
-        } else {
-            out.push(self.kind.to_byte());
+        if self.is_async || self.min_commit_ts != 0 || self.txn_size != 0 {
+            kind |= HAS_EXTENSION;
+            for key in secondaries {
+                out.extend(u16::try_from(key.len()).expect("keys are checked").to_be_bytes());
+                out.extend_from_slice(key);
+            }
+            let size = u32::try_from(out.len() - self.primary.len()).expect("keys are checked");
+            out.extend(size.to_be_bytes());
+            out.extend(self.min_commit_ts.to_be_bytes());
+            out.extend(self.txn_size.to_be_bytes());
+            out.push(u8::from(self.is_async));
         }
-        out.extend_from_slice(&self.ts.to_be_bytes());
-        out.extend_from_slice(&self.ttl.to_be_bytes());
+        if let Some(value) = &self.short_value {
+            kind |= HAS_VALUE;
+            out.extend_from_slice(value);
+            out.push(u8::try_from(value.len()).expect("the value is short"));
+        }
+        out.push(kind);
+        out.extend(self.ts.to_be_bytes());
+        out.extend(self.ttl.to_be_bytes());
         out
     }
 
     /// Decodes a record.
     pub fn parse(record: &[u8]) -> Result<Self> {
-        let Some((head, tail)) = record.split_last_chunk::<TAIL>() else {
-            let len = record.len();
-            let reason = format!("it has {len} bytes, which is less than {TAIL}");
-            return Err(Error::corrupt("lock", reason));
-        };
-        let (numbers, _) = tail[1..].as_chunks::<8>();
-        let (primary, kind, short_value) = if tail[0] == SHORT_PUT {
-            let cut_off = || Error::corrupt("lock", "its value is cut off");
-            let (len, head) = head.split_last().ok_or_else(cut_off)?;
-            let start = head.len().checked_sub(usize::from(*len)).ok_or_else(cut_off)?;
-            (&head[..start], WriteKind::Put, Some(Bytes::copy_from_slice(&head[start..])))
-        } else if let Some(kind) = WriteKind::from_byte(tail[0]) {
-            (head, kind, None)
-        } else {
-            return Err(Error::corrupt("lock", format!("there is no kind {}", tail[0])));
-        };
-        Ok(Lock {
-            primary: Bytes::copy_from_slice(primary),
-            ts: u64::from_be_bytes(numbers[0]),
-            ttl: u64::from_be_bytes(numbers[1]),
-            kind,
-            short_value,
-        })
+        Ok(Self::split(record)?.0)
+    }
+
+    /// Decodes the secondary keys of a record.
+    pub fn parse_secondaries(record: &[u8]) -> Result<Vec<Bytes>> {
+        let (_, mut rest) = Self::split(record)?;
+        let mut keys = Vec::new();
+        while !rest.is_empty() {
+            let (len, after) = rest.split_first_chunk().ok_or_else(cut_off)?;
+            let len = usize::from(u16::from_be_bytes(*len));
+            let (key, after) = after.split_at_checked(len).ok_or_else(cut_off)?;
+            keys.push(Bytes::copy_from_slice(key));
+            rest = after;
+        }
+        Ok(keys)
+    }
+
+    /// Returns the lock of a record, and its encoded secondary keys.
+    fn split(record: &[u8]) -> Result<(Self, &[u8])> {
+        let mut rest = Unparsed(record);
+        let ttl = rest.number()?;
+        let ts = rest.number()?;
+        let [byte] = rest.array()?;
+        let has_value = byte & HAS_VALUE != 0;
+        let kind = WriteKind::from_byte(byte & !(HAS_VALUE | HAS_EXTENSION))
+            .filter(|kind| !has_value || *kind == WriteKind::Put)
+            .ok_or_else(|| Error::corrupt("lock", format!("there is no kind {byte}")))?;
+        let mut lock = Lock { ts, ttl, kind, ..Lock::default() };
+        if has_value {
+            let [len] = rest.array()?;
+            lock.short_value = Some(Bytes::copy_from_slice(rest.take(usize::from(len))?));
+        }
+        let mut secondaries = &[][..];
+        if byte & HAS_EXTENSION != 0 {
+            lock.is_async = rest.array()? != [0];
+            lock.txn_size = rest.number()?;
+            lock.min_commit_ts = rest.number()?;
+            let size = u32::from_be_bytes(rest.array()?);
+            secondaries = rest.take(size as usize)?;
+        }
+        lock.primary = Bytes::copy_from_slice(rest.0);
+        Ok((lock, secondaries))
     }
 
     /// Returns whether a read at `version` must wait for the outcome of the transaction.
     ///
     /// If the transaction has started after `version`, its commit is also later, so the read never
-    /// sees it. If it only locks the key, the value does not change.
+    /// sees it. The same holds if its `min_commit_ts` is after `version`. If it only locks the key, the value does not change.
     pub fn blocks_read_at(&self, version: u64) -> bool {
-        self.ts <= version && self.kind != WriteKind::Lock
+        self.ts.max(self.min_commit_ts) <= version && self.kind != WriteKind::Lock
     }
 
     /// Returns whether other clients may roll the transaction back at `now`, which is the case from
@@ -91,7 +167,7 @@ mod tests {
     use super::*;
 
     fn lock(primary: &'static [u8], kind: WriteKind, ts: u64, ttl: u64) -> Lock {
-        Lock { primary: Bytes::from_static(primary), ts, ttl, kind, short_value: None }
+        Lock { primary: Bytes::from_static(primary), ts, ttl, kind, ..Lock::default() }
     }
 
     #[test]
@@ -104,6 +180,18 @@ mod tests {
         for primary in [&b""[..], b"\x01", &[1; 40]] {
             let lock = lock(primary, WriteKind::Lock, u64::MAX, 0);
             assert_eq!(Lock::parse(&lock.to_bytes()).unwrap(), lock);
+        }
+    }
+
+    #[test]
+    fn the_extension_keeps_all_fields() {
+        let secondaries = [Bytes::from("a"), Bytes::from(vec![0; 8192])];
+        for short_value in [None, Some(Bytes::new()), Some("v".into())] {
+            let plain = Lock { short_value, ..lock(b"p", WriteKind::Put, 10, 20) };
+            let lock = Lock { min_commit_ts: 11, is_async: true, txn_size: 3, ..plain };
+            let record = lock.to_bytes_with_secondaries(&secondaries);
+            assert_eq!(Lock::parse(&record).unwrap(), lock);
+            assert_eq!(Lock::parse_secondaries(&record).unwrap(), secondaries);
         }
     }
 

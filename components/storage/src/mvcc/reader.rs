@@ -61,6 +61,12 @@ impl<'a> MvccReader<'a> {
         self.reader.get(Cf::Lock, user_key)?.map(|record| Lock::parse(&record)).transpose()
     }
 
+    /// Returns the secondary keys in the lock on a key. Only the primary lock of an async commit has any.
+    pub fn secondaries(&self, user_key: &[u8]) -> Result<Vec<Bytes>> {
+        let record = self.reader.get(Cf::Lock, user_key)?;
+        record.map_or(Ok(Vec::new()), |record| Lock::parse_secondaries(&record))
+    }
+
     /// Returns the value at `version`, regardless of locks.
     pub fn value(&mut self, user_key: &[u8], version: u64) -> Result<Option<Bytes>> {
         let visible = self.walk(user_key, version, |write, _| match write.kind {

@@ -52,6 +52,15 @@ impl<'a> MvccTxn<'a> {
         self.writes.put(Cf::Lock, user_key.clone(), lock.to_bytes());
     }
 
+    /// Writes the lock on a primary key, with the secondary keys of an async commit.
+    pub fn put_primary_lock(&mut self, lock: &Lock, secondaries: &[Bytes]) {
+        self.writes.put(
+            Cf::Lock,
+            lock.primary.clone(),
+            lock.to_bytes_with_secondaries(secondaries),
+        );
+    }
+
     /// Deletes the lock on a key.
     pub fn delete_lock(&mut self, user_key: &Bytes) {
         self.writes.delete(Cf::Lock, user_key.clone());

@@ -453,7 +453,7 @@ fn changes_are_returned_in_pages() {
     let mut start = Bytes::new();
     let mut sizes = Vec::new();
     loop {
-        let scan = ScanChanges { start, since: 15, until: 30 };
+        let scan = ScanChanges { start, since: 15, until: 30, ..Default::default() };
         let found = wait(builder.kv.read(&Context::default(), scan)).unwrap();
         sizes.push(found.changes.len());
         let Some(next) = found.next else { break };
@@ -467,7 +467,7 @@ fn changes_since_a_timestamp_before_the_safe_point_are_rejected() {
     let builder = Builder::with(&[write(b"a", 12, Delete, 11)]);
     wait(builder.kv.raise_safe_point(20)).unwrap();
     let changes = |since, until| {
-        let scan = ScanChanges { start: Bytes::new(), since, until };
+        let scan = ScanChanges { start: Bytes::new(), since, until, ..Default::default() };
         wait(builder.kv.read(&Context::default(), scan)).map(|found| found.changes.len())
     };
     let rejected = KeyError::Abort(Abort::BelowSafePoint { ts: 19, safe_point: 20 });

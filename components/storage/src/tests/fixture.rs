@@ -124,7 +124,7 @@ pub(super) fn short_put(key: &[u8], ts: u64, start_ts: u64, value: &[u8]) -> Row
 
 /// L(key) = (primary, kind, ts, ttl).
 pub(super) fn lock(key: &[u8], primary: &[u8], kind: WriteKind, ts: u64, ttl: u64) -> Row {
-    let lock = Lock { primary: Bytes::copy_from_slice(primary), ts, ttl, kind, short_value: None };
+    let lock = Lock { primary: Bytes::copy_from_slice(primary), ts, ttl, kind, ..Lock::default() };
     Row { cf: Cf::Lock, key: Bytes::copy_from_slice(key), value: lock.to_bytes().into() }
 }
 

@@ -5,6 +5,7 @@
 //! runs all tests with `project4a` in their path. The tests that the
 //! course runs without a label are in `unlabelled`.
 
+mod async_commit;
 mod budget;
 mod contract;
 mod delete_range;
@@ -13,6 +14,7 @@ mod fixture;
 mod gc_worker;
 mod known_bugs;
 mod latches;
+mod local_recovery;
 mod mistakes;
 mod mvcc_model;
 mod one_phase;

@@ -119,7 +119,7 @@ impl Model {
     fn lock(&mut self, key: &'static [u8], kind: WriteKind, ts: u64) {
         let primary = Bytes::from_static(b"primary");
         self.records.push(lock(key, &primary, kind, ts, 0));
-        self.locks.insert(key, Lock { primary, ts, ttl: 0, kind, short_value: None });
+        self.locks.insert(key, Lock { primary, ts, ttl: 0, kind, ..Lock::default() });
     }
 
     fn value(&self, key: &[u8], version: u64) -> Option<Bytes> {
@@ -187,7 +187,8 @@ impl Model {
                 let (ts, value) = self.versions.get(*key)?.range(..=version).next_back()?;
                 (*ts > since).then(|| (Bytes::from_static(key), value.clone()))
             };
-            let query = ScanChanges { start: Bytes::new(), since, until: version };
+            let query =
+                ScanChanges { start: Bytes::new(), since, until: version, ..Default::default() };
             let found = wait(builder.kv.read(&Context::default(), query)).unwrap();
             let locks = self.locks.values().filter(is_blocked).count();
             assert_eq!(found.locks.len(), locks);

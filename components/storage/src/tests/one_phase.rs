@@ -167,7 +167,10 @@ fn readers_wait_for_abandoned_one_phase_commit() {
         scan("", Direction::Reverse),
     ]
     .map(waiting);
-    let backup = waiting(kv.read(&region, ScanChanges { start: "".into(), since: 5, until: 25 }));
+    let backup = waiting(kv.read(
+        &region,
+        ScanChanges { start: "".into(), since: 5, until: 25, ..Default::default() },
+    ));
     let plan = waiting(kv.reader(&region, 25));
 
     // These reads cannot see the commit.
@@ -286,7 +289,7 @@ fn unsuitable_commit_ts_falls_back_or_fails() {
         assert_eq!(wait(commit(&builder, 10, &mutations)), Prewritten::Locked);
         assert_eq!(builder.lens(), (0, 1, 0));
     }
-    assert_eq!(mark::hits("a one-phase commit is declined"), 5);
+    assert_eq!(mark::hits("a one-phase or async commit is declined"), 5);
 }
 
 #[test]

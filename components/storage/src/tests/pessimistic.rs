@@ -41,6 +41,7 @@ fn status(current_ts: u64, rollback_if_not_exist: bool, is_pessimistic: bool) ->
     let options = StatusOptions {
         awaits_prewrite: !rollback_if_not_exist,
         resolving_pessimistic_lock: is_pessimistic,
+        ..StatusOptions::default()
     };
     CheckStatus { primary: K, lock_ts: 10, current_ts, options }
 }
@@ -58,7 +59,7 @@ fn prewrite_locked(store: &Builder, known_ts: u64) -> Option<KeyError> {
         .unwrap()
     {
         Prewritten::Rejected(mut errors) => errors.pop(),
-        Prewritten::Locked | Prewritten::Committed { .. } => None,
+        Prewritten::Locked | Prewritten::AsyncLocked { .. } | Prewritten::Committed { .. } => None,
     }
 }
 

@@ -32,7 +32,7 @@ fn deleted() -> Vec<Row> {
 /// Returns the lock for two of the tests.
 fn sample_lock() -> Lock {
     let primary = Bytes::from_static(&[16]);
-    Lock { primary, kind: WriteKind::Rollback, ts: 100, ttl: 100_000, short_value: None }
+    Lock { primary, kind: WriteKind::Rollback, ts: 100, ttl: 100_000, ..Lock::default() }
 }
 
 fn put_op(cf: Cf, key: Vec<u8>, value: Vec<u8>) -> Op {

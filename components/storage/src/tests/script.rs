@@ -387,6 +387,7 @@ fn key_error(error: &KeyError) -> String {
             format!("conflict on {} at {at}", show(&conflict.key))
         }
         KeyError::AlreadyExists { .. }
+        | KeyError::CommitTsExpired { .. }
         | KeyError::Deadlock { .. }
         | KeyError::PessimisticallyLocked(_)
         | KeyError::PrimaryMismatch(_)

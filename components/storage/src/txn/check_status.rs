@@ -15,7 +15,7 @@ use super::rollback::{put_rollback, rollback_lock};
 use super::{Command, Outcome, View, check_write_ts};
 use crate::error::{Error, KeyError, Locked, PessimisticallyLocked, Result};
 use crate::limits::Limits;
-use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
+use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
 
 /// Checks the status of a transaction at its primary key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,11 +32,18 @@ pub struct CheckStatus {
 
 /// The options of a status check. The course uses the defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent options of the protocol")]
 pub struct StatusOptions {
     /// Whether the primary lock may still arrive. Without a lock or a record, the check then fails and writes nothing.
     pub awaits_prewrite: bool,
     /// Whether the client has the primary key from a pessimistic lock.
     pub resolving_pessimistic_lock: bool,
+    /// Whether an async lock expires like an ordinary one, because the transaction has fallen back to two phases.
+    pub force_sync_commit: bool,
+    /// Whether the client recovers an expired async commit by itself. Otherwise the store does.
+    pub caller_recovers: bool,
+    /// The timestamp of a reader that does not want to wait: a live transaction must commit after it. Zero is none.
+    pub caller_start_ts: u64,
 }
 
 /// The status of a transaction.
@@ -67,7 +74,14 @@ pub enum TxnStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PrimaryLock {
     /// The transaction has prewritten the key.
-    Prewritten(Locked),
+    Prewritten {
+        /// The lock.
+        locked: Locked,
+        /// The secondary keys of an async commit.
+        secondaries: Vec<Bytes>,
+        /// Whether the transaction commits after the caller's timestamp, so that the caller may ignore its locks.
+        is_pushed: bool,
+    },
     /// The transaction has only a pessimistic lock.
     Pessimistic(PessimisticallyLocked),
 }
@@ -76,7 +90,7 @@ impl PrimaryLock {
     /// Returns the time to live. It is never zero, which would tell clients that the transaction has ended.
     pub fn ttl(&self) -> u64 {
         let ttl = match self {
-            PrimaryLock::Prewritten(locked) => locked.lock.ttl,
+            PrimaryLock::Prewritten { locked, .. } => locked.lock.ttl,
             PrimaryLock::Pessimistic(locked) => locked.lock.ttl,
         };
         ttl.max(1)
@@ -96,7 +110,9 @@ impl Command for CheckStatus {
     }
 
     fn newest_ts(&self) -> u64 {
-        self.lock_ts
+        // A read at the maximum timestamp pushes nothing.
+        let pushed = self.options.caller_start_ts;
+        self.lock_ts.max(if pushed == TS_MAX { 0 } else { pushed })
     }
 
     fn unlocks(&self, status: &TxnStatus) -> Option<u64> {
@@ -135,8 +151,8 @@ impl CheckStatus {
             // transaction would be half committed.
             return Err(self.not_primary(lock));
         }
-        if !lock.is_expired_at(self.current_ts) {
-            return Ok(self.alive(lock));
+        if !self.may_roll_back(&lock) {
+            return self.alive(txn, lock);
         }
         rollback_lock(&mut txn, &self.primary, &lock)?;
         Ok(Outcome { writes: txn.into_writes(), response: TxnStatus::Expired })
@@ -149,10 +165,24 @@ impl CheckStatus {
         KeyError::PrimaryMismatch(Box::new(locked)).into()
     }
 
-    /// Returns the result for a transaction that keeps its primary lock.
-    fn alive(&self, lock: Lock) -> Outcome<TxnStatus> {
-        let locked = Locked { key: self.primary.clone(), lock };
-        Outcome::unchanged(TxnStatus::Alive(Box::new(PrimaryLock::Prewritten(locked))))
+    /// Returns whether the lock has expired. An async commit may be committed in spite of its lock.
+    fn may_roll_back(&self, lock: &Lock) -> bool {
+        lock.is_expired_at(self.current_ts) && (!lock.is_async || self.options.force_sync_commit)
+    }
+
+    /// Returns the result for a transaction that keeps its primary lock, and pushes its commit beyond a reader.
+    fn alive(&self, mut txn: MvccTxn<'_>, mut lock: Lock) -> Result<Outcome<TxnStatus>> {
+        let key = self.primary.clone();
+        let reader_ts = self.options.caller_start_ts;
+        // Only a client that sets `min_commit_ts` commits again with a later timestamp.
+        let is_pushed = reader_ts != 0 && lock.min_commit_ts != 0 && !lock.is_async;
+        if is_pushed && reader_ts != TS_MAX && lock.min_commit_ts <= reader_ts {
+            lock.min_commit_ts = reader_ts + 1;
+            txn.put_lock(&key, &lock);
+        }
+        let secondaries = if lock.is_async { txn.reader().secondaries(&key)? } else { Vec::new() };
+        let lock = PrimaryLock::Prewritten { locked: Locked { key, lock }, secondaries, is_pushed };
+        Ok(Outcome { writes: txn.into_writes(), response: TxnStatus::Alive(Box::new(lock)) })
     }
 
     /// Returns the status of a transaction that has neither a lock record nor a commit or rollback record at its primary

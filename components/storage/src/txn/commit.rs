@@ -49,27 +49,47 @@ impl Command for Commit {
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);
         // The search for a record can take long, and a request may repeat a key.
-        let mut checked = BTreeSet::new();
-        for (count, key) in (1..).zip(&self.keys) {
+        let keys: BTreeSet<&Bytes> = self.keys.iter().collect();
+        for (count, key) in (1..).zip(keys) {
             if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             view.reader.check(&encode_user_key(key))?;
-            match txn.get_lock(key)? {
-                Some(lock) if lock.ts == self.start_ts => {
-                    commit_lock(&mut txn, key, &lock, self.commit_ts)?;
-                }
-                other if checked.insert(key) => {
-                    self.check_committed(view, &mut txn, key, other.map(|lock| lock.ts))?;
-                }
-                Some(_) | None => {}
-            }
+            let lock = txn.get_lock(key)?;
+            self.check_min_commit_ts(key, lock.as_ref())?;
+            self.commit_key(view, &mut txn, key, lock.as_ref())?;
         }
         Ok(Outcome { writes: txn.into_writes(), response: () })
     }
 }
 
 impl Commit {
+    /// Commits one key. `lock` is the lock on it, of any transaction.
+    fn commit_key(
+        &self,
+        view: &View<'_>,
+        txn: &mut MvccTxn<'_>,
+        key: &Bytes,
+        lock: Option<&Lock>,
+    ) -> Result<()> {
+        match lock {
+            Some(lock) if lock.ts == self.start_ts => commit_lock(txn, key, lock, self.commit_ts),
+            other => self.check_committed(view, txn, key, other.map(|lock| lock.ts)),
+        }
+    }
+
+    /// Fails if a reader at the commit timestamp or later may have ignored the transaction's lock.
+    fn check_min_commit_ts(&self, key: &Bytes, lock: Option<&Lock>) -> Result<()> {
+        let Commit { start_ts, commit_ts, .. } = *self;
+        let Some(lock) = lock.filter(|lock| lock.ts == start_ts && commit_ts < lock.min_commit_ts)
+        else {
+            return Ok(());
+        };
+        let key = key.clone();
+        let min_commit_ts = lock.min_commit_ts;
+        Err(KeyError::CommitTsExpired { start_ts, commit_ts, min_commit_ts, key }.into())
+    }
+
     /// Checks whether the transaction has already committed a key on which it has no lock.
     /// `holder_ts` is the start timestamp of another transaction that has locked the key.
     fn check_committed(

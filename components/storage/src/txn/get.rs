@@ -67,8 +67,8 @@ impl Get {
     /// Returns whether a read ignores this lock. A read at
     /// the maximum timestamp ignores the lock on the primary key itself: while this lock exists,
     /// the transaction is not committed. It does not ignore a lock on another key, because then the
-    /// transaction may already be committed.
+    /// transaction may already be committed. So may an async commit, whose locks it never ignores.
     fn may_bypass_lock(&self, lock: &Lock) -> bool {
-        self.version == TS_MAX && lock.primary == self.key
+        self.version == TS_MAX && lock.primary == self.key && !lock.is_async
     }
 }

@@ -39,7 +39,13 @@ impl Command for Heartbeat {
             if lock.ttl >= self.ttl {
                 return Ok(Outcome::unchanged(lock.ttl));
             }
-            txn.put_lock(key, &Lock { ttl: self.ttl, ..lock });
+            let lock = Lock { ttl: self.ttl, ..lock };
+            if lock.primary == *key {
+                let secondaries = txn.reader().secondaries(key)?;
+                txn.put_primary_lock(&lock, &secondaries);
+            } else {
+                txn.put_lock(key, &lock);
+            }
             return Ok(Outcome { writes: txn.into_writes(), response: self.ttl });
         }
         let Some(lock) = view.locks.get(view.reader, key).filter(|lock| lock.start_ts == start_ts)

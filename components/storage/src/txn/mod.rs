@@ -37,11 +37,13 @@
 //! No command waits, so a test can run commands one after the other. [`Kv`](crate::Kv) takes the
 //! [`Latches`] and a snapshot, runs the command, and writes the changes. A prewrite or commit is a
 //! single write, regardless of its number of keys.
-//! [`Prewrite`] runs like a command, but may wait for a timestamp before it writes, to commit in [`one_phase`].
+//! [`Prewrite`] runs like a command, but may wait for a timestamp before it writes, for a commit in
+//! [`one_phase`] or an [`async_commit`].
 //!
 //! Each command serves the course and TiKV's clients. The course uses the default options, and does not need
 //! [`pessimistic`], [`heartbeat`], [`batch_get`] and [`read_options`].
 
+pub mod async_commit;
 pub mod batch_get;
 pub mod check_status;
 pub mod commit;
@@ -63,6 +65,7 @@ use bytes::Bytes;
 use engine::WriteBatch;
 
 pub use crate::latches::{Acquire, Keys, LatchGuard, Latches};
+pub use async_commit::{AsyncCommit, CheckSecondaries, SecondaryStatus};
 pub use batch_get::BatchGet;
 pub use check_status::{CheckStatus, PrimaryLock, StatusOptions, TxnStatus};
 pub use commit::Commit;

@@ -16,11 +16,11 @@
 //! Unlike here, TiKV computes the commit timestamp from the highest read timestamp (`max_ts`). That saves a round trip
 //! to the scheduler, but timestamps are then no longer unique.
 
-use engine::WriteBatch;
 use proto::RegionId;
 
-use super::prewrite::Checked;
-use super::{KEYS_PER_YIELD, Latches, Outcome, Prewrite, PrewriteOptions, Prewritten};
+use super::async_commit::EarlierLocks;
+use super::prewrite::FreeKeys;
+use super::{KEYS_PER_YIELD, LatchGuard, Outcome, Prewrite, PrewriteOptions, Prewritten};
 use crate::budget::Budget;
 use crate::error::{Error, Result};
 use crate::limits::Limits;
@@ -29,79 +29,65 @@ use crate::storage::Reader;
 use crate::timestamps::Oracle;
 use crate::yield_now::YieldNow;
 
-/// The dependencies of a one-phase commit.
-#[derive(Clone, Copy)]
-pub(crate) struct Committer<'a> {
+/// What a prewrite needs between its read phase and its write.
+pub(crate) struct Writer<'a> {
     pub(crate) region: RegionId,
-    pub(crate) latches: &'a Latches,
+    pub(crate) reader: &'a dyn Reader,
+    pub(crate) latches: &'a LatchGuard,
     pub(crate) oracle: &'a Oracle,
+    pub(crate) limits: &'a Limits,
+    pub(crate) budget: &'a dyn Budget,
 }
 
 impl Prewrite {
-    /// Returns what to write after the keys were checked. This may wait for a timestamp, but reads nothing.
-    pub(crate) async fn decide(
+    /// Returns the records that both phases together would leave, or `None` if the store declines.
+    pub(super) async fn commit_in_one_phase(
         &self,
-        checked: Checked,
-        reader: &dyn Reader,
-        limits: &Limits,
-        budget: &dyn Budget,
-        committer: Committer<'_>,
-    ) -> Result<Outcome<Prewritten>> {
-        let free = match checked {
-            Checked::Free(free) => free,
-            Checked::Committed(commit_ts) => {
-                return Ok(Outcome::unchanged(Prewritten::Committed { commit_ts }));
-            }
-            Checked::Rejected(rejected) => {
-                return Ok(Outcome::unchanged(Prewritten::Rejected(rejected)));
-            }
-        };
+        free: &FreeKeys,
+        writer: &Writer<'_>,
+    ) -> Result<Option<Outcome<Prewritten>>> {
         // If an earlier copy of the request was declined, its client may be in the second phase.
-        let was_declined = free.len() < self.mutations.len();
-        if self.options.try_one_pc && !was_declined {
-            match self.commit_ts(committer).await {
-                Ok(commit_ts) => {
-                    let writes = self.commit(reader, limits, commit_ts).await;
-                    return Ok(Outcome { writes, response: Prewritten::Committed { commit_ts } });
-                }
-                Err(error) if self.options.max_commit_ts == 0 => return Err(error),
-                Err(_) => {
-                    util::mark!("a one-phase commit is declined");
-                }
-            }
+        if free.earlier != EarlierLocks::None {
+            return Ok(None);
         }
-        Ok(Outcome {
-            writes: self.lock(reader, limits, budget, &free).await?,
-            response: Prewritten::Locked,
-        })
-    }
-
-    async fn commit_ts(&self, committer: Committer<'_>) -> Result<u64> {
-        committer.latches.publish(&self.primary, committer.region, self.start_ts);
-        let ts = committer.oracle.next().await?;
-        let PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, .. } = self.options;
-        let is_early = ts <= self.start_ts.max(for_update_ts) || ts < min_commit_ts;
-        if is_early || (1..ts).contains(&max_commit_ts) {
-            return Err(Error::invalid(format!(
-                "commit timestamp {ts} is out of bounds; use timestamps from the scheduler"
-            )));
-        }
-        Ok(ts)
-    }
-
-    /// Returns the records that both phases together would leave.
-    async fn commit(&self, reader: &dyn Reader, limits: &Limits, commit_ts: u64) -> WriteBatch {
-        let mut txn = MvccTxn::new(reader, self.start_ts);
+        let Some(commit_ts) = self.publish(writer).await? else { return Ok(None) };
+        let mut txn = MvccTxn::new(writer.reader, self.start_ts);
         for (count, mutation) in (1..).zip(&self.mutations) {
             if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             // A status check needs a record at the primary key.
             if !mutation.only_checks() || *mutation.key() == self.primary {
-                let lock = self.prepare(limits, &mut txn, mutation, 0);
+                let lock = self.prepare(writer.limits, &mut txn, mutation, 0);
                 txn.put_commit(mutation.key(), commit_ts, &lock);
             }
         }
-        txn.into_writes()
+        let response = Prewritten::Committed { commit_ts };
+        Ok(Some(Outcome { writes: txn.into_writes(), response }))
+    }
+
+    /// Publishes the keys, and fetches a timestamp for the commit. Returns `None` if the store declines.
+    pub(super) async fn publish(&self, writer: &Writer<'_>) -> Result<Option<u64>> {
+        writer.latches.publish(writer.region, self.start_ts);
+        let fetched = writer.oracle.next().await;
+        match fetched.and_then(|ts| self.check_commit_ts(ts)) {
+            Ok(ts) => Ok(Some(ts)),
+            Err(error) if self.options.max_commit_ts == 0 => Err(error),
+            Err(_) => {
+                util::mark!("a one-phase or async commit is declined");
+                Ok(None)
+            }
+        }
+    }
+
+    fn check_commit_ts(&self, ts: u64) -> Result<u64> {
+        let PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, .. } = self.options;
+        let is_early = ts <= self.start_ts.max(for_update_ts) || ts < min_commit_ts;
+        if is_early || (1..ts).contains(&max_commit_ts) {
+            return Err(Error::invalid(format!(
+                "the request permits no commit at {ts}; take its timestamps from the scheduler"
+            )));
+        }
+        Ok(ts)
     }
 }

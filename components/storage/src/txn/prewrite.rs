@@ -14,12 +14,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use engine::WriteBatch;
 
-use super::{KEYS_PER_YIELD, Locking, View, check_write_ts};
-use crate::budget::{Budget, Reservation};
+use super::async_commit::{AsyncCommit, EarlierLocks};
+use super::one_phase::Writer;
+use super::{KEYS_PER_YIELD, Locking, Outcome, View, check_write_ts};
+use crate::budget::Reservation;
 use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result, Retryable};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
 use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
-use crate::storage::Reader;
 use crate::yield_now::YieldNow;
 
 /// The maximum size of the conflicts in a response. The client resolves these locks and retries,
@@ -47,9 +48,11 @@ pub struct Prewrite {
 pub struct PrewriteOptions {
     /// Whether the request contains the whole transaction, and the store should commit it.
     pub try_one_pc: bool,
-    /// The lowest timestamp for this commit.
+    /// Asks for an async commit.
+    pub async_commit: Option<AsyncCommit>,
+    /// The lowest timestamp for the commit. Unless it is zero, readers may push it.
     pub min_commit_ts: u64,
-    /// The highest timestamp for this commit. A client that sends zero has no limit, but cannot fall back to 2PC. It
+    /// The highest timestamp for a one-phase or async commit. A client that sends zero has no limit, but cannot fall back to 2PC. It
     /// gets an error instead.
     pub max_commit_ts: u64,
     /// The newest timestamp at which the transaction has read under a pessimistic lock.
@@ -58,6 +61,8 @@ pub struct PrewriteOptions {
     pub locking: Locking,
     /// The keys that a pessimistic transaction has not locked, and writes without a check for write conflicts.
     pub unchecked: BTreeSet<Bytes>,
+    /// See [`Lock::txn_size`].
+    pub txn_size: u64,
 }
 
 /// The result of a prewrite.
@@ -65,6 +70,11 @@ pub struct PrewriteOptions {
 pub enum Prewritten {
     /// All keys are locked. The client continues with the second phase.
     Locked,
+    /// All keys have the locks of an async commit. The transaction commits at the largest of these timestamps.
+    AsyncLocked {
+        /// The largest `min_commit_ts` in the locks.
+        min_commit_ts: u64,
+    },
     /// This request or an earlier one has committed the transaction.
     Committed {
         /// The commit timestamp.
@@ -151,6 +161,9 @@ impl Prewrite {
         if self.options.try_one_pc && !keys.contains(&self.primary) {
             return Err(Error::invalid("a one-phase commit must contain its primary key"));
         }
+        if let Some(async_commit) = &self.options.async_commit {
+            async_commit.check(limits)?;
+        }
         limits.check_prewrite(bytes)
     }
 
@@ -167,19 +180,27 @@ impl Prewrite {
 
 /// The result of checking all keys for conflicts.
 pub(crate) enum Checked {
-    /// The indexes of the mutations that still need a lock, each with its time to live.
-    Free(Vec<(usize, u64)>),
+    Free(FreeKeys),
     /// The request is a retry, and the transaction is committed at this timestamp.
     Committed(u64),
     Rejected(Vec<KeyError>),
+}
+
+/// The keys of a prewrite without conflicts.
+#[derive(Default)]
+pub(crate) struct FreeKeys {
+    /// The indexes of the mutations that still need a lock, each with its time to live.
+    pub(super) unlocked: Vec<(usize, u64)>,
+    /// What earlier copies of the request have written.
+    pub(super) earlier: EarlierLocks,
 }
 
 /// The result of checking a key for conflicts.
 enum KeyState {
     /// The key can be locked, with this time to live.
     Free(u64),
-    /// An earlier attempt of this request has already locked the key.
-    Duplicate,
+    /// An earlier attempt of this request has already written this lock.
+    Duplicate(Lock),
     /// The key has a lock of another transaction, or a write conflict.
     Rejected(KeyError),
 }
@@ -187,16 +208,8 @@ enum KeyState {
 impl Prewrite {
     /// Checks all keys for conflicts. This is the read phase; [`Kv::prewrite`](crate::Kv::prewrite) continues with `decide`.
     pub(crate) async fn check_keys(&self, view: &View<'_>) -> Result<Checked> {
-        let ts = self.start_ts;
-        if view.may_be_collected(ts) {
-            // GC may have deleted the rollback record of the transaction, so the prewrite could
-            // resurrect the transaction.
-            let safe_point = view.safe_point;
-            let rejected = KeyError::Abort(Abort::BelowSafePoint { ts, safe_point });
-            return Ok(Checked::Rejected(vec![rejected]));
-        }
-        let mut txn = MvccTxn::new(view.reader, ts);
-        let mut free = Vec::new();
+        let mut txn = MvccTxn::new(view.reader, self.start_ts);
+        let mut free = FreeKeys::default();
         let mut rejected = Vec::new();
         let mut size = ResponseSize::new(&view.limits, view.budget);
         for (count, mutation) in (1..).zip(&self.mutations) {
@@ -210,8 +223,9 @@ impl Prewrite {
             }
             view.reader.check(&encode_user_key(mutation.key()))?;
             match self.check_conflict(view, &mut txn, mutation)? {
-                KeyState::Free(ttl) => free.push((count - 1, ttl)),
-                KeyState::Duplicate => {}
+                KeyState::Free(_) if !self.locks(mutation) => {}
+                KeyState::Free(ttl) => free.unlocked.push((count - 1, ttl)),
+                KeyState::Duplicate(lock) => free.earlier.add(&lock),
                 KeyState::Rejected(error) => {
                     // The conflict may be the transaction's own commit, or may have come after it.
                     if let Some((write, commit_ts)) = txn.current_write(mutation.key())?
@@ -225,6 +239,14 @@ impl Prewrite {
                     rejected.push(error);
                 }
             }
+        }
+        let is_retry =
+            rejected.is_empty() && free.unlocked.is_empty() && free.earlier != EarlierLocks::None;
+        if view.may_be_collected(self.start_ts) && !is_retry {
+            // GC may have deleted the rollback record of the transaction, so a new lock could
+            // resurrect the transaction.
+            let too_old = Abort::BelowSafePoint { ts: self.start_ts, safe_point: view.safe_point };
+            rejected = vec![KeyError::Abort(too_old)];
         }
         Ok(if rejected.is_empty() { Checked::Free(free) } else { Checked::Rejected(rejected) })
     }
@@ -283,7 +305,7 @@ impl Prewrite {
     fn check_lock(&self, txn: &MvccTxn<'_>, key: &Bytes) -> Result<Option<KeyState>> {
         let Some(lock) = txn.get_lock(key)? else { return Ok(None) };
         if lock.ts == self.start_ts {
-            return Ok(Some(KeyState::Duplicate));
+            return Ok(Some(KeyState::Duplicate(lock)));
         }
         Ok(Some(KeyState::Rejected(KeyError::Locked(Locked { key: key.clone(), lock }))))
     }
@@ -305,28 +327,71 @@ impl Prewrite {
         }
     }
 
-    /// Returns the changes that lock the free keys.
+    /// Returns whether a mutation takes a lock.
+    fn locks(&self, mutation: &Mutation) -> bool {
+        let async_commit = self.options.async_commit.as_ref();
+        !mutation.only_checks() || async_commit.is_some_and(|it| it.lists_checked_keys)
+    }
+
+    /// Returns what to write after the keys were checked. This may wait for a timestamp, but reads nothing.
+    pub(crate) async fn decide(
+        &self,
+        checked: Checked,
+        writer: &Writer<'_>,
+    ) -> Result<Outcome<Prewritten>> {
+        let free = match checked {
+            Checked::Free(free) => free,
+            Checked::Committed(commit_ts) => {
+                return Ok(Outcome::unchanged(Prewritten::Committed { commit_ts }));
+            }
+            Checked::Rejected(rejected) => {
+                return Ok(Outcome::unchanged(Prewritten::Rejected(rejected)));
+            }
+        };
+        let shortcut = if self.options.try_one_pc {
+            self.commit_in_one_phase(&free, writer).await?
+        } else if self.options.async_commit.is_some() {
+            self.lock_async(&free, writer).await?
+        } else {
+            None
+        };
+        if let Some(outcome) = shortcut {
+            return Ok(outcome);
+        }
+        let writes = self.lock(&free, writer, None).await?;
+        Ok(Outcome { writes, response: Prewritten::Locked })
+    }
+
+    /// Returns the changes that lock the free keys. An async commit passes the timestamp that it has fetched.
     pub(super) async fn lock(
         &self,
-        reader: &dyn Reader,
-        limits: &Limits,
-        budget: &dyn Budget,
-        free: &[(usize, u64)],
+        free: &FreeKeys,
+        writer: &Writer<'_>,
+        async_ts: Option<u64>,
     ) -> Result<WriteBatch> {
-        let mut txn = MvccTxn::new(reader, self.start_ts);
+        let mut txn = MvccTxn::new(writer.reader, self.start_ts);
         // Each lock repeats the primary key, so a small request can become a large write.
         let mut bytes = 0;
-        let mut memory = Reservation::new(budget);
-        for (count, &(index, ttl)) in (1..).zip(free) {
-            let mutation = &self.mutations[index];
+        let mut memory = Reservation::new(writer.budget);
+        for (count, &(index, ttl)) in (1..).zip(&free.unlocked) {
             if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
-            if !mutation.only_checks() {
-                bytes += mutation.key().len() + self.primary.len();
-                memory.grow_to(bytes)?;
-                let lock = self.prepare(limits, &mut txn, mutation, ttl);
-                txn.put_lock(mutation.key(), &lock);
+            let mutation = &self.mutations[index];
+            let key = mutation.key();
+            bytes += key.len() + self.primary.len();
+            memory.grow_to(bytes)?;
+            let lock = Lock {
+                min_commit_ts: async_ts.unwrap_or(self.options.min_commit_ts),
+                is_async: async_ts.is_some(),
+                txn_size: self.options.txn_size,
+                ..self.prepare(writer.limits, &mut txn, mutation, ttl)
+            };
+            match &self.options.async_commit {
+                Some(it) if lock.is_async && *key == self.primary => {
+                    txn.put_primary_lock(&lock, &it.secondaries)
+                }
+                Some(_) | None => txn.put_lock(key, &lock),
             }
         }
         Ok(txn.into_writes())
@@ -350,6 +415,6 @@ impl Prewrite {
         }
         let primary = self.primary.clone();
         let kind = mutation.kind();
-        Lock { primary, ts: self.start_ts, ttl, kind, short_value }
+        Lock { primary, ts: self.start_ts, ttl, kind, short_value, ..Lock::default() }
     }
 }

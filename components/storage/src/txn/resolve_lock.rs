@@ -54,6 +54,11 @@ impl ResolveLock {
         ResolveLock { outcomes, next: Some(Bytes::new()), keys: Vec::new() }
     }
 
+    /// Returns the newest commit timestamp. A rollback only removes locks, so its timestamp may be in the future.
+    pub(crate) fn newest_ts(&self) -> u64 {
+        self.outcomes.values().flatten().copied().max().unwrap_or(0)
+    }
+
     /// Restricts the request to these keys. An empty list means all keys.
     #[must_use]
     pub fn of_keys(self, keys: Vec<Bytes>) -> Self {

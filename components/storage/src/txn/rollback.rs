@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Command, Outcome, View, check_write_ts};
-use crate::error::{Abort, KeyError, Result};
+use crate::error::{Abort, KeyError, Locked, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
 
@@ -62,21 +62,37 @@ impl Command for Rollback {
         for key in &self.keys {
             view.reader.check(&encode_user_key(key))?;
             let lock = txn.get_lock(key)?.filter(|lock| lock.ts == self.start_ts);
-            if let Some(lock) = lock {
-                rollback_lock(&mut txn, key, &lock)?;
-                continue;
-            }
-            match txn.current_write(key)? {
-                Some((Write { kind: WriteKind::Rollback, .. }, _)) => {}
-                Some((_, commit_ts)) => {
-                    let start_ts = self.start_ts;
-                    let rejected = KeyError::Abort(Abort::Committed { start_ts, commit_ts });
-                    return Err(rejected.into());
-                }
-                None => put_rollback(&mut txn, key)?,
-            }
+            self.check_async(key, lock.as_ref())?;
+            self.rollback_key(&mut txn, key, lock.as_ref())?;
         }
         Ok(Outcome { writes: txn.into_writes(), response: () })
+    }
+}
+
+impl Rollback {
+    /// Rolls back one key. `lock` is the transaction's own lock on it.
+    fn rollback_key(&self, txn: &mut MvccTxn<'_>, key: &Bytes, lock: Option<&Lock>) -> Result<()> {
+        if let Some(lock) = lock {
+            return rollback_lock(txn, key, lock);
+        }
+        match txn.current_write(key)? {
+            Some((Write { kind: WriteKind::Rollback, .. }, _)) => Ok(()),
+            Some((_, commit_ts)) => {
+                Err(KeyError::Abort(Abort::Committed { start_ts: self.start_ts, commit_ts }).into())
+            }
+            None => put_rollback(txn, key),
+        }
+    }
+
+    /// Fails with the lock of an async commit whose primary key this write leaves alone. A [recovery](crate::recovery)
+    /// may have seen the lock, and be about to commit that key.
+    fn check_async(&self, key: &Bytes, lock: Option<&Lock>) -> Result<()> {
+        match lock.filter(|lock| lock.is_async && !self.keys.contains(&lock.primary)) {
+            Some(lock) => {
+                Err(KeyError::Locked(Locked { key: key.clone(), lock: lock.clone() }).into())
+            }
+            None => Ok(()),
+        }
     }
 }
 

@@ -41,7 +41,7 @@ const SEARCH_KEYS_PER_YIELD: usize = 1024;
 const STEPS_BEFORE_SEEK: usize = 6;
 
 /// Searches for keys that were changed after one timestamp, and at or before another one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanChanges {
     /// The first user key. Empty means the start of the region.
     pub start: Bytes,
@@ -49,6 +49,8 @@ pub struct ScanChanges {
     pub since: u64,
     /// The timestamp to read at. Later changes are left out.
     pub until: u64,
+    /// The start timestamps of transactions that commit after `until`. Their locks are ignored.
+    pub resolved: Vec<u64>,
 }
 
 /// A page of changes.
@@ -69,6 +71,7 @@ impl Query for ScanChanges {
         if self.since > self.until {
             return Err(Error::invalid("the end timestamp is before the start timestamp"));
         }
+        limits.check_count(self.resolved.len())?;
         limits.check_start(&self.start)
     }
 
@@ -85,7 +88,9 @@ impl Query for ScanChanges {
         let first = encode_user_key(&self.start);
         view.reader.check(&first)?;
         // An old lock may belong to a transaction that is committed already.
-        let is_blocking = |lock: &crate::mvcc::Lock| lock.blocks_read_at(self.until);
+        let is_blocking = |lock: &crate::mvcc::Lock| {
+            lock.blocks_read_at(self.until) && !self.resolved.contains(&lock.ts)
+        };
         let locked = find_locks(view, KeyRange::new(&self.start, b""), LOCKS_MAX, is_blocking)?;
         if !locked.locks.is_empty() {
             let locks = locked.locks.into_iter().map(|(key, lock)| Locked { key, lock }).collect();

@@ -81,6 +81,10 @@ impl Admin {
             ..CheckTxnStatusRequest::default()
         };
         let (mut status, _) = self.send_to(primary, request).await?;
+        // The store removes a malformed lock when it has expired. Until then its transaction counts as alive.
+        if status.error.take_if(|error| error.primary_mismatch.is_some()).is_some() {
+            status.lock_ttl = 1;
+        }
         check_key_error(status.error.take())
             .map_err(|cause| Error::without_attempts(OPERATION, cause))?;
         Ok(status)

@@ -55,7 +55,7 @@ impl Snapshot {
             let (response, region) = self.requests.send(operation, &region_key, &request).await?;
             check_error(response.error)?;
             if !response.locks.is_empty() {
-                self.requests.resolve(operation, response.locks).await?;
+                self.requests.resolve_for_read(operation, response.locks, self.version).await?;
                 continue;
             }
             let next = if response.next_key.is_empty() {

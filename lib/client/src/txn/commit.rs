@@ -1,4 +1,5 @@
-//! The commit. It has two phases, unless [one](super::one_phase) is enough.
+//! The commit. It has two phases, unless [one](super::one_phase) is enough, or the second one can be
+//! [asynchronous](super::async_commit).
 //!
 //! ```text
 //!   prewrite   a              lock every key, and write the values; a is the primary, and comes first
@@ -24,7 +25,7 @@ use bytes::Bytes;
 use proto::tikvpb::{CommitRequest, Mutation};
 use tokio::sync::oneshot;
 
-use super::one_phase::Progress;
+use super::outcomes::TxnOutcome;
 use super::phase::{self, BATCH_BYTES, Commit, Phase, Prewrite, Rollback};
 use super::{Transaction, encode};
 use crate::environment::Environment;
@@ -51,7 +52,7 @@ impl Committed {
         self.at
     }
 
-    /// Waits until the secondary keys are committed. This is optional: a client that finds a remaining lock commits
+    /// Waits until all locks are replaced by commit records. This is optional: a client that finds a remaining lock commits
     /// the key. Calling it before the process exits saves other clients this work.
     pub async fn settled(self) {
         if let Some(secondaries) = self.secondaries {
@@ -61,31 +62,40 @@ impl Committed {
     }
 }
 
+/// The progress of a commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// Nothing is written, because the transaction is too large for this kind of commit.
+    Nothing,
+    /// The keys have ordinary locks, for example because a store cannot reach the scheduler.
+    Prewritten,
+    Committed(Timestamp),
+}
+
 /// A transaction during its commit.
 pub(super) struct Committer<E> {
     pub(super) requests: Arc<Requests<E>>,
     pub(super) prewrite: Prewrite,
     /// All keys, the primary key first.
-    keys: Vec<Bytes>,
+    pub(super) keys: Vec<Bytes>,
 }
 
 /// Commits a transaction that has at least one write.
 pub(super) async fn run<E: Environment>(txn: &mut Transaction<E>) -> Result<Committed> {
-    let mut mutations = std::mem::take(&mut txn.buffer).into_mutations();
+    let mutations = std::mem::take(&mut txn.buffer).into_mutations();
     let committer = Committer::new(txn, &mutations);
-    let progress = if txn.options.two_phase {
-        Progress::Nothing
-    } else {
-        committer.one_phase(&mutations).await?
-    };
+    let mut progress = Progress::Nothing;
+    if !txn.options.two_phase {
+        progress = committer.one_phase(&mutations).await?;
+    }
     let done = if let Progress::Committed(at) = progress {
         Committed { at: Some(at), secondaries: None }
     } else {
-        if progress == Progress::Prewritten {
-            mutations.clear();
-        }
         txn.locks.keep_alive(&committer.prewrite.primary);
-        Box::pin(committer.two_phase(mutations)).await.inspect_err(|error| {
+        if progress == Progress::Nothing && !txn.options.two_phase {
+            progress = Box::pin(committer.async_commit(&mutations)).await?;
+        }
+        Box::pin(committer.finish(progress, mutations)).await.inspect_err(|error| {
             if !error.is_undetermined() {
                 committer.roll_back();
             }
@@ -105,16 +115,28 @@ impl<E: Environment> Committer<E> {
         }
         let locked =
             txn.locks.held.iter().map(|(key, held)| (key.clone(), held.at.get())).collect();
-        let prewrite =
-            Prewrite { primary: keys[0].clone(), start: txn.locks.start.clone(), locked };
+        let prewrite = Prewrite {
+            primary: keys[0].clone(),
+            start: txn.locks.start.clone(),
+            locked,
+            txn_size: keys.len() as u64,
+        };
         Committer { requests: Arc::clone(&txn.snapshot.requests), prewrite, keys }
     }
 
-    /// Prewrites these writes, and commits all keys.
-    async fn two_phase(&self, mutations: Vec<Mutation>) -> Result<Committed> {
-        let at = self.prewrite_all(mutations).await?;
-        let commit = Commit { start_ts: self.prewrite.start.ts.get(), commit_ts: at.get() };
-        let done = self.commit_primary(commit).await?;
+    /// Does what is left of a commit with locks.
+    async fn finish(&self, progress: Progress, mutations: Vec<Mutation>) -> Result<Committed> {
+        let start_ts = self.prewrite.start.ts.get();
+        let (at, done) = match progress {
+            Progress::Nothing => self.commit_primary(self.prewrite_all(mutations).await?).await?,
+            Progress::Prewritten => {
+                self.commit_primary(self.prewrite_all(Vec::new()).await?).await?
+            }
+            Progress::Committed(at) => (at, 0),
+        };
+        // The application's next transaction may find these locks, and need not wait for them.
+        self.requests.txn_outcomes.insert(start_ts, TxnOutcome::CommittedAt(at));
+        let commit = Commit { start_ts, commit_ts: at.get() };
         let secondaries = phase::spawn(&self.requests, commit, self.keys[done..].to_vec());
         Ok(Committed { at: Some(at), secondaries })
     }
@@ -123,27 +145,33 @@ impl<E: Environment> Committer<E> {
     async fn prewrite_all(&self, mutations: Vec<Mutation>) -> Result<Timestamp> {
         let total = self.requests.config.operation_total;
         let mut operation = self.requests.operation("prewrite", total);
-        let start_ts = self.prewrite.start.ts;
         let done = async {
             phase::run(&self.requests, &mut operation, &self.prewrite, mutations).await?;
             operation.rename("get the commit timestamp");
-            let taken = self.requests.environment.timestamp().await;
-            let commit_ts = taken.map_err(|error| {
-                operation.record_failure("the scheduler", &error);
-                error.cause().clone()
-            })?;
-            if commit_ts <= start_ts {
-                let text = format!("the timestamp went backwards from {start_ts} to {commit_ts}");
-                return Err(Cause::Malformed(text));
-            }
-            Ok(commit_ts)
+            self.commit_timestamp(&mut operation).await
         };
         let done = self.requests.within(total, Box::pin(done).as_mut()).await;
         operation.finish(done)
     }
 
-    /// Commits the primary key, and the other keys in its request. Returns the number of keys.
-    async fn commit_primary(&self, commit: Commit) -> Result<usize> {
+    async fn commit_timestamp(&self, operation: &mut Operation) -> Result<Timestamp, Cause> {
+        let start_ts = self.prewrite.start.ts;
+        let taken = self.requests.environment.timestamp().await;
+        let commit_ts = taken.map_err(|error| {
+            operation.record_failure("the scheduler", &error);
+            error.cause().clone()
+        })?;
+        if commit_ts <= start_ts {
+            let text = format!("the timestamp went backwards from {start_ts} to {commit_ts}");
+            return Err(Cause::Malformed(text));
+        }
+        Ok(commit_ts)
+    }
+
+    /// Commits the primary key, and the other keys in its request. Returns the commit timestamp, which a reader may have
+    /// pushed beyond `at`, and the number of keys.
+    async fn commit_primary(&self, at: Timestamp) -> Result<(Timestamp, usize)> {
+        let commit = Commit { start_ts: self.prewrite.start.ts.get(), commit_ts: at.get() };
         let total = self.requests.config.commit_total;
         let mut operation = self.requests.operation("commit", total);
         let done = self
@@ -156,8 +184,8 @@ impl<E: Environment> Committer<E> {
     async fn try_commit_primary(
         &self,
         operation: &mut Operation,
-        commit: Commit,
-    ) -> Result<usize, Cause> {
+        mut commit: Commit,
+    ) -> Result<(Timestamp, usize), Cause> {
         let primary = encode(&self.prewrite.primary);
         loop {
             let route = self.requests.locate(operation, &primary).await?;
@@ -166,13 +194,20 @@ impl<E: Environment> Committer<E> {
             let attempt = self.requests.attempt(&route, &commit.request(&keys)).await;
             operation.set_in_flight(false);
             match attempt {
+                Ok(response)
+                    if response.error.as_ref().is_some_and(|it| it.commit_ts_expired.is_some()) =>
+                {
+                    // The primary is still locked, and no earlier attempt can commit it any more.
+                    operation.set_known();
+                    commit.commit_ts = self.commit_timestamp(operation).await?.get();
+                }
                 Ok(response) => {
                     let result = check_key_error(response.error);
                     // The rollback of the primary is final, so no earlier attempt can have committed it.
                     if matches!(result, Err(Cause::RolledBack(_))) {
                         operation.set_known();
                     }
-                    return result.map(|()| keys.len());
+                    return result.map(|()| (Timestamp::new(commit.commit_ts), keys.len()));
                 }
                 Err(failure) => {
                     self.requests.recover::<CommitRequest>(operation, &route, &failure).await?;

@@ -24,15 +24,18 @@
 //!               + Lease    (lease)     protects it from GC
 //!               + Locks    (pessimistic, heartbeat)   locks before the commit
 //!       commit -> one_phase            one request, if all keys are in one region
+//!              -> async_commit         one round of requests, if the keys are few
 //!              -> phase                prewrite, commit, rollback, region by region
 //!                 resolve              locks of other transactions; caches their status in outcomes
+//!       recover                        for stores: transactions whose client has failed
 //!       transact                       runs a transaction again after a conflict, with locks
 //! ```
 //!
 //! # Not supported
 //!
-//! Async commit, range locks, and pessimistic lock requests with several keys.
+//! Range locks, and pessimistic lock requests with several keys.
 
+mod async_commit;
 mod buffer;
 mod changes;
 mod commit;
@@ -42,6 +45,7 @@ mod one_phase;
 pub(crate) mod outcomes;
 mod pessimistic;
 mod phase;
+mod recover;
 mod resolve;
 mod snapshot;
 mod transact;
@@ -61,6 +65,8 @@ pub use self::lease::LEASE_PREFIX;
 use self::lease::Lease;
 use self::pessimistic::Locks;
 pub use self::phase::batch_len;
+#[doc(hidden)]
+pub use self::recover::Recoverer;
 pub use self::snapshot::Snapshot;
 pub(crate) use self::snapshot::is_rejected;
 use crate::environment::{Environment, Network};
@@ -89,7 +95,7 @@ pub struct Options {
     /// If the transaction writes, it also [locks](Transaction::lock) the keys of its gets and the rows of its scans.
     /// This prevents write skew, except through keys that others *add* to a scanned range.
     pub serializable: bool,
-    /// Uses two-phase commit even within one region. This is slower, but after an unknown outcome, a read is enough to
+    /// Uses neither one-phase nor async commit. This is slower, but after an unknown outcome, a read is enough to
     /// decide it.
     pub two_phase: bool,
 }

@@ -14,7 +14,7 @@ use std::pin::pin;
 use proto::kvrpcpb::GetRequest;
 use proto::tikvpb::{CheckTxnStatusRequest, Mutation, PrewriteRequest};
 
-use super::commit::Committer;
+use super::commit::{Committer, Progress};
 use super::encode;
 use super::phase::{BATCH_BYTES, Phase};
 use crate::environment::Environment;
@@ -22,16 +22,6 @@ use crate::error::{Cause, Result};
 use crate::failure::{Outcome, locks_of};
 use crate::request::Operation;
 use crate::timestamp::Timestamp;
-
-/// The progress of a commit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Progress {
-    /// Nothing is written, because the keys need several requests.
-    Nothing,
-    /// The store has only locked the keys, for example because it cannot reach the scheduler.
-    Prewritten,
-    Committed(Timestamp),
-}
 
 impl<E: Environment> Committer<E> {
     /// Commits sorted writes with one request, if that is possible.
@@ -46,6 +36,16 @@ impl<E: Environment> Committer<E> {
         let mut operation = requests.operation("commit", total);
         let result =
             requests.within(total, pin!(self.try_one_phase(&mut operation, mutations))).await;
+        self.settle(operation, result).await
+    }
+
+    /// Returns the result of prewrites that may commit. If their outcome is unknown, it first asks for the status.
+    pub(super) async fn settle(
+        &self,
+        mut operation: Operation,
+        result: Option<Result<Progress, Cause>>,
+    ) -> Result<Progress> {
+        let requests = &self.requests;
         if operation.is_unknown() {
             let mut status = Box::pin(self.decide());
             match requests.within(requests.config.commit_total, status.as_mut()).await.flatten() {
@@ -126,7 +126,8 @@ impl<E: Environment> Committer<E> {
         }
         if status.commit_version == 0 {
             // If garbage collection may have removed the commit record, the store rejects this read.
-            let get = GetRequest { context: None, key: primary.clone(), version: start_ts };
+            let get =
+                GetRequest { key: primary.clone(), version: start_ts, ..GetRequest::default() };
             let (read, _) = requests.send(&mut operation, &key, &get).await.ok()?;
             if read.error.is_some_and(|error| error.locked.is_none()) {
                 return None;

@@ -16,6 +16,17 @@ pub(crate) enum TxnOutcome {
     RolledBack,
 }
 
+impl TxnOutcome {
+    /// Returns the outcome for the commit timestamp of a response, which is zero after a rollback.
+    pub(crate) fn of_commit_version(version: u64) -> Self {
+        if version == 0 {
+            TxnOutcome::RolledBack
+        } else {
+            TxnOutcome::CommittedAt(Timestamp::new(version))
+        }
+    }
+}
+
 /// The cache, by start timestamp.
 #[derive(Debug, Default)]
 pub(crate) struct TxnOutcomes(Mutex<BTreeMap<u64, TxnOutcome>>);

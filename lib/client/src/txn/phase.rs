@@ -4,8 +4,8 @@
 //! for a large one. If a request fails, it groups the keys again, because the region may have split. The
 //! requests are idempotent and independent of each other, so a failure affects no other request.
 //!
-//! There is one exception: the prewrite of the primary key must be complete before the others start.
-//! Otherwise:
+//! There is one exception: in a two-phase commit, the prewrite of the primary key must be complete before the others
+//! start. Otherwise:
 //!
 //! ```text
 //!   this client      lock the secondary ──► done        lock the primary ──► (in flight)
@@ -13,7 +13,7 @@
 //!   the store                      rolls the transaction back
 //! ```
 //!
-//! TinySQL's readers could then roll back a transaction repeatedly.
+//! TinySQL's readers could then roll back a large transaction repeatedly. An async commit is short, and takes that risk.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -36,7 +36,7 @@ use super::resolve::{is_pessimistic, locked, time_left};
 use crate::backoff::Reason;
 use crate::environment::Environment;
 use crate::error::Cause;
-use crate::failure::{Failure, locks_of};
+use crate::failure::{Failure, Outcome, locks_of};
 use crate::region_cache::Route;
 use crate::request::{Next, Operation, Requests};
 use crate::rpc::Rpc;
@@ -69,6 +69,9 @@ pub(super) trait Phase: Send + Sync + 'static {
     type Item: Clone + Send + Sync + 'static;
     type Request: Rpc;
 
+    /// Whether the transaction is committed once all requests of the phase have succeeded.
+    const DECIDES_OUTCOME: bool = false;
+
     /// Returns the user key.
     fn key(item: &Self::Item) -> &Bytes;
     /// Returns how many bytes the store writes for a key.
@@ -85,16 +88,19 @@ pub(super) trait Phase: Send + Sync + 'static {
     fn check_wait(&self, _: &[LockInfo]) -> Result<(), Cause> {
         Ok(())
     }
-    /// Returns the key errors of a response.
-    fn errors(response: <Self::Request as Rpc>::Response) -> Vec<KeyError>;
+    /// Takes a response, and returns its key errors.
+    fn on_response(&self, response: <Self::Request as Rpc>::Response) -> Vec<KeyError>;
 }
 
 /// Locks keys, and writes their values.
+#[derive(Clone)]
 pub(super) struct Prewrite {
     pub(super) primary: Bytes,
     pub(super) start: Start,
     /// The keys with pessimistic locks, each with its `for_update_ts`.
     pub(super) locked: BTreeMap<Bytes, u64>,
+    /// The number of keys of the transaction.
+    pub(super) txn_size: u64,
 }
 
 /// Commits keys.
@@ -151,6 +157,9 @@ impl Phase for Prewrite {
             primary_lock: self.primary.clone(),
             start_version: self.start.ts.get(),
             lock_ttl: self.start.ttl_ms(),
+            txn_size: self.txn_size,
+            // Lets readers push the commit.
+            min_commit_ts: self.start.ts.get() + 1,
             ..PrewriteRequest::default()
         };
         let Some(&newest) = self.locked.values().max() else { return request };
@@ -168,7 +177,7 @@ impl Phase for Prewrite {
         request
     }
 
-    fn errors(response: PrewriteResponse) -> Vec<KeyError> {
+    fn on_response(&self, response: PrewriteResponse) -> Vec<KeyError> {
         response.errors
     }
 }
@@ -190,7 +199,7 @@ impl Phase for Commit {
         }
     }
 
-    fn errors(response: CommitResponse) -> Vec<KeyError> {
+    fn on_response(&self, response: CommitResponse) -> Vec<KeyError> {
         response.error.into_iter().map(|error| *error).collect()
     }
 }
@@ -207,7 +216,7 @@ impl Phase for Rollback {
         BatchRollbackRequest { context: None, start_version: self.start_ts, keys: items.to_vec() }
     }
 
-    fn errors(response: BatchRollbackResponse) -> Vec<KeyError> {
+    fn on_response(&self, response: BatchRollbackResponse) -> Vec<KeyError> {
         response.error.into_iter().map(|error| *error).collect()
     }
 }
@@ -229,7 +238,7 @@ impl Phase for Release {
         }
     }
 
-    fn errors(response: PessimisticRollbackResponse) -> Vec<KeyError> {
+    fn on_response(&self, response: PessimisticRollbackResponse) -> Vec<KeyError> {
         response.errors
     }
 }
@@ -287,7 +296,10 @@ pub(super) async fn run<P: Phase>(
             batches.swap(0, index);
             round.retry = batches.drain(1..).flat_map(|batch| batch.items).collect();
         }
-        for (batch, outcome) in send_all(requests, phase, batches).await {
+        operation.set_in_flight(P::DECIDES_OUTCOME);
+        let attempts = send_all(requests, phase, batches).await;
+        operation.set_in_flight(false);
+        for (batch, outcome) in attempts {
             round.take::<P>(requests, operation, batch, outcome)?;
         }
         // Sorting keeps the keys of a region together, so that there are as few requests as possible.
@@ -355,6 +367,9 @@ impl<I> Round<I> {
                 self.locks.extend(locks_of(errors)?);
             }
             Err(failure) => {
+                if P::DECIDES_OUTCOME && failure.outcome() == Outcome::Unknown {
+                    operation.set_unknown();
+                }
                 match requests.handle_failure::<P::Request>(operation, &batch.route, &failure) {
                     Next::Retry(reason) => self.pause = Some(reason),
                     Next::Fail(cause) => return Err(cause),
@@ -388,5 +403,5 @@ async fn send<P: Phase>(
 ) -> Attempted<P> {
     let request = phase.request(&batch.items);
     let outcome = requests.attempt(&batch.route, &request).await;
-    (batch, outcome.map(P::errors))
+    (batch, outcome.map(|response| phase.on_response(response)))
 }

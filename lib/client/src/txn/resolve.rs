@@ -15,13 +15,17 @@
 //! The age of a lock is the difference between two timestamps of the scheduler; the clock of this machine does not
 //! matter. An outcome never changes, so the client caches it. It does not cache that a transaction is alive.
 //!
+//! A reader does not wait long. Its status check then *pushes* the transaction, which must commit after the reader's
+//! timestamp, and the reader ignores its locks. A push is a write, so the reader first gives the transaction time to end.
+//!
 //! The check for a pessimistic lock decides nothing: the client only removes such locks, and their transaction may
 //! still commit without them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::kvrpcpb::{LockInfo, LockType, ResolveLockRequest};
+use bytes::Bytes;
+use proto::kvrpcpb::{Action, LockInfo, LockType, ResolveLockRequest};
 use proto::tikvpb::CheckTxnStatusRequest;
 
 use super::encode;
@@ -34,11 +38,19 @@ use crate::failure::{check_key_error, locks_of};
 use crate::request::{Operation, Requests};
 use crate::timestamp::Timestamp;
 
+/// A reader pushes a transaction after this many failed attempts, which take about 10 ms.
+const PUSH_AFTER_ATTEMPTS: u32 = 2;
+
+/// The locks of a transaction with at most this many keys are resolved one by one, which saves a scan of the region.
+const SMALL_TXN_KEYS: u64 = 16;
+
 /// The status of a transaction.
 enum TxnStatus {
     /// Its primary lock expires after this time.
     Alive(Duration),
     Ended(TxnOutcome),
+    /// It is alive, but commits after the timestamp of the read.
+    Pushed,
     /// The lock is pessimistic, and no primary lock keeps it alive.
     Abandoned,
 }
@@ -75,6 +87,18 @@ impl<E: Environment> Requests<E> {
         Ok(())
     }
 
+    /// Like [`resolve`](Self::resolve), for a read at `version`. It pushes a live transaction instead of waiting long.
+    pub(crate) async fn resolve_for_read(
+        &self,
+        operation: &mut Operation,
+        locks: Vec<LockInfo>,
+        version: Timestamp,
+    ) -> Result<(), Cause> {
+        // No commit can be pushed beyond the maximum timestamp.
+        operation.read_version = Some(version).filter(|version| version.get() != u64::MAX);
+        self.resolve(operation, locks).await
+    }
+
     /// Resolves the locks of finished transactions. Returns one lock of each live transaction, with its TTL.
     pub(super) async fn resolve_ended(
         &self,
@@ -87,8 +111,9 @@ impl<E: Environment> Requests<E> {
         let mut waiting = BTreeSet::new();
         for lock in locks {
             let region = self.locate(operation, &encode(&lock.key)).await?.region.id;
-            if waiting.contains(&lock.lock_version) || !resolved.insert((lock.lock_version, region))
-            {
+            let is_small = (1..=SMALL_TXN_KEYS).contains(&lock.txn_size);
+            let is_new = is_small || resolved.insert((lock.lock_version, region));
+            if waiting.contains(&lock.lock_version) || !is_new {
                 continue;
             }
             match self.txn_status(operation, &lock).await? {
@@ -99,7 +124,14 @@ impl<E: Environment> Requests<E> {
                     operation.record_failure(transaction, &failure);
                     alive.push((lock, left));
                 }
-                TxnStatus::Ended(outcome) => self.resolve_region(operation, &lock, outcome).await?,
+                TxnStatus::Pushed => {
+                    waiting.insert(lock.lock_version);
+                    operation.pushed.push(lock.lock_version);
+                }
+                TxnStatus::Ended(outcome) => {
+                    let keys = if is_small { vec![lock.key.clone()] } else { Vec::new() };
+                    self.resolve_keys(operation, &lock, outcome, keys).await?;
+                }
                 TxnStatus::Abandoned => self.release_region(operation, &lock).await?,
             }
         }
@@ -119,7 +151,12 @@ impl<E: Environment> Requests<E> {
         }
         let now = self.environment.timestamp().await.map_err(|error| error.cause().clone())?;
         let left = |ttl_ms| time_left(lock.lock_version, ttl_ms, now.physical_ms());
+        let has_waited = operation.failed_attempts() >= PUSH_AFTER_ATTEMPTS;
         let request = CheckTxnStatusRequest {
+            caller_start_ts: operation
+                .read_version
+                .filter(|_| has_waited)
+                .map_or(0, Timestamp::get),
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
             current_ts: now.get(),
@@ -130,6 +167,9 @@ impl<E: Environment> Requests<E> {
         };
         let primary = encode(&lock.primary_lock);
         let (response, _) = self.send(operation, &primary, &request).await?;
+        if response.action() == Action::MinCommitTsPushed {
+            return Ok(TxnStatus::Pushed);
+        }
         if response.lock_ttl > 0 {
             return Ok(TxnStatus::Alive(left(response.lock_ttl)));
         }
@@ -138,22 +178,24 @@ impl<E: Environment> Requests<E> {
                 return Ok(TxnStatus::Alive(left(lock.lock_ttl)));
             }
             _ if is_pessimistic(lock) => return Ok(TxnStatus::Abandoned),
+            // The store removes such a malformed lock when it has expired.
+            Some(error) if error.primary_mismatch.is_some() => {
+                return Ok(TxnStatus::Alive(Duration::MAX));
+            }
             error => check_key_error(error)?,
         }
-        let outcome = match response.commit_version {
-            0 => TxnOutcome::RolledBack,
-            at => TxnOutcome::CommittedAt(Timestamp::new(at)),
-        };
+        let outcome = TxnOutcome::of_commit_version(response.commit_version);
         self.txn_outcomes.insert(lock.lock_version, outcome);
         Ok(TxnStatus::Ended(outcome))
     }
 
-    /// Commits or rolls back all locks of a transaction in the region of this lock.
-    async fn resolve_region(
+    /// Commits or rolls back these keys in the region of `lock`. Without keys, all locks of its transaction there.
+    pub(super) async fn resolve_keys(
         &self,
         operation: &mut Operation,
         lock: &LockInfo,
         outcome: TxnOutcome,
+        keys: Vec<Bytes>,
     ) -> Result<(), Cause> {
         let commit_version = match outcome {
             TxnOutcome::CommittedAt(at) => at.get(),
@@ -162,6 +204,7 @@ impl<E: Environment> Requests<E> {
         let request = ResolveLockRequest {
             start_version: lock.lock_version,
             commit_version,
+            keys,
             ..ResolveLockRequest::default()
         };
         let (response, _) = self.send(operation, &encode(&lock.key), &request).await?;

@@ -66,7 +66,8 @@ impl<E: Environment> Snapshot<E> {
             match response.error.map(|error| KeyFailure::from_key_error(*error)) {
                 None => return Ok((!response.not_found).then_some(response.value)),
                 Some(KeyFailure::Locked(lock)) => {
-                    Box::pin(self.requests.resolve(operation, vec![lock])).await?;
+                    Box::pin(self.requests.resolve_for_read(operation, vec![lock], self.version))
+                        .await?;
                 }
                 Some(KeyFailure::Final(cause)) => return Err(cause),
             }

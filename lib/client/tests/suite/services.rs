@@ -135,6 +135,7 @@ arms! {
             |it| vec![encode(&it.primary_lock)];
     }
     kv_cleanup(tikvpb::CleanupRequest) -> tikvpb::CleanupResponse;
+    kv_check_secondary_locks(tikvpb::CheckSecondaryLocksRequest) -> tikvpb::CheckSecondaryLocksResponse;
     kv_scan_lock(tikvpb::ScanLockRequest) -> tikvpb::ScanLockResponse;
     kv_delete_range(tikvpb::DeleteRangeRequest) -> tikvpb::DeleteRangeResponse;
     raw_batch_put(tikvpb::RawBatchPutRequest) -> tikvpb::RawBatchPutResponse;

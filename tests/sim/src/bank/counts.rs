@@ -31,6 +31,11 @@ counts! {
     committed, 2000, "commits";
     one_phase, 500, "one-phase commits";
     declined, 2, "declined one-phase commits";
+    async_locks, 200, "prewrites with async commit";
+    recovered, 5, "recoveries that find locks";
+    pushed, 5, "pushed transactions";
+    too_early, 1, "commits below a pushed timestamp";
+    hostile, 50, "accepted hostile requests";
     course, 50, "commits with the course's RPCs";
     wide, 5, "prewrites of the course over several regions";
     rolled_back, 50, "rollbacks";

@@ -250,11 +250,13 @@ impl CourseClient {
             move |kv, context, keys: Vec<Bytes>| {
                 let primary = keys[0].clone();
                 let check = CheckStatus { primary, lock_ts, current_ts, ..Default::default() };
-                async move { kv.run(&context, check).await }
+                async move { kv.check_status(&context, check).await }
             },
         );
         match call.await? {
             Ok(responses) => responses.into_iter().next().map(|(_, status)| status),
+            // Only a hostile client writes such a lock, and it stays until it has expired.
+            Err(KeyError::PrimaryMismatch(_)) if !self.is_correct(lock_ts) => None,
             Err(error) => {
                 self.report_violation(&format!("a status was rejected: {error}"));
                 None
@@ -293,6 +295,11 @@ impl CourseClient {
         if let Some(Err(error)) = call.await {
             self.report_violation(&format!("a lock was not resolved: {error}"));
         }
+    }
+
+    /// Returns whether a transaction belongs to a correct client.
+    fn is_correct(&self, start_ts: u64) -> bool {
+        self.environment.history.borrow().transactions.contains_key(&start_ts)
     }
 
     /// Returns whether an error correctly says that the transaction is older than the safe point.

@@ -16,13 +16,16 @@ use proto::StoreId;
 use proto::metapb::{Peer, Region};
 use raftstore::Router;
 use scheduler::waits::WaitForGraph;
+use server::recovery::ClusterRecovery;
 use server::service::Service;
+use slog::{Discard, Logger, o};
 use storage::mvcc::LOGICAL_BITS;
 use storage::{Kv, Limits, Replicated, WAIT_TICK};
 use test_support::executor::{Executor, Sleep, Time};
 use test_support::stores::SimulatedCluster;
 use test_support::stores::scheduler::Scripted;
 use test_support::stores::settings::{draw, random_duration, whole_micros};
+use tinykv_client::{Client, Config};
 use util::Rng;
 use util::clock::Instant;
 
@@ -35,6 +38,9 @@ use super::transfer::Transfer;
 
 /// The faults of clients and their requests are this many times rarer in a calm phase.
 const CALM: u64 = 30;
+
+/// The limit on the time to live of a lock. It is short, so that a run need not wait long for hostile locks.
+const LOCK_TTL_MS: u64 = 10_000;
 
 /// The owner of a task.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -232,12 +238,19 @@ impl Environment {
             stalls: Arc::clone(&self.stalls),
             most: self.election * 8,
         };
-        let mut limits = Limits::default();
+        let mut limits = Limits { lock_ttl_ms: LOCK_TTL_MS, ..Limits::default() };
         if self.chance(1, 4) {
             limits.short_value_bytes = 0;
         }
         let timestamps = Arc::new(self.link(Owner::Store));
-        let kv = Arc::new(Kv::new(Arc::new(slow), limits).with_timestamps(timestamps));
+        let rng = Rng::new(self.rng.borrow_mut().next_u64());
+        let clock = Arc::clone(&self.time);
+        let client =
+            Client::with_environment(self.link(Owner::Store), Config::default(), clock, rng);
+        let recovery = Arc::new(ClusterRecovery { client, log: Logger::root(Discard, o!()) });
+        let kv =
+            Kv::new(Arc::new(slow), limits).with_timestamps(timestamps).with_recovery(recovery);
+        let kv = Arc::new(kv);
         self.spawn_on(store, incarnation, Rc::clone(self).collect(router.clone()));
         self.spawn_on(store, incarnation, Rc::clone(self).tick_waits(store, Arc::clone(&kv)));
         kv
@@ -318,9 +331,13 @@ impl Environment {
         stores.get(&store).map_or((None, 0), |of| (of.kv.clone(), of.incarnation))
     }
 
-    /// Returns the routers of the running stores.
-    pub(super) fn routers(&self) -> Vec<Router> {
-        self.stores.borrow().values().filter_map(|of| of.router.clone()).collect()
+    /// Returns the `Kv` and the router of each running store.
+    pub(super) fn running_stores(&self) -> Vec<(Arc<Kv>, Router)> {
+        self.stores
+            .borrow()
+            .values()
+            .filter_map(|of| of.kv.clone().zip(of.router.clone()))
+            .collect()
     }
 
     /// Returns the handlers of a running store, and its incarnation.

@@ -20,7 +20,7 @@ use scheduler::cluster::service_safe_points::ServiceSafePoints;
 use scheduler::gc::{LockFree, Round, Step};
 use storage::mvcc::encode_user_key;
 use storage::txn::{CheckStatus, DeleteRange, ResolveLock, ScanLocks, TxnStatus};
-use storage::{GcWorker, Kv, Locked};
+use storage::{GcWorker, KeyError, Kv, Locked};
 use util::clock::Instant;
 
 use super::environment::Environment;
@@ -112,10 +112,10 @@ impl Environment {
     async fn resolve_locks(self: &Rc<Self>, target: u64) -> Option<u64> {
         let mut round = Round::new(target, self.next_ts());
         let mut lock_free = LockFree::default();
-        for router in self.routers().iter().filter(|_| self.chance(7, 8)) {
+        for (kv, router) in self.running_stores().iter().filter(|_| self.chance(7, 8)) {
             lock_free
                 .0
-                .insert(router.store(), storage::list_lock_free(router, RegionId::new(0)).replicas);
+                .insert(router.store(), kv.list_lock_free(router, RegionId::new(0)).replicas);
         }
         while self.is_healed.get() || !self.chance(1, 100) {
             match round.step() {
@@ -148,19 +148,10 @@ impl Environment {
                         ..Default::default()
                     };
                     let call = self.ask(primary, check, |kv, context, check| async move {
-                        kv.run(&context, check).await
+                        ttl_and_commit_ts(kv.check_status(&context, check).await)
                     });
-                    let Some((status, _)) = call.await else { continue };
-                    match status {
-                        TxnStatus::Alive(lock) => round.checked(lock.ttl(), 0),
-                        TxnStatus::Abandoned { .. } => {
-                            unreachable!("a round finds no pessimistic locks")
-                        }
-                        TxnStatus::Committed { commit_ts } => round.checked(0, commit_ts),
-                        TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen => {
-                            round.checked(0, 0);
-                        }
-                    }
+                    let Some(((ttl, commit_ts), _)) = call.await else { continue };
+                    round.checked(ttl, commit_ts);
                 }
                 Step::ResolveLock { key, lock_ts, commit_ts } => {
                     let resolve = ResolveLock::new(lock_ts, (commit_ts > 0).then_some(commit_ts));
@@ -229,6 +220,19 @@ impl Environment {
             }
             self.time.sleep(pause.unwrap_or(self.election).max(Duration::from_millis(1))).await;
         }
+    }
+}
+
+/// Translates a status as the scheduler's client does.
+fn ttl_and_commit_ts(status: storage::Result<TxnStatus>) -> storage::Result<(u64, u64)> {
+    match status {
+        Ok(TxnStatus::Alive(lock)) => Ok((lock.ttl(), 0)),
+        Ok(TxnStatus::Committed { commit_ts }) => Ok((0, commit_ts)),
+        Ok(_) => Ok((0, 0)),
+        Err(error) if matches!(error.as_key_error(), Some(KeyError::PrimaryMismatch(_))) => {
+            Ok((1, 0))
+        }
+        Err(error) => Err(error),
     }
 }
 

@@ -155,6 +155,7 @@ fn count(counts: &mut Counts, is_one_phase: bool, response: &AnyResponse) {
         let is_done = response.region_error.is_none() && response.errors.is_empty();
         counts.one_phase += u64::from(response.one_pc_commit_ts > 0);
         counts.declined += u64::from(is_one_phase && is_done && response.one_pc_commit_ts == 0);
+        counts.async_locks += u64::from(response.min_commit_ts > 0);
         counts.rejections += u64::from(response.region_error.is_some());
     } else if let AnyResponse::PessimisticLock(response) = response {
         counts.forced +=
@@ -162,11 +163,17 @@ fn count(counts: &mut Counts, is_one_phase: bool, response: &AnyResponse) {
         counts.deadlocks += u64::from(response.errors.iter().any(|it| it.deadlock.is_some()));
         counts.timeouts += u64::from(response.errors.iter().any(|it| it.locked.is_some()));
     } else if let AnyResponse::CheckTxnStatus(response) = response {
+        counts.pushed += u64::from(response.action() == Action::MinCommitTsPushed);
         counts.waited += u64::from(response.lock_ttl > 0);
         counts.resolved += u64::from(response.commit_version > 0);
         counts.expired += u64::from(response.action() == Action::TtlExpireRollback);
         counts.never_seen += u64::from(response.action() == Action::LockNotExistRollback);
         counts.released += u64::from(response.action() == Action::TtlExpirePessimisticRollback);
+    } else if let AnyResponse::CheckSecondaryLocks(response) = response {
+        counts.recovered += u64::from(!response.locks.is_empty());
+    } else if let AnyResponse::Commit(response) = response {
+        counts.too_early +=
+            u64::from(response.error.as_ref().is_some_and(|it| it.commit_ts_expired.is_some()));
     } else if let AnyResponse::TxnHeartBeat(response) = response {
         counts.heartbeats += u64::from(response.lock_ttl > 0);
     }

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! The client library and the handlers are the production code. Applications mix all modes of transactions on the same
-//! accounts. They are futures in one thread. One that crashes is dropped at any point, and its requests continue.
+//! accounts. In a third of the runs, a `hostile` client joins them.
+//! They are futures in one thread. One that crashes is dropped at any point, and its requests continue.
 //!
 //! Calm phases alternate with fault phases, in which the nemesis injects faults. A calm phase has short delays and no
 //! store faults, so the next fault phase hits many running transactions. Regions change, and GC runs, in both.
@@ -39,6 +40,7 @@ mod course;
 mod environment;
 mod garbage;
 mod history;
+mod hostile;
 mod link;
 mod requests;
 mod rules;
@@ -169,6 +171,12 @@ impl Bank {
         if self.rng.chance(7, 8) {
             self.environment.begin_request(Rc::clone(&self.environment).remove_repeatedly());
         }
+        let is_attacked = self.rng.chance(1, 3);
+        if is_attacked {
+            let rng = Rng::new(self.rng.next_u64());
+            let attack = hostile::attack(Rc::clone(&self.environment), self.accounts.clone(), rng);
+            self.environment.begin_request(attack);
+        }
         let length = self.simulation.params.length / FAULT_PHASES;
         for _ in 0..FAULT_PHASES {
             self.simulation.begin_calm()?;
@@ -181,6 +189,11 @@ impl Bank {
         self.simulation.recover()?;
         self.environment.is_healed.set(true);
         self.wait_for("some transactions have not ended")?;
+        if is_attacked {
+            let client = self.application(Config::default()).client;
+            self.environment.begin_request(hostile::reclaim(client));
+            self.wait_for("the keys of the hostile client are blocked")?;
+        }
         self.environment.begin_request(Rc::clone(&self.environment).resolve_all_locks());
         self.wait_for("some locks are not resolved")?;
         self.audit()?;

@@ -12,6 +12,7 @@ use test_support::stores::SimulatedCluster;
 
 use super::garbage::{Garbage, RECEIPTS};
 use super::history::{History, Outcome, Read, Transaction};
+use super::hostile::is_hostile;
 use crate::store::{Property, Violation};
 
 type Verdict<T = ()> = Result<T, Violation>;
@@ -52,8 +53,8 @@ static KEPT: Property = Property {
 /// All commit and rollback records that were ever on a disk.
 #[derive(Default)]
 pub(super) struct Archive {
-    /// The records by their keys in the engine.
-    writes: BTreeMap<Bytes, Write>,
+    /// The keys in the engine, each with its transaction. A commit may replace the rollback of another one.
+    writes: BTreeSet<(Bytes, u64)>,
     /// The committed keys with their commit timestamps and kinds, by start timestamp.
     commits: BTreeMap<u64, BTreeMap<Bytes, (u64, WriteKind)>>,
     /// The rollbacks, each with the [horizon](Garbage::horizon) at the time when it appeared.
@@ -160,7 +161,7 @@ impl Archive {
         for op in batch.ops() {
             let Op::Put { cf: Cf::Write, key, value } = op else { continue };
             let write = Write::parse(value).map_err(unreadable)?;
-            if self.writes.insert(key.clone(), write) != Some(write) {
+            if self.writes.insert((key.clone(), write.start_ts)) {
                 let ts = split_key(key).map_err(unreadable)?.1;
                 self.add(decode_user_key(key).map_err(unreadable)?.into(), ts, write, garbage)?;
             }
@@ -174,6 +175,9 @@ impl Archive {
     }
 
     fn add(&mut self, key: Bytes, ts: u64, write: Write, garbage: &Garbage) -> Verdict {
+        if is_hostile(&key) {
+            return Ok(());
+        }
         if write.kind == WriteKind::Rollback {
             let horizon = garbage.horizon(&key);
             self.rollbacks.insert((write.start_ts, key), horizon);

@@ -76,9 +76,12 @@ impl Client {
         let is_scan = self.rng.chance(1, 3);
         let limit = u32::try_from(self.rng.range(1..6)).unwrap();
         let direction = *self.rng.pick(&[Direction::Forward, Direction::Reverse]).unwrap();
-        let scan = Scan { start: key.clone(), limit, version, direction, ..Default::default() };
+        // The scan ends before the keys of the hostile client.
+        let end = if direction == Direction::Forward { "x".into() } else { Bytes::new() };
+        let mut scan =
+            Scan { end, start: key.clone(), limit, version, direction, ..Default::default() };
         for _ in 0..ATTEMPTS_MAX {
-            let get = Get::new(key.clone(), version);
+            let get = Get { key: key.clone(), version, options: scan.options.clone() };
             let locked = if is_scan {
                 let rows =
                     simulation.ask(async |kv| kv.read(&Context::default(), scan.clone()).await);
@@ -102,7 +105,11 @@ impl Client {
                     None => return false,
                 }
             };
-            simulation.settle(&locked, simulation.next_ts()).await;
+            if self.rng.chance(1, 2) && simulation.push(&locked, version).await {
+                scan.options.resolved.push(locked.lock.ts);
+            } else {
+                simulation.settle(&locked, simulation.next_ts()).await;
+            }
         }
         false
     }
@@ -177,6 +184,7 @@ impl Client {
                     KeyError::PessimisticallyLocked(_)
                     | KeyError::Deadlock { .. }
                     | KeyError::AlreadyExists { .. }
+                    | KeyError::CommitTsExpired { .. }
                     | KeyError::TxnNotFound { .. }
                     | KeyError::PrimaryMismatch(_) => {
                         panic!("TinySQL does not understand {error:?}")
@@ -193,6 +201,8 @@ impl Client {
         let simulation = &self.simulation;
         match simulation.ask(async |kv| kv.run(&Context::default(), commit.clone()).await).await {
             Some(Ok(())) => true,
+            // The client gives up, and others roll the transaction back.
+            Some(Err(KeyError::CommitTsExpired { .. })) => false,
             Some(Err(_)) => {
                 simulation.with(self.id, |transaction| {
                     assert_eq!(transaction.outcome, None, "a committed transaction is rejected");

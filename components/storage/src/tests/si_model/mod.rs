@@ -5,7 +5,8 @@
 //! leader changes. A new leader has no latches, and does not receive some of the pending writes.
 //! Clients are futures. A client that fails is dropped at any point, also during a request.
 //! Meanwhile garbage is collected up to the oldest active transaction. In three runs of four, the
-//! course's transactions share their keys with one-phase commits and pessimistic locks ([`modes`]).
+//! course's transactions share their keys with one-phase and async commits and pessimistic locks ([`modes`]). In one of
+//! four, a [`Hostile`] client writes keys of its own, for which only the last rule holds.
 //!
 //! At the end all locks are resolved. Then the test compares all records that were ever written
 //! with what the clients have read and with the responses that they got:
@@ -36,11 +37,17 @@ use proto::kvrpcpb::Context;
 use util::Rng;
 
 use self::client::Client;
-use self::simulation::{Coverage, Simulation, Transaction};
+use self::simulation::{Coverage, Outcome, Simulation, Transaction};
 use super::fixture::wait;
+use crate::hostile::Hostile;
+use crate::mvcc::LOGICAL_BITS;
 use crate::txn::ScanLocks;
 
 const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
+/// The keys of the hostile client. Scans do not reach them.
+const HOSTILE_KEYS: [&[u8]; 3] = [b"x", b"y", b"z"];
+/// The limit on the time to live. Each timestamp takes a millisecond.
+const LOCK_TTL_MS: u64 = 60;
 const CLIENTS: usize = 4;
 const TRANSACTIONS: usize = 60;
 
@@ -50,21 +57,22 @@ const SEEDS: u64 = 2000;
 /// How often a client retries a request.
 const ATTEMPTS_MAX: usize = 12;
 
-/// Resolves the locks of transactions that started at or before `max_ts`, even if they have not
-/// expired.
-async fn settle_all(simulation: &Simulation, max_ts: u64) {
+/// Resolves the locks of transactions that started at or before `max_ts`, if they have expired at `now`. Returns whether
+/// none is left.
+async fn settle_all(simulation: &Simulation, max_ts: u64, now: u64) -> bool {
     let scan = ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts, limit: 2 };
     for _ in 0..ATTEMPTS_MAX {
         let found =
             simulation.ask(async |kv| kv.scan_locks(&Context::default(), scan.clone()).await);
-        let Some(Ok(found)) = found.await else { return };
+        let Some(Ok(found)) = found.await else { return false };
         if found.locks.is_empty() {
-            return;
+            return true;
         }
         for locked in found.locks {
-            simulation.settle(&locked, u64::MAX).await;
+            simulation.settle(&locked, now).await;
         }
     }
+    false
 }
 
 /// Collects the garbage that no active transaction can see.
@@ -72,11 +80,30 @@ async fn collect(simulation: Rc<Simulation>) {
     let oldest = simulation.alive.borrow().values().next().copied();
     let safe_point = oldest.unwrap_or_else(|| simulation.next_ts()) - 1;
     wait(simulation.kv.borrow().raise_safe_point(safe_point)).unwrap();
-    settle_all(&simulation, safe_point).await;
+    if !settle_all(&simulation, safe_point, u64::MAX).await {
+        return;
+    }
     let removed =
         simulation.ask(async |kv| kv.collect_garbage(&Context::default(), safe_point).await).await;
     if let Some(Ok(removed)) = removed {
         simulation.seen.borrow_mut().collected += removed;
+    }
+}
+
+/// Sends the requests of a hostile client.
+async fn attack(simulation: Rc<Simulation>, rng: Rng) {
+    let own_keys = HOSTILE_KEYS.map(Bytes::from_static).into();
+    let mut hostile = Hostile::new(rng, own_keys, &KEYS.map(Bytes::from_static));
+    for _ in 0..TRANSACTIONS {
+        let foreign_commit =
+            simulation.history.borrow().iter().rev().find_map(|it| match it.outcome {
+                Some(Outcome::CommittedAt(commit_ts)) => Some(commit_ts),
+                Some(Outcome::RolledBack) | None => None,
+            });
+        let request = hostile.draw(simulation.next_ts(), foreign_commit);
+        let response =
+            simulation.ask(async |kv| request.clone().send(kv, &Context::default()).await).await;
+        simulation.seen.borrow_mut().hostile += u64::from(response == Some(Ok(true)));
     }
 }
 
@@ -87,6 +114,9 @@ fn run(seed: u64) -> Coverage {
     let mut rng = Rng::new(seed);
     let simulation = Simulation::new(&rng);
     let mut tasks: Vec<(Option<usize>, Task)> = Vec::new();
+    if seed % 4 == 1 {
+        tasks.push((None, Box::pin(attack(Rc::clone(&simulation), rng.fork("hostile")))));
+    }
     let mut started = 0;
     while started < TRANSACTIONS || !tasks.is_empty() {
         let clients = tasks.iter().filter(|(id, _)| id.is_some()).count();
@@ -160,10 +190,11 @@ fn poll_one(simulation: &Simulation, rng: &mut Rng, tasks: &mut Vec<(Option<usiz
     }
 }
 
-/// Resolves the remaining locks without faults.
+/// Resolves the remaining locks without faults, when all of them must have expired.
 fn finish(simulation: &Rc<Simulation>) {
+    let later = simulation.next_ts() + ((2 * LOCK_TTL_MS) << LOGICAL_BITS);
     for _ in 0..100 {
-        let mut settling = Box::pin(settle_all(simulation, u64::MAX));
+        let mut settling = Box::pin(settle_all(simulation, u64::MAX, later));
         let mut context = TaskContext::from_waker(Waker::noop());
         while settling.as_mut().poll(&mut context).is_pending() {
             simulation.storage.apply_one();

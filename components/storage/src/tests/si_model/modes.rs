@@ -1,9 +1,10 @@
-//! The transactions that the course does not have: in one phase, with pessimistic locks, or both.
+//! The transactions that the course does not have: with one-phase or async commit, and with pessimistic locks.
 //!
 //! Duplicates of their requests arrive at any later time, and their locks in memory vanish at any time.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
@@ -13,8 +14,8 @@ use super::client::Client;
 use super::simulation::{Outcome, Simulation};
 use super::slow::Delay;
 use crate::txn::{
-    AcquireLocks, CheckStatus, Locking, Mutation, Prewrite, PrewriteOptions, Prewritten,
-    ReleaseLocks, StatusOptions, TxnStatus,
+    AcquireLocks, AsyncCommit, CheckStatus, Locking, Mutation, Prewrite, PrewriteOptions,
+    Prewritten, ReleaseLocks, Rollback, StatusOptions, TxnStatus,
 };
 use crate::{KeyError, PessimisticallyLocked};
 
@@ -26,7 +27,7 @@ pub(super) enum Late {
 
 impl Late {
     pub(super) async fn deliver(self, simulation: Rc<Simulation>) {
-        let kv = Rc::clone(&simulation.kv.borrow());
+        let kv = Arc::clone(&simulation.kv.borrow());
         let context = Context::default();
         let is_executed = match self {
             Late::Prewrite(prewrite) => kv.prewrite(&context, prewrite).await.is_ok(),
@@ -50,9 +51,12 @@ impl Client {
             self.simulation.release(self.start_ts).await;
             Delay(self.rng.below(40)).await;
         }
+        let secondaries = mutations[1..].iter().map(|it| it.key().clone()).collect();
+        let async_commit = AsyncCommit { secondaries, lists_checked_keys: false };
         let options = PrewriteOptions {
-            try_one_pc: self.rng.chance(2, 3),
-            min_commit_ts: 0,
+            try_one_pc: self.rng.chance(1, 3),
+            async_commit: self.rng.chance(2, 3).then_some(async_commit),
+            min_commit_ts: self.start_ts + 1,
             max_commit_ts: if self.rng.chance(1, 2) { 0 } else { u64::MAX },
             for_update_ts: locked.values().copied().max().unwrap_or(0),
             locking: if locked.is_empty() {
@@ -60,9 +64,12 @@ impl Client {
             } else {
                 Locking::Pessimistic(locked)
             },
+            ..PrewriteOptions::default()
         };
         let requests =
             if options.try_one_pc { vec![mutations.to_vec()] } else { self.divide(mutations) };
+        // The commit timestamp, as long as no store has declined.
+        let mut async_ts = Some(0);
         for request in requests {
             let start_ts = self.start_ts;
             let ttl = self.rng.range(1..40);
@@ -74,13 +81,26 @@ impl Client {
                 options: options.clone(),
             };
             match self.prewrite_with(&prewrite).await {
-                Some(Prewritten::Locked) => {}
+                Some(Prewritten::Locked) => async_ts = None,
+                Some(Prewritten::AsyncLocked { min_commit_ts }) => {
+                    async_ts = async_ts.map(|ts| min_commit_ts.max(ts))
+                }
                 Some(Prewritten::Committed { commit_ts }) => {
                     self.simulation.seen.borrow_mut().one_phase += 1;
                     return self.report(Outcome::CommittedAt(commit_ts));
                 }
+                // TiKV's Rust client may roll back although the outcome is unknown.
+                None if self.rng.chance(1, 2) => return self.abort(mutations).await,
                 Some(Prewritten::Rejected(_)) | None => return self.decide(mutations).await,
             }
+        }
+        if let Some(commit_ts) = async_ts {
+            self.simulation.seen.borrow_mut().async_commits += 1;
+            self.report(Outcome::CommittedAt(commit_ts));
+            for request in self.divide(mutations) {
+                self.commit(&request, commit_ts).await;
+            }
+            return;
         }
         self.simulation.seen.borrow_mut().declined += u64::from(options.try_one_pc);
         self.second_phase(mutations).await;
@@ -132,6 +152,9 @@ impl Client {
         for _ in 0..ATTEMPTS_MAX {
             let response = simulation.ask(async |kv| kv.prewrite(&context, prewrite.clone()).await);
             let response = response.await?.ok()?;
+            if self.rng.chance(1, 12) {
+                return None; // as if the response were lost
+            }
             let Prewritten::Rejected(errors) = &response else { return Some(response) };
             for error in errors {
                 simulation.clear(error).await?;
@@ -162,6 +185,16 @@ impl Client {
         }
     }
 
+    /// Rolls back the keys one by one, the primary key last, whatever the responses are.
+    async fn abort(&self, mutations: &[Mutation]) {
+        for mutation in mutations.iter().rev() {
+            let rollback = Rollback { keys: vec![mutation.key().clone()], start_ts: self.start_ts };
+            self.simulation
+                .ask(async |kv| kv.rollback(&Context::default(), rollback.clone()).await)
+                .await;
+        }
+    }
+
     fn report(&self, outcome: Outcome) {
         self.simulation.with(self.id, |transaction| transaction.outcome = Some(outcome));
     }
@@ -182,7 +215,7 @@ impl Simulation {
     ) -> Option<TxnStatus> {
         let options = StatusOptions { resolving_pessimistic_lock, ..StatusOptions::default() };
         let check = CheckStatus { options, ..check };
-        self.ask(async |kv| kv.run(&Context::default(), check.clone()).await)
+        self.ask(async |kv| kv.check_status(&Context::default(), check.clone()).await)
             .await
             .map(Result::unwrap)
     }

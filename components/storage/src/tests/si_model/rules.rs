@@ -7,8 +7,9 @@ use engine::{Cf, KeyRange};
 use proto::kvrpcpb::Context;
 
 use super::super::fixture::wait;
+use super::HOSTILE_KEYS;
 use super::simulation::{Outcome, Simulation, Transaction};
-use crate::mvcc::{Write, WriteKind};
+use crate::mvcc::{Write, WriteKind, physical_ms};
 use crate::storage::Storage;
 use crate::txn::Mutation;
 
@@ -38,8 +39,10 @@ fn check_outcomes(simulation: &Simulation, history: &[Transaction]) -> BTreeMap<
     let mut commits: BTreeMap<u64, BTreeMap<Bytes, u64>> = BTreeMap::new();
     let mut rollbacks: BTreeSet<(u64, Bytes)> = BTreeSet::new();
     let mut places = BTreeSet::new();
-    for (key, ts, write) in &state.records {
-        assert!(places.insert((key, ts)), "two records of {key:?} at {ts}");
+    let is_correct = |key: &Bytes| !HOSTILE_KEYS.contains(&key.as_ref());
+    for (key, ts, write) in state.records.iter().filter(|(key, ..)| is_correct(key)) {
+        let is_rollback = write.kind == WriteKind::Rollback;
+        assert!(places.insert((key, ts, is_rollback)), "two records of {key:?} at {ts}");
         match write.kind {
             WriteKind::Rollback => {
                 assert_eq!(*ts, write.start_ts);
@@ -132,6 +135,10 @@ fn check_leftovers(simulation: &Simulation) {
         }
         count
     };
+    let newest =
+        simulation.storage.state.lock().records.iter().map(|(_, ts, _)| physical_ms(*ts)).max();
+    let now = physical_ms(simulation.next_ts());
+    assert!(newest.is_none_or(|ms| ms < now + 1000), "a record in the future blocks its key");
     assert_eq!(count(Cf::Lock, |_| true), 0, "locks are left");
     let puts = count(Cf::Write, |record| {
         let (write, short_value) = Write::parse_with_value(record).unwrap();

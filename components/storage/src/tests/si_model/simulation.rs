@@ -9,10 +9,11 @@ use bytes::Bytes;
 use proto::kvrpcpb::Context;
 use util::Rng;
 
-use super::ATTEMPTS_MAX;
 use super::modes::Late;
 use super::slow::{Delay, Leader, Slow};
-use crate::txn::{CheckStatus, Mutation, ResolveLock, TxnStatus};
+use super::{ATTEMPTS_MAX, LOCK_TTL_MS};
+use crate::tests::local_recovery::with_local_recovery;
+use crate::txn::{CheckStatus, Mutation, PrimaryLock, ResolveLock, StatusOptions, TxnStatus};
 use crate::{Error, KeyError, Kv, Limits, Locked, Result};
 
 /// The history of a client: its requests and their responses.
@@ -50,12 +51,15 @@ pub(super) struct Coverage {
     pub(super) forced: u64,
     pub(super) released: u64,
     pub(super) late: u64,
+    pub(super) async_commits: u64,
+    pub(super) pushed: u64,
+    pub(super) hostile: u64,
 }
 
 pub(super) struct Simulation {
     pub(super) storage: Arc<Slow>,
     /// Each leader has its own `Kv`, with its own latches.
-    pub(super) kv: RefCell<Rc<Kv>>,
+    pub(super) kv: RefCell<Arc<Kv>>,
     pub(super) late: RefCell<Vec<Late>>,
     pub(super) history: RefCell<Vec<Transaction>>,
     /// The start timestamps of the active clients.
@@ -92,7 +96,7 @@ impl Simulation {
     /// attempts.
     pub(super) async fn ask<T>(&self, request: impl AsyncFn(&Kv) -> Result<T>) -> Response<T> {
         for _ in 0..ATTEMPTS_MAX {
-            let kv = Rc::clone(&self.kv.borrow());
+            let kv = Arc::clone(&self.kv.borrow());
             match request(&kv).await {
                 Ok(response) => return Some(Ok(response)),
                 Err(Error::Key(error)) => return Some(Err(*error)),
@@ -108,7 +112,8 @@ impl Simulation {
         let lock_ts = locked.lock.ts;
         let primary = locked.lock.primary.clone();
         let check = CheckStatus { primary, lock_ts, current_ts: now, ..Default::default() };
-        let status = self.ask(async |kv| kv.run(&Context::default(), check.clone()).await).await;
+        let status =
+            self.ask(async |kv| kv.check_status(&Context::default(), check.clone()).await).await;
         let Some(Ok(status)) = status else { return false };
         self.seen.borrow_mut().note(&status);
         let commit_ts = match status {
@@ -122,15 +127,30 @@ impl Simulation {
             .is_some()
     }
 
+    /// Pushes the transaction of a lock beyond a read. Returns whether the read may ignore its locks.
+    pub(super) async fn push(&self, locked: &Locked, caller_start_ts: u64) -> bool {
+        let options =
+            StatusOptions { caller_start_ts, awaits_prewrite: true, ..StatusOptions::default() };
+        let primary = locked.lock.primary.clone();
+        let check =
+            CheckStatus { primary, lock_ts: locked.lock.ts, current_ts: self.next_ts(), options };
+        let status = self.ask(async |kv| kv.check_status(&Context::default(), check.clone()).await);
+        let Some(Ok(TxnStatus::Alive(lock))) = status.await else { return false };
+        let is_pushed = matches!(*lock, PrimaryLock::Prewritten { is_pushed: true, .. });
+        self.seen.borrow_mut().pushed += u64::from(is_pushed);
+        is_pushed
+    }
+
     pub(super) fn with<T>(&self, id: usize, change: impl FnOnce(&mut Transaction) -> T) -> T {
         change(&mut self.history.borrow_mut()[id])
     }
 }
 
-pub(super) fn leader(slow: &Arc<Slow>) -> Rc<Kv> {
+pub(super) fn leader(slow: &Arc<Slow>) -> Arc<Kv> {
     let term = slow.state.lock().term;
     let leader = Leader { slow: Arc::clone(slow), term };
-    Rc::new(Kv::new(Arc::new(leader), Limits::default()).with_timestamps(Arc::clone(slow) as _))
+    let limits = Limits { lock_ttl_ms: LOCK_TTL_MS, ..Limits::default() };
+    with_local_recovery(Kv::new(Arc::new(leader), limits).with_timestamps(Arc::clone(slow) as _))
 }
 
 impl Transaction {
@@ -169,6 +189,9 @@ impl Coverage {
         self.forced += other.forced;
         self.released += other.released;
         self.late += other.late;
+        self.async_commits += other.async_commits;
+        self.pushed += other.pushed;
+        self.hostile += other.hostile;
     }
 
     /// Checks that the runs have reached the interesting cases.
@@ -178,7 +201,13 @@ impl Coverage {
         let Coverage { one_phase, declined, forced, released, late, .. } = *self;
         let all = [committed, rolled_back, rejected, deaths, waited, expired, unknown];
         let rare = [leaders, collected, write_skew, one_phase, declined, forced, released, late];
-        assert!(all.iter().chain(&rare).all(|count| *count >= 100), "{self:?}");
+        assert!(
+            all.iter()
+                .chain(&rare)
+                .chain(&[self.async_commits, self.pushed, self.hostile])
+                .all(|count| *count >= 100),
+            "{self:?}"
+        );
         assert!(committed > rolled_back / 4, "too few transactions commit: {self:?}");
     }
 }

@@ -1,0 +1,256 @@
+//! Async commit, pushes, and the limits for faulty clients.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use proto::kvrpcpb::Context;
+
+use super::fixture::{Recorder, keys, put, wait};
+use super::local_recovery::with_local_recovery;
+use crate::mvcc::{LOGICAL_BITS, TS_MAX};
+use crate::txn::{
+    AsyncCommit, CheckStatus, Commit, Get, Heartbeat, Locking, Mutation, Prewrite, PrewriteOptions,
+    Prewritten, PrimaryLock, ResolveLock, Rollback, StatusOptions, TxnStatus,
+};
+use crate::{Error, KeyError, Kv, Limits, Pending, Result, Timestamps};
+
+const TTL: u64 = 50;
+const EXPIRED: u64 = TTL << LOGICAL_BITS;
+
+/// Issues the timestamps 100, 200, and so on.
+#[derive(Default)]
+struct Hundreds(AtomicU64);
+
+impl Timestamps for Hundreds {
+    fn next(&self) -> Pending<'_, u64> {
+        Box::pin(async { Ok(self.0.fetch_add(100, Relaxed) + 100) })
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+}
+
+struct Store(Arc<Kv>);
+
+impl Store {
+    fn new() -> Self {
+        let kv = Kv::new(Recorder::new(), Limits::default());
+        Store(with_local_recovery(kv.with_timestamps(Arc::new(Hundreds::default()))))
+    }
+
+    fn prewrite(&self, prewrite: Prewrite) -> Prewritten {
+        wait(self.0.prewrite(&Context::default(), prewrite)).unwrap()
+    }
+
+    fn get(&self, key: &'static str, version: u64) -> Result<Option<Bytes>> {
+        wait(self.0.read(&Context::default(), Get::new(key.into(), version)))
+    }
+
+    fn check(
+        &self,
+        primary: &'static str,
+        current_ts: u64,
+        caller_start_ts: u64,
+    ) -> Result<TxnStatus> {
+        let options = StatusOptions { caller_start_ts, ..StatusOptions::default() };
+        let check = CheckStatus { primary: primary.into(), lock_ts: 10, current_ts, options };
+        wait(self.0.check_status(&Context::default(), check))
+    }
+
+    fn commit(&self, key: &[u8], commit_ts: u64) -> Result<()> {
+        wait(
+            self.0.run(&Context::default(), Commit { keys: keys(&[key]), start_ts: 10, commit_ts }),
+        )
+    }
+}
+
+/// Returns a two-phase prewrite of the transaction 10, whose primary key is `a`.
+fn two_phase(key: &[u8]) -> Prewrite {
+    let options = PrewriteOptions { locking: Locking::Optimistic, ..PrewriteOptions::default() };
+    Prewrite {
+        mutations: vec![put(key, b"v")],
+        primary: "a".into(),
+        start_ts: 10,
+        ttl: TTL,
+        options,
+    }
+}
+
+/// The same with async commit, and the secondary key `b`.
+fn asynchronous(key: &[u8]) -> Prewrite {
+    let mut prewrite = two_phase(key);
+    prewrite.options.async_commit =
+        Some(AsyncCommit { secondaries: keys(&[b"b"]), lists_checked_keys: false });
+    prewrite.options.max_commit_ts = TS_MAX;
+    prewrite
+}
+
+fn locked_at(min_commit_ts: u64) -> Prewritten {
+    Prewritten::AsyncLocked { min_commit_ts }
+}
+
+#[test]
+fn recovery_commits_at_the_largest_timestamp_of_the_locks() {
+    let store = Store::new();
+    assert_eq!(store.prewrite(asynchronous(b"a")), locked_at(100));
+    assert_eq!(store.prewrite(asynchronous(b"b")), locked_at(200));
+    // A heartbeat rewrites the primary lock, and must keep its secondary keys.
+    let heartbeat = Heartbeat { primary: "a".into(), start_ts: 10, ttl: 2 * TTL };
+    wait(store.0.heartbeat(&Context::default(), heartbeat)).unwrap();
+    assert!(matches!(store.check("a", EXPIRED, 0), Ok(TxnStatus::Alive(_))));
+    assert_eq!(store.check("a", 2 * EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 200 });
+    assert_eq!(store.prewrite(asynchronous(b"a")), Prewritten::Committed { commit_ts: 200 });
+}
+
+#[test]
+fn recovery_rolls_back_and_stops_a_late_prewrite() {
+    let store = Store::new();
+    store.prewrite(asynchronous(b"a"));
+    assert_eq!(store.check("a", EXPIRED, 0).unwrap(), TxnStatus::RolledBack);
+    assert!(matches!(store.prewrite(asynchronous(b"b")), Prewritten::Rejected(_)));
+}
+
+#[test]
+fn one_ordinary_lock_makes_the_transaction_two_phase() {
+    let store = Store::new();
+    store.prewrite(asynchronous(b"a"));
+    let mut declined = asynchronous(b"b");
+    declined.options.max_commit_ts = 150;
+    assert_eq!(store.prewrite(declined), Prewritten::Locked);
+    assert_eq!(store.prewrite(asynchronous(b"b")), Prewritten::Locked, "a retry");
+    assert_eq!(store.check("a", EXPIRED, 0).unwrap(), TxnStatus::RolledBack);
+}
+
+#[test]
+fn a_request_that_writes_no_lock_neither_fetches_nor_declines() {
+    let store = Store::new();
+    store.prewrite(asynchronous(b"a"));
+    let mut retry = asynchronous(b"a");
+    retry.mutations.push(Mutation::CheckNotExists("c".into()));
+    retry.options.max_commit_ts = 150;
+    assert_eq!(store.prewrite(retry.clone()), locked_at(100));
+    retry.mutations.remove(0);
+    assert_eq!(store.prewrite(retry), locked_at(11));
+}
+
+#[test]
+fn a_checked_key_in_the_list_of_secondaries_is_locked() {
+    let store = Store::new();
+    store.prewrite(asynchronous(b"a"));
+    let mut check =
+        Prewrite { mutations: vec![Mutation::CheckNotExists("b".into())], ..asynchronous(b"b") };
+    check.options.async_commit.as_mut().unwrap().lists_checked_keys = true;
+    store.prewrite(check);
+    assert_eq!(store.check("a", EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 200 });
+}
+
+#[test]
+fn reads_pass_an_async_lock_only_below_its_timestamp() {
+    let store = Store::new();
+    store.prewrite(asynchronous(b"a"));
+    assert_eq!(store.get("a", 99).unwrap(), None);
+    for version in [100, TS_MAX] {
+        assert!(store.get("a", version).is_err(), "{version}");
+    }
+}
+
+#[test]
+fn the_rollback_of_an_async_secondary_first_ends_the_primary() {
+    let store = Store::new();
+    store.prewrite(asynchronous(b"a"));
+    store.prewrite(asynchronous(b"b"));
+    let rollback = Rollback { keys: keys(&[b"b"]), start_ts: 10 };
+    wait(store.0.rollback(&Context::default(), rollback)).unwrap();
+    // A recovery has seen both locks, and continues now.
+    wait(store.0.resolve_lock(&Context::default(), ResolveLock::new(10, Some(200)))).unwrap();
+    assert_eq!(store.get("a", 300).unwrap(), None);
+}
+
+#[test]
+fn secondary_keys_that_recovery_could_not_check_are_rejected() {
+    let mut prewrite = asynchronous(b"a");
+    prewrite.options.async_commit.as_mut().unwrap().secondaries.push(Bytes::new());
+    let result = wait(Store::new().0.prewrite(&Context::default(), prewrite));
+    assert!(matches!(result, Err(Error::Invalid(_))), "{result:?}");
+}
+
+#[test]
+fn a_reader_pushes_only_a_transaction_that_can_commit_later() {
+    let mut pushable = two_phase(b"a");
+    pushable.options.min_commit_ts = 11;
+    for (prewrite, can_be_pushed) in
+        [(pushable, true), (two_phase(b"a"), false), (asynchronous(b"a"), false)]
+    {
+        let store = Store::new();
+        store.prewrite(prewrite);
+        let Ok(TxnStatus::Alive(lock)) = store.check("a", 150, 150) else { panic!("it is alive") };
+        assert!(
+            matches!(*lock, PrimaryLock::Prewritten { is_pushed, .. } if is_pushed == can_be_pushed)
+        );
+        assert_eq!(store.get("a", 150).is_ok(), can_be_pushed);
+        assert_eq!(store.commit(b"a", 150).is_err(), can_be_pushed);
+        assert_eq!(store.commit(b"a", 151).is_ok(), can_be_pushed);
+    }
+}
+
+#[test]
+fn locks_that_name_each_other_are_removed_when_they_expire() {
+    let store = Store::new();
+    store.prewrite(Prewrite { primary: "b".into(), ..two_phase(b"a") });
+    store.prewrite(two_phase(b"b"));
+    let early = store.check("a", EXPIRED - 1, 0).unwrap_err();
+    assert!(matches!(early.as_key_error(), Some(KeyError::PrimaryMismatch(_))), "{early}");
+    assert_eq!(store.check("a", EXPIRED, 0).unwrap(), TxnStatus::RolledBack);
+}
+
+#[test]
+fn a_status_check_at_a_secondary_key_follows_the_real_primary() {
+    let store = Store::new();
+    store.prewrite(two_phase(b"a"));
+    store.prewrite(two_phase(b"b"));
+    store.commit(b"a", 20).unwrap();
+    assert_eq!(store.check("b", EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 20 });
+}
+
+#[test]
+fn a_lock_is_resolved_although_its_commit_timestamp_is_taken() {
+    let store = Store::new();
+    store.prewrite(two_phase(b"b"));
+    store.commit(b"b", 20).unwrap();
+    let mut late = Prewrite { start_ts: 15, ..two_phase(b"b") };
+    late.options.unchecked.insert("b".into());
+    assert_eq!(store.prewrite(late), Prewritten::Locked);
+    wait(store.0.resolve_lock(&Context::default(), ResolveLock::new(15, Some(20)))).unwrap();
+    assert_eq!(store.get("b", 30).unwrap(), Some("v".into()));
+}
+
+#[test]
+fn a_lock_expires_whatever_its_client_asks_for() {
+    let store = Store::new();
+    store.prewrite(Prewrite { ttl: u64::MAX, ..two_phase(b"a") });
+    let limit = Limits::default().lock_ttl_ms;
+    let heartbeat = Heartbeat { primary: "a".into(), start_ts: 10, ttl: u64::MAX };
+    assert_eq!(wait(store.0.heartbeat(&Context::default(), heartbeat)).unwrap(), limit);
+    assert_eq!(store.check("a", limit << LOGICAL_BITS, 0).unwrap(), TxnStatus::Expired);
+}
+
+#[test]
+fn writes_at_future_timestamps_are_rejected() {
+    const NANOSECONDS: u64 = 1_798_000_000_000_000_000;
+    let store = Store::new();
+    let context = Context::default();
+    store.prewrite(two_phase(b"a"));
+    let results = [
+        wait(store.0.prewrite(&context, Prewrite { start_ts: NANOSECONDS, ..two_phase(b"b") }))
+            .map(drop),
+        store.commit(b"a", NANOSECONDS),
+        store.check("a", 20, NANOSECONDS).map(drop),
+        wait(store.0.resolve_lock(&context, ResolveLock::new(10, Some(NANOSECONDS)))),
+        wait(store.0.rollback(&context, Rollback { keys: keys(&[b"b"]), start_ts: NANOSECONDS })),
+    ];
+    for result in results {
+        assert!(result.unwrap_err().to_string().contains("in the future"));
+    }
+}
