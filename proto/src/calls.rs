@@ -86,6 +86,10 @@ macro_rules! for_each_rpc {
                 $crate::tikvpb::TxnHeartBeatRequest => $crate::tikvpb::TxnHeartBeatResponse;
             kv_check_secondary_locks as CheckSecondaryLocks, Idempotent:
                 $crate::tikvpb::CheckSecondaryLocksRequest => $crate::tikvpb::CheckSecondaryLocksResponse;
+            kv_flush as Flush, Idempotent:
+                $crate::tikvpb::FlushRequest => $crate::tikvpb::FlushResponse;
+            kv_buffer_batch_get as BufferBatchGet, Read:
+                $crate::tikvpb::BufferBatchGetRequest => $crate::tikvpb::BufferBatchGetResponse;
             raw_compare_and_swap as RawCompareAndSwap, NonIdempotent:
                 $crate::tikvpb::RawCasRequest => $crate::tikvpb::RawCasResponse;
         }

@@ -111,7 +111,9 @@ async fn a_thousand_concurrent_requests_succeed() {
         let mut stub = stub.clone();
         let context = Some(known.context());
         let key = Bytes::from_static(b"t1");
-        calls.spawn(async move { stub.kv_get(GetRequest { context, key, version }).await });
+        calls.spawn(async move {
+            stub.kv_get(GetRequest { context, key, version, ..Default::default() }).await
+        });
     }
     for response in calls.join_all().await {
         let response = response.unwrap().into_inner();

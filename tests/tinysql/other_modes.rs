@@ -55,7 +55,12 @@ fn lock(context: Option<Context>, handle: i64, start: u64, ttl: u64) -> Pessimis
 /// Reads the table with a get of one row (0), a scan (1), or a plan (2, and 3 backwards). Fails at a lock.
 async fn read(sql: &mut TinySql, way: i64, handle: i64, version: u64) -> Vec<Bytes> {
     if way == 0 {
-        let request = GetRequest { context: None, key: row_key(handle).into(), version };
+        let request = GetRequest {
+            context: None,
+            key: row_key(handle).into(),
+            version,
+            ..Default::default()
+        };
         let (response, _) = sql.ask(&row_key(handle), request).await;
         assert_eq!(response.error, None);
         return vec![response.value];

@@ -49,7 +49,7 @@ async fn send_once(
     version: u64,
 ) -> errorpb::Error {
     let key = Bytes::copy_from_slice(key);
-    let request = GetRequest { context: Some(known.context()), key, version };
+    let request = GetRequest { context: Some(known.context()), key, version, ..Default::default() };
     let mut stub = sql.stub(known.peer().store_id).await.unwrap();
     *stub.kv_get(request).await.unwrap().into_inner().region_error.expect("the region has changed")
 }
@@ -132,8 +132,12 @@ async fn a_request_to_the_wrong_store_or_region_gets_a_specific_error() {
     let now = sql.timestamp().await;
     let mut wrong = known.clone();
     wrong.region.peers[0].store_id += 1;
-    let request =
-        GetRequest { context: Some(wrong.context()), key: Bytes::from_static(b"t"), version: now };
+    let request = GetRequest {
+        context: Some(wrong.context()),
+        key: Bytes::from_static(b"t"),
+        version: now,
+        ..Default::default()
+    };
     let mut stub = sql.stub(known.peer().store_id).await.unwrap();
     let rejected = stub.kv_get(request).await.unwrap().into_inner().region_error.unwrap();
     let store = rejected.store_not_match.expect("the store has another id");
@@ -153,7 +157,8 @@ async fn leader_of(three: &CachedRegion, sql: &mut TinySql, version: u64) -> Opt
     for peer in &three.region.peers {
         let mut stub = sql.stub(peer.store_id).await?;
         let context = Some(Context { peer: Some(*peer), ..three.context() });
-        let request = GetRequest { context, key: Bytes::from_static(b"t1"), version };
+        let request =
+            GetRequest { context, key: Bytes::from_static(b"t1"), version, ..Default::default() };
         match stub.kv_get(request).await.ok()?.into_inner().region_error {
             None => leaders.push(*peer),
             Some(error) => named.push(error.not_leader?.leader?),

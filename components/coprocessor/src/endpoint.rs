@@ -196,6 +196,7 @@ fn rejected(error: Error, data: Bytes) -> storage::Result<Response> {
             | KeyError::Abort(_)
             | KeyError::AlreadyExists { .. }
             | KeyError::CommitTsExpired { .. }
+            | KeyError::AssertionFailed(_)
             | KeyError::Deadlock { .. }
             | KeyError::PessimisticallyLocked(_)
             | KeyError::PrimaryMismatch(_)

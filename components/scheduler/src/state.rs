@@ -73,6 +73,15 @@ pub struct UnsavedRegions {
 }
 
 impl State {
+    /// Connects to the stores, as a client of this scheduler.
+    pub(crate) async fn admin(&self) -> tinykv_client::Result<tinykv_client::Admin> {
+        // The certificate of a scheduler does not permit batches, which could read data.
+        let security = self.security.clone();
+        let config = tinykv_client::Config { batched: false, security, ..Default::default() };
+        let url = self.membership.me().client_urls.concat();
+        Ok(tinykv_client::Client::connect_with(&url, config).await?.admin())
+    }
+
     /// Creates the state.
     pub fn new(
         cluster_id: u64,

@@ -60,6 +60,14 @@ fn local_end(target: SocketAddr, listens_on: IpAddr) -> Option<IpAddr> {
     (!ip.is_unspecified()).then_some(ip)
 }
 
+/// Returns the address at which others reach a status port. One on all interfaces has the host of the store's address.
+pub(crate) fn of_status_port(bound: SocketAddr, store: &str) -> String {
+    match store.rsplit_once(':') {
+        Some((host, _)) if bound.ip().is_unspecified() => format!("{host}:{}", bound.port()),
+        Some(_) | None => bound.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use slog::{Discard, o};

@@ -119,6 +119,7 @@ fn run_until(
     let port = open_port(config, pages, logger)?;
     let disk = Disk::new(config);
     let environment = Environment {
+        status_address: port.as_ref().map(|port| address::of_status_port(port.addr, &address)),
         address,
         security,
         runtime: runtime.handle(),
@@ -219,6 +220,8 @@ fn open_port(
 
 /// The dependencies of a backend.
 struct Environment<'a> {
+    /// The address of the status pages.
+    status_address: Option<String>,
     /// The address for other stores and clients.
     address: String,
     /// The certificates for connections to the scheduler and to other stores.
@@ -259,6 +262,9 @@ impl Backend {
         else {
             return Ok(None);
         };
+        scheduler
+            .status_address
+            .get_or_init(|| environment.status_address.clone().unwrap_or_default());
         let context = ClusterContext {
             address: &environment.address,
             security,

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{
-    AlreadyExist, CommitTsExpired, Deadlock, KeyError, LockInfo, LockType, PrimaryMismatch,
-    TxnNotFound, WriteConflict,
+    AlreadyExist, AssertionFailed, CommitTsExpired, Deadlock, KeyError, LockInfo, LockType,
+    PrimaryMismatch, TxnNotFound, WaitForEntry, WriteConflict,
 };
 use proto::{coprocessor as wire, errorpb, kvrpcpb, tikvpb};
 use storage::{Locked, PessimisticallyLocked, RegionError};
@@ -92,10 +92,27 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
         // The commands of the course have none of the following errors.
         Ours::PessimisticallyLocked(locked) => out.locked = Some(pessimistic_lock_info(locked)),
         Ours::AlreadyExists { key } => out.already_exist = Some(AlreadyExist { key: key.clone() }),
-        Ours::Deadlock { holder_ts, key, .. } => {
-            let lock_ts = *holder_ts;
-            let lock_key = key.clone();
-            out.deadlock = Some(Deadlock { lock_ts, lock_key, deadlock_key_hash: 0 });
+        Ours::Deadlock { start_ts, holder_ts, key, cycle } => {
+            let entry = |txn, wait_for_txn, key| WaitForEntry { txn, wait_for_txn, key };
+            let others = cycle.windows(2).map(|pair| entry(pair[0], pair[1], Bytes::new()));
+            out.deadlock = Some(Deadlock {
+                lock_ts: *holder_ts,
+                lock_key: key.clone(),
+                deadlock_key_hash: 0,
+                wait_chain: others.chain([entry(*start_ts, *holder_ts, key.clone())]).collect(),
+            });
+        }
+        Ours::AssertionFailed(failed) => {
+            let (existing_start_ts, existing_commit_ts) = failed.newest.unwrap_or_default();
+            let asserted =
+                if failed.exists { tikvpb::Assertion::NotExist } else { tikvpb::Assertion::Exist };
+            out.assertion_failed = Some(AssertionFailed {
+                start_ts: failed.start_ts,
+                key: failed.key.clone(),
+                assertion: asserted.into(),
+                existing_start_ts,
+                existing_commit_ts,
+            });
         }
         Ours::CommitTsExpired { start_ts, commit_ts, min_commit_ts, key } => {
             out.commit_ts_expired = Some(CommitTsExpired {
@@ -158,7 +175,12 @@ pub fn pessimistic_lock_info(locked: &PessimisticallyLocked) -> LockInfo {
 /// Returns the pair that reports a locked key in the result of a scan.
 pub fn locked_pair(locked: &Locked) -> kvrpcpb::KvPair {
     let error = KeyError { locked: Some(lock_info(locked)), ..KeyError::default() };
-    kvrpcpb::KvPair { error: Some(error.into()), key: locked.key.clone(), value: Bytes::new() }
+    kvrpcpb::KvPair {
+        error: Some(error.into()),
+        key: locked.key.clone(),
+        value: Bytes::new(),
+        ..Default::default()
+    }
 }
 
 /// Returns the response to a coprocessor request.
@@ -379,7 +401,7 @@ mod tests {
 
     #[test]
     fn key_errors_have_their_fields() {
-        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, short_value: None };
+        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, ..Lock::default() };
         let info = LockInfo {
             primary_lock: key(),
             lock_version: 7,
@@ -387,7 +409,7 @@ mod tests {
             lock_ttl: 9,
             ..LockInfo::default()
         };
-        let deadlock = Deadlock { lock_ts: 1, lock_key: key(), deadlock_key_hash: 0 };
+        let deadlock = Deadlock { lock_ts: 1, lock_key: key(), ..Deadlock::default() };
         let empty = KeyError::default();
         let cases = [
             (
@@ -413,7 +435,7 @@ mod tests {
                 },
             ),
             (
-                Ours::Deadlock { start_ts: 2, holder_ts: 1, key: key() },
+                Ours::Deadlock { start_ts: 2, holder_ts: 1, key: key(), cycle: Vec::new() },
                 KeyError { deadlock: Some(deadlock), ..empty.clone() },
             ),
             (
@@ -463,7 +485,7 @@ mod tests {
 
     #[test]
     fn coprocessor_responses_have_their_fields() {
-        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, short_value: None };
+        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, ..Lock::default() };
         let info = LockInfo {
             primary_lock: key(),
             lock_version: 7,

@@ -5,7 +5,7 @@
 //! heartbeat contains the next step for the region. The module sends it to the region as a command.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -52,6 +52,8 @@ pub(crate) struct SchedulerAdapter {
     /// When the process started, in seconds since 1970.
     started: u32,
     labels: Labels,
+    /// The address of the status pages, if the store has any.
+    pub(crate) status_address: OnceLock<String>,
     /// The last known addresses of the stores.
     addresses: Mutex<BTreeMap<StoreId, String>>,
     /// The QPS of the store, and its hot regions.
@@ -131,6 +133,7 @@ impl SchedulerAdapter {
             runtime,
             client,
             stores,
+            status_address: OnceLock::new(),
             heartbeats,
             router,
             failure: Arc::clone(failure),
@@ -232,7 +235,8 @@ impl SchedulerAdapter {
     /// Adds the labels of this store to its registration.
     pub(crate) fn labelled(&self, store: &Store) -> Store {
         let Labels { zone, host } = self.labels.clone();
-        Store { zone, host, ..store.clone() }
+        let status_address = self.status_address.get().cloned().unwrap_or_default();
+        Store { zone, host, status_address, ..store.clone() }
     }
 
     /// Sets the router for the commands of the scheduler.

@@ -135,6 +135,8 @@ pub enum KeyError {
         holder_ts: u64,
         /// The user key.
         key: Bytes,
+        /// The transactions of the cycle, from the holder to the victim. Each waits for the next one.
+        cycle: Vec<u64>,
     },
 
     /// The key of an insert has a value.
@@ -143,6 +145,10 @@ pub enum KeyError {
         /// The user key.
         key: Bytes,
     },
+
+    /// An assertion of the client about a key is false.
+    #[error(transparent)]
+    AssertionFailed(AssertionFailed),
 
     /// A reader has pushed the commit. The client commits again, with a new timestamp.
     #[error("the commit at {commit_ts} is too early; the lock on the key \"{}\" needs {min_commit_ts}", key.escape_ascii())]
@@ -182,6 +188,7 @@ impl KeyError {
                 (key, &lock.primary)
             }
             KeyError::Deadlock { key, .. }
+            | KeyError::AssertionFailed(AssertionFailed { key, .. })
             | KeyError::CommitTsExpired { key, .. }
             | KeyError::AlreadyExists { key } => (key, b""),
             KeyError::TxnNotFound { primary, .. } => (b"", primary),
@@ -229,6 +236,20 @@ pub struct Conflict {
     pub key: Bytes,
     /// The primary key of the rejected transaction.
     pub primary: Bytes,
+}
+
+/// A key exists although the client has asserted that it does not, or the other way round.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an assertion about the key \"{}\" is false", key.escape_ascii())]
+pub struct AssertionFailed {
+    /// The start timestamp of the transaction.
+    pub start_ts: u64,
+    /// The user key.
+    pub key: Bytes,
+    /// Whether the key has a value.
+    pub exists: bool,
+    /// The start and the commit timestamp of the key's newest put or delete.
+    pub newest: Option<(u64, u64)>,
 }
 
 /// Why a transaction has failed, although a new one can succeed.

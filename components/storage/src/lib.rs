@@ -90,7 +90,8 @@ mod yield_now;
 
 pub use crate::budget::{Budget, RequestContext, Reservation, Unlimited};
 pub use crate::error::{
-    Abort, Conflict, Error, KeyError, Locked, PessimisticallyLocked, RegionError, Result, Retryable,
+    Abort, AssertionFailed, Conflict, Error, KeyError, Locked, PessimisticallyLocked, RegionError,
+    Result, Retryable,
 };
 pub use crate::gc_worker::GcWorker;
 pub use crate::kv::Kv;

@@ -7,10 +7,12 @@ use proto::kvrpcpb::Context;
 use proto::tinykvext::WaitFor;
 
 use crate::budget::RequestContext;
-use crate::error::{Error, KeyError, Result};
+use crate::error::{Error, KeyError, PessimisticallyLocked, Result};
 use crate::kv::Kv;
 use crate::read_phase::OfCommand;
-use crate::txn::{AcquireLocks, Acquired, Command, KEYS_PER_YIELD, ReleaseLocks, StagedLocks};
+use crate::txn::{
+    AcquireLocks, Acquired, Command, KEYS_PER_YIELD, ReleaseLocks, ScanLocks, StagedLocks,
+};
 use crate::waits::Ticket;
 use crate::yield_now::YieldNow;
 
@@ -75,6 +77,16 @@ impl Kv {
                 Ok(None)
             }
         }
+    }
+
+    /// Returns the old pessimistic locks of a region.
+    pub async fn scan_pessimistic_locks(
+        &self,
+        context: &Context,
+        scan: &ScanLocks,
+    ) -> Result<Vec<PessimisticallyLocked>> {
+        let reader = self.storage().snapshot(context).await?;
+        Ok(self.locks.scan(&*reader, scan))
     }
 
     /// Releases the pessimistic locks of all transactions in a range. A lock may be lost at any time, so this needs no latches.

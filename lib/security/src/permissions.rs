@@ -51,6 +51,8 @@ fn tikv(method: &str) -> Option<Class> {
         | "KvPessimisticLock"
         | "KVPessimisticRollback"
         | "KvTxnHeartBeat"
+        | "KvFlush"
+        | "KvBufferBatchGet"
         | "UnsafeDestroyRange"
         | "RawGet"
         | "RawBatchGet"
@@ -64,7 +66,8 @@ fn tikv(method: &str) -> Option<Class> {
         | "RawCompareAndSwap"
         | "RawGetKeyTTL"
         | "Coprocessor" => Class::Data,
-        "SplitRegion" => Class::Administration,
+        // A split takes ids. The scheduler sends it for PD's SplitRegions.
+        "SplitRegion" => Class::Ids,
         _ => return None,
     })
 }
@@ -103,7 +106,7 @@ fn pd(method: &str) -> Option<Class> {
         "QueryRegion" | "GetGCState" => Class::Status,
         // A backup only needs permission to read the data. A caller changes only its own service safe points.
         "UpdateServiceGCSafePoint" => Class::Data,
-        "AdvanceTxnSafePoint" => Class::Administration,
+        "AdvanceTxnSafePoint" | "SplitRegions" => Class::Administration,
         _ => return scheduler(method),
     })
 }

@@ -264,6 +264,7 @@ impl Stores {
         }
         let mut record = known.map_or_else(|| wanted.clone(), |store| store.meta.clone());
         record.address.clone_from(&wanted.address);
+        record.status_address.clone_from(&wanted.status_address);
         record.format = wanted.format;
         record.epoch = wanted.epoch.or(record.epoch);
         record.zone.clone_from(&wanted.zone);

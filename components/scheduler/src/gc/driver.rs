@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_server::Kv as _;
 use slog::{Logger, debug, warn};
-use tinykv_client::{Admin, Client};
+use tinykv_client::Admin;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::Request;
@@ -111,11 +111,7 @@ impl Driver {
         target: u64,
     ) -> Result<(), Failure> {
         let now = compose(self.state.take_timestamps(1)?);
-        // The certificate of a scheduler does not permit batches, which could read data.
-        let security = self.state.security.clone();
-        let config = tinykv_client::Config { batched: false, security, ..Default::default() };
-        let url = self.state.membership.me().client_urls.concat();
-        let admin = Client::connect_with(&url, config).await?.admin();
+        let admin = self.state.admin().await?;
         let (round, lock_free) = match begun {
             Some(begun) => begun,
             None if target == 0 => begun.insert((Round::new(0, now), LockFree::default())),

@@ -11,8 +11,8 @@ use proto::pdpb::pd_server::{Pd, PdServer};
 use proto::pdpb::{
     AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse, GcState, GetGcStateRequest,
     GetGcStateResponse, QueryRegionRequest, QueryRegionResponse, RegionResponse, RegionsByIdEntry,
-    ScatterRegionRequest, ScatterRegionResponse, UpdateServiceGcSafePointRequest,
-    UpdateServiceGcSafePointResponse,
+    ScatterRegionRequest, ScatterRegionResponse, SplitRegionsRequest, SplitRegionsResponse,
+    UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
 };
 use proto::schedulerpb::scheduler_server::Scheduler as _;
 use proto::schedulerpb::{
@@ -25,6 +25,7 @@ use proto::schedulerpb::{
 use proto::tinykvext::Hold;
 use security::Class;
 use server_common::limiter::Permit;
+use tinykv_client::error::Cause;
 use tonic::codegen::BoxStream;
 use tonic::codegen::tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
@@ -228,6 +229,40 @@ impl Pd for PdService {
         Ok(Response::new(ScatterRegionResponse {
             header: self.state.header(),
             finished_percentage,
+        }))
+    }
+
+    async fn split_regions(
+        &self,
+        request: Request<SplitRegionsRequest>,
+    ) -> RpcResult<SplitRegionsResponse> {
+        let SplitRegionsRequest { header, split_keys } = request.into_inner();
+        respond::check(&self.state, header.as_ref())?;
+        if split_keys.len() > REGIONS_MAX {
+            return Err(Status::invalid_argument(format!(
+                "a request has at most {REGIONS_MAX} keys"
+            )));
+        }
+        let admin = Box::pin(self.state.admin())
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut regions_id = Vec::new();
+        let mut finished = 0_usize;
+        for key in &split_keys {
+            match Box::pin(admin.split(key.clone())).await {
+                Ok(parts) => regions_id.extend(parts.last().map(|region| region.id)),
+                // A region begins at this key already.
+                Err(error) if matches!(error.cause(), Cause::Invalid(_)) => {}
+                Err(_) => break,
+            }
+            finished += 1;
+        }
+        let finished_percentage =
+            (100 * finished).checked_div(split_keys.len()).unwrap_or(100) as u64;
+        Ok(Response::new(SplitRegionsResponse {
+            header: self.state.header(),
+            finished_percentage,
+            regions_id,
         }))
     }
 

@@ -130,11 +130,11 @@ error_responses! {
         kvrpcpb::GetResponse, kvrpcpb::CommitResponse, kvrpcpb::BatchRollbackResponse,
         kvrpcpb::ResolveLockResponse, tikvpb::CheckTxnStatusResponse, tikvpb::TxnHeartBeatResponse,
         tikvpb::CleanupResponse, tikvpb::CheckSecondaryLocksResponse,
-        tikvpb::ScanLockResponse
+        tikvpb::ScanLockResponse, tikvpb::BufferBatchGetResponse
     ];
     (key, _) => Ok(Self { errors: vec![key], ..Self::default() }), [
         kvrpcpb::PrewriteResponse, tikvpb::PrewriteResponse, tikvpb::PessimisticLockResponse,
-        tikvpb::PessimisticRollbackResponse
+        tikvpb::PessimisticRollbackResponse, tikvpb::FlushResponse
     ];
     // TiKV has a field for the error of the whole response, but its Rust client does not read it.
     (key, _) => Ok(Self { pairs: vec![failed_pair(key)], ..Self::default() }), [

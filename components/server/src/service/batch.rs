@@ -285,6 +285,8 @@ fn list_length(request: &AnyRequest) -> usize {
         AnyRequest::RawBatchDelete(request) => request.keys.len(),
         AnyRequest::RawBatchScan(request) => request.ranges.len(),
         AnyRequest::Get(_)
+        | AnyRequest::Flush(_)
+        | AnyRequest::BufferBatchGet(_)
         | AnyRequest::Cleanup(_)
         | AnyRequest::ScanLock(_)
         | AnyRequest::DeleteRange(_)

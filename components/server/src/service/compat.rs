@@ -43,3 +43,11 @@ pub(super) fn lists_checked_keys(request: &PrewriteRequest) -> bool {
 pub(super) fn recovers_async_commits(context: &Context) -> bool {
     is_go_client(context)
 }
+
+/// Returns whether a lock scan lists pessimistic locks.
+///
+/// The Go client expects them. The others would trust the primary key in such a lock, which may be outdated, and could
+/// roll back a part of a committed transaction.
+pub(super) fn resolves_scanned_pessimistic_locks(context: &Context) -> bool {
+    is_go_client(context)
+}

@@ -172,5 +172,8 @@ impl Service {
 
 fn kv_pairs(permit: &Permit, pairs: Vec<RawPair>) -> storage::Result<Vec<KvPair>> {
     check_pairs(permit, pairs.len())?;
-    Ok(pairs.into_iter().map(|(key, value)| KvPair { error: None, key, value }).collect())
+    Ok(pairs
+        .into_iter()
+        .map(|(key, value)| KvPair { error: None, key, value, ..Default::default() })
+        .collect())
 }

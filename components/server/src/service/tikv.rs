@@ -1,11 +1,11 @@
 //! The handlers of the RPCs that `tikvpb.Tikv` adds to the course, or gives another meaning.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::calls::Effect;
-use proto::kvrpcpb::{Action, CommitResponse, LockInfo};
+use proto::kvrpcpb::{Action, CommitResponse, GetRequest, GetResponse, KvPair, LockInfo};
 use proto::tikvpb::{
     self, Assertion, BatchGetRequest, BatchGetResponse, CheckSecondaryLocksRequest,
     CheckSecondaryLocksResponse, CheckTxnStatusRequest, CheckTxnStatusResponse, CleanupRequest,
@@ -19,7 +19,7 @@ use storage::mvcc::TS_MAX;
 use storage::txn::{
     AcquireLocks, Acquired, AsyncCommit, BatchGet, CheckSecondaries, CheckStatus, Commit,
     Heartbeat, Locking, Mutation, Prewrite, PrewriteOptions, Prewritten, PrimaryLock, ReleaseLocks,
-    ScanLocks, SecondaryStatus, StatusOptions, TxnStatus,
+    ScanLocks, SecondaryStatus, StatusOptions, TxnStatus, WithCommitTs,
 };
 use storage::{Abort, Error, KeyError, RequestContext};
 
@@ -32,6 +32,9 @@ use crate::respond::{
 
 /// How long a request without a `wait_timeout` waits for a lock.
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
+
+/// The `assertion_level` at which a prewrite checks assertions.
+const STRICT_ASSERTIONS: i32 = 2;
 
 impl Service {
     pub(super) async fn kv_prewrite(
@@ -229,12 +232,37 @@ impl Service {
     ) -> Result<BatchGetResponse, RequestError> {
         let mut context = context(request.context);
         let options = read_options(&mut context);
-        let get = BatchGet { keys: request.keys, version: request.version, options };
+        let mut get = BatchGet { keys: request.keys, version: request.version, options };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
-        let rows = self.kv.read(RequestContext::new(&context, &budget), get).await?;
-        check_pairs(permit, rows.len())?;
-        Ok(BatchGetResponse { region_error: None, pairs: rows.into_iter().map(pair).collect() })
+        let context = RequestContext::new(&context, &budget);
+        let pairs = if request.need_commit_ts {
+            get.options.committed.clear();
+            let rows = Box::pin(self.kv.read(context, WithCommitTs(get))).await?;
+            check_pairs(permit, rows.len())?;
+            rows.into_iter().map(|(row, commit_ts)| KvPair { commit_ts, ..pair(row) }).collect()
+        } else {
+            let rows = self.kv.read(context, get).await?;
+            check_pairs(permit, rows.len())?;
+            rows.into_iter().map(pair).collect()
+        };
+        Ok(BatchGetResponse { region_error: None, pairs })
+    }
+
+    /// Serves a get that asks for the commit timestamp, as a batch get of one key.
+    pub(super) async fn get_with_commit_ts(
+        &self,
+        request: GetRequest,
+        permit: &Permit,
+    ) -> Result<GetResponse, RequestError> {
+        let GetRequest { context, key, version, need_commit_ts } = request;
+        let batch = BatchGetRequest { context, keys: vec![key], version, need_commit_ts };
+        Ok(match self.kv_batch_get(batch, permit).await?.pairs.pop() {
+            Some(KvPair { error, value, commit_ts, .. }) => {
+                GetResponse { error, value, commit_ts, ..GetResponse::default() }
+            }
+            None => GetResponse { not_found: true, ..GetResponse::default() },
+        })
     }
 
     pub(super) async fn kv_cleanup(
@@ -280,8 +308,16 @@ impl Service {
         };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
+        let limit = if scan.limit == 0 { usize::MAX } else { scan.limit };
+        // Pessimistic locks come first, so that a lock is not missed while a prewrite converts it.
+        let mut by_key = BTreeMap::new();
+        if compat::resolves_scanned_pessimistic_locks(&context) {
+            let locks = self.kv.scan_pessimistic_locks(&context, &scan).await?;
+            by_key.extend(locks.iter().map(|it| (it.key.clone(), pessimistic_lock_info(it))));
+        }
         let found = self.kv.scan_locks(RequestContext::new(&context, &budget), scan).await?;
-        let locks = found.locks.iter().map(lock_info).collect();
+        by_key.extend(found.locks.iter().map(|it| (it.key.clone(), lock_info(it))));
+        let locks = by_key.into_values().take(limit).collect();
         Ok(ScanLockResponse { locks, ..ScanLockResponse::default() })
     }
 }
@@ -304,6 +340,7 @@ fn prewrite(mut request: PrewriteRequest) -> storage::Result<Prewrite> {
         for_update_ts: request.for_update_ts,
         locking: locking(&request)?,
         unchecked: unchecked(&request),
+        assertions: assertions(&request),
     };
     Ok(Prewrite {
         mutations: request.mutations.into_iter().map(mutation).collect::<Result<_, _>>()?,
@@ -323,9 +360,8 @@ fn mutation(
         Ok(Op::Lock) => Ok(Mutation::Lock(key)),
         Ok(Op::Insert) => Ok(Mutation::Insert(key, value)),
         Ok(Op::CheckNotExists) => Ok(Mutation::CheckNotExists(key)),
-        Ok(Op::Rollback | Op::PessimisticLock) | Err(_) => {
-            invalid(format!("a prewrite does not support the operation {op}"))
-        }
+        Ok(Op::Rollback | Op::PessimisticLock | Op::SharedLock | Op::SharedPessimisticLock)
+        | Err(_) => invalid(format!("a prewrite does not support the operation {op}")),
     }
 }
 
@@ -364,6 +400,16 @@ fn unchecked(request: &PrewriteRequest) -> BTreeSet<Bytes> {
     let skip = i32::from(PessimisticAction::SkipPessimisticCheck);
     let actions = request.mutations.iter().zip(&request.pessimistic_actions);
     actions.filter(|(_, action)| **action == skip).map(|(it, _)| it.key.clone()).collect()
+}
+
+/// Returns the keys with an assertion, each with whether it must have a value.
+fn assertions(request: &PrewriteRequest) -> BTreeMap<Bytes, bool> {
+    // At the level "fast", TiKV checks only what it has read anyway, so no client relies on it.
+    let is_checked = |it: &&tikvpb::Mutation| {
+        request.assertion_level == STRICT_ASSERTIONS && it.assertion() != Assertion::None
+    };
+    let checked = request.mutations.iter().filter(is_checked);
+    checked.map(|it| (it.key.clone(), it.assertion() == Assertion::Exist)).collect()
 }
 
 fn acquire_locks(request: &PessimisticLockRequest) -> storage::Result<AcquireLocks> {

@@ -18,6 +18,7 @@ use storage::txn::{
 use storage::{Error, KeyError, RequestContext, Retryable};
 
 use super::read_pool::ResponseMemory;
+use super::unsupported::READ_COMMITTED;
 use super::{Service, check_pairs, context};
 use crate::respond::{RequestError, key_error, locked_pair};
 
@@ -25,8 +26,11 @@ impl Service {
     pub(super) async fn kv_get(
         &self,
         request: GetRequest,
-        _: &Permit,
+        permit: &Permit,
     ) -> Result<GetResponse, RequestError> {
+        if request.need_commit_ts {
+            return Box::pin(self.get_with_commit_ts(request, permit)).await;
+        }
         let mut context = context(request.context);
         let get =
             Get { key: request.key, version: request.version, options: read_options(&mut context) };
@@ -167,12 +171,13 @@ pub(super) fn read_options(context: &mut kvrpcpb::Context) -> ReadOptions {
     ReadOptions {
         resolved: take(&mut context.resolved_locks),
         committed: take(&mut context.committed_locks),
+        read_committed: context.isolation_level == READ_COMMITTED,
     }
 }
 
 pub(super) fn pair(row: Row) -> KvPair {
     match row {
-        Row::Value { key, value } => KvPair { error: None, key, value },
+        Row::Value { key, value } => KvPair { error: None, key, value, ..Default::default() },
         Row::Locked(locked) => locked_pair(&locked),
     }
 }

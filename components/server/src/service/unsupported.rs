@@ -3,12 +3,22 @@
 //! A store that ignored these fields would give a request another meaning. So it rejects the request before the
 //! handler runs, with a text that names the feature.
 
-use proto::kvrpcpb::Context;
-use proto::{kvrpcpb, tikvpb};
+use std::future::{Ready, ready};
 
-use crate::respond::Protocol;
+use proto::kvrpcpb::Context;
+use proto::tikvpb::Op;
+use proto::{kvrpcpb, tikvpb};
+use server_common::limiter::Permit;
+
+use super::Service;
+use crate::respond::{Protocol, RequestError};
 
 pub(super) const TTL: &str = "TTL is not supported; write raw keys without a time to live";
+
+const PIPELINING: &str = "pipelined transactions are not supported; use an ordinary transaction";
+
+/// The isolation level at which reads ignore locks.
+pub(super) const READ_COMMITTED: i32 = 1;
 
 /// Returns why a request with this context is rejected.
 pub(super) fn in_context(context: &Context) -> Option<&'static str> {
@@ -20,8 +30,8 @@ pub(super) fn in_context(context: &Context) -> Option<&'static str> {
         Some("stale reads are not supported; read from the leader")
     } else if context.replica_read {
         Some("follower reads are not supported; read from the leader")
-    } else if context.isolation_level != 0 {
-        Some("this isolation level is not supported; use snapshot isolation")
+    } else if !matches!(context.isolation_level, 0 | READ_COMMITTED) {
+        Some("this isolation level is not supported; use snapshot isolation or read committed")
     } else {
         None
     }
@@ -37,8 +47,40 @@ pub(super) trait Features {
 
 impl Features for tikvpb::PrewriteRequest {
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
-        let why = "TiDB's assertions are not supported; set the assertion level to Off";
-        (self.assertion_level != 0).then_some(why)
+        in_mutations(&self.mutations)
+    }
+}
+
+impl Features for tikvpb::PessimisticLockRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        in_mutations(&self.mutations)
+    }
+}
+
+fn in_mutations(mutations: &[tikvpb::Mutation]) -> Option<&'static str> {
+    let is_shared =
+        |it: &tikvpb::Mutation| matches!(it.op(), Op::SharedLock | Op::SharedPessimisticLock);
+    mutations
+        .iter()
+        .any(is_shared)
+        .then_some("shared locks are not supported; take exclusive locks")
+}
+
+impl Service {
+    pub(super) fn kv_flush(
+        &self,
+        _: tikvpb::FlushRequest,
+        _: &Permit,
+    ) -> Ready<Result<tikvpb::FlushResponse, RequestError>> {
+        ready(self.reject(PIPELINING).map_err(RequestError::from))
+    }
+
+    pub(super) fn kv_buffer_batch_get(
+        &self,
+        _: tikvpb::BufferBatchGetRequest,
+        _: &Permit,
+    ) -> Ready<Result<tikvpb::BufferBatchGetResponse, RequestError>> {
+        ready(self.reject(PIPELINING).map_err(RequestError::from))
     }
 }
 
@@ -88,7 +130,8 @@ impl Features for tikvpb::CheckTxnStatusRequest {}
 impl Features for tikvpb::CheckSecondaryLocksRequest {}
 impl Features for tikvpb::CleanupRequest {}
 impl Features for tikvpb::ScanLockRequest {}
-impl Features for tikvpb::PessimisticLockRequest {}
+impl Features for tikvpb::FlushRequest {}
+impl Features for tikvpb::BufferBatchGetRequest {}
 impl Features for tikvpb::PessimisticRollbackRequest {}
 impl Features for tikvpb::TxnHeartBeatRequest {}
 impl Features for tikvpb::DeleteRangeRequest {}

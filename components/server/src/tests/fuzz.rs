@@ -78,7 +78,8 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         commit_version: 20,
         context: context(),
     };
-    let get = GetRequest { context: context(), key: key.clone(), version: 30 };
+    let get =
+        GetRequest { context: context(), key: key.clone(), version: 30, ..Default::default() };
     let status = CheckTxnStatusRequest {
         primary_key: key.clone(),
         lock_ts: 10,
@@ -120,7 +121,12 @@ fn tikv_seeds() -> Vec<(&'static str, Vec<u8>)> {
     let scan = ScanRequest { limit: 9, version: 30, reverse: true, ..Default::default() };
     let cleanup =
         tikvpb::CleanupRequest { key: "key".into(), start_version: 10, ..Default::default() };
-    let get = tikvpb::BatchGetRequest { context: None, keys: vec!["key".into(); 2], version: 30 };
+    let get = tikvpb::BatchGetRequest {
+        context: None,
+        keys: vec!["key".into(); 2],
+        version: 30,
+        ..Default::default()
+    };
     let locks = tikvpb::ScanLockRequest { max_version: 40, limit: 2, ..Default::default() };
     let delete = tikvpb::DeleteRangeRequest { version: 25, ..Default::default() };
     // Several requests have their keys in the same fields.

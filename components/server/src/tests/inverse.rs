@@ -72,7 +72,7 @@ fn every_region_error_has_its_failure_and_outcome() {
 
 #[test]
 fn every_key_error_has_its_failure() {
-    let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, short_value: None };
+    let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, ..Lock::default() };
     let info = LockInfo {
         primary_lock: key(),
         lock_version: 7,

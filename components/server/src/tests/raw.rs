@@ -31,7 +31,12 @@ fn shown(pairs: &[KvPair]) -> String {
 }
 
 pub(super) fn put(keys: &[&'static str]) -> RawBatchPutRequest {
-    let pair = |key: &&'static str| KvPair { error: None, key: (*key).into(), value: "v".into() };
+    let pair = |key: &&'static str| KvPair {
+        error: None,
+        key: (*key).into(),
+        value: "v".into(),
+        ..Default::default()
+    };
     let pairs = keys.iter().map(pair).collect();
     let ttls = vec![0; keys.len()];
     RawBatchPutRequest { pairs, ttls, ..Default::default() }

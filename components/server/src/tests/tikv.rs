@@ -51,7 +51,9 @@ impl Node {
 
     /// Returns the value of a key, or `None` if the key is locked.
     async fn get(&self, key: &'static str) -> Option<Bytes> {
-        let response = self.ask(GetRequest { context: None, key: key.into(), version: 99 }).await;
+        let response = self
+            .ask(GetRequest { context: None, key: key.into(), version: 99, ..Default::default() })
+            .await;
         response.error.is_none().then_some(response.value)
     }
 }
@@ -248,13 +250,24 @@ async fn reads_follow_the_outcomes_that_the_client_knows() {
         error: None,
         key: key.into(),
         value: value.into(),
+        ..Default::default()
     };
     assert_eq!(
-        node.ask(GetRequest { context: context(), key: "b".into(), version: 99 }).await.value,
+        node.ask(GetRequest {
+            context: context(),
+            key: "b".into(),
+            version: 99,
+            ..Default::default()
+        })
+        .await
+        .value,
         "v"
     );
     let keys = vec!["a".into(), "b".into(), "c".into()];
-    let pairs = node.ask(BatchGetRequest { context: context(), keys, version: 99 }).await.pairs;
+    let pairs = node
+        .ask(BatchGetRequest { context: context(), keys, version: 99, ..Default::default() })
+        .await
+        .pairs;
     assert!(pairs.len() == 2 && pairs[0] == row("b", "v") && pairs[1].error.is_some(), "{pairs:?}");
     let scan = ScanRequest {
         context: context(),

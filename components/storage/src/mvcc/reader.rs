@@ -83,6 +83,14 @@ impl<'a> MvccReader<'a> {
         value.map(Some).ok_or_else(|| value_is_missing(start_ts))
     }
 
+    /// Returns the newest put or delete at `version`, and its commit timestamp.
+    pub fn newest_change(&mut self, user_key: &[u8], version: u64) -> Result<Option<(Write, u64)>> {
+        self.walk(user_key, version, |write, ts| match write.kind {
+            WriteKind::Put | WriteKind::Delete => ControlFlow::Break((write, ts)),
+            WriteKind::Rollback | WriteKind::Lock => ControlFlow::Continue(()),
+        })
+    }
+
     /// Returns the value that is in the record at which [`walk`](Self::walk) has stopped, if the
     /// value is that short.
     fn short_value(&self) -> Result<Option<Bytes>> {

@@ -388,6 +388,7 @@ fn key_error(error: &KeyError) -> String {
         }
         KeyError::AlreadyExists { .. }
         | KeyError::CommitTsExpired { .. }
+        | KeyError::AssertionFailed(_)
         | KeyError::Deadlock { .. }
         | KeyError::PessimisticallyLocked(_)
         | KeyError::PrimaryMismatch(_)

@@ -246,7 +246,8 @@ fn a_cycle_over_three_stores_has_one_victim() {
         kv.break_deadlocks(&all);
     }
     assert_eq!(hits("a deadlock is broken"), 1);
-    let deadlock = KeyError::Deadlock { start_ts: 30, holder_ts: 10, key: "k".into() };
+    let cycle = vec![10, 20, 30];
+    let deadlock = KeyError::Deadlock { start_ts: 30, holder_ts: 10, key: "k".into(), cycle };
     assert_eq!(young.key_error(), deadlock);
     release(&stores[2], "k", 30);
     assert!(middle.has_locked() && old.waits() && outside.waits());

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Get, KEYS_PER_YIELD, Keys, Query, ReadOptions, View};
 use crate::error::{KeyError, Result};
 use crate::limits::{Limits, ResponseSize};
-use crate::mvcc::Row;
+use crate::mvcc::{MvccReader, Row};
 use crate::yield_now::YieldNow;
 
 /// Reads several keys of a region in one snapshot.
@@ -56,6 +56,40 @@ impl Query for BatchGet {
             };
             size.add_row(&row)?;
             rows.push(row);
+        }
+        Ok(rows)
+    }
+}
+
+/// A [`BatchGet`] that also returns the commit timestamp of each value.
+///
+/// A lock has no commit timestamp, so the client must not list any as [committed](ReadOptions::committed).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WithCommitTs(pub BatchGet);
+
+impl Query for WithCommitTs {
+    type Output = Vec<(Row, u64)>;
+
+    fn check(&self, limits: &Limits) -> Result<()> {
+        self.0.check(limits)
+    }
+
+    fn version(&self) -> u64 {
+        self.0.version
+    }
+
+    fn reads(&self) -> (Keys<'_>, u64) {
+        self.0.reads()
+    }
+
+    async fn execute(&self, view: &View<'_>) -> Result<Vec<(Row, u64)>> {
+        let mut rows = Vec::new();
+        for (count, row) in (1..).zip(self.0.execute(view).await?) {
+            if count % KEYS_PER_YIELD == 0 {
+                YieldNow::default().await;
+            }
+            let change = MvccReader::new(view.reader).newest_change(row.key(), self.0.version)?;
+            rows.push((row, change.map_or(0, |(_, commit_ts)| commit_ts)));
         }
         Ok(rows)
     }

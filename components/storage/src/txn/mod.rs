@@ -66,7 +66,7 @@ use engine::WriteBatch;
 
 pub use crate::latches::{Acquire, Keys, LatchGuard, Latches};
 pub use async_commit::{AsyncCommit, CheckSecondaries, SecondaryStatus};
-pub use batch_get::BatchGet;
+pub use batch_get::{BatchGet, WithCommitTs};
 pub use check_status::{CheckStatus, PrimaryLock, StatusOptions, TxnStatus};
 pub use commit::Commit;
 pub use delete_range::DeleteRange;

@@ -8,7 +8,7 @@
 //! If one key has a conflict, nothing is written, and the response contains the conflicts of all
 //! keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use super::async_commit::{AsyncCommit, EarlierLocks};
 use super::one_phase::Writer;
 use super::{KEYS_PER_YIELD, Locking, Outcome, View, check_write_ts};
 use crate::budget::Reservation;
-use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result, Retryable};
+use crate::error::{Abort, AssertionFailed, Conflict, Error, KeyError, Locked, Result, Retryable};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
 use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
 use crate::yield_now::YieldNow;
@@ -61,6 +61,8 @@ pub struct PrewriteOptions {
     pub locking: Locking,
     /// The keys that a pessimistic transaction has not locked, and writes without a check for write conflicts.
     pub unchecked: BTreeSet<Bytes>,
+    /// Keys for which the client asserts whether they have a value.
+    pub assertions: BTreeMap<Bytes, bool>,
     /// See [`Lock::txn_size`].
     pub txn_size: u64,
 }
@@ -240,6 +242,8 @@ impl Prewrite {
                 }
             }
         }
+        // Clients report the first error. After a conflict, a false assertion is no sign of inconsistent data.
+        rejected.sort_by_key(|error| matches!(error, KeyError::AssertionFailed(_)));
         let is_retry =
             rejected.is_empty() && free.unlocked.is_empty() && free.earlier != EarlierLocks::None;
         if view.may_be_collected(self.start_ts) && !is_retry {
@@ -291,7 +295,16 @@ impl Prewrite {
         {
             return Ok(KeyState::Rejected(KeyError::AlreadyExists { key: key.clone() }));
         }
-        Ok(KeyState::Free(admitted.ttl))
+        Ok(self.check_assertion(txn, key)?.unwrap_or(KeyState::Free(admitted.ttl)))
+    }
+
+    fn check_assertion(&self, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<Option<KeyState>> {
+        let Some(&asserted) = self.options.assertions.get(key) else { return Ok(None) };
+        let change = txn.reader().newest_change(key, TS_MAX)?;
+        let exists = change.is_some_and(|(write, _)| write.kind == WriteKind::Put);
+        let newest = change.map(|(write, commit_ts)| (write.start_ts, commit_ts));
+        let failed = AssertionFailed { start_ts: self.start_ts, key: key.clone(), exists, newest };
+        Ok((exists != asserted).then_some(KeyState::Rejected(KeyError::AssertionFailed(failed))))
     }
 
     /// Returns the error for a write conflict on a key.

@@ -25,6 +25,8 @@ pub struct ReadOptions {
     pub resolved: Vec<u64>,
     /// Transactions that are committed at or before the timestamp of the read.
     pub committed: Vec<u64>,
+    /// Whether the read ignores all locks. It may then miss a part of a committed transaction.
+    pub read_committed: bool,
 }
 
 impl ReadOptions {
@@ -34,7 +36,7 @@ impl ReadOptions {
 
     /// Returns whether the read ignores the locks of a transaction.
     pub(super) fn ignores(&self, start_ts: u64) -> bool {
-        self.resolved.contains(&start_ts)
+        self.read_committed || self.resolved.contains(&start_ts)
     }
 
     /// Returns the row that a read at `version` finds at a locked key.

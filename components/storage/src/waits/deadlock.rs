@@ -3,7 +3,9 @@
 //! The victim of a cycle is its youngest transaction. All stores that see the cycle come to the same
 //! result, so they need no agreement.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
 
 use proto::tinykvext::WaitFor;
 
@@ -15,18 +17,26 @@ impl Graph {
         Graph(waits.map(|wait| (wait.waiter, wait.holder)).collect())
     }
 
-    /// Returns whether a path of older transactions leads from the holder back to the waiter.
-    pub(super) fn is_victim(&self, wait: WaitFor) -> bool {
+    /// Returns a path of older transactions from the holder back to the waiter, which is then the victim.
+    pub(super) fn cycle(&self, wait: WaitFor) -> Option<Vec<u64>> {
+        // Each transaction that was reached, with the one that waits for it.
+        let mut reached = BTreeMap::from([(wait.holder, None)]);
         let mut open = vec![wait.holder];
-        let mut seen = BTreeSet::new();
         while let Some(txn) = open.pop() {
             if txn == wait.waiter {
-                return true;
+                let mut path: Vec<u64> = successors(Some(txn), |txn| reached[txn]).collect();
+                path.reverse();
+                return Some(path);
             }
-            if txn < wait.waiter && seen.insert(txn) {
-                open.extend(self.0.range((txn, 0)..=(txn, u64::MAX)).map(|(_, holder)| *holder));
+            for &(_, holder) in
+                self.0.range((txn, 0)..=(txn, u64::MAX)).filter(|_| txn < wait.waiter)
+            {
+                if let Entry::Vacant(entry) = reached.entry(holder) {
+                    entry.insert(Some(txn));
+                    open.push(holder);
+                }
             }
         }
-        false
+        None
     }
 }

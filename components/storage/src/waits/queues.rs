@@ -113,14 +113,15 @@ impl LockWaits {
     pub(crate) fn break_deadlocks(&self, others: &[WaitFor]) {
         let own = self.lock().stalled();
         let graph = Graph::new(own.values().chain(others).copied());
-        for (position, wait) in own.into_iter().filter(|(_, wait)| graph.is_victim(*wait)) {
+        for (position, wait) in own {
+            let Some(cycle) = graph.cycle(wait) else { continue };
             self.change(|state| {
                 let Some(waiter) = state.waiters.get_mut(&position) else { return };
                 util::mark!("a deadlock is broken");
                 let start_ts = wait.waiter;
                 let holder_ts = wait.holder;
                 let key = waiter.key.clone();
-                waiter.error = Some(KeyError::Deadlock { start_ts, holder_ts, key }.into());
+                waiter.error = Some(KeyError::Deadlock { start_ts, holder_ts, key, cycle }.into());
                 state.woken.extend(waiter.wake());
             });
         }

@@ -175,8 +175,18 @@ impl Model {
     }
 
     fn pair(&self, key: &Bytes, version: u64) -> Option<KvPair> {
-        let got = self.kv_get(&GetRequest { context: None, key: key.clone(), version });
-        (!got.not_found).then(|| KvPair { error: got.error, key: key.clone(), value: got.value })
+        let got = self.kv_get(&GetRequest {
+            context: None,
+            key: key.clone(),
+            version,
+            ..Default::default()
+        });
+        (!got.not_found).then(|| KvPair {
+            error: got.error,
+            key: key.clone(),
+            value: got.value,
+            ..Default::default()
+        })
     }
 
     pub(crate) fn kv_batch_get(&self, request: &BatchGetRequest) -> BatchGetResponse {
@@ -432,7 +442,12 @@ impl Model {
     }
 
     fn raw_pair(&self, key: &Bytes) -> Option<KvPair> {
-        Some(KvPair { error: None, key: key.clone(), value: self.raw.get(key)?.clone() })
+        Some(KvPair {
+            error: None,
+            key: key.clone(),
+            value: self.raw.get(key)?.clone(),
+            ..Default::default()
+        })
     }
 
     pub(crate) fn raw_batch_get(&self, request: &RawBatchGetRequest) -> RawBatchGetResponse {

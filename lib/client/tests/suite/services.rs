@@ -136,6 +136,8 @@ arms! {
     }
     kv_cleanup(tikvpb::CleanupRequest) -> tikvpb::CleanupResponse;
     kv_check_secondary_locks(tikvpb::CheckSecondaryLocksRequest) -> tikvpb::CheckSecondaryLocksResponse;
+    kv_flush(tikvpb::FlushRequest) -> tikvpb::FlushResponse;
+    kv_buffer_batch_get(tikvpb::BufferBatchGetRequest) -> tikvpb::BufferBatchGetResponse;
     kv_scan_lock(tikvpb::ScanLockRequest) -> tikvpb::ScanLockResponse;
     kv_delete_range(tikvpb::DeleteRangeRequest) -> tikvpb::DeleteRangeResponse;
     raw_batch_put(tikvpb::RawBatchPutRequest) -> tikvpb::RawBatchPutResponse;

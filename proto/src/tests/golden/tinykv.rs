@@ -184,6 +184,7 @@ fn kvrpcpb_responses() {
             error: Some(kvrpcpb::KeyError { locked: Some(locked), ..Default::default() }.into()),
             key: "a".into(),
             value: Bytes::new(),
+            ..Default::default()
         },
         &[
             b"\x0a\x0c", // error, 12 bytes (boxing does not affect the encoding)

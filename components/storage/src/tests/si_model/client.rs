@@ -185,6 +185,7 @@ impl Client {
                     | KeyError::Deadlock { .. }
                     | KeyError::AlreadyExists { .. }
                     | KeyError::CommitTsExpired { .. }
+                    | KeyError::AssertionFailed(_)
                     | KeyError::TxnNotFound { .. }
                     | KeyError::PrimaryMismatch(_) => {
                         panic!("TinySQL does not understand {error:?}")

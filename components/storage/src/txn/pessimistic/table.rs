@@ -7,8 +7,10 @@ use parking_lot::{Mutex, MutexGuard};
 use proto::region::is_before_end;
 
 use super::ReleaseLocks;
+use crate::error::PessimisticallyLocked;
 use crate::mvcc::{encode_user_key, physical_ms};
 use crate::storage::Reader;
+use crate::txn::ScanLocks;
 pub use crate::txn_types::PessimisticLock;
 
 /// The maximum size of all locks. Beyond it, the older locks are dropped. Rejecting new locks instead would let the
@@ -170,6 +172,22 @@ impl LockTable {
         if entries.bytes > TABLE_BYTES_MAX {
             entries.drop_older();
         }
+    }
+
+    /// Returns the first valid locks that a scan asks for, in the region of `reader`.
+    pub(crate) fn scan(&self, reader: &dyn Reader, scan: &ScanLocks) -> Vec<PessimisticallyLocked> {
+        let entries = self.entries();
+        let from_start = entries.by_key.range(scan.start.clone()..);
+        let inside = from_start.take_while(|(key, _)| is_before_end(key, &scan.end));
+        let inside = inside.filter(|(key, _)| reader.check(&encode_user_key(key)).is_ok());
+        let wanted = inside.filter(|(_, entry)| {
+            entry.leadership == Leadership::of(reader) && entry.lock.start_ts <= scan.max_ts
+        });
+        let locks = wanted.map(|(key, entry)| PessimisticallyLocked {
+            key: key.clone(),
+            lock: entry.lock.clone(),
+        });
+        locks.take(if scan.limit == 0 { usize::MAX } else { scan.limit }).collect()
     }
 
     pub(crate) fn remove_range(&self, start: &[u8], end: &[u8]) {
