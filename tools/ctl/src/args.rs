@@ -17,6 +17,7 @@ use crate::backup::{Backup, Restore};
 use crate::certificates::Cert;
 use crate::export::{Export, Import};
 use crate::form::Form;
+use crate::locks::Locks;
 use crate::output::Style;
 use crate::proxy::Proxy;
 use crate::rolling_restart::RollingRestart;
@@ -193,6 +194,8 @@ pub enum Command {
     ///
     /// The cluster does this by itself. The command starts a GC round immediately, and shows its progress.
     Gc(Gc),
+    /// List the locks of unfinished transactions, and with --resolve remove them.
+    Locks(Locks),
     /// List and release service safe points, with which backups, exports and transactions keep old versions.
     #[command(subcommand, alias = "hold")]
     SafePoint(SafePointCommand),

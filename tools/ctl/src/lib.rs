@@ -33,6 +33,7 @@ pub mod export;
 pub mod form;
 mod garbage;
 mod inventory;
+pub mod locks;
 mod offline;
 pub mod output;
 pub mod proxy;

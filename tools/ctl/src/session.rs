@@ -14,7 +14,7 @@ use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Output, Style};
 use crate::{
-    Progress, Result, backup, certificates, change, check, data, export, garbage, inventory,
+    Progress, Result, backup, certificates, change, check, data, export, garbage, inventory, locks,
     offline, proxy, recover, rolling_restart, safe_point, settings, show, store, token,
 };
 
@@ -96,6 +96,7 @@ impl Session {
             Command::MovePeer(args) => change::move_peer(self, *args).await,
             Command::Check => check::replicas(self, progress).await,
             Command::Gc(args) => garbage::collect(self, args, progress).await,
+            Command::Locks(args) => locks::run(self, args, progress).await,
             Command::SafePoint(command) => safe_point::run(self, command).await,
             Command::Backup(args) => backup::save(self, args, progress).await,
             Command::Restore(args) if !args.check => backup::restore(self, args, progress).await,
@@ -179,6 +180,7 @@ impl Session {
             | Command::MovePeer(_)
             | Command::Check
             | Command::Gc(_)
+            | Command::Locks(_)
             | Command::SafePoint(_)
             | Command::Backup(_)
             | Command::Restore(_)

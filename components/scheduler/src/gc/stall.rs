@@ -56,7 +56,9 @@ impl Cluster {
         if is_expected && gc.stalls.waiting_since.is_some_and(|since| now.since(since) > limit) {
             return Some(match gc.progress.living {
                 _ if !gc.error.is_empty() => gc.error.clone(),
-                Some(start) => format!("the transaction {start} keeps a lock"),
+                Some(start) => {
+                    format!("the transaction {start} keeps a lock; see `tinykv-ctl locks`")
+                }
                 None => "the search for old locks does not end".to_owned(),
             });
         }
@@ -93,7 +95,10 @@ mod tests {
         assert_eq!(cluster.gc_stall(&config, at(7)).unwrap(), "region 2 has no leader");
         cluster.gc.progress.living = Some(9);
         cluster.gc.finished(false);
-        assert_eq!(cluster.gc_stall(&config, at(7)).unwrap(), "the transaction 9 keeps a lock");
+        assert_eq!(
+            cluster.gc_stall(&config, at(7)).unwrap(),
+            "the transaction 9 keeps a lock; see `tinykv-ctl locks`"
+        );
         cluster.gc.finished(true);
         assert_eq!(cluster.gc_stall(&config, at(7)), None);
     }

@@ -1,0 +1,102 @@
+//! The command `locks`: lists the locks of unfinished transactions, and resolves them.
+
+use bytes::Bytes;
+use clap::Args;
+use proto::kvrpcpb::LockInfo;
+use tinykv_client::Timestamp;
+use util::units::Period;
+
+use crate::output::{Cell, Output, Table};
+use crate::{Progress, Report, Result, Session};
+
+/// The maximum number of rows. With `--resolve`, all locks are still resolved.
+const ROWS_MAX: usize = 1000;
+
+/// No store accepts a timestamp that is so far ahead of the scheduler.
+const FUTURE_MS: u64 = 60 * 60 * 1000;
+
+/// The state of a lock that stays.
+const LOCKED: &str = "locked";
+
+/// The arguments of `locks`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct Locks {
+    /// Skip the locks of transactions that have started more recently.
+    #[arg(long, value_name = "PERIOD", default_value = "10s")]
+    pub older_than: Period,
+    /// Finish the transactions that are committed, and roll back those that have expired.
+    #[arg(long)]
+    pub resolve: bool,
+    /// Also roll back live transactions. Their commits fail.
+    #[arg(long, requires = "resolve")]
+    pub force: bool,
+}
+
+/// Lists or resolves the old locks of all regions.
+pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>) -> Result<Output> {
+    let mut rows = Vec::new();
+    let mut count = 0;
+    let mut start = Bytes::new();
+    loop {
+        // 0.2.0 has accepted locks at future timestamps.
+        let (locks, next) = session.client.admin().scan_locks(start, u64::MAX).await?;
+        let now = session.client.scheduler().timestamp().await?;
+        for lock in locks {
+            let started_ms = Timestamp::new(lock.lock_version).physical_ms();
+            let age = now.physical_ms().checked_sub(started_ms).map(|ms| Period::secs(ms / 1000));
+            if age.is_some_and(|age| age.get() < args.older_than.get()) {
+                continue;
+            }
+            let state =
+                if args.resolve { resolve(session, &lock, now, args.force).await? } else { LOCKED };
+            count += 1;
+            if count <= ROWS_MAX {
+                rows.push(row(session, &lock, age, state));
+            }
+        }
+        if next.is_empty() {
+            break;
+        }
+        start = next;
+    }
+    if count > ROWS_MAX {
+        progress(Report::Notice(format!("the table shows {ROWS_MAX} of {count} locks")));
+    }
+    Ok(Output::Table(Table { columns: &["key", "primary", "start", "age", "state"], rows }))
+}
+
+fn row(session: &Session, lock: &LockInfo, age: Option<Period>, state: &str) -> Vec<Cell> {
+    vec![
+        Cell::Key(session.form.write(&lock.key)),
+        Cell::Key(session.form.write(&lock.primary_lock)),
+        Cell::Number(lock.lock_version),
+        age.map_or(Cell::Empty, |age| Cell::Text(age.to_string())),
+        Cell::Text(state.to_owned()),
+    ]
+}
+
+/// Resolves a lock if its transaction is decided, and returns its state.
+async fn resolve(
+    session: &Session,
+    lock: &LockInfo,
+    now: Timestamp,
+    force: bool,
+) -> Result<&'static str> {
+    let admin = session.client.admin();
+    let start_ts = lock.lock_version;
+    let (is_alive, commit_ts) =
+        if Timestamp::new(start_ts).physical_ms() > now.physical_ms() + FUTURE_MS {
+            // A store rejects the status check of such a transaction, and also its commit.
+            (!force, 0)
+        } else {
+            let current_ts = if force { u64::MAX } else { now.get() };
+            let status =
+                admin.check_txn_status(lock.primary_lock.clone(), start_ts, current_ts).await?;
+            (status.lock_ttl > 0, status.commit_version)
+        };
+    if is_alive {
+        return Ok(LOCKED);
+    }
+    admin.resolve_lock(lock.key.clone(), start_ts, commit_ts).await?;
+    Ok(if commit_ts == 0 { "rolled back" } else { "committed" })
+}
