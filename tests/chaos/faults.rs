@@ -43,12 +43,14 @@ pub(crate) enum Fault {
     ClonedDirectory,
     /// Thousands of overlapping range deletes.
     RangeDeletes,
+    /// A client leaves locks behind, and a store dies.
+    AbandonedLocks,
     /// A store dies while the regions hibernate.
     KillWhileIdle,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 19] = [
+    pub(crate) const ALL: [Fault; 20] = [
         Fault::Challenge,
         Fault::Kill,
         Fault::Outage,
@@ -67,6 +69,7 @@ impl Fault {
         Fault::OldDirectory,
         Fault::ClonedDirectory,
         Fault::RangeDeletes,
+        Fault::AbandonedLocks,
         Fault::KillWhileIdle,
     ];
 
@@ -102,6 +105,7 @@ impl Run {
             Fault::OldDirectory => self.restore_old_directory(victim).await,
             Fault::ClonedDirectory => self.start_clone(victim).await,
             Fault::RangeDeletes => self.flood_range_deletes().await,
+            Fault::AbandonedLocks => self.abandon_locks(victim).await,
             Fault::KillWhileIdle => self.kill_while_idle(victim).await,
         }
     }

@@ -17,6 +17,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 #![expect(clippy::print_stdout, reason = "a long run shows its progress")]
 
+mod abandoned;
 mod checks;
 mod faults;
 mod load;
