@@ -83,7 +83,7 @@ func (b bank) transfer(pessimistic, onePhase bool) error {
 	}
 	defer txn.Rollback()
 	txn.SetPessimistic(pessimistic)
-	// Applications ask for both. The stores decline async commit.
+	// With both, the client uses one phase within a region, and async commit across regions.
 	txn.SetEnable1PC(onePhase)
 	txn.SetEnableAsyncCommit(onePhase)
 	keys, values := twoAccounts(), [2][]byte{}

@@ -66,9 +66,10 @@ class Document(unittest.TestCase):
             "TTL": ("RawPut", {}, put | {"ttl": 1}),
             "stale read": ("KvGet", {"stale_read": True}, {"key": key}),
             "follower read": ("KvGet", {"replica_read": True}, {"key": key}),
-            "isolation": ("KvGet", {"isolation_level": "RC"}, {"key": key}),
-            "assertion": ("KvPrewrite", {}, prewrite | {"assertion_level": "Strict"}),
-            "async commit": ("KvPrewrite", {}, prewrite | {"use_async_commit": True}),
+            "isolation level": ("KvGet", {"isolation_level": "RCCheckTS"}, {"key": key}),
+            "pipelined": ("KvFlush", {}, {}),
+            "shared locks": ("KvPrewrite", {}, prewrite | {"mutations": [put | {"op": 7}]}),
+            "UnsafeDestroyRange": ("UnsafeDestroyRange", {}, {}),
             "coprocessor": ("Coprocessor", {}, {}),
         }
         for feature, _ in rows("What is rejected"):

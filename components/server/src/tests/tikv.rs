@@ -7,6 +7,7 @@ use engine::{Layout, Memory};
 use proto::kvrpcpb::{
     Action, Context, GetRequest, KvPair, LockType, ResolveLockRequest, ScanRequest, TxnInfo,
 };
+use proto::tikvpb::batched_request::Request;
 use proto::tikvpb::{
     Assertion, BatchGetRequest, CheckTxnStatusRequest, CleanupRequest, CommitRequest,
     ForUpdateTsConstraint, LockResult, Mutation, Op, PessimisticAction, PessimisticLockRequest,
@@ -47,6 +48,11 @@ impl Node {
 
     async fn ask<R: Rpc>(&self, request: R) -> R::Response {
         R::from_batch(self.0.respond(request.into_batch().unwrap()).await).unwrap()
+    }
+
+    /// Returns the response to a request that our client does not have, as text.
+    async fn ask_any(&self, request: Request) -> String {
+        format!("{:?}", self.0.respond(request).await)
     }
 
     /// Returns the value of a key, or `None` if the key is locked.
@@ -125,22 +131,60 @@ async fn unsupported_prewrite_is_rejected_and_writes_nothing() {
     let mut beyond = locked_put("k", 5, 5);
     beyond.for_update_ts_constraints[0].index = 1;
     for (request, name) in [
-        (PrewriteRequest { use_async_commit: true, ..put("k", 5) }, "async commit"),
-        (PrewriteRequest { assertion_level: 1, ..put("k", 5) }, "assertions"),
         (PrewriteRequest { for_update_ts: 5, ..put("k", 5) }, "pessimistic action"),
         (beyond, "mutation 1"),
         (with_op(3), "operation 3"),
-        (with_op(7), "operation 7"),
+        (with_op(7), "shared locks"),
     ] {
         assert!(node.ask(request).await.errors[0].abort.contains(name), "{name}");
         assert_eq!(node.get("k").await.unwrap(), "");
     }
     let shared = PessimisticLockRequest { mutations: vec![mutation(8, "k")], ..lock(&["k"], 5) };
-    assert!(node.ask(shared).await.errors[0].abort.contains("operation 8"));
+    assert!(node.ask(shared).await.errors[0].abort.contains("shared locks"));
+    let flush = node.ask_any(Request::Flush(Box::default())).await;
+    assert!(flush.contains("pipelined transactions"), "{flush}");
+}
 
-    let falls_back = PrewriteRequest { use_async_commit: true, max_commit_ts: 90, ..put("k", 5) };
-    assert_eq!(node.ask(falls_back).await.errors, []);
-    assert_eq!(node.get("k").await, None);
+#[tokio::test]
+async fn async_commit_returns_its_timestamp_or_falls_back_to_two_phases() {
+    let node = Node::new().await;
+    for (key, max_commit_ts, expected) in [("a", 90, COMMIT), ("b", COMMIT - 1, 0)] {
+        let request = PrewriteRequest { use_async_commit: true, max_commit_ts, ..put(key, 5) };
+        let response = node.ask(request).await;
+        assert_eq!((response.errors, response.min_commit_ts), (vec![], expected));
+        let lock = node.ask(status(key, 5)).await.lock_info.unwrap();
+        assert_eq!(lock.use_async_commit, expected != 0);
+    }
+}
+
+#[tokio::test]
+async fn strict_assertions_are_checked() {
+    let node = Node::new().await;
+    for (key, assertion, is_true) in [
+        ("old", Assertion::NotExist, false),
+        ("new", Assertion::Exist, false),
+        ("old", Assertion::Exist, true),
+        ("new", Assertion::NotExist, true),
+    ] {
+        let mut request = PrewriteRequest { assertion_level: 2, ..put(key, 60) };
+        request.mutations[0].set_assertion(assertion);
+        let failed = node.ask(request).await.errors.pop().map(|it| it.assertion_failed.unwrap());
+        let expected = (!is_true).then_some(if key == "old" { COMMIT } else { 0 });
+        assert_eq!(failed.map(|failed| failed.existing_commit_ts), expected, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn read_committed_ignores_locks_and_returns_the_commit_timestamp_on_request() {
+    let node = Node::new().await;
+    assert_eq!(node.ask(PrewriteRequest { txn_size: 7, ..put("old", 60) }).await.errors, []);
+    let get = |isolation_level| {
+        let context = Some(Context { isolation_level, ..Context::default() });
+        node.ask(GetRequest { context, key: "old".into(), version: 99, need_commit_ts: true })
+    };
+    assert_eq!(get(0).await.error.unwrap().locked.unwrap().txn_size, 7);
+    let committed = get(1).await;
+    assert_eq!((committed.value, committed.commit_ts), ("v".into(), COMMIT));
 }
 
 #[tokio::test]
