@@ -76,6 +76,7 @@
 
 pub mod bootstrap;
 pub mod keys;
+pub mod range_deletes;
 pub mod recover;
 pub mod safe_point;
 pub mod snapshot;

@@ -37,7 +37,8 @@ pub struct Header {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     /// Makes all changes of a batch, or none. Each change puts or deletes one key of a column family for data.
-    /// The batch may also contain a [safe point](crate::safe_point::put).
+    /// The batch may also contain a [safe point](crate::safe_point::put), and the
+    /// [timestamp of a range delete](crate::range_deletes::put_ts).
     Write(WriteBatch),
     /// Reads the newest state, without a log entry.
     Read,

@@ -120,12 +120,6 @@ pub fn apply_state(kv: &dyn Engine, region: RegionId) -> Result<Option<RaftApply
     load(kv, &keys::apply_state(region), "apply state", region)
 }
 
-/// Returns how many entries of a region have deleted a range.
-pub fn range_deletes(view: &crate::RegionSnapshot) -> engine::Result<Option<u64>> {
-    let bytes = view.snapshot.get(Cf::Local, &keys::apply_state(view.region.region_id()))?;
-    Ok(bytes.and_then(|bytes| RaftApplyState::decode(bytes).ok()).map(|state| state.range_deletes))
-}
-
 /// Returns the term and the vote of a region's peer, and the end of its log.
 pub fn raft_state(raft: &dyn Engine, region: RegionId) -> Result<Option<RaftLocalState>> {
     load(raft, &keys::raft_state(region), "raft state", region)
@@ -217,7 +211,7 @@ pub(crate) fn initial_apply_state() -> RaftApplyState {
     RaftApplyState {
         applied_index: INITIAL_INDEX,
         truncated_state: Some(RaftTruncatedState { index: INITIAL_INDEX, term: INITIAL_TERM }),
-        range_deletes: 0,
+        ..RaftApplyState::default()
     }
 }
 

@@ -263,8 +263,14 @@ impl Kv {
         }
         let stamp = reader.stamp();
         drop(reader);
-        self.storage.write(context, Changes { stamp, batch, latches: Some(latches) }).await
+        self.storage.write(context, Changes::new(stamp, batch, Some(latches))).await
     }
+}
+
+/// Returns the earlier of two ends, each of which may be empty for "no end". A range latch must end with its region,
+/// or it would block the writers of other regions.
+pub(crate) fn earlier_end(end: Bytes, other: Bytes) -> Bytes {
+    if proto::region::ends_within(&end, &other) { end } else { other }
 }
 
 /// Requests that consist of several commands.
@@ -287,16 +293,27 @@ impl Kv {
         self.run_pages(context, resolve).await.map(drop)
     }
 
-    /// Deletes the part of a range that is in the region.
-    pub async fn delete_range(&self, context: &Context, mut range: DeleteRange) -> Result<()> {
+    /// Deletes the part of a range that is in the region. Returns whether a lock or a newer commit remains there.
+    pub async fn delete_range(&self, context: &Context, mut range: DeleteRange) -> Result<bool> {
         range.check(&self.limits)?;
         self.oracle.check_issued(range.version).await?;
+        let region_end = self.storage.snapshot(context).await?.end();
+        range.end = earlier_end(range.end, codec::boundary::first_key(&region_end).into());
+        // The version may be much older than this request.
+        let now = if self.oracle.0.is_some() { self.oracle.next().await? } else { range.version };
+        let mut has_remainder = false;
         loop {
             let latches = self.latches.acquire_range(&range.start, &range.end).await;
             let reader = self.storage.snapshot(context).await?;
             let (_, outcome) = self.read_phase(range.clone(), &reader, &Unlimited).await?;
-            self.write(context, reader, outcome.writes, latches).await?;
-            let Some(next) = outcome.response else { return Ok(()) };
+            let changes = Changes::new(reader.stamp(), outcome.writes, Some(latches));
+            drop(reader);
+            if !changes.batch.is_empty() {
+                let changes = Changes { range_deleted_at: Some(now), ..changes };
+                self.storage.write(context, changes).await?;
+            }
+            has_remainder |= outcome.response.has_remainder;
+            let Some(next) = outcome.response.next else { return Ok(has_remainder) };
             range.start = next;
         }
     }

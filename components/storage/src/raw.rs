@@ -165,6 +165,7 @@ impl Kv {
         let cf = self.raw_cf(cf)?;
         self.limits().check_boundary(&start)?;
         self.limits().check_boundary(&end)?;
+        let end = crate::kv::earlier_end(end, self.storage().snapshot(context).await?.end());
         let guard = self.raw_latches.acquire_range(&start, &end).await;
         let mut batch = WriteBatch::new();
         batch.delete_range(cf, start, end);
@@ -227,7 +228,7 @@ impl Kv {
 }
 
 fn blind(batch: WriteBatch, guard: LatchGuard) -> Changes {
-    Changes { stamp: Stamp::NONE, batch, latches: Some(guard) }
+    Changes::new(Stamp::NONE, batch, Some(guard))
 }
 
 struct BatchGet {

@@ -13,13 +13,13 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::budget::Budget;
 use crate::error::Result;
 use crate::limits::Limits;
 use crate::storage::{Pending, Reader};
+use crate::txn::delete_range::Deleted;
 use crate::txn::pessimistic::LockChange;
 use crate::txn::prewrite::Checked;
 use crate::txn::{
@@ -83,7 +83,7 @@ impl ReadPhase for ScanLocks {
 }
 
 impl ReadPhase for DeleteRange {
-    type Output = Outcome<Option<Bytes>>;
+    type Output = Outcome<Deleted>;
 
     fn read(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Output>> + Send {
         self.execute(view.reader)

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
 use raftstore::RegionSnapshot;
+use raftstore::range_deletes::{self, RangeDeletes};
 
 use crate::error::{Error, RegionError, Result};
 use crate::mvcc::{decode_user_key, encode_user_key};
@@ -49,9 +50,13 @@ impl Reader for RegionReader {
         Stamp { term: self.0.term, epoch: self.0.region.epoch() }
     }
 
-    fn range_deletes(&self) -> Result<u64> {
-        let count = raftstore::state::range_deletes(&self.0)?;
-        count.ok_or_else(|| Error::corrupt("apply state", "it is missing or does not parse"))
+    fn range_deletes(&self) -> Result<RangeDeletes> {
+        let deletes = range_deletes::of_region(&self.0)?;
+        deletes.ok_or_else(|| Error::corrupt("apply state", "it is missing or does not parse"))
+    }
+
+    fn end(&self) -> Bytes {
+        self.0.region.end_key.clone()
     }
 
     fn check(&self, region_key: &[u8]) -> Result<()> {

@@ -112,7 +112,7 @@ impl Storage for Replicated {
 
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()> {
         changes.assert_sound();
-        let Changes { stamp, mut batch, latches } = changes;
+        let Changes { stamp, mut batch, latches, range_deleted_at } = changes;
         // Regions are split at encoded keys, so a lock must be under the encoded key as well.
         batch.map_keys(Cf::Lock, lock_key);
         if let Some(probe) = self.sampler.count()
@@ -123,6 +123,9 @@ impl Storage for Replicated {
         // A replica that applies the deletes of garbage collection must reject older reads.
         if batch.ops().iter().any(|op| matches!(op, Op::Delete { cf: Cf::Write, .. })) {
             raftstore::safe_point::put(&mut batch, self.router.safe_point());
+        }
+        if let Some(ts) = range_deleted_at {
+            raftstore::range_deletes::put_ts(&mut batch, ts);
         }
         let mut header = header(context);
         if stamp != Stamp::NONE {

@@ -32,6 +32,7 @@ use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, Op, WriteBatch};
 use proto::kvrpcpb::Context;
 use proto::metapb::RegionEpoch;
+use raftstore::range_deletes::RangeDeletes;
 
 use crate::error::Result;
 use crate::latches::LatchGuard;
@@ -64,9 +65,14 @@ pub trait Reader: Send + Sync {
     /// Returns the term and the epoch of the snapshot.
     fn stamp(&self) -> Stamp;
 
-    /// Returns how many writes of the region have deleted a range; zero for a storage without regions.
-    fn range_deletes(&self) -> Result<u64> {
-        Ok(0)
+    /// Returns the range deletes of the region; none for a storage without regions.
+    fn range_deletes(&self) -> Result<RangeDeletes> {
+        Ok(RangeDeletes::default())
+    }
+
+    /// Returns the boundary before which the region ends. Empty means no end.
+    fn end(&self) -> Bytes {
+        Bytes::new()
     }
 
     /// Fails if a key is outside the region. Regions contain raw keys as they are, and the keys of
@@ -111,12 +117,19 @@ pub struct Changes {
     pub batch: WriteBatch,
     /// Held until the outcome of the write is known.
     pub latches: Option<LatchGuard>,
+    /// The timestamp of a transactional range delete, which the region remembers for backups.
+    pub range_deleted_at: Option<u64>,
 }
 
 impl Changes {
+    /// Creates changes that were computed from the snapshot with this stamp.
+    pub fn new(stamp: Stamp, batch: WriteBatch, latches: Option<LatchGuard>) -> Self {
+        Changes { stamp, batch, latches, range_deleted_at: None }
+    }
+
     /// Creates changes that do not depend on a snapshot, and need no latches.
     pub fn blind(batch: WriteBatch) -> Self {
-        Changes { stamp: Stamp::NONE, batch, latches: None }
+        Changes::new(Stamp::NONE, batch, None)
     }
 
     /// Asserts the preconditions of [`Storage::write`].

@@ -14,6 +14,27 @@ use crate::{Client, IntoBytes, Raw};
 
 const NAME: &str = "delete a range";
 
+/// The maximum number of keys that an [`Unlocked`] remembers.
+const LEFTOVERS_MAX: usize = 1024;
+
+/// The result of a scan for locks in all regions.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Unlocked {
+    /// The scan has seen all locks up to this timestamp.
+    pub version: u64,
+    /// The keys of the locks that were left in place, and the keys that decide them.
+    leftovers: Vec<Bytes>,
+}
+
+impl Unlocked {
+    /// Returns whether another range can be deleted up to the same version.
+    pub fn covers(&self, start: &[u8], end: &[u8]) -> bool {
+        let is_inside = |key: &Bytes| **key >= *start && is_before_end(key, end);
+        self.leftovers.len() < LEFTOVERS_MAX && !self.leftovers.iter().any(is_inside)
+    }
+}
+
 impl Client {
     /// Deletes the transactional keys from `start` to `end`, exclusive. An empty `end` stands for the end of the key
     /// space. Writes that commit after the delete has started may remain.
@@ -23,7 +44,7 @@ impl Client {
     pub async fn delete_range(&self, start: impl IntoBytes, end: impl IntoBytes) -> Result<()> {
         let start = start.into_bytes();
         let end = end.into_bytes();
-        let version = self.unlock_range(start.clone(), end.clone(), false).await?;
+        let version = self.unlock_range(start.clone(), end.clone(), false).await?.version;
         self.delete_unlocked_range(start, end, version).await
     }
 
@@ -55,14 +76,14 @@ impl Client {
     /// Resolves the locks in the range, and those in any region that a key in the range decides. Without the commit
     /// record of that key, the rest of a committed transaction would be rolled back.
     ///
-    /// Returns the timestamp up to which no such lock is left. With `force`, it rolls live transactions back instead of
-    /// waiting for them.
+    /// With `force`, it rolls live transactions back instead of waiting for them.
     #[doc(hidden)]
-    pub async fn unlock_range(&self, first: Bytes, end: Bytes, force: bool) -> Result<u64> {
+    pub async fn unlock_range(&self, first: Bytes, end: Bytes, force: bool) -> Result<Unlocked> {
         let version = self.scheduler().timestamp().await?.get();
         let covers = |key: &Bytes| *key >= first && is_before_end(key, &end);
         let admin = self.admin();
         let mut start = Bytes::new();
+        let mut leftovers = Vec::new();
         loop {
             let page = async |operation: &mut Operation| loop {
                 let found = admin.scan_locks(start.clone(), version).await;
@@ -73,6 +94,9 @@ impl Client {
                         self.deciding_keys(&lock).await.map_err(|error| error.cause().clone())?;
                     if covers(&lock.key) || keys.iter().any(covers) {
                         locks.push(lock);
+                    } else if leftovers.len() < LEFTOVERS_MAX {
+                        leftovers.push(lock.key);
+                        leftovers.extend(keys);
                     }
                 }
                 if locks.is_empty() {
@@ -92,7 +116,7 @@ impl Client {
             };
             start = Box::pin(self.requests.run("resolve the locks of a range", page)).await?;
             if start.is_empty() {
-                return Ok(version);
+                return Ok(Unlocked { version, leftovers });
             }
         }
     }
@@ -111,7 +135,7 @@ impl Client {
 impl Raw {
     /// Deletes the keys from `start` to `end`, exclusive. An empty `end` stands for the end of the key space.
     ///
-    /// After any error, part of the range may be deleted. A running backup fails, and the next one is a full backup.
+    /// After any error, part of the range may be deleted.
     pub async fn delete_range(&self, start: impl IntoBytes, end: impl IntoBytes) -> Result<()> {
         let start_key = start.into_bytes();
         let end_key = end.into_bytes();

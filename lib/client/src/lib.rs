@@ -91,6 +91,8 @@ use std::sync::Arc;
 use util::Rng;
 use util::clock::{Clock, SystemClock};
 
+#[doc(hidden)]
+pub use crate::delete_range::Unlocked;
 pub use admin::Admin;
 pub use config::Config;
 pub use environment::{Environment, Network};

@@ -1,11 +1,13 @@
-//! Range deletes as TiKV's clients send them: without a timestamp, and without resolving locks.
+//! Range deletes as TiKV's clients send them, and the locks that these clients leave.
+
+use std::process::Command;
 
 use proto::kvrpcpb::Context;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{
     CommitRequest, DeleteRangeRequest, Mutation, PrewriteRequest, UnsafeDestroyRangeRequest,
 };
-use test_support::cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings, binary, eventually};
 use tinykv_client::Client;
 use tonic::transport::Endpoint;
 
@@ -27,19 +29,32 @@ fn prewrite(context: &Context, keys: [&'static str; 2], start_version: u64) -> P
     }
 }
 
+/// Returns the context of the first region, and a connection to its store.
+async fn first_region(client: &Client) -> (Context, TikvClient) {
+    let found = client.scheduler().region(b"").await.unwrap().unwrap().region;
+    let region_epoch = found.region_epoch;
+    let peer = Some(found.peers[0]);
+    let region = Context { region_id: found.id, region_epoch, peer, ..Context::default() };
+    let url = format!("http://{}", client.scheduler().stores(false).await.unwrap()[0].address);
+    (region, TikvClient::new(Endpoint::try_from(url).unwrap().connect().await.unwrap()))
+}
+
+/// Runs `tinykv-ctl`, and returns its output and its errors.
+fn ctl(cluster: &Cluster, line: &str) -> String {
+    let mut command = Command::new(binary("tinykv-ctl"));
+    command.args(["--scheduler", cluster.address()]).args(line.split(' '));
+    let output = command.current_dir(cluster.home()).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn range_delete_without_a_version_keeps_transactions_atomic() {
     let cluster = Cluster::start(1, &Settings::default());
     let client = Client::connect(cluster.address()).await.unwrap();
     client.raw().put("a", "raw").await.unwrap();
-    let found = client.scheduler().region(b"a").await.unwrap().unwrap().region;
-    let region_epoch = found.region_epoch;
-    let peer = Some(found.peers[0]);
-    let region = Context { region_id: found.id, region_epoch, peer, ..Context::default() };
-    let url = format!("http://{}", client.scheduler().stores(false).await.unwrap()[0].address);
-    let mut store = TikvClient::new(Endpoint::try_from(url).unwrap().connect().await.unwrap());
+    let (region, mut store) = first_region(&client).await;
 
-    for (destroys, secondary) in [(false, "x"), (true, "y")] {
+    for (destroys, secondary) in [(false, "w"), (false, "x"), (true, "y")] {
         // One transaction is committed only at its primary key, and another one is alive.
         let start_version = now(&client).await;
         let alive = now(&client).await;
@@ -58,7 +73,13 @@ async fn range_delete_without_a_version_keeps_transactions_atomic() {
             for boundary in [b"c", b"n"] {
                 client.admin().split(codec::boundary::at(boundary)).await.unwrap();
             }
-            let range = UnsafeDestroyRangeRequest { end_key: "m".into(), ..Default::default() };
+            let empty = store.unsafe_destroy_range(UnsafeDestroyRangeRequest::default()).await;
+            assert!(empty.unwrap().into_inner().error.contains("needs a start key"));
+            let range = UnsafeDestroyRangeRequest {
+                context: None,
+                start_key: "a".into(),
+                end_key: "m".into(),
+            };
             store.unsafe_destroy_range(range).await.unwrap().into_inner().error
         } else {
             let context = Some(region.clone());
@@ -72,4 +93,78 @@ async fn range_delete_without_a_version_keeps_transactions_atomic() {
         }
     }
     assert_eq!(client.raw().get("a").await.unwrap().unwrap(), "raw");
+    let is_logged = |line: &str| line.contains("deleting a range") && line.contains("caller=127.");
+    eventually("a log line with the caller", async || {
+        cluster.logs().any(|(_, log)| log.lines().any(is_logged)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn last_lock_scan_is_not_reused_for_the_primary_key_of_a_lock_that_it_has_left() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    client.raw().put("a", "raw").await.unwrap();
+    let (region, mut store) = first_region(&client).await;
+    let start_version = now(&client).await;
+    store.kv_prewrite(prewrite(&region, ["m", "z"], start_version)).await.unwrap();
+    let commit_version = now(&client).await;
+    let context = Some(region);
+    let keys = vec!["m".into()];
+    let commit = CommitRequest { context: context.clone(), start_version, keys, commit_version };
+    store.kv_commit(commit).await.unwrap();
+    for (start, end) in [("a", "b"), ("m", "n")] {
+        let range = DeleteRangeRequest {
+            context: context.clone(),
+            start_key: start.into(),
+            end_key: end.into(),
+            ..Default::default()
+        };
+        assert_eq!(store.kv_delete_range(range).await.unwrap().into_inner().error, "");
+    }
+    let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
+    assert_eq!(snapshot.get("m").await.unwrap(), None);
+    assert_eq!(snapshot.get("z").await.unwrap().unwrap(), "v");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn backup_of_a_time_before_a_transactional_range_delete_is_rejected() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    ctl(&cluster, "txn put a 1");
+    let before = now(&client).await;
+    client.raw().delete_range("", "").await.unwrap();
+    let saved = ctl(&cluster, &format!("backup raw --at {before}"));
+    assert!(saved.contains("keys       1\n"), "{saved}");
+    client.delete_range("a", "b").await.unwrap();
+    let rejected = ctl(&cluster, &format!("backup before --at {before}"));
+    assert!(rejected.contains("a range was deleted at"), "{rejected}");
+    let saved = ctl(&cluster, &format!("backup after --at {}", now(&client).await));
+    assert!(saved.contains("keys       0\n"), "{saved}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn ctl_lists_locks_and_rolls_back_live_ones_only_by_force() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    client.raw().put("a", "raw").await.unwrap();
+    let (region, mut store) = first_region(&client).await;
+    let start_version = now(&client).await;
+    store.kv_prewrite(prewrite(&region, ["a", "b"], start_version)).await.unwrap();
+    store.kv_prewrite(prewrite(&region, ["c", "d"], now(&client).await)).await.unwrap();
+    let commit_version = now(&client).await;
+    let keys = vec!["a".into()];
+    let commit = CommitRequest { context: Some(region), start_version, keys, commit_version };
+    store.kv_commit(commit).await.unwrap();
+    // Returns the key, the primary key and the state of each row.
+    let locks = |options: &str| -> Vec<String> {
+        let table = ctl(&cluster, &format!("locks --older-than {options}"));
+        let rows = table.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>());
+        rows.map(|cells| [&cells[..2], &cells[4..]].concat().join(" ")).collect()
+    };
+    assert!(locks("1h").is_empty());
+    assert_eq!(locks("0s"), ["b a locked", "c c locked", "d c locked"]);
+    assert_eq!(locks("0s --resolve"), ["b a committed", "c c locked", "d c locked"]);
+    assert_eq!(locks("0s --resolve --force"), ["c c rolled back", "d c rolled back"]);
+    assert!(locks("0s").is_empty());
 }

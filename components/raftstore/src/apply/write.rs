@@ -18,7 +18,7 @@ use engine::{Cf, Op, WriteBatch};
 use super::entry::{self, WRITE};
 use super::{Applier, ApplyContext, Executed, check_key, malformed};
 use crate::error::RegionError;
-use crate::safe_point;
+use crate::{range_deletes, safe_point};
 
 /// The tag byte of a put, without the column family bits.
 const PUT: u8 = 0x00;
@@ -113,6 +113,8 @@ struct Write<'a> {
     changes: &'a [u8],
     /// The highest [safe point](crate::safe_point) in the entry, or zero.
     safe_point: u64,
+    /// The timestamp of the [range delete](range_deletes) in the entry, or zero.
+    range_deleted_at: u64,
 }
 
 impl<'a> Write<'a> {
@@ -120,12 +122,17 @@ impl<'a> Write<'a> {
         let (version, changes) = entry::split_version(data)?;
         let mut rest = changes;
         let mut safe_point = 0;
+        let mut range_deleted_at = 0;
         while let Some(change) = Change::take(&mut rest) {
-            if change.cf == Cf::Local {
-                safe_point = safe_point::parse(change.key, change.value?)?.max(safe_point);
+            if change.cf != Cf::Local {
+                continue;
+            }
+            match range_deletes::parse_ts(change.key, change.value?) {
+                Some(ts) => range_deleted_at = ts,
+                None => safe_point = safe_point::parse(change.key, change.value?)?.max(safe_point),
             }
         }
-        rest.is_empty().then_some(Write { data, version, changes, safe_point })
+        rest.is_empty().then_some(Write { data, version, changes, safe_point, range_deleted_at })
     }
 
     /// Returns the changes of the region's data.
@@ -181,6 +188,7 @@ impl Applier {
         let batch = &mut context.batch;
         let before = batch.size_bytes();
         let mut has_range = false;
+        let mut has_txn_range = false;
         for Change { cf, key, value, end } in write.changes() {
             self.records_written += u64::from(cf == Cf::Write && value.is_some());
             self.estimate_deleted(cf, value);
@@ -190,6 +198,7 @@ impl Applier {
                 let end = if is_inside { data.slice_ref(end) } else { self.region.end_key.clone() };
                 batch.delete_range(cf, key, end);
                 has_range = true;
+                has_txn_range |= cf != Cf::Raw;
                 continue;
             }
             match value {
@@ -197,8 +206,9 @@ impl Applier {
                 None => batch.delete(cf, key),
             }
         }
+        self.state.range_deletes += u64::from(has_txn_range);
+        self.state.range_deleted_at = self.state.range_deleted_at.max(write.range_deleted_at);
         if has_range {
-            self.state.range_deletes += 1;
             // The range may have contained anything, so the region is measured again.
             self.bytes_deleted += 1 << 40;
             self.records_written += u64::from(u32::MAX);

@@ -248,6 +248,7 @@ fn installed_apply_state(snapshot: &Snapshot) -> RaftApplyState {
         applied_index: snapshot.index(),
         truncated_state: Some(base_of(snapshot)),
         range_deletes: data.range_deletes,
+        range_deleted_at: data.range_deleted_at,
     }
 }
 

@@ -41,7 +41,7 @@ fn storage_with(log: &[(u64, u64)]) -> (PeerStorage, Engines) {
     let (index, term) = log[0];
     let (last, last_term) = *log.last().unwrap();
     let truncated_state = Some(RaftTruncatedState { index, term });
-    let applied = RaftApplyState { applied_index: last, truncated_state, range_deletes: 0 };
+    let applied = RaftApplyState { applied_index: last, truncated_state, ..Default::default() };
     (PeerStorage::with(engines.clone(), region, raft, applied, last_term), engines)
 }
 

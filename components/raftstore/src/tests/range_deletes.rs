@@ -6,16 +6,29 @@ use proto::RegionId;
 use super::cluster::{Cluster, FIRST, short_logs};
 use super::snapshots::left_behind;
 use crate::message::Command;
-use crate::state;
+use crate::{range_deletes, state};
 
 fn delete_from(cluster: &mut Cluster, start: &'static str) {
     let mut batch = WriteBatch::new();
     batch.delete_range(Cf::Default, start, "");
+    range_deletes::put_ts(&mut batch, 7);
     cluster.must(start, &Command::Write(batch));
 }
 
-fn count(cluster: &Cluster, store: u64, region: RegionId) -> u64 {
-    state::apply_state(&*cluster.machines[&store].kv.engine, region).unwrap().unwrap().range_deletes
+/// Returns the number of range deletes, and the timestamp of the last one.
+fn count(cluster: &Cluster, store: u64, region: RegionId) -> (u64, u64) {
+    let state = state::apply_state(&*cluster.machines[&store].kv.engine, region).unwrap().unwrap();
+    (state.range_deletes, state.range_deleted_at)
+}
+
+#[test]
+fn raw_range_deletes_are_not_counted() {
+    let mut cluster = Cluster::three();
+    cluster.lead(FIRST, 1);
+    let mut batch = WriteBatch::new();
+    batch.delete_range(Cf::Raw, "a", "");
+    cluster.must("a", &Command::Write(batch));
+    assert_eq!(count(&cluster, 1, FIRST), (0, 0));
 }
 
 #[test]
@@ -41,6 +54,9 @@ fn snapshots_restarts_and_splits_keep_the_number_of_range_deletes() {
     cluster.split(FIRST, "m", 2);
     cluster.converge(FIRST);
     for store in 1..=3 {
-        assert_eq!([FIRST, RegionId::new(2)].map(|region| count(&cluster, store, region)), [1, 0]);
+        assert_eq!(
+            [FIRST, RegionId::new(2)].map(|region| count(&cluster, store, region)),
+            [(1, 7), (0, 0)]
+        );
     }
 }

@@ -130,9 +130,10 @@ impl RegionWorker {
         debug!(self.log, "building a snapshot"; "region" => id.get(), "index" => key.index);
         let mut data = snapshot::build(&*kv, &*self.engines.kv, &region, key, &self.snapshots)?;
         data.safe_point = state::safe_point(&*self.engines.kv)?;
+        data.range_deletes = applied.range_deletes;
+        data.range_deleted_at = applied.range_deleted_at;
         let offer = self.snapshots.offer(key)?;
         let members = region.conf_state();
-        let data = RaftSnapshotData { range_deletes: applied.range_deletes, ..data };
         Ok(Some((Snapshot::new(term, key.index, members, data.encode_to_vec()), offer)))
     }
 

@@ -176,12 +176,12 @@ impl TinyKvExt for Service {
         request: Request<CountRangeDeletesRequest>,
     ) -> RpcResult<CountRangeDeletesResponse> {
         let reader = self.kv.storage().snapshot(&context(request.into_inner().context)).await;
-        let mut response = CountRangeDeletesResponse::default();
-        match reader.and_then(|reader| reader.range_deletes()) {
-            Ok(count) => response.range_deletes = count,
-            Err(error) => return self.finish(Err(error.into())),
-        }
-        Ok(Response::new(response))
+        let deletes = reader.and_then(|reader| reader.range_deletes());
+        self.finish(deletes.map_err(RequestError::from).map(|deletes| CountRangeDeletesResponse {
+            range_deletes: deletes.count,
+            range_deleted_at: deletes.last_ts,
+            ..CountRangeDeletesResponse::default()
+        }))
     }
 
     async fn transfer_leader(

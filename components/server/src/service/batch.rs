@@ -87,7 +87,7 @@ impl Service {
     ) -> Result<Responses, Status> {
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let exchange = Exchange {
-            service: Arc::new(self.clone()),
+            service: self.for_caller(&request),
             requests: request.into_inner(),
             reading: permit.ok_or_else(too_many_streams)?,
             in_progress: FuturesUnordered::new(),

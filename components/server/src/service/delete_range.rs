@@ -3,6 +3,11 @@
 //! A range may be deleted only after its locks are resolved in all regions: see [`storage::txn::delete_range`]. Our
 //! client resolves them itself, and sends the timestamp up to which it has done so. TiKV's clients send none, so the
 //! store resolves the locks for them, as a client of its own cluster.
+//!
+//! The Go client sends one request for each region of its range. A scan of all regions for each would be quadratic, so
+//! a store first tries the result of its last scan. That suffices if nothing was written to the range since.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::region::is_before_end;
@@ -10,8 +15,10 @@ use proto::tikvpb::{
     DeleteRangeRequest, DeleteRangeResponse, UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
 };
 use server_common::limiter::Permit;
+use slog::info;
 use storage::txn::DeleteRange;
-use tinykv_client::Client;
+use tinykv_client::{Client, Unlocked};
+use util::log;
 
 use super::{Service, context};
 use crate::respond::RequestError;
@@ -28,15 +35,28 @@ impl Service {
         let context = context(request.context);
         let start = request.start_key;
         let end = request.end_key;
-        let mut version = request.version;
-        if version == 0 {
-            // A request for the wrong store must not cost a pass over all regions.
-            self.kv.storage().snapshot(&context).await?;
-            version = self.unlock_range(start.clone(), end.clone()).await?;
+        self.log_range_delete("transactional", &start, &end);
+        let delete = async |version| {
+            // Not earlier, because resolving the locks also sends requests to this store.
+            let _scans = permit.begin_scan().await;
+            let range = DeleteRange { start: start.clone(), end: end.clone(), version };
+            self.kv.delete_range(&context, range).await
+        };
+        if request.version != 0 {
+            delete(request.version).await?;
+            return Ok(DeleteRangeResponse::default());
         }
-        // Not earlier, because resolving the locks also sends requests to this store.
-        let _scans = permit.begin_scan().await;
-        self.kv.delete_range(&context, DeleteRange { start, end, version }).await?;
+        // A request for the wrong store must not cost a pass over all regions.
+        self.kv.storage().snapshot(&context).await?;
+        self.kv.release_range(&start, &end)?;
+        let last_scan = self.last_lock_scan.lock().clone();
+        let has_remainder = match last_scan.filter(|scan| scan.covers(&start, &end)) {
+            Some(scan) => delete(scan.version).await?,
+            None => true,
+        };
+        if has_remainder {
+            delete(self.unlock_range(start.clone(), end.clone()).await?).await?;
+        }
         Ok(DeleteRangeResponse::default())
     }
 
@@ -49,7 +69,14 @@ impl Service {
     ) -> Result<UnsafeDestroyRangeResponse, RequestError> {
         let start = request.start_key;
         let end = request.end_key;
+        if start.is_empty() || end.is_empty() {
+            // Otherwise an empty message would delete everything.
+            let why = "UnsafeDestroyRange needs a start key and an end key";
+            return Err(RequestError::Rejected(why.to_owned()));
+        }
+        self.log_range_delete("transactional", &start, &end);
         if is_before_end(&start, &end) {
+            self.kv.release_range(&start, &end)?;
             let version = self.unlock_range(start.clone(), end.clone()).await?;
             let delete = Box::pin(self.cluster()?.delete_unlocked_range(start, end, version));
             delete.await.map_err(|error| unfinished(&error))?;
@@ -59,9 +86,16 @@ impl Service {
 
     /// Resolves the locks in a range. It does not wait for them, because a lock outlives the timeout of a request.
     async fn unlock_range(&self, start: Bytes, end: Bytes) -> Result<u64, RequestError> {
-        let cluster = self.cluster()?;
-        self.kv.release_range(&start, &end)?;
-        Box::pin(cluster.unlock_range(start, end, true)).await.map_err(|error| unfinished(&error))
+        let unlock = Box::pin(self.cluster()?.unlock_range(start, end, true));
+        let scan: Unlocked = unlock.await.map_err(|error| unfinished(&error))?;
+        let version = scan.version;
+        *self.last_lock_scan.lock() = Some(Arc::new(scan));
+        Ok(version)
+    }
+
+    /// Logs a range delete, so that an operator can find out where the keys went. The logger names the caller.
+    pub(super) fn log_range_delete(&self, keys: &str, start: &[u8], end: &[u8]) {
+        info!(self.log, "deleting a range"; "keys" => keys, "start" => log::key(start), "end" => log::key(end));
     }
 
     fn cluster(&self) -> Result<&Client, RequestError> {

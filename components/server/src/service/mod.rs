@@ -30,6 +30,7 @@ mod unsupported;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost::Message;
 use proto::RegionId;
 use proto::calls::Effect;
@@ -42,6 +43,7 @@ use server_common::Failure;
 use server_common::limiter::{Bounded, Limiter, Permit};
 use slog::{Logger, error, warn};
 use storage::RegionError;
+use tinykv_client::Unlocked;
 use tonic::{Request, Response, Status, Streaming};
 use util::clock::{Clock, SystemClock};
 use util::metrics::{Labelled, Latency, Registry};
@@ -68,6 +70,8 @@ pub struct Service {
     disk: Arc<Disk>,
     metrics: RequestMetrics,
     limiter: Arc<Limiter>,
+    /// The last scan for locks that a range delete has run.
+    last_lock_scan: Arc<Mutex<Option<Arc<Unlocked>>>>,
     log: Logger,
 }
 
@@ -88,7 +92,8 @@ impl Service {
         let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
         let plan_slots = Slots::new();
-        Service { kv, failure, plan_slots, store, disk, metrics, limiter, log }
+        let last_lock_scan = Arc::default();
+        Service { kv, failure, plan_slots, store, disk, metrics, limiter, last_lock_scan, log }
     }
 
     /// Returns a service without a node, for simulations and tests. They use [`respond`](Self::respond).
@@ -103,6 +108,17 @@ impl Service {
     /// Lets the service reject new data while a disk is almost full.
     pub(crate) fn with_disk(self, disk: Arc<Disk>) -> Self {
         Service { disk, ..self }
+    }
+
+    /// Returns a copy of the service whose log lines name the sender of a request.
+    fn for_caller<T>(&self, request: &Request<T>) -> Arc<Self> {
+        let mut service = self.clone();
+        if let Some(peer) = request.extensions().get::<security::Peer>() {
+            let address = peer.address().to_string();
+            let name = peer.identity().map(|identity| identity.name().to_owned());
+            service.log = self.log.new(slog::o!("caller" => address, "identity" => name));
+        }
+        Arc::new(service)
     }
 
     /// Checks that a majority of a request's region has space for new data.
@@ -223,7 +239,9 @@ impl Service {
         let Some(permit) = permit.filter(|permit| permit.acquire_slot()) else {
             return Ok(Response::new(C::busy(TOO_MANY_REQUESTS)));
         };
-        self.execute(protocol, request.into_inner(), &permit).await.map(Response::new)
+        let named = C::LOGS_CALLER.then(|| self.for_caller(&request));
+        let service = named.as_deref().unwrap_or(self);
+        service.execute(protocol, request.into_inner(), &permit).await.map(Response::new)
     }
 }
 

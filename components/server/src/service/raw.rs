@@ -93,6 +93,7 @@ impl Service {
         let context = context(request.context);
         let start = request.start_key;
         let end = request.end_key;
+        self.log_range_delete("raw", &start, &end);
         let _scans = permit.begin_scan().await;
         self.kv.raw_delete_range(&context, &request.cf, start, end).await?;
         Ok(RawDeleteRangeResponse::default())

@@ -39,6 +39,9 @@ pub(super) fn in_context(context: &Context) -> Option<&'static str> {
 
 /// A request whose own fields may ask for a missing feature.
 pub(super) trait Features {
+    /// Whether the handler logs the request with its caller.
+    const LOGS_CALLER: bool = false;
+
     /// Returns why the request is rejected.
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
         None
@@ -134,11 +137,20 @@ impl Features for tikvpb::FlushRequest {}
 impl Features for tikvpb::BufferBatchGetRequest {}
 impl Features for tikvpb::PessimisticRollbackRequest {}
 impl Features for tikvpb::TxnHeartBeatRequest {}
-impl Features for tikvpb::DeleteRangeRequest {}
-impl Features for tikvpb::UnsafeDestroyRangeRequest {}
 impl Features for tikvpb::SplitRegionRequest {}
 impl Features for tikvpb::RawBatchGetRequest {}
 impl Features for tikvpb::RawBatchDeleteRequest {}
 impl Features for tikvpb::RawScanRequest {}
 impl Features for tikvpb::RawBatchScanRequest {}
-impl Features for tikvpb::RawDeleteRangeRequest {}
+
+impl Features for tikvpb::DeleteRangeRequest {
+    const LOGS_CALLER: bool = true;
+}
+
+impl Features for tikvpb::UnsafeDestroyRangeRequest {
+    const LOGS_CALLER: bool = true;
+}
+
+impl Features for tikvpb::RawDeleteRangeRequest {
+    const LOGS_CALLER: bool = true;
+}

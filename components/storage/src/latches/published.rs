@@ -9,9 +9,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use proto::RegionId;
 
-use super::{LatchGuard, Latches};
+use super::{LatchGuard, Latches, Queues};
+
+/// A reader passes the mutex on to waiting threads after so many keys. Otherwise large batch gets would starve writers.
+const KEYS_PER_LOCK: usize = 256;
 
 /// The user keys that a request may read.
 #[derive(Clone, Copy, Debug)]
@@ -63,14 +67,18 @@ impl Latches {
         let mut queues = self.lock();
         let matters = |commit: &Published| commit.region == region && commit.start_ts <= version;
         let mut commands = Vec::new();
-        let commit_of = |key: &[u8]| {
+        let commit_of = |queues: &Queues, key: &[u8]| {
             let holder = queues.by_key.get(key)?[0];
             matters(queues.published.get(&holder)?).then_some(holder)
         };
         match keys {
-            Keys::One(key) => commands.extend(commit_of(key)),
+            Keys::One(key) => commands.extend(commit_of(&queues, key)),
             Keys::Many(keys) => {
-                commands.extend(keys.iter().map(Bytes::as_ref).filter_map(commit_of));
+                for keys in keys.chunks(KEYS_PER_LOCK) {
+                    commands.extend(keys.iter().filter_map(|key| commit_of(&queues, key)));
+                    commands.dedup();
+                    MutexGuard::bump(&mut queues);
+                }
             }
             Keys::Range(start, end) => {
                 let from_start = (Bound::Included(start), Bound::Unbounded);

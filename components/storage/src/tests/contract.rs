@@ -182,7 +182,7 @@ fn latches_outlive_the_caller_until_the_write_is_decided(subject: &Subject) {
     let latches = Latches::new(10);
     let held = latches.try_acquire(keys(&[b"a"])).unwrap();
     let batch = put(Cf::Default, &[("a", "1")]);
-    let changes = Changes { stamp: Stamp::NONE, batch, latches: Some(held) };
+    let changes = Changes::new(Stamp::NONE, batch, Some(held));
     // The client disconnects before its write is executed.
     drop(subject.storage.write(&subject.region, changes));
     if subject.get(Cf::Default, b"a").is_none() {

@@ -31,7 +31,8 @@ fn delete_range_keeps_records_that_secondaries_need() {
     let goes = (b'b'..b'y').flat_map(|key| version(&[key], 8, 9)).chain(version(b"x", 19, 20));
     let builder = Builder::with(&goes.chain(stays.clone()).collect::<Vec<_>>());
     for _ in 0..2 {
-        wait(builder.kv.delete_range(&Context::default(), range(20))).unwrap();
+        let has_remainder = wait(builder.kv.delete_range(&Context::default(), range(20))).unwrap();
+        assert!(has_remainder);
         builder.check(&stays);
         assert_eq!((builder.lens(), builder.storage.writes()), ((5, 2, 5), 1));
     }

@@ -16,8 +16,8 @@ use crate::mvcc::{Direction, Row, TS_MAX, encode_user_key};
 use crate::region_reader::{RegionReader, lock_key};
 use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 use crate::txn::{
-    AcquireLocks, CheckStatus, Commit, Get, LockTable, Mutation, PessimisticLock, Prewrite,
-    ReleaseLocks, ResolveLock, Rollback, Scan, TxnStatus,
+    AcquireLocks, CheckStatus, Commit, DeleteRange, Get, LockTable, Mutation, PessimisticLock,
+    Prewrite, ReleaseLocks, ResolveLock, Rollback, Scan, TxnStatus,
 };
 use crate::{Error, Kv, Limits, RegionError, Result, Standalone, Wrapper};
 
@@ -196,6 +196,16 @@ fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
         let outside = wait(kv.raw_batch_get(&region, "", keys(&[b"b", b"y"])));
         assert!(matches!(outside, Err(Error::Region(_))), "{outside:?}");
     }
+}
+
+#[test]
+fn a_range_delete_latches_only_its_region() {
+    let (left, _) = regions();
+    let region = Context::default();
+    let _latches = [&left.latches, &left.raw_latches].map(|it| it.try_acquire(keys(&[b"y"])));
+    let range = DeleteRange { start: "a".into(), end: Bytes::new(), version: 9 };
+    wait(left.delete_range(&region, range)).unwrap();
+    wait(left.raw_delete_range(&region, "", "a".into(), Bytes::new())).unwrap();
 }
 
 #[test]

@@ -38,6 +38,14 @@ pub struct DeleteRange {
     pub version: u64,
 }
 
+/// What one write of a range delete achieves.
+pub(crate) struct Deleted {
+    /// The user key at which to continue if the batch is full.
+    pub(crate) next: Option<Bytes>,
+    /// Whether the range has a lock, or a commit after the version.
+    pub(crate) has_remainder: bool,
+}
+
 impl DeleteRange {
     pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
         if self.version == 0 {
@@ -48,15 +56,15 @@ impl DeleteRange {
         limits.check_start(&self.end)
     }
 
-    /// Returns the deletes, and the user key at which to continue if the batch is full. The caller latches the range.
-    pub(crate) async fn execute(&self, reader: &dyn Reader) -> Result<Outcome<Option<Bytes>>> {
+    /// Returns one batch of deletes. The caller latches the range.
+    pub(crate) async fn execute(&self, reader: &dyn Reader) -> Result<Outcome<Deleted>> {
         let start = encode_user_key(&self.start);
         reader.check(&start)?;
         let end = if self.end.is_empty() { Vec::new() } else { encode_user_key(&self.end) };
         let mut locks = reader.cursor(Cf::Lock, KeyRange::new(&self.start, &self.end))?;
         let mut records = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;
         let mut versions = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;
-        locks.seek_to_first()?;
+        let mut has_remainder = locks.seek_to_first()?;
         records.seek_to_first()?;
         let mut deletes = Deletes::default();
         let mut next = None;
@@ -64,21 +72,24 @@ impl DeleteRange {
         while records.is_valid() && next.is_none() {
             let encoded = split_key(records.key())?.0.to_vec();
             let key = decode_user_key(&encoded)?;
-            let mut goes_whole = true;
+            let mut is_entirely_deleted = true;
             while locks.is_valid() && locks.key() <= key.as_slice() {
                 deletes.end_run();
-                goes_whole = locks.key() != key;
+                is_entirely_deleted = locks.key() != key;
                 locks.next()?;
             }
             while records.is_valid() && records.key().starts_with(&encoded) {
-                goes_whole &= self.old_commit(records.as_ref())?.is_some();
+                if self.old_commit(records.as_ref())?.is_none() {
+                    is_entirely_deleted = false;
+                    has_remainder |= Write::parse(records.value())?.kind != WriteKind::Rollback;
+                }
                 records.next()?;
                 count += 1;
                 if count.is_multiple_of(KEYS_PER_YIELD) {
                     YieldNow::default().await;
                 }
             }
-            if goes_whole {
+            if is_entirely_deleted {
                 deletes.extend_run(encoded);
             } else {
                 deletes.end_run();
@@ -91,7 +102,7 @@ impl DeleteRange {
             // An empty range makes the region count a range delete, even if only single versions are deleted.
             deletes.batch.delete_range(Cf::Write, start.clone(), start);
         }
-        Ok(Outcome { writes: deletes.batch, response: next })
+        Ok(Outcome { writes: deletes.batch, response: Deleted { next, has_remainder } })
     }
 
     /// Returns the record at the cursor if it is to be deleted.

@@ -106,7 +106,7 @@ impl Pass {
         let mut advanced = self.clone();
         let batch = advanced.read_page(reader, records)?;
         if !batch.is_empty() {
-            storage.write(context, Changes { stamp: reader.stamp(), batch, latches: None }).await?;
+            storage.write(context, Changes::new(reader.stamp(), batch, None)).await?;
         }
         *self = advanced;
         Ok(())

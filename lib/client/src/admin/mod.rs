@@ -36,8 +36,10 @@ use crate::rpc::ChangePeer;
 pub struct Losses {
     /// Raised by each `tinykv-ctl recover`; zero if there was none.
     pub recovery: u64,
-    /// Raised by each range delete. Only a recovery can lower it.
+    /// Raised by each range delete of transactional keys. Only a recovery can lower it.
     pub range_deletes: u64,
+    /// The timestamp of the last of these range deletes, or zero. Older snapshots may lack keys.
+    pub range_deleted_at: u64,
 }
 
 /// Administration of a cluster.
@@ -155,12 +157,14 @@ impl Admin {
                 let request = CountRangeDeletesRequest::default();
                 let (response, region) = self.requests.send(operation, &start, &request).await?;
                 check_error(response.error)?;
-                Ok((response.range_deletes, region))
+                Ok((response.range_deletes, response.range_deleted_at, region))
             };
-            let (count, region) = self.requests.run("look for lost keys", count).await?;
+            let (count, deleted_at, region) =
+                self.requests.run("look for lost keys", count).await?;
             // After a merge, a region is visited twice, and its second count includes the first.
             let before = *sums.entry(region.id).or_insert(losses.range_deletes);
             losses.range_deletes = before + count;
+            losses.range_deleted_at = losses.range_deleted_at.max(deleted_at);
             losses.recovery = region.epoch().generation().max(losses.recovery);
             if region.end_key.is_empty() {
                 return Ok(losses);

@@ -49,7 +49,7 @@ fn fields_may_come_in_any_order_and_twice() {
         RaftApplyState {
             applied_index: 5,
             truncated_state: Some(RaftTruncatedState { index: 5, term: 4 }),
-            range_deletes: 0,
+            ..Default::default()
         },
         &[b"\x12\x02\x08\x05", b"\x08\x05", b"\x12\x02\x10\x04"],
     );

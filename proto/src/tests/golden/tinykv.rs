@@ -287,7 +287,7 @@ fn raft_serverpb_message_and_states() {
     );
     let truncated_state = Some(RaftTruncatedState { index: 5, term: 5 });
     is_written_as(
-        RaftApplyState { applied_index: 5, truncated_state, range_deletes: 0 },
+        RaftApplyState { applied_index: 5, truncated_state, ..Default::default() },
         &[b"\x08\x05", b"\x12\x04\x08\x05\x10\x05"],
     );
     let file = SnapshotCfFile { cf: "write".into(), size: 300, checksum: u32::MAX };

@@ -179,7 +179,7 @@ impl Environment {
             let call = self.ask(start.clone(), delete, |kv, context, delete| async move {
                 kv.delete_range(&context, delete).await
             });
-            if let Some(((), end)) = call.await {
+            if let Some((_, end)) = call.await {
                 start = end;
             }
         }

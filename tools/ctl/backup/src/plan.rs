@@ -86,6 +86,7 @@ impl Plan {
         if let Content::At(at) = content {
             check_timestamp(at, plan.timestamp)?;
             plan.timestamp = at;
+            plan.check_range_deletes()?;
         }
         if let (Content::Since(path), Some(checked)) = (content, checked) {
             let base =
@@ -122,6 +123,7 @@ impl Plan {
         if blocker.is_none() || old.is_past {
             plan.timestamp = Timestamp::new(manifest.timestamp);
             plan.since.clone_from(&manifest.since);
+            plan.check_range_deletes()?;
         }
         match plan.protect_from_gc(RESUMABLE).await {
             Err(Error::Rejected { what, .. }) => {
@@ -143,6 +145,22 @@ impl Plan {
         };
         progress(Report::Notice(notice));
         Ok((plan, checkpoint))
+    }
+
+    /// Fails if a range was deleted after the timestamp of the backup. That has also removed the old versions.
+    fn check_range_deletes(&self) -> Result<()> {
+        let deleted_at = Timestamp::new(self.losses.range_deleted_at);
+        if self.timestamp >= deleted_at {
+            return Ok(());
+        }
+        let what = format!(
+            "a range was deleted at {deleted_at}, with its history, so a backup at {} would lack keys",
+            self.timestamp
+        );
+        Err(Error::rejected(
+            what,
+            "choose a later time, or restore these keys from an earlier backup",
+        ))
     }
 
     /// Returns why this backup cannot build on the files of an earlier one.
