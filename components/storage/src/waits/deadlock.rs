@@ -28,9 +28,10 @@ impl Graph {
                 path.reverse();
                 return Some(path);
             }
-            for &(_, holder) in
-                self.0.range((txn, 0)..=(txn, u64::MAX)).filter(|_| txn < wait.waiter)
-            {
+            if txn > wait.waiter {
+                continue;
+            }
+            for &(_, holder) in self.0.range((txn, 0)..=(txn, u64::MAX)) {
                 if let Entry::Vacant(entry) = reached.entry(holder) {
                     entry.insert(Some(txn));
                     open.push(holder);
