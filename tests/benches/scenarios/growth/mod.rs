@@ -343,7 +343,7 @@ impl Growth<'_> {
     ) -> Result<Cluster<'static>> {
         for wrapper in &mut stores {
             // Earlier versions ignore an unknown variable, but reject an unknown flag.
-            wrapper.insert(0, "TINYKV_HOT_REGIONS_CALLS=0".to_owned());
+            wrapper.insert(0, "TINYKV_HOT_REGIONS_QPS_THRESHOLD=0".to_owned());
         }
         Box::pin(self.context.start_wrapped(stores, settings)).await
     }
