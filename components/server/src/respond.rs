@@ -409,7 +409,8 @@ mod tests {
             lock_ttl: 9,
             ..LockInfo::default()
         };
-        let deadlock = Deadlock { lock_ts: 1, lock_key: key(), ..Deadlock::default() };
+        let wait_chain = vec![WaitForEntry { txn: 2, wait_for_txn: 1, key: key() }];
+        let deadlock = Deadlock { lock_ts: 1, lock_key: key(), deadlock_key_hash: 0, wait_chain };
         let empty = KeyError::default();
         let cases = [
             (
@@ -435,7 +436,7 @@ mod tests {
                 },
             ),
             (
-                Ours::Deadlock { start_ts: 2, holder_ts: 1, key: key(), cycle: Vec::new() },
+                Ours::Deadlock { start_ts: 2, holder_ts: 1, key: key(), cycle: vec![1, 2] },
                 KeyError { deadlock: Some(deadlock), ..empty.clone() },
             ),
             (

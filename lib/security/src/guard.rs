@@ -72,7 +72,7 @@ impl Guard {
         let caller = owner.as_deref().or(identity);
         let name = caller.map_or("unknown", |caller| caller.name());
         if caller.is_some_and(|caller| caller.may(class)) {
-            if class == Class::Administration {
+            if matches!(class, Class::Administration | Class::Splits) {
                 info!(self.log, "administrative request";
                     "name" => path, "identity" => name, "address" => address);
             }

@@ -1,11 +1,11 @@
 //! Roles, and what each may do.
 //!
-//! | role | status | data | administration | registration | raft | ids | locks |
-//! |---|---|---|---|---|---|---|---|
-//! | store | yes | | | yes | yes | yes | yes |
-//! | admin | yes | yes | yes | | | yes | yes |
-//! | client | yes | yes | | | | | yes |
-//! | viewer | yes | | | | | | |
+//! | role | status | data | administration | registration | raft | ids | splits | locks |
+//! |---|---|---|---|---|---|---|---|---|
+//! | store | yes | | | yes | yes | yes | yes | yes |
+//! | admin | yes | yes | yes | | | yes | yes | yes |
+//! | client | yes | yes | | | | | | yes |
+//! | viewer | yes | | | | | | | |
 //!
 //! An administrator may read and write data, because restoring and repairing a cluster need it. No user has the role
 //! of a store: a forged Raft message can lose data of all clients.
@@ -46,7 +46,7 @@ impl Role {
             Class::Data => matches!(self, Role::Admin | Role::Client),
             Class::Administration => self == Role::Admin,
             Class::Registration | Class::Raft => self == Role::Store,
-            Class::Ids => matches!(self, Role::Store | Role::Admin),
+            Class::Ids | Class::Splits => matches!(self, Role::Store | Role::Admin),
             Class::Locks => self != Role::Viewer,
         }
     }
@@ -73,19 +73,22 @@ pub enum Class {
     Raft,
     /// Allocates ids for stores, regions and peers.
     Ids,
+    /// Splitting a region, for an administrator or on behalf of one.
+    Splits,
     /// Gets timestamps, lists and resolves locks, and deletes ranges, as servers do. This shows keys, but no values.
     Locks,
 }
 
 impl Class {
     /// All classes.
-    pub const ALL: [Class; 7] = [
+    pub const ALL: [Class; 8] = [
         Class::Status,
         Class::Data,
         Class::Administration,
         Class::Registration,
         Class::Raft,
         Class::Ids,
+        Class::Splits,
         Class::Locks,
     ];
 }
@@ -100,6 +103,7 @@ impl fmt::Display for Class {
             Class::Registration => "registering a store",
             Class::Raft => "Raft messages",
             Class::Ids => "taking ids",
+            Class::Splits => "splitting regions",
             Class::Locks => "taking timestamps and resolving locks",
         })
     }
@@ -171,8 +175,8 @@ mod tests {
             }
         }
         assert_eq!(
-            table[0][2..9],
-            ["status", "data", "administration", "registration", "raft", "ids", "locks"]
+            table[0][2..10],
+            ["status", "data", "administration", "registration", "raft", "ids", "splits", "locks"]
         );
     }
 

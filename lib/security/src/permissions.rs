@@ -66,8 +66,8 @@ fn tikv(method: &str) -> Option<Class> {
         | "RawCompareAndSwap"
         | "RawGetKeyTTL"
         | "Coprocessor" => Class::Data,
-        // A split takes ids. The scheduler sends it for PD's SplitRegions.
-        "SplitRegion" => Class::Ids,
+        // The scheduler sends it for PD's SplitRegions.
+        "SplitRegion" => Class::Splits,
         _ => return None,
     })
 }

@@ -57,7 +57,7 @@ impl Service {
             }
             Ok(Prewritten::AsyncLocked { min_commit_ts }) => response.min_commit_ts = min_commit_ts,
             Ok(Prewritten::Committed { commit_ts }) if is_async => {
-                response.min_commit_ts = commit_ts
+                response.min_commit_ts = commit_ts;
             }
             // TiKV's Go client fails on a commit timestamp that it has not asked for.
             Ok(Prewritten::Locked | Prewritten::Committed { .. }) => {}
@@ -146,7 +146,7 @@ impl Service {
         let mut response = CheckSecondaryLocksResponse::default();
         match self.kv.run(RequestContext::new(&context, &budget), check).await? {
             SecondaryStatus::Locked(locks) => {
-                response.locks = locks.iter().map(lock_info).collect()
+                response.locks = locks.iter().map(lock_info).collect();
             }
             SecondaryStatus::Committed { commit_ts } => response.commit_ts = commit_ts,
             SecondaryStatus::RolledBack => {}

@@ -53,7 +53,7 @@ async fn a_missing_feature_is_rejected_by_name_and_nothing_is_written() {
         ("TTL", with(Context { api_version: 1, ..Context::default() })),
         ("stale reads", with(Context { stale_read: true, ..Context::default() })),
         ("follower reads", with(Context { replica_read: true, ..Context::default() })),
-        ("isolation level", with(Context { isolation_level: 1, ..Context::default() })),
+        ("isolation level", with(Context { isolation_level: 2, ..Context::default() })),
         ("TTL", Request::RawPut(RawPutRequest { ttl: 1, ..raw_put(None) }.into())),
         ("TTL", Request::RawBatchPut(batch.into())),
         ("TTL", Request::RawCompareAndSwap(swap.into())),

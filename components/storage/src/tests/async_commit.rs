@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
+use util::mark;
 
 use super::fixture::{Recorder, keys, put, wait};
 use super::local_recovery::with_local_recovery;
@@ -93,6 +94,7 @@ fn locked_at(min_commit_ts: u64) -> Prewritten {
 
 #[test]
 fn recovery_commits_at_the_largest_timestamp_of_the_locks() {
+    mark::reset();
     let store = Store::new();
     assert_eq!(store.prewrite(asynchronous(b"a")), locked_at(100));
     assert_eq!(store.prewrite(asynchronous(b"b")), locked_at(200));
@@ -101,6 +103,7 @@ fn recovery_commits_at_the_largest_timestamp_of_the_locks() {
     wait(store.0.heartbeat(&Context::default(), heartbeat)).unwrap();
     assert!(matches!(store.check("a", EXPIRED, 0), Ok(TxnStatus::Alive(_))));
     assert_eq!(store.check("a", 2 * EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 200 });
+    assert_eq!(mark::hits("a recovery commits a transaction"), 1);
     assert_eq!(store.prewrite(asynchronous(b"a")), Prewritten::Committed { commit_ts: 200 });
 }
 
@@ -216,6 +219,7 @@ fn a_status_check_at_a_secondary_key_follows_the_real_primary() {
 
 #[test]
 fn a_lock_is_resolved_although_its_commit_timestamp_is_taken() {
+    mark::reset();
     let store = Store::new();
     store.prewrite(two_phase(b"b"));
     store.commit(b"b", 20).unwrap();
@@ -223,6 +227,7 @@ fn a_lock_is_resolved_although_its_commit_timestamp_is_taken() {
     late.options.unchecked.insert("b".into());
     assert_eq!(store.prewrite(late), Prewritten::Locked);
     wait(store.0.resolve_lock(&Context::default(), ResolveLock::new(15, Some(20)))).unwrap();
+    assert_eq!(mark::hits("a lock cannot be committed at the timestamp of its primary key"), 1);
     assert_eq!(store.get("b", 30).unwrap(), Some("v".into()));
 }
 
@@ -239,6 +244,7 @@ fn a_lock_expires_whatever_its_client_asks_for() {
 #[test]
 fn writes_at_future_timestamps_are_rejected() {
     const NANOSECONDS: u64 = 1_798_000_000_000_000_000;
+    mark::reset();
     let store = Store::new();
     let context = Context::default();
     store.prewrite(two_phase(b"a"));
@@ -250,6 +256,7 @@ fn writes_at_future_timestamps_are_rejected() {
         wait(store.0.resolve_lock(&context, ResolveLock::new(10, Some(NANOSECONDS)))),
         wait(store.0.rollback(&context, Rollback { keys: keys(&[b"b"]), start_ts: NANOSECONDS })),
     ];
+    assert_eq!(mark::hits("a timestamp is in the future"), 5);
     for result in results {
         assert!(result.unwrap_err().to_string().contains("in the future"));
     }

@@ -550,7 +550,8 @@ fn status_check_requires_the_primary_key() {
         current_ts: TS_MAX,
         ..Default::default()
     };
-    assert!(is_invalid(builder.run(check)));
+    let error = builder.run(check).unwrap_err();
+    assert!(matches!(error.as_key_error(), Some(KeyError::PrimaryMismatch(_))), "{error}");
     assert_eq!(mark::hits("the status was asked at a key that is not the primary"), 1);
     builder.check_untouched(&rows);
 }

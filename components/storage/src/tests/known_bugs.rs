@@ -10,6 +10,7 @@ use bytes::Bytes;
 use proto::kvrpcpb::Context;
 
 use super::fixture::{Recorder, keys, put, wait};
+use crate::error::Retryable;
 use crate::mvcc::{Direction, TS_MAX};
 use crate::storage::Pending;
 use crate::txn::{
@@ -284,5 +285,7 @@ fn restored_pessimistic_lock_waives_no_conflict() {
     // Another key may have raised the transaction's `for_update_ts`.
     assert_conflict(&store.send(puts(10, "a"), locked_at(110)), "a");
     store.run(lock(10)).unwrap();
-    assert_conflict(&store.send(puts(10, "a"), locked_at(10)), "a");
+    let restored = store.send(puts(10, "a"), locked_at(10));
+    let lost = Retryable::PessimisticLockNotFound { start_ts: 10, key: "a".into() };
+    assert_eq!(restored, Prewritten::Rejected(vec![KeyError::Retryable(lost)]));
 }

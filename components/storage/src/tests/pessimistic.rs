@@ -135,7 +135,8 @@ fn reacquired_lock_does_not_hide_a_commit() {
         release(&lost, 10, TS_MAX);
         commit(&lost, 30);
         lost.run(again.clone()).unwrap();
-        assert!(matches!(prewrite_locked(&lost, known_ts), Some(KeyError::Conflict(_))));
+        let error = prewrite_locked(&lost, known_ts);
+        assert!(matches!(error, Some(KeyError::Conflict(_) | KeyError::Retryable(_))), "{error:?}");
         kept.run(again).unwrap();
         assert_eq!(prewrite_locked(&kept, known_ts), None);
     }

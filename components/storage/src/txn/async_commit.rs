@@ -101,9 +101,9 @@ impl Prewrite {
             })));
         }
         let Some(ts) = self.publish(writer).await? else { return Ok(None) };
-        let writes = self.lock(free, writer, Some(ts)).await?;
+        let locks = self.lock(free, writer, Some(ts)).await?;
         Ok(Some(Outcome {
-            writes,
+            writes: locks,
             response: Prewritten::AsyncLocked { min_commit_ts: ts.max(known_ts) },
         }))
     }

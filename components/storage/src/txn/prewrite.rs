@@ -371,8 +371,8 @@ impl Prewrite {
         if let Some(outcome) = shortcut {
             return Ok(outcome);
         }
-        let writes = self.lock(&free, writer, None).await?;
-        Ok(Outcome { writes, response: Prewritten::Locked })
+        let locks = self.lock(&free, writer, None).await?;
+        Ok(Outcome { writes: locks, response: Prewritten::Locked })
     }
 
     /// Returns the changes that lock the free keys. An async commit passes the timestamp that it has fetched.
@@ -402,7 +402,7 @@ impl Prewrite {
             };
             match &self.options.async_commit {
                 Some(it) if lock.is_async && *key == self.primary => {
-                    txn.put_primary_lock(&lock, &it.secondaries)
+                    txn.put_primary_lock(&lock, &it.secondaries);
                 }
                 Some(_) | None => txn.put_lock(key, &lock),
             }

@@ -142,7 +142,7 @@ async fn readers_do_not_roll_back_a_transaction_during_its_prewrite() {
     cluster.split(encode(b"m"));
     cluster.lead(&encode(b"m"), 2);
     let client = cluster.client().await;
-    let mut txn = client.begin().await.unwrap();
+    let mut txn = client.begin_with(TWO_PHASE).await.unwrap();
     txn.put("a", "1").unwrap();
     txn.put("z", "1").unwrap();
     // The prewrite of the primary waits.

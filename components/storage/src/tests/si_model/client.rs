@@ -202,8 +202,8 @@ impl Client {
         let simulation = &self.simulation;
         match simulation.ask(async |kv| kv.run(&Context::default(), commit.clone()).await).await {
             Some(Ok(())) => true,
-            // The client gives up, and others roll the transaction back.
-            Some(Err(KeyError::CommitTsExpired { .. })) => false,
+            // The client gives up, and others resolve the transaction.
+            Some(Err(KeyError::CommitTsExpired { .. })) | None => false,
             Some(Err(_)) => {
                 simulation.with(self.id, |transaction| {
                     assert_eq!(transaction.outcome, None, "a committed transaction is rejected");
@@ -211,7 +211,6 @@ impl Client {
                 });
                 false
             }
-            None => false,
         }
     }
 

@@ -83,7 +83,7 @@ impl Client {
             match self.prewrite_with(&prewrite).await {
                 Some(Prewritten::Locked) => async_ts = None,
                 Some(Prewritten::AsyncLocked { min_commit_ts }) => {
-                    async_ts = async_ts.map(|ts| min_commit_ts.max(ts))
+                    async_ts = async_ts.map(|ts| min_commit_ts.max(ts));
                 }
                 Some(Prewritten::Committed { commit_ts }) => {
                     self.simulation.seen.borrow_mut().one_phase += 1;

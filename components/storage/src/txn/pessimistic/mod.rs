@@ -63,6 +63,7 @@ impl Admitted {
 
 impl Locking {
     /// Checks the pessimistic lock on a key that has no lock record.
+    #[expect(clippy::result_large_err, reason = "the caller collects the errors by value")]
     pub(crate) fn admit(
         &self,
         view: &View<'_>,
@@ -107,14 +108,16 @@ impl Prewrite {
     /// The client would wait, where no store sees it, and keep its own locks meanwhile. So it may only wait for
     /// the prewrite of an older transaction, or resolve a lock that has expired.
     pub(super) fn avoid_deadlock(&self, error: KeyError) -> KeyError {
-        let (key, holder_ts) = match &error {
-            KeyError::Locked(Locked { key, lock }) if lock.ts > self.start_ts => (key, lock.ts),
-            KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock })
-                if !lock.is_expired_at(self.options.for_update_ts) =>
-            {
-                (key, lock.start_ts)
-            }
-            _ => return error,
+        let (key, holder_ts) = if let KeyError::Locked(Locked { key, lock }) = &error
+            && lock.ts > self.start_ts
+        {
+            (key, lock.ts)
+        } else if let KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock }) = &error
+            && !lock.is_expired_at(self.options.for_update_ts)
+        {
+            (key, lock.start_ts)
+        } else {
+            return error;
         };
         if self.options.unchecked.contains(key) { self.conflict(key, holder_ts) } else { error }
     }
