@@ -6,6 +6,7 @@ mod delete_range;
 mod identity;
 mod ops;
 mod outages;
+mod pd;
 mod placement;
 mod standalone;
 mod watchdog;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::{Layout, Memory};
 use proto::kvrpcpb::{
-    Action, Context, GetRequest, KvPair, LockType, ResolveLockRequest, ScanRequest, TxnInfo,
+    Action, Context, GetRequest, KvPair, LockInfo, LockType, ResolveLockRequest, ScanRequest,
+    TxnInfo,
 };
 use proto::tikvpb::batched_request::Request;
 use proto::tikvpb::{
@@ -363,4 +364,18 @@ async fn commit_after_an_unseen_one_phase_commit_succeeds() {
     let commit =
         CommitRequest { context: None, start_version: 1, keys, commit_version: COMMIT + 1 };
     assert_eq!(node.ask(commit).await.error, None);
+}
+
+#[tokio::test]
+async fn only_the_go_client_sees_pessimistic_locks_in_a_lock_scan() {
+    let node = Node::new().await;
+    assert_eq!(node.ask(lock(&["a"], 60)).await.errors, []);
+    for (max_execution_duration_ms, expected) in
+        [(20_000, vec![LockType::Pessimistic]), (0, vec![])]
+    {
+        let context = Some(Context { max_execution_duration_ms, ..Context::default() });
+        let found =
+            node.ask(ScanLockRequest { context, max_version: 99, ..Default::default() }).await;
+        assert_eq!(found.locks.iter().map(LockInfo::lock_type).collect::<Vec<_>>(), expected);
+    }
 }

@@ -1,0 +1,27 @@
+//! Parts of PD's API that need real stores.
+
+use proto::pdpb::SplitRegionsRequest;
+use proto::pdpb::pd_client::PdClient;
+use proto::schedulerpb::RequestHeader;
+use test_support::cluster::{Cluster, Settings, status_page};
+use tinykv_client::Client;
+use tonic::transport::Endpoint;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn scheduler_splits_regions_and_knows_the_status_ports() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    client.raw().put("a", "1").await.unwrap();
+    let endpoint = Endpoint::try_from(format!("http://{}", cluster.address())).unwrap();
+    let mut pd = PdClient::new(endpoint.connect().await.unwrap());
+    let cluster_id = client.scheduler().cluster_id();
+    let header = Some(RequestHeader { cluster_id });
+    // The second request finds its boundaries in place.
+    for new_regions in [2, 0] {
+        let request = SplitRegionsRequest { header, split_keys: vec!["f".into(), "m".into()] };
+        let response = pd.split_regions(request).await.unwrap().into_inner();
+        assert_eq!((response.finished_percentage, response.regions_id.len()), (100, new_regions));
+    }
+    let store = client.scheduler().stores(false).await.unwrap().remove(0);
+    assert!(status_page(&store.status_address, "/metrics").unwrap().contains("tinykv_"));
+}
