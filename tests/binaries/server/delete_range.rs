@@ -168,3 +168,19 @@ async fn ctl_lists_locks_and_rolls_back_live_ones_only_by_force() {
     assert_eq!(locks("0s --resolve --force"), ["c c rolled back", "d c rolled back"]);
     assert!(locks("0s").is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn store_recovers_an_abandoned_async_commit_for_our_client() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    client.raw().put("a", "raw").await.unwrap();
+    let (region, mut store) = first_region(&client).await;
+    let request = PrewriteRequest {
+        lock_ttl: 1,
+        use_async_commit: true,
+        secondaries: vec!["b".into()],
+        ..prewrite(&region, ["a", "b"], now(&client).await)
+    };
+    assert_ne!(store.kv_prewrite(request).await.unwrap().into_inner().min_commit_ts, 0);
+    assert_eq!(client.begin().await.unwrap().get("b").await.unwrap().unwrap(), "v");
+}

@@ -6,9 +6,14 @@
 use proto::kvrpcpb::Context;
 use proto::tikvpb::{CheckTxnStatusRequest, PessimisticLockRequest, PrewriteRequest, WakeUpMode};
 
-/// Only the Go client sends a time limit.
-fn is_go_client(context: &Context) -> bool {
+/// The Go client and our own send a time limit, and the Rust client does not.
+fn has_time_limit(context: &Context) -> bool {
     context.max_execution_duration_ms != 0
+}
+
+/// Only the Go client also sends the cluster id. Older versions do not, and are safely treated as any other client.
+fn is_go_client(context: &Context) -> bool {
+    has_time_limit(context) && context.cluster_id != 0
 }
 
 /// Returns whether a status check may leave the outcome of the transaction open.
@@ -16,7 +21,7 @@ fn is_go_client(context: &Context) -> bool {
 /// The Rust client takes an open outcome for a rollback, and then removes all locks of the transaction. So it must get a
 /// real rollback. Unlike our client, it names its own transaction when it resolves a pessimistic lock.
 pub(super) fn accepts_undecided_status(request: &CheckTxnStatusRequest, context: &Context) -> bool {
-    let is_rust_client = request.caller_start_ts != 0 && !is_go_client(context);
+    let is_rust_client = request.caller_start_ts != 0 && !has_time_limit(context);
     request.resolving_pessimistic_lock && !is_rust_client
 }
 

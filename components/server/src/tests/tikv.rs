@@ -370,10 +370,9 @@ async fn commit_after_an_unseen_one_phase_commit_succeeds() {
 async fn only_the_go_client_sees_pessimistic_locks_in_a_lock_scan() {
     let node = Node::new().await;
     assert_eq!(node.ask(lock(&["a"], 60)).await.errors, []);
-    for (max_execution_duration_ms, expected) in
-        [(20_000, vec![LockType::Pessimistic]), (0, vec![])]
-    {
-        let context = Some(Context { max_execution_duration_ms, ..Context::default() });
+    for (cluster_id, expected) in [(1, vec![LockType::Pessimistic]), (0, vec![])] {
+        let context =
+            Some(Context { cluster_id, max_execution_duration_ms: 9, ..Context::default() });
         let found =
             node.ask(ScanLockRequest { context, max_version: 99, ..Default::default() }).await;
         assert_eq!(found.locks.iter().map(LockInfo::lock_type).collect::<Vec<_>>(), expected);
