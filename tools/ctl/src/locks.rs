@@ -36,6 +36,7 @@ pub struct Locks {
 pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>) -> Result<Output> {
     let mut rows = Vec::new();
     let mut count = 0;
+    let mut failure = None;
     let mut start = Bytes::new();
     loop {
         // 0.2.0 has accepted locks at future timestamps.
@@ -47,8 +48,14 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
             if age.is_some_and(|age| age.get() < args.older_than.get()) {
                 continue;
             }
-            let state =
-                if args.resolve { resolve(session, &lock, now, args.force).await? } else { LOCKED };
+            let mut state = LOCKED;
+            if args.resolve {
+                // One lock must not keep the others from being resolved.
+                match resolve(session, &lock, now, args.force).await {
+                    Ok(resolved) => state = resolved,
+                    Err(error) => failure = Some(error),
+                }
+            }
             count += 1;
             if count <= ROWS_MAX {
                 rows.push(row(session, &lock, age, state));
@@ -58,6 +65,9 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
             break;
         }
         start = next;
+    }
+    if let Some(error) = failure {
+        return Err(error);
     }
     if count > ROWS_MAX {
         progress(Report::Notice(format!("the table shows {ROWS_MAX} of {count} locks")));
@@ -84,16 +94,20 @@ async fn resolve(
 ) -> Result<&'static str> {
     let admin = session.client.admin();
     let start_ts = lock.lock_version;
-    let (is_alive, commit_ts) =
-        if Timestamp::new(start_ts).physical_ms() > now.physical_ms() + FUTURE_MS {
-            // A store rejects the status check of such a transaction, and also its commit.
+    let is_future = |ts| Timestamp::new(ts).physical_ms() > now.physical_ms() + FUTURE_MS;
+    // A store rejects a status check or a commit at a future timestamp. No reader would see such a commit anyway.
+    let (is_alive, commit_ts) = if is_future(start_ts) {
+        (!force, 0)
+    } else {
+        let current_ts = if force { u64::MAX } else { now.get() };
+        let status =
+            admin.check_txn_status(lock.primary_lock.clone(), start_ts, current_ts).await?;
+        if is_future(status.commit_version) {
             (!force, 0)
         } else {
-            let current_ts = if force { u64::MAX } else { now.get() };
-            let status =
-                admin.check_txn_status(lock.primary_lock.clone(), start_ts, current_ts).await?;
             (status.lock_ttl > 0, status.commit_version)
-        };
+        }
+    };
     if is_alive {
         return Ok(LOCKED);
     }
