@@ -409,7 +409,10 @@ mod tests {
             lock_ttl: 9,
             ..LockInfo::default()
         };
-        let wait_chain = vec![WaitForEntry { txn: 2, wait_for_txn: 1, key: key() }];
+        let wait_chain = vec![
+            WaitForEntry { txn: 1, wait_for_txn: 2, key: Bytes::new() },
+            WaitForEntry { txn: 2, wait_for_txn: 1, key: key() },
+        ];
         let deadlock = Deadlock { lock_ts: 1, lock_key: key(), deadlock_key_hash: 0, wait_chain };
         let empty = KeyError::default();
         let cases = [

@@ -93,7 +93,7 @@ async fn range_delete_without_a_version_keeps_transactions_atomic() {
         }
     }
     assert_eq!(client.raw().get("a").await.unwrap().unwrap(), "raw");
-    let is_logged = |line: &str| line.contains("deleting a range") && line.contains("caller=127.");
+    let is_logged = |line: &str| line.contains("deleting a range") && line.contains("caller: 127.");
     eventually("a log line with the caller", async || {
         cluster.logs().any(|(_, log)| log.lines().any(is_logged)).then_some(())
     })

@@ -261,7 +261,7 @@ async fn forced_lock_requires_a_matching_for_update_ts() {
     assert_eq!((result.locked_with_conflict_ts, result.value), (COMMIT, Bytes::from("v")));
     assert_eq!(node.ask(forced(6)).await.results[0].r#type(), LockResult::Failed);
     let replaced = node.ask(locked_put("old", 5, 5)).await.errors.remove(0);
-    assert!(format!("{replaced:?}").contains("PessimisticLockNotFound"), "{replaced:?}");
+    assert!(replaced.retryable.contains("pessimistic lock not found"), "{replaced:?}");
     assert_eq!(node.ask(locked_put("old", 5, COMMIT)).await.errors, []);
 }
 

@@ -50,7 +50,10 @@ impl Wrapper for RegionStorage {
 
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()> {
         let reader = self.reader();
-        let is_raw = matches!(changes.batch.ops(), [Op::Put { cf: Cf::Raw, .. }]);
+        let is_raw = matches!(
+            changes.batch.ops(),
+            [Op::Put { cf: Cf::Raw, .. } | Op::DeleteRange { cf: Cf::Raw, .. }]
+        );
         let expected = if is_raw { Stamp::NONE } else { reader.stamp() };
         assert_eq!(changes.stamp, expected, "a write has the stamp of its snapshot");
         let encode = |cf: Cf, key: &Bytes| {
@@ -63,7 +66,9 @@ impl Wrapper for RegionStorage {
             match op {
                 Op::Put { cf, key, value } => batch.put(*cf, encode(*cf, key), value.clone()),
                 Op::Delete { cf, key } => batch.delete(*cf, encode(*cf, key)),
-                Op::DeleteRange { .. } => panic!("a command deletes key by key"),
+                Op::DeleteRange { cf, start, end } => {
+                    batch.delete_range(*cf, encode(*cf, start), end.clone())
+                }
             }
         }
         self.inner.write(context, Changes { batch, ..changes })
@@ -202,7 +207,8 @@ fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
 fn a_range_delete_latches_only_its_region() {
     let (left, _) = regions();
     let region = Context::default();
-    let _latches = [&left.latches, &left.raw_latches].map(|it| it.try_acquire(keys(&[b"y"])));
+    let _latches =
+        [&left.latches, &left.raw_latches].map(|it| it.try_acquire(keys(&[b"y"])).unwrap());
     let range = DeleteRange { start: "a".into(), end: Bytes::new(), version: 9 };
     wait(left.delete_range(&region, range)).unwrap();
     wait(left.raw_delete_range(&region, "", "a".into(), Bytes::new())).unwrap();
