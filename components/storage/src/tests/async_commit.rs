@@ -199,6 +199,21 @@ fn a_reader_pushes_only_a_transaction_that_can_commit_later() {
 }
 
 #[test]
+fn a_read_of_the_newest_version_passes_any_two_phase_lock() {
+    for (prewrite, can_pass) in [(two_phase(b"a"), true), (asynchronous(b"a"), false)] {
+        let store = Store::new();
+        store.prewrite(prewrite);
+        let Ok(TxnStatus::Alive(lock)) = store.check("a", 150, TS_MAX) else {
+            panic!("it is alive")
+        };
+        assert!(
+            matches!(*lock, PrimaryLock::Prewritten { is_pushed, .. } if is_pushed == can_pass)
+        );
+        store.commit(b"a", 150).unwrap();
+    }
+}
+
+#[test]
 fn locks_that_name_each_other_are_removed_when_they_expire() {
     let store = Store::new();
     store.prewrite(Prewrite { primary: "b".into(), ..two_phase(b"a") });

@@ -174,8 +174,10 @@ impl CheckStatus {
     fn alive(&self, mut txn: MvccTxn<'_>, mut lock: Lock) -> Result<Outcome<TxnStatus>> {
         let key = self.primary.clone();
         let reader_ts = self.options.caller_start_ts;
-        // Only a client that sets `min_commit_ts` commits again with a later timestamp.
-        let is_pushed = reader_ts != 0 && lock.min_commit_ts != 0 && !lock.is_async;
+        // Only a client that sets `min_commit_ts` commits again with a later timestamp. A read of the newest
+        // version has no snapshot to protect, so it needs no later commit.
+        let can_pass = reader_ts == TS_MAX || (reader_ts != 0 && lock.min_commit_ts != 0);
+        let is_pushed = can_pass && !lock.is_async;
         if is_pushed && reader_ts != TS_MAX && lock.min_commit_ts <= reader_ts {
             lock.min_commit_ts = reader_ts + 1;
             txn.put_lock(&key, &lock);
