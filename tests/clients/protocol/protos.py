@@ -46,4 +46,7 @@ def only_region():
     header = {"cluster_id": call(SCHEDULER, "pdpb.PD.GetMembers").header.cluster_id}
     region = call(SCHEDULER, "pdpb.PD.GetRegion", header=header).region
     store = call(SCHEDULER, "pdpb.PD.GetAllStores", header=header).stores[0]
-    return store.address, {"region_id": region.id, "region_epoch": region.region_epoch, "peer": region.peers[0]}
+    # Dictionaries fit the messages of both sets of descriptors.
+    epoch = {"conf_ver": region.region_epoch.conf_ver, "version": region.region_epoch.version}
+    peer = {"id": region.peers[0].id, "store_id": region.peers[0].store_id}
+    return store.address, {"region_id": region.id, "region_epoch": epoch, "peer": peer}
