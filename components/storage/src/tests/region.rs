@@ -67,7 +67,7 @@ impl Wrapper for RegionStorage {
                 Op::Put { cf, key, value } => batch.put(*cf, encode(*cf, key), value.clone()),
                 Op::Delete { cf, key } => batch.delete(*cf, encode(*cf, key)),
                 Op::DeleteRange { cf, start, end } => {
-                    batch.delete_range(*cf, encode(*cf, start), end.clone())
+                    batch.delete_range(*cf, encode(*cf, start), end.clone());
                 }
             }
         }
