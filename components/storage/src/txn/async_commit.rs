@@ -10,7 +10,7 @@
 //! ```
 //!
 //! So the primary lock alone does not tell the outcome, and a status check never rolls it back. When it has expired,
-//! the store [recovers](crate::recovery) the transaction from the secondary keys, with [`CheckSecondaries`].
+//! the store [recovers](crate::Recovery) the transaction from the secondary keys, with [`CheckSecondaries`].
 //!
 //! Without a suitable timestamp, the store declines and writes ordinary locks. One such lock turns the whole transaction
 //! into a two-phase commit.
