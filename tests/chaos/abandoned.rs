@@ -83,7 +83,9 @@ impl Run {
             // GC may roll an attempt back, so each attempt is a new transaction.
             let client = &run.testbed.client;
             let mut txn = client.begin().await.map_err(|error| error.to_string())?;
-            keys.iter().for_each(|key| txn.delete(key.clone()).unwrap());
+            for key in &keys {
+                txn.delete(key.clone()).unwrap();
+            }
             txn.commit().await.map_err(|error| error.to_string())?;
             let start = client.scheduler().timestamp().await.map_err(|error| error.to_string())?;
             let mut is_async = true;

@@ -32,10 +32,14 @@ async fn exists(key: &str) -> Result<bool> {
 }
 
 #[tokio::test]
-async fn async_commit_fails_and_writes_nothing() -> Result<()> {
+async fn async_commit_is_not_declined() -> Result<()> {
     let options = TransactionOptions::new_optimistic().use_async_commit();
-    assert_rejected(put("async", options).await, "async commit");
-    assert!(!exists("async").await?);
+    put("async", options).await?;
+    // The lock is committed in the background, so this reader must be able to wait.
+    let client = TransactionClient::new(scheduler()).await?;
+    let options = TransactionOptions::new_optimistic();
+    let mut snapshot = client.snapshot(client.current_timestamp().await?, options);
+    assert!(snapshot.get("async".to_owned()).await?.is_some());
     Ok(())
 }
 
