@@ -68,7 +68,7 @@ impl Kv {
     /// Sets the source of timestamps, without which all transactions commit in two phases.
     #[must_use]
     pub fn with_timestamps(mut self, timestamps: Arc<dyn Timestamps>) -> Self {
-        self.oracle = Oracle(Some(timestamps));
+        self.oracle = Oracle::new(timestamps);
         self
     }
 
@@ -300,7 +300,7 @@ impl Kv {
         let region_end = self.storage.snapshot(context).await?.end();
         range.end = earlier_end(range.end, codec::boundary::first_key(&region_end).into());
         // The version may be much older than this request.
-        let now = if self.oracle.0.is_some() { self.oracle.next().await? } else { range.version };
+        let now = self.oracle.next_or(range.version).await?;
         let mut has_remainder = false;
         loop {
             let latches = self.latches.acquire_range(&range.start, &range.end).await;

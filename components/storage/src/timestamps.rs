@@ -33,9 +33,19 @@ pub trait Timestamps: Send + Sync {
 
 /// The timestamps of a store, if it has any.
 #[derive(Default)]
-pub(crate) struct Oracle(pub(crate) Option<Arc<dyn Timestamps>>);
+pub(crate) struct Oracle(Option<Arc<dyn Timestamps>>);
 
 impl Oracle {
+    pub(crate) fn new(timestamps: Arc<dyn Timestamps>) -> Self {
+        Oracle(Some(timestamps))
+    }
+
+    /// Returns a new timestamp, or `fallback` on a standalone node.
+    pub(crate) async fn next_or(&self, fallback: u64) -> Result<u64> {
+        let Some(timestamps) = &self.0 else { return Ok(fallback) };
+        timestamps.next().await
+    }
+
     /// Returns a new timestamp.
     pub(crate) async fn next(&self) -> Result<u64> {
         let why = "a standalone node has no timestamps; commit in two phases";

@@ -130,3 +130,33 @@ impl Drop for Commits<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn writers_proceed_while_a_large_batch_get_looks_for_commits() {
+        let latches = Latches::new(1);
+        let region = RegionId::new(1);
+        let keys = vec![Bytes::from_static(b"a"); 65_536];
+        let is_done = AtomicBool::new(false);
+        let sees_two_commits = |_| {
+            let commits = latches.commits(region, Keys::Many(&keys), u64::MAX);
+            commits.is_some_and(|commits| commits.commands.len() > 1)
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Ordering::Relaxed) {
+                    latches.try_acquire([keys[0].clone()]).unwrap().publish(region, 1);
+                }
+            });
+            // A key has one commit at a time, so a reader that keeps the mutex sees at most one.
+            let has_yielded = (0..10_000).any(sees_two_commits);
+            is_done.store(true, Ordering::Relaxed);
+            assert!(has_yielded, "a batch get must let writers take the mutex");
+        });
+    }
+}
