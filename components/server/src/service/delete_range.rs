@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::region::is_before_end;
 use proto::tikvpb::{
     DeleteRangeRequest, DeleteRangeResponse, UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
@@ -22,6 +23,22 @@ use util::log;
 
 use super::{Service, context};
 use crate::respond::RequestError;
+
+/// The last scan for locks that a range delete has run on this store.
+#[derive(Clone, Default)]
+pub(super) struct LastLockScan(Arc<Mutex<Option<Unlocked>>>);
+
+impl LastLockScan {
+    /// Returns the version up to which the scan permits the delete of a range, if it does.
+    fn version_for(&self, start: &[u8], end: &[u8]) -> Option<u64> {
+        let scan = self.0.lock();
+        scan.as_ref().filter(|scan| scan.covers(start, end)).map(|scan| scan.version)
+    }
+
+    fn replace(&self, scan: Unlocked) {
+        *self.0.lock() = Some(scan);
+    }
+}
 
 impl Service {
     pub(super) async fn kv_delete_range(
@@ -49,9 +66,8 @@ impl Service {
         // A request for the wrong store must not cost a pass over all regions.
         self.kv.storage().snapshot(&context).await?;
         self.kv.release_range(&start, &end)?;
-        let last_scan = self.last_lock_scan.lock().clone();
-        let has_remainder = match last_scan.filter(|scan| scan.covers(&start, &end)) {
-            Some(scan) => delete(scan.version).await?,
+        let has_remainder = match self.last_lock_scan.version_for(&start, &end) {
+            Some(version) => delete(version).await?,
             None => true,
         };
         if has_remainder {
@@ -87,9 +103,9 @@ impl Service {
     /// Resolves the locks in a range. It does not wait for them, because a lock outlives the timeout of a request.
     async fn unlock_range(&self, start: Bytes, end: Bytes) -> Result<u64, RequestError> {
         let unlock = Box::pin(self.cluster()?.unlock_range(start, end, true));
-        let scan: Unlocked = unlock.await.map_err(|error| unfinished(&error))?;
+        let scan = unlock.await.map_err(|error| unfinished(&error))?;
         let version = scan.version;
-        *self.last_lock_scan.lock() = Some(Arc::new(scan));
+        self.last_lock_scan.replace(scan);
         Ok(version)
     }
 

@@ -30,7 +30,6 @@ mod unsupported;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use prost::Message;
 use proto::RegionId;
 use proto::calls::Effect;
@@ -43,7 +42,6 @@ use server_common::Failure;
 use server_common::limiter::{Bounded, Limiter, Permit};
 use slog::{Logger, error, warn};
 use storage::RegionError;
-use tinykv_client::Unlocked;
 use tonic::{Request, Response, Status, Streaming};
 use util::clock::{Clock, SystemClock};
 use util::metrics::{Labelled, Latency, Registry};
@@ -54,6 +52,7 @@ use crate::respond::{ErrorResponse, Protocol, RequestError, busy, standalone};
 
 use self::batch::Responses;
 use self::coprocessor::Slots;
+use self::delete_range::LastLockScan;
 pub use self::limiter::bounded;
 pub(crate) use self::read_pool::BlockingPool;
 pub use self::store::StoreHandle;
@@ -70,8 +69,7 @@ pub struct Service {
     disk: Arc<Disk>,
     metrics: RequestMetrics,
     limiter: Arc<Limiter>,
-    /// The last scan for locks that a range delete has run.
-    last_lock_scan: Arc<Mutex<Option<Arc<Unlocked>>>>,
+    last_lock_scan: LastLockScan,
     log: Logger,
 }
 
@@ -92,7 +90,7 @@ impl Service {
         let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
         let plan_slots = Slots::new();
-        let last_lock_scan = Arc::default();
+        let last_lock_scan = LastLockScan::default();
         Service { kv, failure, plan_slots, store, disk, metrics, limiter, last_lock_scan, log }
     }
 
