@@ -2,11 +2,13 @@
 
 use std::process::Command;
 
+use engine::{Cf, Durability, Engine, Layout, OpenMode, Recovery, Rocks, WriteBatch};
 use proto::kvrpcpb::Context;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{
     CommitRequest, DeleteRangeRequest, Mutation, PrewriteRequest, UnsafeDestroyRangeRequest,
 };
+use storage::mvcc::{Lock, WriteKind};
 use test_support::cluster::{Cluster, Settings, binary, eventually};
 use tinykv_client::Client;
 use tonic::transport::Endpoint;
@@ -45,6 +47,13 @@ fn ctl(cluster: &Cluster, line: &str) -> String {
     command.args(["--scheduler", cluster.address()]).args(line.split(' '));
     let output = command.current_dir(cluster.home()).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// Runs `tinykv-ctl locks`, and returns the key, the primary key and the state of each row.
+fn locks(cluster: &Cluster, options: &str) -> Vec<String> {
+    let table = ctl(cluster, &format!("locks --older-than {options}"));
+    let rows = table.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>());
+    rows.map(|cells| [&cells[..2], &cells[4..]].concat().join(" ")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -156,17 +165,41 @@ async fn ctl_lists_locks_and_rolls_back_live_ones_only_by_force() {
     let keys = vec!["a".into()];
     let commit = CommitRequest { context: Some(region), start_version, keys, commit_version };
     store.kv_commit(commit).await.unwrap();
-    // Returns the key, the primary key and the state of each row.
-    let locks = |options: &str| -> Vec<String> {
-        let table = ctl(&cluster, &format!("locks --older-than {options}"));
-        let rows = table.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>());
-        rows.map(|cells| [&cells[..2], &cells[4..]].concat().join(" ")).collect()
-    };
+    let locks = |options| locks(&cluster, options);
     assert!(locks("1h").is_empty());
     assert_eq!(locks("0s"), ["b a locked", "c c locked", "d c locked"]);
     assert_eq!(locks("0s --resolve"), ["b a committed", "c c locked", "d c locked"]);
     assert_eq!(locks("0s --resolve --force"), ["c c rolled back", "d c rolled back"]);
     assert!(locks("0s").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn ctl_rolls_back_a_lock_that_an_earlier_version_has_accepted_at_a_future_timestamp() {
+    let mut cluster = Cluster::start(1, &Settings::default());
+    ctl(&cluster, "txn put a 1");
+    cluster.stop_store(0);
+    // No store accepts such a lock any more, so it is written to the disk.
+    let path = cluster.data_of(0).join("kv");
+    let config = engine::Config::default();
+    let kv = Rocks::open(&path, Layout::Kv, &config, OpenMode::CreateIfMissing, Recovery::Strict);
+    let lock = Lock {
+        primary: "a".into(),
+        ts: 1 << 62,
+        ttl: 3000,
+        kind: WriteKind::Delete,
+        short_value: None,
+        min_commit_ts: 0,
+        is_async: false,
+        txn_size: 0,
+    };
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Lock, "a", lock.to_bytes());
+    kv.unwrap().write(&batch, Durability::Synced).unwrap();
+    cluster.start_store(0);
+
+    assert_eq!(locks(&cluster, "1h --resolve"), ["a a locked"]);
+    assert_eq!(locks(&cluster, "1h --resolve --force"), ["a a rolled back"]);
+    assert!(ctl(&cluster, "txn put a 2").contains("written"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

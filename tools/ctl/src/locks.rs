@@ -7,7 +7,7 @@ use tinykv_client::Timestamp;
 use util::units::Period;
 
 use crate::output::{Cell, Output, Table};
-use crate::{Progress, Report, Result, Session};
+use crate::{CtlError, Progress, Report, Result, Session};
 
 /// The maximum number of rows. With `--resolve`, all locks are still resolved.
 const ROWS_MAX: usize = 1000;
@@ -36,7 +36,7 @@ pub struct Locks {
 pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>) -> Result<Output> {
     let mut rows = Vec::new();
     let mut count = 0;
-    let mut failure = None;
+    let mut failures = 0;
     let mut start = Bytes::new();
     loop {
         // 0.2.0 has accepted locks at future timestamps.
@@ -53,7 +53,11 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
                 // One lock must not keep the others from being resolved.
                 match resolve(session, &lock, now, args.force).await {
                     Ok(resolved) => state = resolved,
-                    Err(error) => failure = Some(error),
+                    Err(error) => {
+                        let key = session.form.write(&lock.key);
+                        progress(Report::Notice(format!("the lock on {key} remains: {error}")));
+                        failures += 1;
+                    }
                 }
             }
             count += 1;
@@ -66,8 +70,8 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
         }
         start = next;
     }
-    if let Some(error) = failure {
-        return Err(error);
+    if failures > 0 {
+        return Err(CtlError::failed(format!("{failures} of {count} locks could not be resolved")));
     }
     if count > ROWS_MAX {
         progress(Report::Notice(format!("the table shows {ROWS_MAX} of {count} locks")));
