@@ -63,7 +63,7 @@ pub(crate) struct Schedule {
 impl Schedule {
     /// Creates a schedule with this many operations per second, from `begin` on.
     pub(crate) fn new(rate: u64, begin: Instant, length: Duration) -> Self {
-        let total = due(rate, length);
+        let total = periods(rate, length);
         Schedule { begin, rate, total, started: AtomicU64::new(0), due: Semaphore::new(0) }
     }
 
@@ -71,6 +71,11 @@ impl Schedule {
     fn time(&self, number: u64) -> Instant {
         let nanos = u128::from(number) * 1_000_000_000 / u128::from(self.rate);
         self.begin + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+    }
+
+    /// Returns how many operations are due at a time. The first one is due immediately.
+    fn due_at(&self, now: Instant) -> u64 {
+        periods(self.rate, now.since(self.begin)).saturating_add(1).min(self.total)
     }
 
     async fn next(&self) -> Option<Instant> {
@@ -84,7 +89,7 @@ impl Schedule {
         let mut timer = Timer::new()?;
         let mut released = 0;
         while released < self.total {
-            let due = due(self.rate, clock.now().since(self.begin)).min(self.total);
+            let due = self.due_at(clock.now());
             let more = usize::try_from(due - released).unwrap_or(usize::MAX);
             self.due.add_permits(more);
             released = due;
@@ -101,8 +106,8 @@ impl Schedule {
     }
 }
 
-/// Returns how many operations are due after some time; the first one is due immediately.
-fn due(rate: u64, elapsed: Duration) -> u64 {
+/// Returns how many whole periods between two operations fit into a time.
+fn periods(rate: u64, elapsed: Duration) -> u64 {
     let count = elapsed.as_nanos().saturating_mul(u128::from(rate)) / 1_000_000_000;
     u64::try_from(count).unwrap_or(u64::MAX)
 }
@@ -142,9 +147,9 @@ mod tests {
         let second = Duration::from_secs(1);
         let schedule = Schedule::new(3, Instant::from_start(second), second * 2);
         assert_eq!(schedule.total, 6);
-        assert_eq!(due(3, Duration::from_millis(333)), 0);
-        assert_eq!(due(3, Duration::from_millis(334)), 1);
-        assert_eq!(due(u64::MAX, Duration::MAX), u64::MAX);
+        let due_after = |ms| schedule.due_at(schedule.begin + Duration::from_millis(ms));
+        assert_eq!([0, 333, 334, 5000].map(due_after), [1, 1, 2, 6]);
+        assert_eq!(periods(u64::MAX, Duration::MAX), u64::MAX);
         let times: Vec<_> = schedule.not_started().collect();
         assert_eq!(times[0], Instant::from_start(second));
         assert_eq!(times[3], Instant::from_start(second * 2));
