@@ -3,7 +3,7 @@
 use proto::pdpb::SplitRegionsRequest;
 use proto::pdpb::pd_client::PdClient;
 use proto::schedulerpb::RequestHeader;
-use test_support::cluster::{Cluster, Settings, status_page};
+use test_support::cluster::{Cluster, Settings, eventually, status_page};
 use tinykv_client::Client;
 use tonic::transport::Endpoint;
 
@@ -24,4 +24,22 @@ async fn scheduler_splits_regions_and_knows_the_status_ports() {
     }
     let store = client.scheduler().stores(false).await.unwrap().remove(0);
     assert!(status_page(&store.status_address, "/metrics").unwrap().contains("tinykv_"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn many_splits_finish_while_the_leaders_are_balanced() {
+    let settings = Settings { store: launcher::FAST_HEARTBEATS.into(), ..Settings::default() };
+    let cluster = Cluster::start(3, &settings);
+    let client = Client::connect(cluster.address()).await.unwrap();
+    eventually("three voters", async || {
+        let found = client.scheduler().region(b"").await.ok()??;
+        (found.region.voters().count() == 3).then_some(())
+    })
+    .await;
+    let endpoint = Endpoint::try_from(format!("http://{}", cluster.address())).unwrap();
+    let mut pd = PdClient::new(endpoint.connect().await.unwrap());
+    let header = Some(RequestHeader { cluster_id: client.scheduler().cluster_id() });
+    let split_keys = (0..40).map(|number| format!("k{number:02}").into()).collect();
+    let response = pd.split_regions(SplitRegionsRequest { header, split_keys }).await.unwrap();
+    assert_eq!(response.into_inner().finished_percentage, 100);
 }

@@ -248,11 +248,17 @@ impl Pd for PdService {
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let mut regions_id = Vec::new();
         let mut finished = 0_usize;
-        for key in &split_keys {
+        let mut retries = 0;
+        while let Some(key) = split_keys.get(finished) {
             match Box::pin(admin.split(key.clone())).await {
                 Ok(parts) => regions_id.extend(parts.last().map(|region| region.id)),
                 // A region begins at this key already.
                 Err(error) if matches!(error.cause(), Cause::Invalid(_)) => {}
+                // New regions make the balancer transfer leaders. A second split at the same key changes nothing.
+                Err(error) if error.is_undetermined() && retries < split_keys.len() => {
+                    retries += 1;
+                    continue;
+                }
                 Err(_) => break,
             }
             finished += 1;

@@ -11,7 +11,7 @@ use proto::RegionId;
 use proto::kvrpcpb::Context;
 use proto::metapb::Region;
 use proto::tikvpb::{SplitRegionRequest, SplitRegionResponse};
-use raftstore::{Admin, AdminResponse, RegionError, SchedulerError};
+use raftstore::{Admin, AdminResponse, RegionError};
 use server_common::limiter::Permit;
 
 use super::{Service, context};
@@ -83,21 +83,11 @@ impl Service {
         key: Bytes,
     ) -> Result<Vec<Region>, RequestError> {
         let scheduler = Arc::clone(&self.store()?.scheduler);
-        let id = region.region_id();
-        let epoch = region.epoch();
         let ids = tokio::task::spawn_blocking(move || scheduler.ask_split(&region)).await;
         let ids = ids.map_err(|error| thread_panicked(&error))?;
-        // The scheduler rejects an outdated epoch. Unlike after other rejections, the client may then retry.
-        let current =
-            self.store()?.router.delegate(id).ok_or(RegionError::NotFound { region: id })?.region;
-        if current.epoch() != epoch {
-            return Err(
-                RegionError::EpochNotMatch { regions: vec![Region::clone(&current)] }.into()
-            );
-        }
-        let (new_region, new_peers) = ids.map_err(|SchedulerError(error)| {
-            RequestError::Rejected(format!("cannot allocate ids for the new region: {error}"))
-        })?;
+        // The scheduler rejects an outdated epoch, and a new region before its first heartbeat. The client retries.
+        let (new_region, new_peers) = ids
+            .map_err(|_| RegionError::Busy("the scheduler has not allocated ids for the split"))?;
         let admin = Admin::Split { key, new_region, new_peers };
         let AdminResponse::Split(parts) = self.command(Some(context.clone()), admin).await? else {
             unreachable!("a split returns the regions")
