@@ -8,7 +8,7 @@ use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{
     CommitRequest, DeleteRangeRequest, Mutation, PrewriteRequest, UnsafeDestroyRangeRequest,
 };
-use storage::mvcc::{Lock, WriteKind};
+use storage::mvcc::{LOGICAL_BITS, Lock, WriteKind};
 use test_support::cluster::{Cluster, Settings, binary, eventually};
 use tinykv_client::Client;
 use tonic::transport::Endpoint;
@@ -174,17 +174,19 @@ async fn ctl_lists_locks_and_rolls_back_live_ones_only_by_force() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn ctl_rolls_back_a_lock_that_an_earlier_version_has_accepted_at_a_future_timestamp() {
+async fn ctl_rolls_back_a_lock_at_a_future_timestamp() {
     let mut cluster = Cluster::start(1, &Settings::default());
     ctl(&cluster, "txn put a 1");
+    let client = Client::connect(cluster.address()).await.unwrap();
+    let in_ten_minutes = now(&client).await + (600_000 << LOGICAL_BITS);
     cluster.stop_store(0);
-    // No store accepts such a lock any more, so it is written to the disk.
+    // A store that reaches the scheduler rejects such a lock, so it is written to the disk.
     let path = cluster.data_of(0).join("kv");
     let config = engine::Config::default();
     let kv = Rocks::open(&path, Layout::Kv, &config, OpenMode::CreateIfMissing, Recovery::Strict);
     let lock = Lock {
         primary: "a".into(),
-        ts: 1 << 62,
+        ts: in_ten_minutes,
         ttl: 3000,
         kind: WriteKind::Delete,
         short_value: None,

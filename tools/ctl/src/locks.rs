@@ -12,8 +12,8 @@ use crate::{CtlError, Progress, Report, Result, Session};
 /// The maximum number of rows. With `--resolve`, all locks are still resolved.
 const ROWS_MAX: usize = 1000;
 
-/// No store accepts a timestamp that is so far ahead of the scheduler.
-const FUTURE_MS: u64 = 60 * 60 * 1000;
+/// A store rejects timestamps that are further ahead of the scheduler.
+const AHEAD_MAX_MS: u64 = 1000;
 
 /// The state of a lock that stays.
 const LOCKED: &str = "locked";
@@ -39,7 +39,7 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
     let mut failures = 0;
     let mut start = Bytes::new();
     loop {
-        // 0.2.0 has accepted locks at future timestamps.
+        // A lock has a future timestamp if it is from 0.2.0, or if its store could not reach the scheduler.
         let (locks, next) = session.client.admin().scan_locks(start, u64::MAX).await?;
         let now = session.client.scheduler().timestamp().await?;
         for lock in locks {
@@ -98,15 +98,15 @@ async fn resolve(
 ) -> Result<&'static str> {
     let admin = session.client.admin();
     let start_ts = lock.lock_version;
-    let is_future = |ts| Timestamp::new(ts).physical_ms() > now.physical_ms() + FUTURE_MS;
-    // A store rejects a status check or a commit at a future timestamp. No reader would see such a commit anyway.
-    let (is_alive, commit_ts) = if is_future(start_ts) {
+    // A store rejects a status check or a commit at a future timestamp. No reader has seen such a commit yet.
+    let (is_alive, commit_ts) = if is_future(start_ts, now) {
         (!force, 0)
     } else {
         let current_ts = if force { u64::MAX } else { now.get() };
         let status =
             admin.check_txn_status(lock.primary_lock.clone(), start_ts, current_ts).await?;
-        if is_future(status.commit_version) {
+        // The transaction may have committed after `now`.
+        if is_future(status.commit_version, session.client.scheduler().timestamp().await?) {
             (!force, 0)
         } else {
             (status.lock_ttl > 0, status.commit_version)
@@ -117,4 +117,8 @@ async fn resolve(
     }
     admin.resolve_lock(lock.key.clone(), start_ts, commit_ts).await?;
     Ok(if commit_ts == 0 { "rolled back" } else { "committed" })
+}
+
+fn is_future(ts: u64, now: Timestamp) -> bool {
+    Timestamp::new(ts).physical_ms() > now.physical_ms() + AHEAD_MAX_MS
 }
