@@ -144,7 +144,11 @@ impl Bank {
             for size in [&mut config.region_size_max, &mut config.region_size_split] {
                 *size = ByteSize::new((size.get() * 16).min(size.get() + (1 << 20)));
             }
-            settings.snapshots.space_bytes *= 16;
+            params.space_factor = 16;
+            settings.snapshots.space_bytes *= params.space_factor;
+            for own in settings.per_store.values_mut() {
+                own.snapshots.space_bytes *= params.space_factor;
+            }
             params.fault_pace /= 2;
         })?;
         let mut rng = Rng::new(seed).fork("bank");

@@ -123,7 +123,8 @@ impl Simulation {
             && !self.cluster.is_up(store)
             && hard.rng.chance(1, 4)
         {
-            let own = hard.draw_settings();
+            let mut own = hard.draw_settings();
+            own.snapshots.space_bytes *= self.params.space_factor;
             self.cluster.trace.event(store, || format!("store {store} gets new settings: {own:?}"));
             self.cluster.settings_mut().per_store.insert(store, own);
         }

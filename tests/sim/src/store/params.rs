@@ -24,6 +24,8 @@ pub(crate) struct Params {
     pub(crate) members: u64,
     /// The length of the phase with faults.
     pub(crate) length: Duration,
+    /// Multiplies the space for snapshots of a store that gets new settings.
+    pub(crate) space_factor: u64,
     /// The maximum time between two faults, and the weight of each type.
     pub(crate) fault_pace: Duration,
     pub(crate) faults: [u64; 11],
@@ -75,6 +77,7 @@ impl Params {
             stores,
             members,
             length: election * small(pick(rng, &[40, 80, 160])),
+            space_factor: 1,
             fault_pace: election * small(pick(rng, &[2, 4, 10, 20])),
             faults: weights(rng, [20, 5, 5, 15, 20, 20, 10, 10, 10, 5, 20]),
             operator_pace: election * small(pick(rng, &[1, 1, 2, 5])),
