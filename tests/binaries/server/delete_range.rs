@@ -8,7 +8,7 @@ use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{
     CommitRequest, DeleteRangeRequest, Mutation, PrewriteRequest, UnsafeDestroyRangeRequest,
 };
-use storage::mvcc::{LOGICAL_BITS, Lock, WriteKind};
+use storage::mvcc::{LOGICAL_BITS, Lock, WriteKind, encode_user_key};
 use test_support::cluster::{Cluster, Settings, binary, eventually};
 use tinykv_client::Client;
 use tonic::transport::Endpoint;
@@ -195,7 +195,7 @@ async fn ctl_rolls_back_a_lock_at_a_future_timestamp() {
         txn_size: 0,
     };
     let mut batch = WriteBatch::new();
-    batch.put(Cf::Lock, "a", lock.to_bytes());
+    batch.put(Cf::Lock, encode_user_key(b"a"), lock.to_bytes());
     kv.unwrap().write(&batch, Durability::Synced).unwrap();
     cluster.start_store(0);
 
