@@ -48,7 +48,7 @@ mod console;
 pub mod core;
 pub mod endpoints;
 pub mod error;
-pub mod external_etcd;
+pub mod etcd;
 pub mod gc;
 pub mod id;
 pub mod key_space;

@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::endpoints::Endpoints;
 use crate::error::NodeError;
-use crate::external_etcd::{Candidate, EtcdClient, EtcdMetadataStore, GrpcEtcd, access};
+use crate::etcd::{Candidate, EtcdClient, EtcdMetadataStore, GrpcEtcd, access};
 use crate::gc::driver::Driver;
 use crate::key_space::KeySpace;
 use crate::member::{Lease, Membership, own_member};

@@ -25,7 +25,7 @@ use util::worker::{Inline, Tasks};
 use super::clients::Clients;
 use super::etcd::EtcdModel;
 use crate::core::Core;
-use crate::external_etcd::{Candidate, Etcd, EtcdClient, EtcdMetadataStore, RpcResult};
+use crate::etcd::{Candidate, Etcd, EtcdClient, EtcdMetadataStore, RpcResult};
 use crate::member::Membership;
 use crate::metadata_writer::{MetadataWriter, Task};
 use crate::metrics::SchedulerMetrics;
