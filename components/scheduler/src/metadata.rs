@@ -7,7 +7,7 @@
 //! | `alloc_id` | 8 bytes: the end of the reserved batch of ids |
 //! | `gc/safe_point` | 8 bytes: the GC safe point |
 //! | `gc/requested` | 8 bytes: the highest safe point that a client has requested |
-//! | `gc/named_holds` | a `tinykvext.Hold` for each service safe point, length-delimited |
+//! | `gc/services/<owner><tab><name>` | `tinykvext.Hold`: a service safe point |
 //! | `raft` | `metapb.Cluster`, written when the first store bootstraps the cluster |
 //! | `raft/s/<id>` | `metapb.Store`; the id has twenty digits |
 //! | `tokens/<name>` | `tinykvext.Token` |
@@ -27,7 +27,7 @@ use engine::{Cf, Durability, Engine, KeyRange, WriteBatch};
 use prost::Message;
 use proto::RegionId;
 use proto::metapb::{Cluster, Region, Store};
-use proto::tinykvext::Token;
+use proto::tinykvext::{Hold, Token};
 
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
@@ -43,21 +43,28 @@ pub enum Record {
     SafePoint(u64),
     /// The highest safe point that a client has requested.
     Requested(u64),
-    /// The service safe points.
-    ServiceSafePoints(ServiceSafePoints),
+    /// A service safe point.
+    ServiceSafePoint(Hold),
     /// The cluster's id and its number of replicas.
     Cluster(Cluster),
     /// A store.
     Store(Store),
     /// A token.
     Token(Token),
+    /// The removal of the record with this name.
+    Removed(String),
 }
+
+/// Maximum number of records in one write. etcd accepts 128 operations in a transaction.
+pub(crate) const RECORDS_MAX: usize = 100;
 
 const TIMESTAMP: &str = "timestamp";
 const IDS: &str = "alloc_id";
 const SAFE_POINT: &str = "gc/safe_point";
 const REQUESTED: &str = "gc/requested";
-const SERVICE_SAFE_POINTS: &str = "gc/named_holds";
+const SERVICE_SAFE_POINTS: &str = "gc/services/";
+/// Version 0.2.0 kept all service safe points in this record.
+pub(crate) const LEGACY_SERVICE_SAFE_POINTS: &str = "gc/named_holds";
 pub(crate) const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
 pub(crate) const TOKENS: &str = "tokens/";
@@ -70,25 +77,30 @@ impl Record {
             Record::Ids(_) => IDS.to_owned(),
             Record::SafePoint(_) => SAFE_POINT.to_owned(),
             Record::Requested(_) => REQUESTED.to_owned(),
-            Record::ServiceSafePoints(_) => SERVICE_SAFE_POINTS.to_owned(),
+            // A name contains no tab.
+            Record::ServiceSafePoint(it) => {
+                format!("{SERVICE_SAFE_POINTS}{}\t{}", it.owner, it.name)
+            }
             Record::Cluster(_) => CLUSTER.to_owned(),
             Record::Store(store) => format!("{STORES}{:020}", store.id),
             Record::Token(token) => format!("{TOKENS}{}", token.name),
+            Record::Removed(name) => name.clone(),
         }
     }
 
-    /// Returns the value of the record.
-    pub fn value(&self) -> Bytes {
-        match self {
+    /// Returns the value of the record, or `None` for a removal.
+    pub fn value(&self) -> Option<Bytes> {
+        Some(match self {
             Record::Timestamp(number)
             | Record::Ids(number)
             | Record::SafePoint(number)
             | Record::Requested(number) => Bytes::copy_from_slice(&number.to_be_bytes()),
-            Record::ServiceSafePoints(service_safe_points) => service_safe_points.to_bytes(),
+            Record::ServiceSafePoint(point) => point.encode_to_vec().into(),
             Record::Cluster(cluster) => cluster.encode_to_vec().into(),
             Record::Store(store) => store.encode_to_vec().into(),
             Record::Token(token) => token.encode_to_vec().into(),
-        }
+            Record::Removed(_) => return None,
+        })
     }
 }
 
@@ -105,6 +117,8 @@ pub struct Loaded {
     pub requested: u64,
     /// The service safe points.
     pub service_safe_points: ServiceSafePoints,
+    /// Whether some of them are still in the record of version 0.2.0.
+    pub has_legacy_record: bool,
     /// The cluster, if it has been bootstrapped.
     pub cluster: Option<Cluster>,
     /// All stores.
@@ -123,8 +137,16 @@ impl Loaded {
             IDS => self.ids = number()?,
             SAFE_POINT => self.safe_point = number()?,
             REQUESTED => self.requested = number()?,
-            SERVICE_SAFE_POINTS => {
-                self.service_safe_points = ServiceSafePoints::parse(value).ok_or_else(bad)?;
+            LEGACY_SERVICE_SAFE_POINTS => {
+                self.has_legacy_record = true;
+                let mut rest = value;
+                while !rest.is_empty() {
+                    let point = Hold::decode_length_delimited(&mut rest).map_err(|_| bad())?;
+                    self.service_safe_points.insert(point);
+                }
+            }
+            name if name.starts_with(SERVICE_SAFE_POINTS) => {
+                self.service_safe_points.insert(Hold::decode(value).map_err(|_| bad())?);
             }
             CLUSTER => self.cluster = Some(Cluster::decode(value).map_err(|_| bad())?),
             name if name.starts_with(STORES) => {
@@ -261,7 +283,10 @@ impl MetadataStore for EngineMetadataStore {
     fn save(&self, records: &[Record]) -> Result<()> {
         let mut batch = WriteBatch::new();
         for record in records {
-            batch.put(CF, key(&record.name()), record.value());
+            match record.value() {
+                Some(value) => batch.put(CF, key(&record.name()), value),
+                None => batch.delete(CF, key(&record.name())),
+            };
         }
         Ok(self.engine.write(&batch, Durability::Synced)?)
     }
@@ -285,10 +310,10 @@ mod tests {
         let mut all: Vec<Record> = stores.iter().cloned().map(Record::Store).collect();
         all.extend([Record::Cluster(cluster), Record::Timestamp(5), Record::Ids(6)]);
         all.extend([Record::SafePoint(u64::MAX), Record::Requested(8)]);
-        let hold =
-            proto::tinykvext::Hold { name: "b".to_owned(), timestamp: 7, ..Default::default() };
-        let service_safe_points = ServiceSafePoints::default().with(hold, 10, 1).unwrap();
-        all.push(Record::ServiceSafePoints(service_safe_points.clone()));
+        let hold = Hold { name: "b".to_owned(), timestamp: 7, ..Hold::default() };
+        let mut service_safe_points = ServiceSafePoints::default();
+        service_safe_points.insert(hold.clone());
+        all.push(Record::ServiceSafePoint(hold));
         let token = Token { name: "ada".to_owned(), ..Token::default() };
         all.push(Record::Token(token.clone()));
         metadata.save(&all).unwrap();
@@ -306,6 +331,7 @@ mod tests {
             safe_point,
             requested: 8,
             service_safe_points,
+            has_legacy_record: false,
             cluster,
             stores,
             tokens,

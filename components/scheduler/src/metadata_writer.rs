@@ -15,10 +15,13 @@ use slog::{Logger, info, warn};
 use util::reply::{Abandoned, Reply};
 use util::worker::Runner;
 
+use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
 use crate::gc::Rounds;
 use crate::id::Ids;
-use crate::metadata::{EngineMetadataStore, MetadataStore, Record};
+use crate::metadata::{
+    EngineMetadataStore, LEGACY_SERVICE_SAFE_POINTS, MetadataStore, RECORDS_MAX, Record,
+};
 use crate::state::State;
 use crate::tso::Time;
 
@@ -103,8 +106,18 @@ impl MetadataWriter {
 
     /// Loads the metadata of the last leader, and reserves timestamps and ids after those that it reserved.
     pub fn become_leader(&mut self) -> Result<()> {
+        // A full queue may have rejected the task that ends the previous term.
+        if self.is_leader {
+            self.become_follower();
+        }
         let loaded = self.metadata_store.load()?;
         let time = self.time();
+        if loaded.has_legacy_record {
+            let points = loaded.service_safe_points.valid(time.wall_ms / 1000).cloned();
+            let mut records: Vec<_> = points.map(Record::ServiceSafePoint).collect();
+            records.push(Record::Removed(LEGACY_SERVICE_SAFE_POINTS.to_owned()));
+            records.chunks(RECORDS_MAX).try_for_each(|part| self.save(part))?;
+        }
         let mut ids = Ids::after(loaded.ids);
         let ids_end = ids.next_batch(1).expect("nothing is reserved yet");
         let window = self.state.tso().first_window(loaded.timestamp, time);
@@ -264,27 +277,42 @@ impl MetadataWriter {
     fn remove_service_safe_point(&self, name: &str) -> Result<()> {
         self.check_leader()?;
         let service_safe_points = self.state.core().cluster.service_safe_points.without(name);
-        self.save(&[Record::ServiceSafePoints(service_safe_points.clone())])?;
-        self.state.core().cluster.service_safe_points = service_safe_points;
+        self.replace_service_safe_points(service_safe_points, Vec::new())
+    }
+
+    /// Writes `records`, and removes the records of the service safe points that are not in `new`.
+    fn replace_service_safe_points(
+        &self,
+        new: ServiceSafePoints,
+        mut records: Vec<Record>,
+    ) -> Result<()> {
+        let removal =
+            |point: &Hold| Record::Removed(Record::ServiceSafePoint(point.clone()).name());
+        records.extend(self.state.core().cluster.service_safe_points.missing_in(&new).map(removal));
+        records.chunks(RECORDS_MAX).try_for_each(|part| self.save(part))?;
+        self.state.core().cluster.service_safe_points = new;
         Ok(())
     }
 
     fn set_service_safe_point(&self, point: Hold, seconds: u64) -> Result<u64> {
-        let timestamp = point.timestamp;
         self.check_leader()?;
         let (safe_point, service_safe_points) = {
             let core = self.state.core();
             core.cluster.meta()?;
             let now = self.time().wall_ms / 1000;
-            (core.cluster.safe_point, core.cluster.service_safe_points.with(point, seconds, now)?)
+            (
+                core.cluster.safe_point,
+                core.cluster.service_safe_points.with(point.clone(), seconds, now)?,
+            )
         };
-        if safe_point <= timestamp || seconds == 0 {
-            // This undoes a higher safe point whose write had an unknown outcome. No store has received that one.
-            self.save(&[
-                Record::ServiceSafePoints(service_safe_points.clone()),
-                Record::SafePoint(safe_point),
-            ])?;
-            self.state.core().cluster.service_safe_points = service_safe_points;
+        if safe_point <= point.timestamp || seconds == 0 {
+            let mut records = Vec::new();
+            if let Some(own) = service_safe_points.get(&point) {
+                // This undoes a higher safe point whose write had an unknown outcome. No store has received that one.
+                records =
+                    vec![Record::ServiceSafePoint(own.clone()), Record::SafePoint(safe_point)];
+            }
+            self.replace_service_safe_points(service_safe_points, records)?;
         }
         Ok(safe_point)
     }

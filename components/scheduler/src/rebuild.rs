@@ -28,7 +28,6 @@ use tokio::time::timeout;
 
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Regions;
-use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::config::{Config, without_scheme};
 use crate::error::{Error, NodeError, Result};
 use crate::metadata::Record;
@@ -126,17 +125,13 @@ pub(crate) fn plan(
     let safe_point = inventories.iter().map(|it| it.safe_point).fold(0, u64::max);
     let name = "rebuild".to_owned();
     let owner = "the scheduler".to_owned();
-    let hold = Hold { name, owner, timestamp: safe_point, ends: 0 };
+    let ends = (wall + SERVICE_SAFE_POINT_TTL).as_secs();
     let others = [
         Record::Timestamp(first_ms(inventories, wall)),
         // The clock covers the ids of an earlier rebuild that no replica has applied.
         Record::Ids(last_id.max(ms(wall)).saturating_add(ID_JUMP)),
         Record::SafePoint(safe_point),
-        Record::ServiceSafePoints(ServiceSafePoints::default().with(
-            hold,
-            SERVICE_SAFE_POINT_TTL.as_secs(),
-            wall.as_secs(),
-        )?),
+        Record::ServiceSafePoint(Hold { name, owner, timestamp: safe_point, ends }),
         Record::Cluster(cluster),
     ];
     Ok((cluster.id, stores.into_values().map(Record::Store).chain(others).collect()))

@@ -12,8 +12,8 @@
 //! Each service safe point has a TTL, so that a crashed backup does not fill the disks with old versions. It also has
 //! an owner and a name. A client changes only its own ones.
 
-use bytes::Bytes;
-use prost::Message as _;
+use std::collections::BTreeSet;
+
 use proto::tinykvext::Hold;
 use tinykv_client::txn::LEASE_PREFIX;
 
@@ -49,7 +49,7 @@ impl ServiceSafePoints {
                 "a service safe point needs a name of 1 to {NAME_MAX} printable bytes"
             )));
         }
-        let is_other = |known: &&Hold| known.owner != point.owner || known.name != point.name;
+        let is_other = |known: &&Hold| identity(known) != identity(&point);
         let mut points: Vec<Hold> = self.valid(now).filter(is_other).cloned().collect();
         if seconds > 0 {
             let owned = points.iter().filter(|known| known.owner == point.owner).count();
@@ -81,19 +81,27 @@ impl ServiceSafePoints {
         self.valid(now).map(|point| point.timestamp).fold(wanted, u64::min)
     }
 
-    /// Encodes the entries as length-delimited messages.
-    pub fn to_bytes(&self) -> Bytes {
-        self.0.iter().flat_map(Hold::encode_length_delimited_to_vec).collect()
+    /// Adds an entry that is on disk.
+    pub fn insert(&mut self, point: Hold) {
+        self.0.retain(|known| identity(known) != identity(&point));
+        let index = self.0.partition_point(|known| known.timestamp <= point.timestamp);
+        self.0.insert(index, point);
     }
 
-    /// Decodes the entries. Returns `None` if one is malformed.
-    pub fn parse(mut bytes: &[u8]) -> Option<Self> {
-        let mut points = Vec::new();
-        while !bytes.is_empty() {
-            points.push(Hold::decode_length_delimited(&mut bytes).ok()?);
-        }
-        Some(ServiceSafePoints(points))
+    /// Returns the entries whose owner and name are not in `other`.
+    pub fn missing_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Hold> {
+        let kept: BTreeSet<_> = other.0.iter().map(identity).collect();
+        self.0.iter().filter(move |point| !kept.contains(&identity(point)))
     }
+
+    /// Returns the entry that has the owner and the name of `point`.
+    pub fn get(&self, point: &Hold) -> Option<&Hold> {
+        self.0.iter().find(|known| identity(known) == identity(point))
+    }
+}
+
+fn identity(point: &Hold) -> (&str, &str) {
+    (&point.owner, &point.name)
 }
 
 /// Returns whether an expiry time is valid at `now`. One beyond the maximum TTL was set while the clock was wrong.
@@ -155,13 +163,11 @@ mod tests {
     }
 
     #[test]
-    fn count_is_limited_and_encoding_round_trips() {
+    fn count_is_limited() {
         let mut points = ServiceSafePoints::default();
         for timestamp in 0..SERVICE_SAFE_POINTS_MAX as u64 {
             points = points.with(at(timestamp), 10, 0).unwrap();
         }
-        assert_eq!(ServiceSafePoints::parse(&points.to_bytes()), Some(points.clone()));
-        assert_eq!(ServiceSafePoints::parse(&points.to_bytes()[..3]), None);
         assert!(points.with(at(5000), 10, 9).is_err(), "the limit must be enforced");
         assert!(points.with(at(7), 10, 9).is_ok(), "a renewal must pass at the limit");
         assert_eq!(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use prost::Message as _;
 use proto::StoreId;
 use proto::metapb::{self, StoreState};
 use proto::schedulerpb::StoreStats;
@@ -11,6 +12,10 @@ use util::clock::Instant;
 
 use super::regions::Load;
 use crate::error::{Error, Result};
+
+/// Limits on the records of stores. A new leader must be able to load them all within its lease.
+const RECORD_BYTES_MAX: usize = 1024;
+const STORES_MAX: usize = 4096;
 
 /// A store is disconnected after this time without a heartbeat. Stores send one every ten seconds.
 /// This is the default of `schedule.max-store-disconnect-time`.
@@ -241,7 +246,15 @@ impl Stores {
                 wanted.address
             )));
         }
+        if wanted.encoded_len() > RECORD_BYTES_MAX {
+            return Err(Error::invalid("the addresses and labels of the store are too long"));
+        }
         if known.is_none() {
+            if self.len() >= STORES_MAX {
+                return Err(Error::invalid(format!(
+                    "a cluster has at most {STORES_MAX} stores, removed ones included"
+                )));
+            }
             self.check_is_reachable(&wanted.address)?;
             self.check_zone(wanted)?;
         }

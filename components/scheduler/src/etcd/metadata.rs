@@ -9,32 +9,39 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use bytes::{Buf, Bytes};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest, TxnResponse};
 
 use super::{Etcd, EtcdClient, RpcResult, created_at, first_range, put, read_txn};
 use crate::error::{Error, Result};
-use crate::metadata::{CLUSTER, Loaded, MetadataStore, Record};
+use crate::metadata::{CLUSTER, Loaded, MetadataStore, RECORDS_MAX, Record};
 
 /// The name of the key with the number of the last write.
 const SEQUENCE: &str = "sequence";
-
-/// Maximum number of puts in one transaction. etcd accepts 128 operations.
-const PUTS_MAX: usize = 100;
 
 impl<E: Etcd> EtcdClient<E> {
     /// Writes records in their order. Returns `false` if the cluster is bootstrapped, or a scheduler leads.
     pub(crate) async fn create_metadata(&self, records: &[Record]) -> RpcResult<bool> {
         let root = &self.root;
         let absent = [self.term_key(), format!("{root}{CLUSTER}")];
-        for part in records.chunks(PUTS_MAX) {
+        for part in records.chunks(RECORDS_MAX) {
             let compare = absent.iter().map(|name| created_at(name, 0)).collect();
-            let puts = part.iter().map(|it| put(&format!("{root}{}", it.name()), it.value(), 0));
+            let puts = part.iter().map(|record| self.write(record));
             let request = TxnRequest { compare, success: puts.collect(), failure: Vec::new() };
             if !self.etcd.txn(request).await?.succeeded {
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// Returns the operation that writes or removes a record.
+    fn write(&self, record: &Record) -> RequestOp {
+        let name = format!("{}{}", self.root, record.name());
+        let Some(value) = record.value() else {
+            let delete = DeleteRangeRequest { key: name.into(), ..DeleteRangeRequest::default() };
+            return RequestOp { request: Some(Request::RequestDeleteRange(delete)) };
+        };
+        put(&name, value, 0)
     }
 }
 
@@ -102,8 +109,7 @@ impl<E: Etcd> MetadataStore for EtcdMetadataStore<E> {
     }
 
     fn save(&self, records: &[Record]) -> Result<()> {
-        let name = |record: &Record| format!("{}{}", self.client.root, record.name());
-        let puts = records.iter().map(|record| put(&name(record), record.value(), 0));
+        let puts = records.iter().map(|record| self.client.write(record));
         let sequence = format!("{}{SEQUENCE}", self.client.root);
         let number = self.sequence.fetch_add(1, Ordering::SeqCst) + 1;
         let number = Bytes::copy_from_slice(&number.to_be_bytes());

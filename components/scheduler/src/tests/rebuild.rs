@@ -38,7 +38,7 @@ fn rebuilt(inventories: &[Inventory], lost: &[u64]) -> Result<Loaded, String> {
     );
     let mut loaded = Loaded::default();
     for record in planned.map_err(|error| error.to_string())?.1 {
-        loaded.add(&record.name(), &record.value()).unwrap();
+        loaded.add(&record.name(), &record.value().unwrap()).unwrap();
     }
     Ok(loaded)
 }
