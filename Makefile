@@ -131,7 +131,7 @@ mutants:
 	scripts/mutants $(ONLY)
 fuzz:
 	FUZZ_CASES=$(FUZZ_CASES) PROPTEST_CASES=$(FUZZ_CASES) $(TEST) --release --lib --test served \
-		$(addprefix -p ,tinykv codec raft coprocessor server-common server scheduler) -- fuzzed_
+		$(addprefix -p ,tinykv tinykv-codec raft coprocessor server-common server scheduler) -- fuzzed_
 
 ## Simulate (docs/simulation.md)
 

@@ -129,7 +129,9 @@ fn manifests() -> Vec<Manifest> {
 
 impl Manifest {
     fn name(&self) -> &str {
-        self.table["package"]["name"].as_str().expect("a package has a name")
+        // Other crates know a published package by the name of its library.
+        let name = self.table["package"]["name"].as_str().expect("a package has a name");
+        name.strip_prefix("tinykv-").filter(|_| self.table.contains_key("lib")).unwrap_or(name)
     }
 
     fn dependencies(&self, section: &str) -> Vec<&str> {
@@ -190,7 +192,9 @@ fn check_common(manifest: &Manifest) -> Vec<String> {
         value.and_then(|value| value.get("workspace")).and_then(toml::Value::as_bool) == Some(true)
     };
     for key in ["version", "edition", "rust-version", "license", "publish"] {
-        if !inherited("package", key) {
+        let is_published =
+            key == "publish" && manifest.table["package"].get(key) == Some(&true.into());
+        if !inherited("package", key) && !is_published {
             complaints.push(format!("{name}: take {key} from the workspace"));
         }
     }
@@ -265,7 +269,7 @@ fn raft_needs_no_runtime_no_settings_and_no_metrics() {
         ["tokio ", "toml ", "prometheus"].iter().any(|name| line.starts_with(name))
     };
     assert_none(compiled("-p=raft").iter().filter(is_heavy).cloned());
-    assert!(compiled("-p=util").iter().filter(is_heavy).count() >= 3);
+    assert!(compiled("-p=tinykv-util").iter().filter(is_heavy).count() >= 3);
 }
 
 #[test]
