@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
+use server_common::listen_address;
 use util::settings::Retired;
 use util::units::{ByteSize, Period};
 
@@ -13,6 +14,9 @@ use crate::{gc, schedule};
 
 /// Maximum size of a message that the scheduler reads.
 pub const MESSAGE_BYTES_MAX: usize = 10 << 20;
+
+/// The default port of a supervised etcd for the other members.
+const PEER_PORT: u16 = 2380;
 
 /// The settings. Every field is a setting of the same name in kebab case.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -33,10 +37,22 @@ pub struct Config {
     /// Required id of the cluster. The scheduler refuses to start with the data of another cluster. `0` accepts any
     /// cluster, and chooses an id for a new one.
     pub cluster_id: u64,
-    /// URLs of an etcd cluster in which several schedulers share their metadata. Empty means that this scheduler is the
-    /// only one and keeps the metadata itself.
+    /// The schedulers of a new cluster, each as `NAME=PEER-URL`. This setting, `join` and `peer-urls` each make the
+    /// scheduler run etcd. Without them and `etcd-endpoints`, it is the only scheduler, and needs no etcd.
+    pub initial_cluster: Vec<String>,
+    /// Client URLs of schedulers whose cluster this one joins at its first start. If `initial-cluster` names only this
+    /// scheduler, it forms a new cluster unless one of these runs.
+    pub join: Vec<String>,
+    /// URL on which this scheduler's etcd serves those of the others. Empty means the advertised URL.
+    pub peer_urls: String,
+    /// URL under which the others reach this scheduler's etcd. Empty means its URL in `initial-cluster`, or else
+    /// `peer-urls`, or else port 2380 of the host of its client URL.
+    pub advertise_peer_urls: String,
+    /// Make this scheduler the only member after most others are permanently lost, and exit.
+    pub force_new_cluster: bool,
+    /// URLs of an external etcd, for operators who run their own.
     pub etcd_endpoints: Vec<String>,
-    /// Only with `etcd-endpoints`: time after which a leading scheduler is replaced if it does not renew its lease. A
+    /// Only with etcd: time after which a leading scheduler is replaced if it does not renew its lease. A
     /// shorter lease replaces a failed scheduler sooner.
     pub lease: Period,
     /// Length of the window of timestamps that the scheduler reserves on disk in advance. A longer window means fewer
@@ -46,7 +62,7 @@ pub struct Config {
     pub rebuild: Vec<PathBuf>,
     /// Ids of the stores that are permanently lost, and have no inventory for the rebuild.
     pub lost: Vec<String>,
-    /// Use of the etcd behind `etcd-endpoints`.
+    /// Use of etcd.
     pub etcd: Etcd,
     /// Replication of regions.
     pub replication: Replication,
@@ -64,21 +80,23 @@ pub struct Config {
     pub engine: engine::Config,
 }
 
-/// The use of an external etcd.
+/// The use of etcd.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Etcd {
-    /// PEM file with the CA certificate of the external etcd, which must not be the CA of the cluster.
+    /// Binary of a supervised etcd, version 3.4 or newer. A name without a directory is looked up in `PATH`.
+    pub binary: PathBuf,
+    /// PEM file with the CA certificate of etcd, which must not be the CA of the cluster.
     pub ca: PathBuf,
-    /// PEM file with the certificate that the scheduler presents to the external etcd.
+    /// PEM file with the certificate of a supervised etcd, or the one that the scheduler presents to an external etcd.
     pub certificate: PathBuf,
     /// PEM file with the private key of `etcd.certificate`.
     pub key: PathBuf,
-    /// How long the external etcd keeps old revisions of all its keys before the schedulers compact them. `0s` leaves
-    /// the compaction to etcd.
+    /// How long etcd keeps old revisions of all its keys at most. With `0s` the schedulers neither compact nor
+    /// defragment it, which suits an external etcd that also serves other applications.
     pub history: Period,
-    /// Size of the data in the external etcd, including its history, above which the puts of clients are rejected. The
-    /// rest of etcd's space is for the schedulers.
+    /// Size of the data in etcd, including its history, above which the puts of clients are rejected. The history is
+    /// compacted early when it has grown by half of this size.
     pub quota: ByteSize,
 }
 
@@ -112,6 +130,7 @@ impl Default for Limits {
 impl Default for Etcd {
     fn default() -> Self {
         Etcd {
+            binary: "etcd".into(),
             ca: PathBuf::new(),
             certificate: PathBuf::new(),
             key: PathBuf::new(),
@@ -143,8 +162,13 @@ impl Default for Config {
             status_addr: "127.0.0.1:2381".to_owned(),
             http_addr: "127.0.0.1:2382".to_owned(),
             cluster_id: 0,
+            initial_cluster: Vec::new(),
+            join: Vec::new(),
+            peer_urls: String::new(),
+            advertise_peer_urls: String::new(),
+            force_new_cluster: false,
             etcd_endpoints: Vec::new(),
-            lease: Period::secs(3),
+            lease: Period::secs(2),
             tso_save_interval: Period::secs(3),
             rebuild: Vec::new(),
             lost: Vec::new(),
@@ -163,7 +187,7 @@ impl Default for Config {
 /// Returns the address of a URL such as `http://127.0.0.1:2379`. The section `security` alone decides about
 /// encryption, so that it can be switched on without a change of the URLs.
 pub fn address(url: &str) -> Option<SocketAddr> {
-    without_scheme(url)?.parse().ok()
+    listen_address(without_scheme(url)?)
 }
 
 pub(crate) fn without_scheme(url: &str) -> Option<&str> {
@@ -172,7 +196,7 @@ pub(crate) fn without_scheme(url: &str) -> Option<&str> {
 }
 
 impl Config {
-    /// Returns the settings of the connections to an external etcd.
+    /// Returns the settings of the connections to etcd.
     pub fn etcd_security(&self) -> security::Config {
         let Etcd { ca, certificate, key, .. } = self.etcd.clone();
         let min_tls = self.security.min_tls;
@@ -185,6 +209,99 @@ impl Config {
             return PathBuf::from(format!("default.{}", self.name));
         }
         self.data_dir.clone()
+    }
+
+    /// Returns the working directory of a supervised etcd.
+    pub fn etcd_dir(&self) -> PathBuf {
+        self.data_dir().join("etcd")
+    }
+
+    /// Returns whether this scheduler runs a member of etcd.
+    pub fn supervises_etcd(&self) -> bool {
+        let has_members = !self.initial_cluster.is_empty() || !self.join.is_empty();
+        let has_urls = !self.peer_urls.is_empty() || !self.advertise_peer_urls.is_empty();
+        has_members || has_urls || self.force_new_cluster
+    }
+
+    /// Returns the URL under which the other members reach this scheduler's etcd.
+    pub fn advertised_peer_url(&self) -> String {
+        let prefix = format!("{}=", self.name);
+        let listed = self.initial_cluster.iter().find_map(|member| member.strip_prefix(&prefix));
+        let given =
+            [self.advertise_peer_urls.as_str(), listed.unwrap_or_default(), &self.peer_urls];
+        if let Some(url) = given.into_iter().find(|url| !url.is_empty()) {
+            return url.trim_end_matches('/').to_owned();
+        }
+        let client = if self.advertise_client_urls.is_empty() {
+            &self.client_urls
+        } else {
+            &self.advertise_client_urls
+        };
+        let (host, _) =
+            without_scheme(client).and_then(|it| it.rsplit_once(':')).unwrap_or_default();
+        let scheme = if self.etcd_security().is_on() { "https" } else { "http" };
+        format!("{scheme}://{host}:{PEER_PORT}")
+    }
+
+    /// Returns the address on which this scheduler's etcd serves the other members.
+    pub fn peer_addr(&self) -> Option<SocketAddr> {
+        if self.peer_urls.is_empty() {
+            address(&self.advertised_peer_url())
+        } else {
+            address(&self.peer_urls)
+        }
+    }
+
+    /// Returns this scheduler as an item of `initial-cluster`.
+    pub fn own_member(&self) -> String {
+        format!("{}={}", self.name, self.advertised_peer_url())
+    }
+
+    /// Checks the settings of a supervised etcd.
+    fn validate_peers(&self, require: &mut impl FnMut(bool, &str)) {
+        require(
+            self.etcd_endpoints.is_empty(),
+            "etcd-endpoints cannot be combined with initial-cluster, join or peer-urls",
+        );
+        require(!self.name.contains(['=', ',']), "name must not contain = or a comma");
+        let is_member = |item: &String| item.split_once('=').is_some_and(|(_, url)| has_host(url));
+        let listed = &self.initial_cluster;
+        require(
+            listed.iter().all(is_member),
+            "initial-cluster must be a list such as a=http://10.0.0.1:2380,b=...",
+        );
+        require(
+            listed.is_empty() || listed.contains(&self.own_member()),
+            "initial-cluster must contain this scheduler's name with its advertised peer URL",
+        );
+        require(
+            listed.len() <= 1 || self.join.is_empty(),
+            "join cannot be combined with other schedulers in initial-cluster",
+        );
+        require(
+            self.join.iter().all(|url| has_host(url)),
+            "join must be URLs, such as http://10.0.0.1:2379",
+        );
+        require(
+            self.peer_addr().is_some(),
+            "peer-urls must be one URL with an IP address, such as http://0.0.0.0:2380",
+        );
+        let advertised = self.advertised_peer_url();
+        require(
+            has_host(&advertised)
+                && address(&advertised)
+                    .is_none_or(|addr| !addr.ip().is_unspecified() && addr.port() != 0),
+            "advertise-peer-urls must be one URL that other machines can reach",
+        );
+        let is_https = advertised.starts_with("https://");
+        require(
+            is_https || !self.security.is_on() || self.security.accept_plain,
+            "peer-urls of an encrypted cluster must begin with https, and need etcd.ca, etcd.certificate and etcd.key",
+        );
+        require(
+            !is_https || self.etcd_security().is_on(),
+            "peer-urls with https need etcd.ca, etcd.certificate and etcd.key; see docs/security.md",
+        );
     }
 
     /// Returns the gRPC address. The settings must be valid.
@@ -201,6 +318,9 @@ impl Config {
             }
         };
         require(!self.name.is_empty(), "name must not be empty");
+        if self.supervises_etcd() {
+            self.validate_peers(&mut require);
+        }
         let serves = address(&self.client_urls);
         require(serves.is_some(), "client-urls must be one URL, such as http://127.0.0.1:2379");
         let own = [&self.client_urls, &self.advertise_client_urls];
@@ -222,7 +342,7 @@ impl Config {
             serves.is_none_or(|addr| !addr.ip().is_unspecified()) || !advertised.is_empty(),
             "advertise-client-urls must be set if client-urls listens on all addresses",
         );
-        let is_port = |addr: &str| addr.is_empty() || addr.parse::<SocketAddr>().is_ok();
+        let is_port = |addr: &str| addr.is_empty() || listen_address(addr).is_some();
         let status = is_port(&self.status_addr);
         require(status, "status-addr must be an IP address and a port, or empty");
         require(is_port(&self.http_addr), "http-addr must be an IP address and a port, or empty");
@@ -231,7 +351,7 @@ impl Config {
         let to_etcd = self.etcd_security();
         require(
             to_etcd.is_on() || !self.etcd_endpoints.iter().any(is_https),
-            "etcd-endpoints with https need etcd.ca, etcd.certificate and etcd.key, from an \
+            "etcd-endpoints with https need etcd.ca, etcd.certificate and etcd.key, from a \
              certificate authority that only etcd uses; see docs/security.md",
         );
         require(self.lost.is_empty() || !self.rebuild.is_empty(), "lost needs rebuild");
@@ -257,7 +377,7 @@ impl Config {
 }
 
 /// Returns whether a URL has a scheme, a host and a port, as clients need it.
-fn has_host(url: &str) -> bool {
+pub(crate) fn has_host(url: &str) -> bool {
     let Some(rest) = without_scheme(url) else { return false };
     rest.rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
@@ -315,7 +435,27 @@ pub struct Flags {
     #[arg(long, value_name = "IP:PORT", global = true)]
     http_addr: Option<String>,
 
-    /// URLs of an etcd cluster in which several schedulers share their metadata.
+    /// The schedulers of a new cluster, each as NAME=PEER-URL. Each scheduler then runs a member of etcd.
+    #[arg(long, value_name = "LIST", global = true)]
+    initial_cluster: Option<String>,
+
+    /// Client URLs of schedulers whose cluster this one joins.
+    #[arg(long, value_name = "URLS", global = true)]
+    join: Option<String>,
+
+    /// URL on which this scheduler's etcd serves those of the others [default: the advertised URL].
+    #[arg(long, value_name = "URL", global = true)]
+    peer_urls: Option<String>,
+
+    /// URL under which the others reach this scheduler's etcd [default: from --initial-cluster or --peer-urls].
+    #[arg(long, value_name = "URL", global = true)]
+    advertise_peer_urls: Option<String>,
+
+    /// Make this scheduler the only member after most others are permanently lost, and exit.
+    #[arg(long, global = true)]
+    force_new_cluster: bool,
+
+    /// URLs of an external etcd, for operators who run their own.
     #[arg(long, value_name = "URLS", global = true)]
     etcd_endpoints: Option<String>,
 
@@ -333,6 +473,7 @@ pub struct Flags {
 
 impl server_common::arguments::Flags for Flags {
     fn values(&self) -> Vec<FlagValue> {
+        let force = self.force_new_cluster.then(|| "true".to_owned());
         let named = [
             ("name", "-name", &self.name),
             ("data-dir", "-data-dir", &self.data_dir),
@@ -340,6 +481,11 @@ impl server_common::arguments::Flags for Flags {
             ("advertise-client-urls", "-advertise-client-urls", &self.advertise_client_urls),
             ("status-addr", "-status-addr", &self.status_addr),
             ("http-addr", "--http-addr", &self.http_addr),
+            ("initial-cluster", "-initial-cluster", &self.initial_cluster),
+            ("join", "-join", &self.join),
+            ("peer-urls", "-peer-urls", &self.peer_urls),
+            ("advertise-peer-urls", "-advertise-peer-urls", &self.advertise_peer_urls),
+            ("force-new-cluster", "-force-new-cluster", &force),
             ("etcd-endpoints", "--etcd-endpoints", &self.etcd_endpoints),
             ("rebuild", "--rebuild", &self.rebuild),
             ("lost", "--lost", &self.lost),
@@ -398,10 +544,20 @@ mod tests {
 
     #[test]
     fn invalid_settings_are_rejected_by_name() {
-        let cases: [(&[&str], &str); 9] = [
+        let cases: [(&[&str], &str); 13] = [
             (&["--etcd-endpoints=https://a:2379"], "etcd-endpoints with https need etcd.ca"),
             (&["--set", "etcd.ca=ca.pem"], "etcd.certificate and key must name a file"),
-            (&["-peer-urls=http://127.0.0.1:2380"], "--peer-urls"),
+            (&["-peer-urls=http://0.0.0.0:2380"], "advertise-peer-urls must be one URL"),
+            (&["-peer-urls=https://127.0.0.1:2380"], "peer-urls with https need etcd.ca"),
+            (
+                &["-join=http://a:2379", "--ca=a", "--certificate=b", "--key=c"],
+                "must begin with https",
+            ),
+            (
+                &["-initial-cluster=other=http://127.0.0.1:2380"],
+                "must contain this scheduler's name",
+            ),
+            (&["-join=http://a:2379", "--etcd-endpoints=http://b:2379"], "cannot be combined"),
             (&["-client-urls=127.0.0.1:2379"], "client-urls must be one URL"),
             (&["-client-urls=http://0.0.0.0:2379"], "advertise-client-urls must be set"),
             (

@@ -6,7 +6,7 @@
 
 use gateway::serve_console;
 use security::Security;
-use server_common::{ListenError, listen};
+use server_common::{ListenError, listen, listen_address};
 use slog::{Logger, info, warn};
 use util::shutdown::Stopping;
 use util::worker::{Alarm, Thread};
@@ -23,7 +23,7 @@ pub(crate) fn open(
     stopping: Stopping,
     logger: Logger,
 ) -> Result<Option<Thread>, NodeError> {
-    let Ok(addr) = config.http_addr.parse() else { return Ok(None) };
+    let Some(addr) = listen_address(&config.http_addr) else { return Ok(None) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (listener, addr) = match runtime.block_on(listen(addr, "--http-addr")) {
         Ok(open) => open,

@@ -50,6 +50,9 @@ impl Endpoints {
                 Some(timeout) => endpoint.timeout(timeout),
                 None => endpoint,
             };
+            if url.starts_with("unix:") {
+                return Ok(endpoint.connect_lazy());
+            }
             Ok(endpoint.connect_with_connector_lazy(connector.clone()))
         };
         let members = urls.iter().map(member).collect::<Result<Vec<_>, NodeError>>()?;

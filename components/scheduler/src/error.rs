@@ -98,10 +98,10 @@ pub enum NodeError {
     /// The system cannot create a thread or a signal handler.
     #[error("the process cannot run: {0}")]
     System(#[from] io::Error),
-    /// The external etcd cannot be used.
-    #[error("the etcd behind --etcd-endpoints cannot be used: {0}")]
+    /// etcd cannot be used.
+    #[error("etcd cannot be used: {0}")]
     Etcd(String),
-    /// A member of the external etcd accepts the cluster's certificates.
+    /// A member of etcd accepts the cluster's certificates.
     #[error(
         "the etcd at {0} serves everybody who has a certificate of this cluster, so a viewer could \
          make itself an administrator; let etcd require certificates of a separate CA, \

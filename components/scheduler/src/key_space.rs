@@ -18,6 +18,9 @@ use crate::metadata::scan;
 /// The prefix of the keys that clients may use.
 pub const CLIENT_PREFIX: &[u8] = b"/tidb/";
 
+/// The first key after those with the [`CLIENT_PREFIX`].
+pub const CLIENT_PREFIX_END: &[u8] = b"/tidb0";
+
 /// The prefix of the keys in the engine.
 const PREFIX: &[u8] = b"k/";
 

@@ -41,6 +41,7 @@
 //!
 //! Placement rules for key ranges, and load-based scheduling of followers.
 
+mod backend;
 pub mod cluster;
 pub mod config;
 #[cfg(feature = "rocksdb")]

@@ -10,24 +10,23 @@ use std::net::SocketAddr;
 
 use parking_lot::RwLock;
 use proto::schedulerpb::Member;
-use security::Security;
+use proto::tinykvext::{MemberState, MemberStatus};
 use util::Rng;
 use util::clock::Instant;
 
 use crate::config::Config;
 
-/// Returns this scheduler as a member of the cluster.
-pub(crate) fn own_member(
-    config: &Config,
-    security: &Security,
-    addr: SocketAddr,
-    cluster: u64,
-) -> Member {
-    let advertised = match config.advertise_client_urls.as_str() {
-        "" if security.is_on() => format!("https://{addr}"),
+/// Returns the URL under which others reach a scheduler that listens on `addr`.
+pub(crate) fn advertised_url(config: &Config, addr: SocketAddr) -> String {
+    match config.advertise_client_urls.as_str() {
+        "" if config.security.is_on() => format!("https://{addr}"),
         "" => format!("http://{addr}"),
         url => url.trim_end_matches('/').to_owned(),
-    };
+    }
+}
+
+/// Returns this scheduler as a member of the cluster.
+pub(crate) fn own_member(config: &Config, advertised: String, cluster: u64) -> Member {
     // Each scheduler of a cluster has a different name.
     let mut id = Rng::new(cluster).fork(&config.name);
     Member {
@@ -47,7 +46,9 @@ pub struct Membership {
 
 #[derive(Debug)]
 struct State {
+    /// The schedulers that run.
     members: Vec<Member>,
+    etcd_members: Vec<MemberStatus>,
     leader: Option<Member>,
     /// This scheduler's lease.
     lease: Lease,
@@ -67,7 +68,12 @@ pub enum Lease {
 impl Membership {
     /// Creates the membership of a follower that does not know the other members yet.
     pub fn new(me: Member) -> Self {
-        let state = State { members: vec![me.clone()], leader: None, lease: Lease::None };
+        let state = State {
+            members: vec![me.clone()],
+            etcd_members: Vec::new(),
+            leader: None,
+            lease: Lease::None,
+        };
         Membership { me, state: RwLock::new(state) }
     }
 
@@ -112,6 +118,27 @@ impl Membership {
     /// Sets the members.
     pub fn set_members(&self, members: Vec<Member>) {
         self.state.write().members = members;
+    }
+
+    /// Sets the members of etcd.
+    pub fn set_etcd_members(&self, members: Vec<MemberStatus>) {
+        self.state.write().etcd_members = members;
+    }
+
+    /// Returns the state of all schedulers and members of etcd. A scheduler keeps its lease only while the member that
+    /// it supervises works, so both are up if it runs.
+    pub fn statuses(&self) -> Vec<MemberStatus> {
+        let state = self.state.read();
+        let mut all = state.etcd_members.clone();
+        for running in &state.members {
+            let etcd_url =
+                all.extract_if(.., |it| it.name == running.name).map(|it| it.etcd_url).collect();
+            let name = running.name.clone();
+            let client_url = running.client_urls.concat();
+            all.push(MemberStatus { name, client_url, etcd_url, state: MemberState::Up.into() });
+        }
+        all.sort_by(|a, b| (&a.name, &a.etcd_url).cmp(&(&b.name, &b.etcd_url)));
+        all
     }
 }
 

@@ -13,7 +13,7 @@
 //! | `tokens/<name>` | `tinykvext.Token` |
 //!
 //! A single scheduler stores the records in its own engine, beside the key space of etcd's API, under keys that
-//! clients cannot access. Several schedulers store them in an external etcd below `/pd/<cluster id>/`, and only
+//! clients cannot access. Several schedulers store them in etcd below `/pd/<cluster id>/`, and only
 //! the leader writes.
 //!
 //! Regions are stored separately. They are written to the local disk without a sync, so that a restarted scheduler
@@ -183,8 +183,30 @@ const REGIONS: &[u8] = b"r/";
 const CF: Cf = Cf::Local;
 /// The name of the record with the cluster id.
 const CLUSTER_ID: &str = "cluster_id";
-/// The name of the record that says where the metadata is: in this directory, or in an external etcd.
+/// The name of the record with the [`Backend`].
 const BACKEND: &str = "place";
+
+/// Where the metadata of a data directory's cluster is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backend {
+    /// In the directory itself.
+    Local,
+    /// In an etcd that the operator runs.
+    External,
+    /// In an etcd that the schedulers run.
+    Supervised,
+}
+
+impl Backend {
+    /// Returns the name on disk and in errors.
+    pub fn name(self) -> &'static str {
+        match self {
+            Backend::Local => "itself",
+            Backend::External => "a real etcd",
+            Backend::Supervised => "a supervised etcd",
+        }
+    }
+}
 
 /// Metadata in the scheduler's own engine.
 #[derive(Clone)]
@@ -200,20 +222,32 @@ impl EngineMetadataStore {
 
     /// Returns the cluster that this directory belongs to, and where its metadata is. Returns `None` for an
     /// empty directory.
-    pub fn owner(&self) -> Result<Option<(u64, String)>> {
+    pub fn owner(&self) -> Result<Option<(u64, Backend)>> {
         let Some(mut id) = self.engine.get(CF, &key(CLUSTER_ID))? else { return Ok(None) };
         let bad = || Error::Metadata("the cluster's id cannot be read".to_owned());
-        let backend = self.engine.get(CF, &key(BACKEND))?.ok_or_else(bad)?;
-        let backend = String::from_utf8(backend.to_vec()).map_err(|_| bad())?;
+        let name = self.engine.get(CF, &key(BACKEND))?.ok_or_else(bad)?;
+        let backends = [Backend::Local, Backend::External, Backend::Supervised];
+        let backend = backends.into_iter().find(|it| it.name() == name).ok_or_else(bad)?;
         Ok(Some((id.try_get_u64().map_err(|_| bad())?, backend)))
     }
 
     /// Assigns this directory to a cluster.
-    pub fn set_owner(&self, cluster: u64, backend: &str) -> Result<()> {
+    pub fn set_owner(&self, cluster: u64, backend: Backend) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.put(CF, key(CLUSTER_ID), cluster.to_be_bytes().to_vec());
-        batch.put(CF, key(BACKEND), backend.as_bytes().to_vec());
+        batch.put(CF, key(BACKEND), backend.name());
         Ok(self.engine.write(&batch, Durability::Synced)?)
+    }
+
+    /// Returns the name and the value of each record.
+    pub(crate) fn export(&self) -> Result<Vec<(String, Bytes)>> {
+        let mut records = Vec::new();
+        scan(self.engine.as_ref(), PREFIX, |name, value| {
+            records
+                .push((String::from_utf8_lossy(name).into_owned(), Bytes::copy_from_slice(value)));
+            Ok(())
+        })?;
+        Ok(records)
     }
 
     /// Writes regions, and deletes others, without waiting for the disk.
@@ -317,7 +351,7 @@ mod tests {
         let token = Token { name: "ada".to_owned(), ..Token::default() };
         all.push(Record::Token(token.clone()));
         metadata.save(&all).unwrap();
-        metadata.set_owner(123, "here").unwrap();
+        metadata.set_owner(123, Backend::External).unwrap();
         metadata.save_regions(&[Arc::new(Region { id: 7, ..Region::default() })], []).unwrap();
         let metadata = EngineMetadataStore::new(Arc::new(engine.crash(0)));
         let cluster = Some(cluster);
@@ -337,7 +371,7 @@ mod tests {
             tokens,
         };
         assert_eq!(metadata.load().unwrap(), expected);
-        assert_eq!(metadata.owner().unwrap(), Some((123, "here".to_owned())));
+        assert_eq!(metadata.owner().unwrap(), Some((123, Backend::External)));
         assert!(metadata.load_regions().unwrap().is_empty(), "regions are written without a sync");
     }
 

@@ -23,6 +23,8 @@ pub struct SchedulerMetrics {
     pub stores: Gauge,
     /// 1 while this scheduler is the leader.
     pub leader: Gauge,
+    /// Schedulers and members of their etcd that are down.
+    pub members_down: Gauge,
     /// Stores that send no heartbeats.
     pub stores_down: Gauge,
     /// Stores whose disk is almost full.
@@ -50,6 +52,10 @@ impl SchedulerMetrics {
             regions_incomplete: gauge("regions_incomplete", "1 while a region has not reported"),
             stores: gauge("stores", "Stores known"),
             leader: gauge("leader", "1 while this scheduler is the leader"),
+            members_down: gauge(
+                "members_down",
+                "Schedulers and members of their etcd that are down",
+            ),
             stores_down: gauge("stores_down", "Stores that send no heartbeats"),
             stores_full: gauge("stores_full", "Stores whose disk is almost full"),
             gc_stuck: gauge("gc_stuck", "1 while garbage collection is stuck"),

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use engine::Engine;
@@ -11,7 +10,7 @@ use security::{ExpiryGauge, Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{LimitMetrics, peer_layer};
 use server_common::pages::Pages;
-use server_common::{About, Failure, LiveSettings, listen};
+use server_common::{About, Failure, LiveSettings, listen, listen_address};
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -22,18 +21,21 @@ use util::metrics::Registry;
 use util::shutdown::Stopping;
 use util::worker::{Alarm, Tasks, Worker};
 
+use crate::backend::Metadata;
 use crate::config::Config;
 use crate::core::Core;
-use crate::endpoints::Endpoints;
 use crate::error::NodeError;
-use crate::etcd::{Candidate, EtcdClient, EtcdMetadataStore, GrpcEtcd, access};
+use crate::etcd::bootstrap::Bootstrap;
+use crate::etcd::members::Members;
+use crate::etcd::supervisor::Supervisor;
+use crate::etcd::{Candidate, GrpcEtcd};
 use crate::gc::driver::Driver;
 use crate::key_space::KeySpace;
-use crate::member::{Lease, Membership, own_member};
-use crate::metadata::{EngineMetadataStore, MetadataStore, Record};
+use crate::member::{Lease, Membership, advertised_url, own_member};
+use crate::metadata::Record;
 use crate::metadata_writer::{self, MetadataWriter};
 use crate::metrics::SchedulerMetrics;
-use crate::service::etcd::{Backend, Etcd, Forwarder, Local};
+use crate::service::etcd::{Backend, Etcd, Local};
 use crate::service::extension::Extension;
 use crate::service::limits::RpcLimits;
 use crate::service::pd::PdService;
@@ -72,9 +74,6 @@ const WRITER_QUEUE: usize = 4096;
 const WRITER_TICK: Duration = Duration::from_millis(50);
 const CORE_TICK: Duration = Duration::from_millis(10);
 
-/// Timeout of the scheduler's own requests to an external etcd.
-const ETCD_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Runs a scheduler until the process is asked to stop.
 #[cfg(feature = "rocksdb")]
 pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeError> {
@@ -102,18 +101,28 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     if !config.rebuild.is_empty() {
         return runtime.block_on(crate::rebuild::run(config, &environment));
     }
-    let running = runtime.block_on(async {
-        let running = Running::start(config, environment).await?;
-        if let Some(addr) = running.status_addr {
-            info!(logger, "status port open"; "addr" => %addr);
+    let stopping = stop.stopping();
+    // The start may wait for other schedulers without a limit.
+    let started = runtime.block_on(async {
+        tokio::select! {
+            running = Running::start(config, environment) => Some(running),
+            () = stopping.asked() => None,
         }
-        info!(logger, "serving"; "addr" => %running.addr);
-        Ok::<_, NodeError>(running)
-    })?;
+    });
+    let Some(running) = started.transpose()? else { return stopped(&failure, logger) };
+    if config.force_new_cluster {
+        // If the scheduler continued, the flag could stay in its settings, and split the cluster at a later start.
+        info!(logger, "this scheduler is the only member now; start it without -force-new-cluster");
+        return Ok(());
+    }
+    if let Some(addr) = running.status_addr {
+        info!(logger, "status port open"; "addr" => %addr);
+    }
+    info!(logger, "serving"; "addr" => %running.addr);
     let own = running.own_url();
     let security = running.parts.security.clone();
     let console = crate::console::open(config, own, security, stop.stopping(), logger.clone())?;
-    let (served, workers) = runtime.block_on(running.serve(&stop.stopping(), logger));
+    let (served, workers) = runtime.block_on(running.serve(&stopping, logger));
     // The runtime ends first. The queues of the workers then close, and their threads end.
     drop(runtime);
     let ended = workers.into_iter().try_for_each(Worker::join);
@@ -121,12 +130,21 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         // The panic hook has reported a panic already.
         let _ = console.join();
     }
-    if let Some(reason) = failure.reason() {
-        return Err(NodeError::Failed(reason.to_owned()));
+    if failure.reason().is_none() {
+        served?;
+        ended?;
     }
-    served?;
-    ended?;
-    info!(logger, "stopped");
+    stopped(&failure, logger)
+}
+
+/// Returns the result of a scheduler that has stopped. A removed one succeeds, so that no supervisor restarts it.
+#[cfg(feature = "rocksdb")]
+fn stopped(failure: &Failure, logger: &Logger) -> Result<(), NodeError> {
+    match failure.reason() {
+        Some(reason) if failure.is_dismissed() => warn!(logger, "stopped"; "reason" => reason),
+        Some(reason) => return Err(NodeError::Failed(reason.to_owned())),
+        None => info!(logger, "stopped"),
+    }
     Ok(())
 }
 
@@ -166,79 +184,11 @@ struct Parts {
     security: Security,
     limits: RpcLimits,
     candidate: Option<Candidate<GrpcEtcd>>,
+    members: Members,
+    supervisor: Option<Supervisor>,
+    background: JoinSet<()>,
     ticker: Tasks<NoTask>,
     workers: Vec<Worker>,
-}
-
-/// The backend of the metadata: the scheduler's own engine, or an external etcd.
-struct Metadata {
-    cluster_id: u64,
-    store: Arc<dyn MetadataStore>,
-    region_storage: Option<EngineMetadataStore>,
-    external: Option<ExternalEtcd>,
-    /// The certificates for the external etcd.
-    to_etcd: Security,
-}
-
-/// An external etcd, and two clients for it.
-struct ExternalEtcd {
-    /// The client for the scheduler's own requests, which have a timeout.
-    etcd: EtcdClient<GrpcEtcd>,
-    /// The client for forwarded requests, whose timeouts are those of their clients.
-    clients: Forwarder,
-    guard: Arc<AtomicI64>,
-}
-
-impl Metadata {
-    async fn find(
-        config: &Config,
-        environment: &Environment,
-        security: &Security,
-        rng: &mut Rng,
-    ) -> Result<Self, NodeError> {
-        let region_storage = EngineMetadataStore::new(Arc::clone(&environment.engine));
-        let endpoints = &config.etcd_endpoints;
-        let chosen = if config.cluster_id == 0 { rng.next_u64() >> 1 } else { config.cluster_id };
-        if endpoints.is_empty() {
-            let cluster_id =
-                check_owner(&region_storage, chosen.max(1), EMBEDDED, config.cluster_id == 0)?;
-            let store = Arc::new(region_storage.clone());
-            return Ok(Metadata {
-                cluster_id,
-                store,
-                region_storage: Some(region_storage),
-                external: None,
-                to_etcd: Security::default(),
-            });
-        }
-        let clock = Arc::clone(&environment.clock);
-        let logger = environment.logger.clone();
-        let to_etcd = Security::of_etcd(&config.etcd_security(), clock, logger)?;
-        let connector = to_etcd.connector_to_etcd();
-        let ours = Endpoints::new(endpoints, &connector, Some(ETCD_TIMEOUT))?;
-        let clients = Endpoints::new(endpoints, &connector, None)?;
-        let clients = Forwarder::new(clients, config.etcd.quota.as_usize());
-        let ours = GrpcEtcd::new(ours, tokio::runtime::Handle::current());
-        let (etcd, cluster_id) =
-            EtcdClient::open(ours.clone(), chosen.max(1), &environment.logger).await?;
-        // While plain connections are accepted, every client has all roles anyway.
-        if security.is_on() && !config.security.accept_plain {
-            access::check(endpoints, &to_etcd, security).await?;
-        }
-        tokio::spawn(access::warn_of_expiry(to_etcd.clone()));
-        if config.cluster_id != 0 && config.cluster_id != cluster_id {
-            let found = format!("cluster {cluster_id}");
-            return Err(NodeError::Foreign { found, wanted: format!("cluster {chosen}") });
-        }
-        check_owner(&region_storage, cluster_id, EXTERNAL, false)?;
-        if !config.etcd.history.get().is_zero() {
-            tokio::spawn(ours.compact(config.etcd.history.get(), environment.logger.clone()));
-        }
-        let store = EtcdMetadataStore::new(etcd.clone());
-        let guard = store.guard();
-        let external = Some(ExternalEtcd { etcd, clients, guard });
-        Ok(Metadata { cluster_id, store: Arc::new(store), region_storage: None, external, to_etcd })
-    }
 }
 
 /// Writes the initial metadata. Returns `false` if the cluster already has metadata or a leader.
@@ -248,10 +198,10 @@ pub(crate) async fn create_metadata(
     records: &[Record],
 ) -> Result<bool, NodeError> {
     let security = open_security(config, environment)?;
-    let mut rng = Rng::new(environment.clock.seed());
-    let metadata = Metadata::find(config, environment, &security, &mut rng).await?;
-    if let Some(external) = metadata.external {
-        let created = external.etcd.create_metadata(records).await;
+    // A scheduler that supervises etcd writes them into its own directory, and moves them at its next start.
+    let metadata = Metadata::open(config, environment, &security, None).await?;
+    if let Some(etcd) = metadata.etcd {
+        let created = etcd.own.create_metadata(records).await;
         return created.map_err(|error| NodeError::Etcd(error.to_string()));
     }
     let is_new = metadata.store.load()?.cluster.is_none();
@@ -264,7 +214,9 @@ pub(crate) async fn create_metadata(
 /// Opens the certificates. Without them, the ports may be open to other machines only if the settings say so.
 fn open_security(config: &Config, environment: &Environment) -> Result<Security, NodeError> {
     let logger = &environment.logger;
-    let pages = [&config.status_addr, &config.http_addr].into_iter().flat_map(|addr| addr.parse());
+    let pages = [&config.status_addr, &config.http_addr]
+        .into_iter()
+        .filter_map(|addr| listen_address(addr));
     for address in std::iter::once(config.client_addr()).chain(pages) {
         config.security.check_exposure(address).map_err(NodeError::Exposed)?;
         if !config.security.is_on() && !address.ip().is_loopback() {
@@ -285,16 +237,21 @@ impl Running {
     /// Starts all parts. When the function returns, the port is open.
     pub async fn start(config: &Config, environment: Environment) -> Result<Self, NodeError> {
         let security = open_security(config, &environment)?;
+        let mut bootstrap = None;
+        if config.supervises_etcd() {
+            bootstrap = Some(Bootstrap::prepare(config, &environment, &security).await?);
+        }
         let (listener, addr) = listen(config.client_addr(), "-client-urls").await?;
-        let status = match config.status_addr.parse().ok() {
+        let status = match listen_address(&config.status_addr) {
             Some(addr) => Some(listen(addr, "-status-addr").await?),
             None => None,
         };
-        let mut rng = Rng::new(environment.clock.seed());
-        let metadata = Metadata::find(config, &environment, &security, &mut rng).await?;
+        let url = advertised_url(config, addr);
+        let supervisor = bootstrap.map(|it| it.start(&url, &environment)).transpose()?;
+        let metadata = Metadata::open(config, &environment, &security, supervisor.as_ref()).await?;
         let registry = Registry::new("tinyscheduler");
-        let me = own_member(config, &security, addr, metadata.cluster_id);
-        let core = rng.fork("core");
+        let me = own_member(config, url, metadata.cluster_id);
+        let core = Rng::new(environment.clock.seed()).fork("core");
         let state =
             new_state(config, &environment, &security, (metadata.cluster_id, me), core, &registry);
 
@@ -310,8 +267,8 @@ impl Running {
             config.replication.max_replicas,
             environment.logger.clone(),
         );
-        let backend = if let Some(external) = &metadata.external {
-            Backend::External(external.clients.clone())
+        let backend = if let Some(etcd) = &metadata.etcd {
+            Backend::External(etcd.forwarder.clone())
         } else {
             writer.become_leader()?;
             state.membership.become_leader(Lease::Unlimited);
@@ -324,11 +281,11 @@ impl Running {
         let (ticker, ticker_thread) =
             Worker::spawn_ticking("ticker", 1, CORE_TICK, &alarm, ticker)?;
         let workers = vec![ticker_thread, writer_thread];
-        let candidate = metadata.external.map(|external| Candidate {
-            client: external.etcd,
+        let candidate = metadata.etcd.map(|etcd| Candidate {
+            client: etcd.own,
             state: Arc::clone(&state),
             writer: writer.clone(),
-            guard: external.guard,
+            guard: etcd.guard,
             ttl: config.lease.get(),
             logger: environment.logger.clone(),
         });
@@ -344,8 +301,21 @@ impl Running {
                 SchedulerStatus::new(Arc::clone(&state), limits.clone(), certificate, metrics);
             (listener, Pages::new(Arc::new(status), registry, about, security.clone(), logger))
         });
-        let parts =
-            Parts { listener, pages, etcd, settings, security, limits, candidate, ticker, workers };
+        let Metadata { members, tasks: background, .. } = metadata;
+        let parts = Parts {
+            listener,
+            pages,
+            etcd,
+            settings,
+            security,
+            limits,
+            candidate,
+            members,
+            supervisor,
+            background,
+            ticker,
+            workers,
+        };
         Ok(Running { addr, status_addr, state, writer, parts })
     }
 
@@ -357,11 +327,12 @@ impl Running {
         logger: &Logger,
     ) -> (Result<(), NodeError>, Vec<Worker>) {
         let Running { state, writer, parts, .. } = self;
-        let Parts { listener, pages, etcd, settings, security, limits, candidate, ticker, workers } =
+        let Parts { listener, pages, etcd, settings, security, limits, candidate, members, .. } =
             parts;
         // These tasks end when this function returns.
         let mut elections = JoinSet::new();
-        let mut background = JoinSet::new();
+        let mut background = parts.background;
+        background.spawn(members.clone().watch(Arc::clone(&state)));
         if let Some(candidate) = candidate {
             elections.spawn(candidate.run(stopping.clone()));
         }
@@ -378,19 +349,20 @@ impl Running {
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
         let pd = PdService::new(Arc::clone(&state), writer.clone());
-        let routes = transport()
-            .layer(peer_layer())
-            .layer(Guard::new(&security, logger.clone()))
-            .add_service(
-                limits.wrap(Extension::new(Arc::clone(&state), writer.clone()).into_server()),
-            )
-            .add_service(limits.wrap(settings.into_server(logger.clone())))
-            .add_service(limits.wrap(Service::new(Arc::clone(&state), writer).into_server()))
-            .add_service(limits.wrap(pd.into_server()))
-            .add_service(limits.wrap(etcd.kv()))
-            .add_service(limits.wrap(etcd.members()))
-            .add_service(limits.wrap(etcd.maintenance()))
-            .add_service(limits.wrap(health_service));
+        let routes =
+            transport()
+                .layer(peer_layer())
+                .layer(Guard::new(&security, logger.clone()))
+                .add_service(limits.wrap(
+                    Extension::new(Arc::clone(&state), writer.clone(), members).into_server(),
+                ))
+                .add_service(limits.wrap(settings.into_server(logger.clone())))
+                .add_service(limits.wrap(Service::new(Arc::clone(&state), writer).into_server()))
+                .add_service(limits.wrap(pd.into_server()))
+                .add_service(limits.wrap(etcd.kv()))
+                .add_service(limits.wrap(etcd.members()))
+                .add_service(limits.wrap(etcd.maintenance()))
+                .add_service(limits.wrap(health_service));
         drop(etcd);
         let acceptor = security.acceptor(logger.clone());
         let incoming = Incoming::new(listener, acceptor, &limits.limiter);
@@ -406,10 +378,11 @@ impl Running {
                 Ok(())
             }
         };
-        drop(ticker);
+        drop(parts.ticker);
         // A leader steps down, so that the next leader does not have to wait for the end of its lease.
         let _ = tokio::time::timeout(DRAIN_MAX, elections.join_next()).await;
-        (outcome, workers)
+        drop(parts.supervisor);
+        (outcome, parts.workers)
     }
 }
 
@@ -450,28 +423,4 @@ pub fn transport() -> Server {
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-}
-
-/// The backends of the metadata, as a data directory records them.
-const EMBEDDED: &str = "itself";
-const EXTERNAL: &str = "a real etcd";
-
-/// Returns the cluster that owns the data directory. An empty directory gets the owner `wanted`. A directory of
-/// another cluster is an error, unless `any` allows it.
-fn check_owner(
-    storage: &EngineMetadataStore,
-    wanted: u64,
-    backend: &str,
-    any: bool,
-) -> Result<u64, NodeError> {
-    let name = |id: u64, backend: &str| format!("cluster {id}, whose metadata is in {backend}");
-    let Some((id, found)) = storage.owner()? else {
-        storage.set_owner(wanted, backend)?;
-        return Ok(wanted);
-    };
-    if found == backend && (any || id == wanted) {
-        return Ok(id);
-    }
-    let wanted = name(if any { id } else { wanted }, backend);
-    Err(NodeError::Foreign { found: name(id, &found), wanted })
 }

@@ -64,7 +64,7 @@ pub async fn run(config: &Config, environment: &Environment) -> std::result::Res
                     or stop all schedulers and move their data away";
         return Err(Error::invalid(text).into());
     }
-    let lead_ms = first_ms(&inventories, wall) - ms(wall);
+    let lead_ms = last_ms(&inventories).saturating_sub(ms(wall)) + ms(TIME_JUMP);
     info!(environment.logger, "metadata rebuilt; start the schedulers, and then the stores";
         "cluster" => cluster_id, "minutes_ahead_of_clock" => lead_ms / 60_000);
     Ok(())
@@ -83,14 +83,31 @@ fn read(file: &Path) -> Result<Inventory> {
 /// Two schedulers with different metadata would issue unordered timestamps.
 async fn check_schedulers_are_stopped(inventories: &[Inventory]) -> Result<()> {
     let copies = inventories.iter().filter_map(|it| it.records.as_ref());
-    let addresses: BTreeSet<&String> = copies.flat_map(|copy| &copy.schedulers).collect();
-    for address in addresses {
-        let connecting = TcpStream::connect(without_scheme(address).unwrap_or(address));
+    let urls: BTreeSet<&str> =
+        copies.flat_map(|copy| &copy.schedulers).map(String::as_str).collect();
+    match first_listening(urls.into_iter()).await {
+        Some(url) => Err(Error::invalid(format!("a scheduler still runs at {url}; stop it"))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the first URL at which a process accepts connections.
+pub(crate) async fn first_listening<'a>(urls: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    for url in urls {
+        let connecting = TcpStream::connect(without_scheme(url).unwrap_or(url));
         if matches!(timeout(PROBE_TIMEOUT, connecting).await, Ok(Ok(_))) {
-            return Err(Error::invalid(format!("a scheduler still runs at {address}; stop it")));
+            return Some(url);
         }
     }
-    Ok(())
+    None
+}
+
+/// Returns records far beyond the last known timestamp and id. The clock covers those of an earlier recovery.
+pub(crate) fn records_after(physical_ms: u64, id: u64, wall: Duration) -> [Record; 2] {
+    [
+        Record::Timestamp(physical_ms.max(ms(wall)) + ms(TIME_JUMP)),
+        Record::Ids(id.max(ms(wall)).saturating_add(ID_JUMP)),
+    ]
 }
 
 /// Returns the cluster id and the records. The last record is that of the cluster, without which no store joins.
@@ -126,23 +143,21 @@ pub(crate) fn plan(
     let name = "rebuild".to_owned();
     let owner = "the scheduler".to_owned();
     let ends = (wall + SERVICE_SAFE_POINT_TTL).as_secs();
+    let ahead = records_after(last_ms(inventories), last_id, wall);
     let others = [
-        Record::Timestamp(first_ms(inventories, wall)),
-        // The clock covers the ids of an earlier rebuild that no replica has applied.
-        Record::Ids(last_id.max(ms(wall)).saturating_add(ID_JUMP)),
         Record::SafePoint(safe_point),
         Record::ServiceSafePoint(Hold { name, owner, timestamp: safe_point, ends }),
         Record::Cluster(cluster),
     ];
-    Ok((cluster.id, stores.into_values().map(Record::Store).chain(others).collect()))
+    Ok((cluster.id, stores.into_values().map(Record::Store).chain(ahead).chain(others).collect()))
 }
 
-/// Returns the physical time from which the new scheduler issues timestamps.
-fn first_ms(inventories: &[Inventory], wall: Duration) -> u64 {
+/// Returns the physical time of the last timestamp that a store has seen.
+fn last_ms(inventories: &[Inventory]) -> u64 {
     let known = inventories.iter().flat_map(|it| {
         [it.last_commit, it.safe_point, it.records.as_ref().map_or(0, |copy| copy.timestamp)]
     });
-    (known.fold(0, u64::max) >> LOGICAL_BITS).max(ms(wall)) + ms(TIME_JUMP)
+    known.fold(0, u64::max) >> LOGICAL_BITS
 }
 
 /// Returns the records of the stores, if each store is either present, or removed or lost.

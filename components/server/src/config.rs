@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
+use server_common::listen_address;
 use util::settings::Retired;
 use util::units::{ByteSize, Period};
 
@@ -145,7 +146,7 @@ impl Config {
     /// Returns a message for each invalid setting, which starts with the name of the setting.
     pub fn validate(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        if self.addr.parse::<SocketAddr>().is_err() {
+        if listen_address(&self.addr).is_none() {
             problems.push(format!(
                 "addr must be an IP address and a port, such as 127.0.0.1:20160, not {:?}",
                 self.addr
@@ -158,7 +159,7 @@ impl Config {
                 self.advertise_addr
             ));
         }
-        if !self.status_addr.is_empty() && self.status_addr.parse::<SocketAddr>().is_err() {
+        if !self.status_addr.is_empty() && listen_address(&self.status_addr).is_none() {
             problems.push("status-addr must be an IP address and a port, or empty".to_owned());
         }
         problems.extend(Labels::parse(&self.labels).err());

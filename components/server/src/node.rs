@@ -1,7 +1,6 @@
 //! Starts and stops a node.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
 use server_common::{
-    About, Failure, LiveSettings, async_runtime, listen, listen_to_signals, stop_on_panic,
+    About, Failure, LiveSettings, async_runtime, listen, listen_address, listen_to_signals,
+    stop_on_panic,
 };
 use slog::{Logger, info, warn};
 use storage::{Kv, Replicated, Standalone};
@@ -64,8 +64,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Runs a node until a signal or an error stops it.
 pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeError> {
     let config = &Machine::measure().fit(config);
-    let addr = config.addr.parse().expect("the settings were validated");
-    for address in std::iter::once(addr).chain(config.status_addr.parse()) {
+    let addr = listen_address(&config.addr).expect("the settings were validated");
+    for address in std::iter::once(addr).chain(listen_address(&config.status_addr)) {
         config.security.check_exposure(address).map_err(NodeError::Exposed)?;
         if !config.security.is_on() && !address.ip().is_loopback() {
             warn!(logger, "every process that reaches this port has full access"; "addr" => %address);
@@ -96,7 +96,7 @@ fn run_until(
     (config, about): (&Config, &About),
     logger: &Logger,
 ) -> Result<(), NodeError> {
-    let addr = config.addr.parse().expect("the settings were validated");
+    let addr = listen_address(&config.addr).expect("the settings were validated");
     let runtime = async_runtime()?;
     // The port opens first, because other processes wait for the address in the log. Clients that connect now
     // wait until the node serves.
@@ -203,7 +203,7 @@ fn open_port(
     pages: Pages,
     logger: &Logger,
 ) -> Result<Option<pages::Port>, NodeError> {
-    let Ok(addr) = config.status_addr.parse::<SocketAddr>() else { return Ok(None) };
+    let Some(addr) = listen_address(&config.status_addr) else { return Ok(None) };
     match pages.open(addr, "-status-addr") {
         Ok(port) => {
             info!(logger, "status port open"; "addr" => %port.addr);

@@ -1,9 +1,8 @@
 //! The settings of a gateway. [`server_common::arguments`] reads them from flags, files and environment variables.
 
-use std::net::SocketAddr;
-
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
+use server_common::listen_address;
 use util::settings::Retired;
 use util::units::ByteSize;
 
@@ -70,7 +69,7 @@ impl server_common::arguments::Config for Config {
 
     fn validate(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        if self.addr.parse::<SocketAddr>().is_err() {
+        if listen_address(&self.addr).is_none() {
             problems.push(format!(
                 "addr must be an IP address and a port, such as 127.0.0.1:2383, not {:?}",
                 self.addr

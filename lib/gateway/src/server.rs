@@ -1,7 +1,6 @@
 //! Starts and stops a gateway.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use security::{CredentialsError, Security};
 use server_common::http::{self, Mode};
 use server_common::limiter::Limiter;
 use server_common::{
-    About, Failure, ListenError, Listener, async_runtime, listen, listen_to_signals, stop_on_panic,
+    About, Failure, ListenError, Listener, async_runtime, listen, listen_address,
+    listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
 use tinykv_client::Client;
@@ -56,7 +56,7 @@ pub enum GatewayError {
 
 /// Runs a gateway until a signal or an error stops it.
 pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), GatewayError> {
-    let addr: SocketAddr = config.addr.parse().expect("the settings were validated");
+    let addr = listen_address(&config.addr).expect("the settings were validated");
     config.security.check_exposure(addr).map_err(GatewayError::Exposed)?;
     if !config.security.is_on() && !addr.ip().is_loopback() {
         warn!(logger, "every process that reaches this port has full access"; "addr" => %addr);

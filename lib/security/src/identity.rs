@@ -71,7 +71,7 @@ pub enum Class {
     Registration,
     /// Carries Raft messages and snapshots.
     Raft,
-    /// Allocates ids for stores, regions and peers.
+    /// Allocates ids for stores, regions and peers, and adds schedulers.
     Ids,
     /// Splitting a region, for an administrator or on behalf of one.
     Splits,
@@ -102,7 +102,7 @@ impl fmt::Display for Class {
             Class::Administration => "administration",
             Class::Registration => "registering a store",
             Class::Raft => "Raft messages",
-            Class::Ids => "taking ids",
+            Class::Ids => "taking ids and adding schedulers",
             Class::Splits => "splitting regions",
             Class::Locks => "taking timestamps and resolving locks",
         })

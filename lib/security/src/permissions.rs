@@ -113,11 +113,12 @@ fn pd(method: &str) -> Option<Class> {
 
 fn scheduler_extension(method: &str) -> Option<Class> {
     Some(match method {
-        "ListStores" | "ListTokens" | "ListHolds" | "GcStatus" => Class::Status,
+        "ListStores" | "ListTokens" | "ListHolds" | "GcStatus" | "ListMembers" => Class::Status,
+        // A joining scheduler adds itself. It becomes a voter only with a certificate of etcd's CA.
+        "AddMember" => Class::Ids,
         "GcHeartbeat" | "ExchangeWaits" => Class::Registration,
-        "ChangeStore" | "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold" => {
-            Class::Administration
-        }
+        "ChangeStore" | "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold"
+        | "RemoveMember" => Class::Administration,
         _ => return None,
     })
 }
@@ -136,6 +137,7 @@ fn etcd(service: &str, method: &str) -> Option<Class> {
         | ("Lease", "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive") => Class::Data,
         ("Cluster", "MemberList") | ("Maintenance", "Status") => Class::Status,
         ("KV", "Compact")
+        | ("Maintenance", "Alarm" | "Defragment")
         | ("Cluster", "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote") => {
             Class::Administration
         }

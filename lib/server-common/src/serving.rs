@@ -1,7 +1,7 @@
 //! The async runtime and the listener of a server.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::thread::available_parallelism;
 
 use tokio::net::TcpListener;
@@ -20,6 +20,14 @@ pub struct ListenError {
     pub listener: Option<PortOwner>,
     /// The error of the system.
     pub source: io::Error,
+}
+
+/// Parses an address to listen on: an IP address or `localhost`, and a port.
+pub fn listen_address(text: &str) -> Option<SocketAddr> {
+    match text.strip_prefix("localhost:") {
+        Some(port) => Some((Ipv4Addr::LOCALHOST, port.parse().ok()?).into()),
+        None => text.parse().ok(),
+    }
 }
 
 /// Listens on an address. Returns the address with the port that the system chose, if the port was zero.

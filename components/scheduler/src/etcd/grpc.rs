@@ -1,4 +1,4 @@
-//! The connection to an external etcd, over gRPC.
+//! The connection to etcd, over gRPC.
 
 use std::future::Future;
 use std::time::Duration;
@@ -6,13 +6,12 @@ use std::time::Duration;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{
-    CompactionRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse, LeaseRevokeRequest, TxnRequest, TxnResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseRevokeRequest, TxnRequest, TxnResponse,
 };
-use slog::{Logger, warn};
 use tokio::runtime::Handle;
+use tonic::Response;
 use tonic::codegen::tokio_stream::once;
-use tonic::{Code, Response};
 
 use super::{Etcd, RpcResult};
 use crate::endpoints::Endpoints;
@@ -28,23 +27,6 @@ impl GrpcEtcd {
     /// Creates a client. All requests run on this runtime, also those that block a thread outside of it.
     pub fn new(endpoints: Endpoints, runtime: Handle) -> Self {
         GrpcEtcd { endpoints, runtime }
-    }
-
-    /// Periodically compacts the revisions that are older than `history`. Every scheduler does so, because no
-    /// scheduler can become the leader while etcd is full.
-    pub async fn compact(self, history: Duration, logger: Logger) {
-        loop {
-            let read = self.txn(TxnRequest::default()).await;
-            self.pause(history).await;
-            let Some(header) = read.ok().and_then(|response| response.header) else { continue };
-            let request = CompactionRequest { revision: header.revision, physical: false };
-            // The revision is out of range if another scheduler was faster.
-            if let Err(error) = KvClient::new(self.endpoints.clone()).compact(request).await
-                && error.code() != Code::OutOfRange
-            {
-                warn!(logger, "cannot compact etcd"; "error" => %error);
-            }
-        }
     }
 
     fn leases(&self) -> LeaseClient {

@@ -1,19 +1,25 @@
-//! The scheduler's metadata in an external etcd.
+//! The scheduler's metadata in etcd.
 //!
 //! A write that has timed out may still reach etcd after a later one, and would revert a record. So each write has a
 //! sequence number, and etcd accepts only a higher number than the last one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest, TxnResponse};
+use proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
+};
+use tonic::Status;
 
 use super::{Etcd, EtcdClient, RpcResult, created_at, first_range, put, read_txn};
 use crate::error::{Error, Result};
+use crate::key_space::Pair;
 use crate::metadata::{CLUSTER, Loaded, MetadataStore, RECORDS_MAX, Record};
+use crate::rebuild::records_after;
 
 /// The name of the key with the number of the last write.
 const SEQUENCE: &str = "sequence";
@@ -34,6 +40,52 @@ impl<E: Etcd> EtcdClient<E> {
         Ok(true)
     }
 
+    /// Copies the records and the keys of clients from a single scheduler. No scheduler may lead yet. An interrupted
+    /// copy may be older, so this overwrites it.
+    pub(crate) async fn import(
+        &self,
+        records: Vec<(String, Bytes)>,
+        keys: Vec<Pair>,
+    ) -> RpcResult<()> {
+        let records =
+            records.into_iter().map(|(name, value)| (format!("{}{name}", self.root).into(), value));
+        let puts = records.chain(keys).map(|(key, value)| {
+            let put = PutRequest { key, value, ..PutRequest::default() };
+            RequestOp { request: Some(Request::RequestPut(put)) }
+        });
+        for part in puts.collect::<Vec<_>>().chunks(RECORDS_MAX) {
+            self.etcd.txn(TxnRequest { success: part.to_vec(), ..TxnRequest::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Skips the timestamps and ids that lost members may have issued without this one knowing.
+    pub(crate) async fn jump_ahead(&self, wall: Duration) -> Result<()> {
+        let failed = |status: Status| Error::Metadata(status.to_string());
+        let response = self.etcd.txn(read_txn(Self::prefix_range(&self.root))).await;
+        let loaded = self.parse(&response.map_err(failed)?)?;
+        let records = records_after(loaded.timestamp, loaded.ids, wall);
+        let success = records.iter().map(|record| self.write(record)).collect();
+        self.etcd
+            .txn(TxnRequest { success, ..TxnRequest::default() })
+            .await
+            .map(drop)
+            .map_err(failed)
+    }
+
+    /// Returns the records in a response to a read of all keys of the cluster.
+    fn parse(&self, response: &TxnResponse) -> Result<Loaded> {
+        let mut loaded = Loaded::default();
+        for kv in first_range(response).map_or(&[][..], |range| &range.kvs) {
+            if let Some(name) = kv.key.strip_prefix(self.root.as_bytes())
+                && let Ok(name) = std::str::from_utf8(name)
+            {
+                loaded.add(name, &kv.value)?;
+            }
+        }
+        Ok(loaded)
+    }
+
     /// Returns the operation that writes or removes a record.
     fn write(&self, record: &Record) -> RequestOp {
         let name = format!("{}{}", self.root, record.name());
@@ -45,7 +97,7 @@ impl<E: Etcd> EtcdClient<E> {
     }
 }
 
-/// Metadata in an external etcd. Only the leader can access it.
+/// Metadata in etcd. Only the leader can access it.
 pub struct EtcdMetadataStore<E> {
     client: EtcdClient<E>,
     /// The create revision of the leader key, or 0 if this scheduler is not the leader.
@@ -93,19 +145,12 @@ impl<E: Etcd> MetadataStore for EtcdMetadataStore<E> {
         requests.push(RequestOp { request: Some(Request::RequestTxn(create)) });
         // The transaction also checks the leader key, so no other scheduler changes what it reads.
         let response = self.guarded(None, requests)?;
-        let mut loaded = Loaded::default();
-        for kv in first_range(&response).map_or(&[][..], |range| &range.kvs) {
-            if let Some(name) = kv.key.strip_prefix(root.as_bytes())
-                && let Ok(name) = std::str::from_utf8(name)
-            {
-                if name == SEQUENCE {
-                    let last = (&kv.value[..]).try_get_u64().unwrap_or_default();
-                    self.sequence.fetch_max(last, Ordering::SeqCst);
-                }
-                loaded.add(name, &kv.value)?;
-            }
+        let kvs = first_range(&response).map_or(&[][..], |range| &range.kvs);
+        if let Some(kv) = kvs.iter().find(|kv| kv.key == sequence) {
+            let last = (&kv.value[..]).try_get_u64().unwrap_or_default();
+            self.sequence.fetch_max(last, Ordering::SeqCst);
         }
-        Ok(loaded)
+        self.client.parse(&response)
     }
 
     fn save(&self, records: &[Record]) -> Result<()> {

@@ -1,5 +1,5 @@
-//! Several schedulers share an external etcd. It stores their metadata, and a lease decides which scheduler is
-//! the leader.
+//! Several schedulers share an etcd cluster. It stores their metadata, and a lease decides which scheduler is
+//! the leader. Either each scheduler supervises one member, or the operator runs an external etcd. Only the endpoints differ.
 //!
 //! ```text
 //! /pd/cluster_id                     the cluster id, written once
@@ -28,9 +28,13 @@
 //! it with a simulation that loses requests and responses, expires leases, and serves several schedulers concurrently.
 
 pub mod access;
+pub(crate) mod bootstrap;
 pub mod candidate;
 pub mod grpc;
+pub(crate) mod maintenance;
+pub mod members;
 pub mod metadata;
+pub(crate) mod supervisor;
 
 use std::future::Future;
 use std::time::Duration;
@@ -63,7 +67,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The response of etcd. After an error, the caller does not know whether etcd has executed the request.
 pub type RpcResult<T> = Result<T, Status>;
 
-/// An external etcd, and a timer.
+/// An etcd cluster, and a timer.
 pub trait Etcd: Clone + Send + Sync + 'static {
     /// Executes a transaction.
     fn txn(&self, request: TxnRequest) -> impl Future<Output = RpcResult<TxnResponse>> + Send;
@@ -152,21 +156,18 @@ impl<E: Etcd> EtcdClient<E> {
     }
 
     /// Reads the cluster id, or writes the offered id if there is none. Repeats that until etcd responds,
-    /// because etcd may start later than the scheduler.
+    /// because most of its members may start later than the scheduler.
     pub async fn open(etcd: E, offered: u64, logger: &Logger) -> Result<(Self, u64), NodeError> {
         let request = TxnRequest {
             compare: vec![created_at(CLUSTER_ID, 0)],
             success: vec![put(CLUSTER_ID, Bytes::copy_from_slice(&offered.to_be_bytes()), 0)],
             failure: vec![get(CLUSTER_ID)],
         };
-        let mut tries = 0;
         let response = loop {
             match etcd.txn(request.clone()).await {
                 Ok(response) => break response,
-                Err(error) if tries == 60 => return Err(NodeError::Etcd(error.to_string())),
                 Err(error) => {
-                    warn!(logger, "etcd does not respond yet"; "error" => %error);
-                    tries += 1;
+                    warn!(logger, "waiting for a majority of etcd"; "error" => error.message());
                     etcd.pause(RETRY_INTERVAL).await;
                 }
             }

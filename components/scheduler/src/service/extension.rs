@@ -1,15 +1,15 @@
-//! The RPCs of `tinykvext.SchedulerExt`, with which administrators manage stores, tokens and service safe points.
+//! The RPCs of `tinykvext.SchedulerExt`, with which administrators manage stores, schedulers, tokens and service safe points.
 
 use std::sync::Arc;
 
 use proto::tinykvext::scheduler_ext_server::{SchedulerExt, SchedulerExtServer};
 use proto::tinykvext::{
-    ChangeStoreRequest, ChangeStoreResponse, ExchangeWaitsRequest, ExchangeWaitsResponse,
-    GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest, GcStatusResponse, ListHoldsRequest,
-    ListHoldsResponse, ListStoresRequest, ListStoresResponse, ListTokensRequest,
-    ListTokensResponse, MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse,
-    PutTokenRequest, PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, StoreChange,
-    StoreStatus,
+    ChangeMemberRequest, ChangeStoreRequest, ChangeStoreResponse, ExchangeWaitsRequest,
+    ExchangeWaitsResponse, GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest,
+    GcStatusResponse, ListHoldsRequest, ListHoldsResponse, ListMembersRequest, ListStoresRequest,
+    ListStoresResponse, ListTokensRequest, ListTokensResponse, MembersResponse, MergeRegionRequest,
+    MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutTokenRequest, PutTokenResponse,
+    ReleaseHoldRequest, ReleaseHoldResponse, StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
 use security::{Class, Identity, Peer, Security};
@@ -21,6 +21,7 @@ use super::record;
 use super::respond::{self, RpcResult};
 use crate::cluster::stores::Store;
 use crate::error::Error;
+use crate::etcd::members::Members;
 use crate::metadata_writer::Task;
 use crate::state::State;
 use crate::tso::Time;
@@ -30,12 +31,13 @@ use crate::tso::Time;
 pub struct Extension {
     state: Arc<State>,
     writer: Tasks<Task>,
+    members: Members,
 }
 
 impl Extension {
     /// Creates a service. It sends metadata changes to `writer`.
-    pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
-        Extension { state, writer }
+    pub fn new(state: Arc<State>, writer: Tasks<Task>, members: Members) -> Self {
+        Extension { state, writer, members }
     }
 
     /// Returns the gRPC service.
@@ -205,6 +207,37 @@ impl SchedulerExt for Extension {
             record(&self.writer, |reply| Task::RemoveServiceSafePoint(name, reply)).await;
         released.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ReleaseHoldResponse { header: self.state.header() }))
+    }
+
+    async fn list_members(
+        &self,
+        request: Request<ListMembersRequest>,
+    ) -> RpcResult<MembersResponse> {
+        respond::check(&self.state, request.into_inner().header.as_ref())?;
+        let members = self.state.membership.statuses();
+        Ok(Response::new(MembersResponse { header: self.state.header(), members }))
+    }
+
+    async fn add_member(
+        &self,
+        request: Request<ChangeMemberRequest>,
+    ) -> RpcResult<MembersResponse> {
+        let ChangeMemberRequest { header, peer_url, name } = request.into_inner();
+        respond::check(&self.state, header.as_ref())?;
+        let members = self.members.add(peer_url, &name).await?;
+        self.state.membership.set_etcd_members(members.clone());
+        Ok(Response::new(MembersResponse { header: self.state.header(), members }))
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<ChangeMemberRequest>,
+    ) -> RpcResult<MembersResponse> {
+        let ChangeMemberRequest { header, peer_url, .. } = request.into_inner();
+        respond::check(&self.state, header.as_ref())?;
+        let members = self.members.remove(&peer_url).await?;
+        self.state.membership.set_etcd_members(members.clone());
+        Ok(Response::new(MembersResponse { header: self.state.header(), members }))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use proto::tinykvext::MemberState;
 use security::ExpiryGauge;
 use serde_json::json;
 use server_common::limiter::LimitMetrics;
@@ -35,6 +36,8 @@ fn measure_cluster(state: &State) {
     let metrics = &state.metrics;
     let now = state.clock.now();
     metrics.leader.set(i64::from(state.membership.is_leader(now)));
+    let statuses = state.membership.statuses();
+    let members_down = statuses.iter().filter(|it| it.state() == MemberState::Down).count();
     let gc_config = *state.gc_config();
     let core = state.core();
     let cluster = &core.cluster;
@@ -45,6 +48,7 @@ fn measure_cluster(state: &State) {
         (&metrics.regions, cluster.regions.len()),
         (&metrics.regions_incomplete, usize::from(is_incomplete)),
         (&metrics.stores, cluster.stores.len()),
+        (&metrics.members_down, members_down),
         (&metrics.stores_down, members().filter(|store| store.is_disconnected(now)).count()),
         (&metrics.stores_full, members().filter(|store| !store.has_space()).count()),
         (&metrics.gc_stuck, usize::from(cluster.gc_stall(&gc_config, now).is_some())),

@@ -11,11 +11,13 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use proto::schedulerpb::scheduler_client::SchedulerClient as Stub;
 use proto::schedulerpb::{GetMembersRequest, GetMembersResponse, RequestHeader};
 use proto::tinykvext::scheduler_ext_client::SchedulerExtClient;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::config::Config;
 use crate::dial::{Connection, dial, url};
@@ -24,6 +26,9 @@ use crate::scheduler::describe;
 
 /// Maximum number of members that the client accepts in a response.
 const MEMBERS_MAX: usize = 64;
+
+/// How long a new client waits for an address that is no member. It is probably down.
+const UNLISTED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The leader.
 #[derive(Clone)]
@@ -119,6 +124,20 @@ impl Members {
         Err(last)
     }
 
+    /// Fails if a configured address that is no member belongs to another cluster. Otherwise, which cluster gets a
+    /// write would depend on which scheduler runs.
+    pub(crate) async fn check_unlisted(&self) -> Result<(), Cause> {
+        let advertised = self.advertised.lock().clone();
+        let unlisted =
+            self.initial.iter().filter(|url| self.initial.len() > 1 && !advertised.contains(url));
+        for asked in join_all(unlisted.map(|url| timeout(UNLISTED_TIMEOUT, self.ask(url)))).await {
+            if let Ok(Err(AttemptError::Final(cause))) = asked {
+                return Err(cause);
+            }
+        }
+        Ok(())
+    }
+
     /// Forgets a leader after a failed request, unless another caller has already found a new one.
     pub(crate) async fn forget(&self, leader: &Leader) {
         let mut known = self.known.lock().await;
@@ -127,17 +146,32 @@ impl Members {
         }
     }
 
-    /// Asks a member for the leader, and connects to it.
-    async fn find_leader(&self, member: &str, known: &mut Known) -> Result<Leader, AttemptError> {
+    /// Asks a scheduler of this cluster for the members.
+    async fn ask(&self, member: &str) -> Result<(Connection, GetMembersResponse), AttemptError> {
         let unknown = |reason: String| AttemptError::Again(member.to_owned(), reason);
         let channel =
             dial(member, &self.config).await.map_err(|error| unknown(error.to_string()))?;
         let mut stub = Stub::new(channel.clone());
         let asked = stub.get_members(GetMembersRequest::default());
-        let response = timeout(self.config.scheduler_timeout, asked).await;
-        let response = response.map_err(|_| unknown("no response in time".to_owned()))?;
-        let response = response.map_err(|status| unknown(describe(&status)))?.into_inner();
-        let header = Some(RequestHeader { cluster_id: self.check_cluster(member, &response)? });
+        let response = match timeout(self.config.scheduler_timeout, asked).await {
+            Ok(Ok(response)) => response.into_inner(),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                return Err(unknown(
+                    "this is not a scheduler, but perhaps a store or an etcd".to_owned(),
+                ));
+            }
+            Ok(Err(status)) => return Err(unknown(describe(&status))),
+            Err(_) => return Err(unknown("no response in time".to_owned())),
+        };
+        self.check_cluster(member, &response)?;
+        Ok((channel, response))
+    }
+
+    /// Asks a member for the leader, and connects to it.
+    async fn find_leader(&self, member: &str, known: &mut Known) -> Result<Leader, AttemptError> {
+        let unknown = |reason: String| AttemptError::Again(member.to_owned(), reason);
+        let (channel, response) = self.ask(member).await?;
+        let header = self.cluster().map(|cluster_id| RequestHeader { cluster_id });
         *self.advertised.lock() = addresses(&response);
 
         let leader = response.leader.ok_or_else(|| unknown("it knows no leader".to_owned()))?;
@@ -162,12 +196,12 @@ impl Members {
         Err(unknown(rejected))
     }
 
-    /// Returns the cluster id of a member, or an error if the member belongs to another cluster.
+    /// Fails if a member belongs to another cluster.
     fn check_cluster(
         &self,
         member: &str,
         response: &GetMembersResponse,
-    ) -> Result<u64, AttemptError> {
+    ) -> Result<(), AttemptError> {
         let Some(header) = &response.header else {
             let reason = "its response has no header".to_owned();
             return Err(AttemptError::Again(member.to_owned(), reason));
@@ -175,10 +209,12 @@ impl Members {
         let ours = *self.cluster.get_or_init(|| header.cluster_id);
         if ours != header.cluster_id {
             let theirs = header.cluster_id;
-            let reason = format!("{member} belongs to cluster {theirs}, not to {ours}");
+            let reason = format!(
+                "{member} belongs to cluster {theirs}, not to {ours}; schedulers form one cluster only with -initial-cluster or -join"
+            );
             return Err(AttemptError::Final(Cause::ForeignCluster(reason)));
         }
-        Ok(ours)
+        Ok(())
     }
 }
 

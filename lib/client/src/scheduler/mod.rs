@@ -23,6 +23,7 @@
 mod forward;
 pub mod heartbeats;
 mod members;
+mod membership;
 mod safe_points;
 mod stores;
 mod timestamps;
@@ -137,7 +138,7 @@ impl SchedulerClient {
         let mut backoff = Backoff::new(self.new_rng());
         loop {
             match self.members.leader().await {
-                Ok(_) => return Ok(()),
+                Ok(_) => return self.members.check_unlisted().await,
                 Err(AttemptError::Final(cause)) => return Err(cause),
                 Err(AttemptError::Again(target, reason)) => attempts.add(target, reason),
             }
@@ -269,6 +270,7 @@ fn is_foreign(message: &str) -> bool {
 fn describe(status: &Status) -> String {
     match std::error::Error::source(status) {
         Some(source) => with_sources(source),
+        None if status.message().is_empty() => status.code().description().to_owned(),
         None => status.message().to_owned(),
     }
 }

@@ -26,11 +26,12 @@ use proto::etcdserverpb::kv_server::{Kv, KvServer};
 use proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, Member,
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, ResponseHeader, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DefragmentRequest,
+    DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse, Member, MemberAddRequest,
+    MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
+    MemberUpdateResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
+    StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use server_common::limiter::Permit;
 use tokio::sync::Mutex;
@@ -39,11 +40,8 @@ use tonic::{Code, Request, Response, Status};
 pub use self::forward::Forwarder;
 pub use self::local::Local;
 use super::respond::RpcResult;
-use crate::key_space::CLIENT_PREFIX;
+use crate::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END};
 use crate::state::State;
-
-/// The first key after those with the [`CLIENT_PREFIX`].
-const CLIENT_PREFIX_END: &[u8] = b"/tidb0";
 
 /// The key that `etcdctl endpoint health` reads.
 const HEALTH: &[u8] = b"health";
@@ -77,7 +75,7 @@ enum EtcdError {
     )]
     Unsupported,
     #[error(
-        "a scheduler joins when it starts with the same --etcd-endpoints, and leaves when it stops"
+        "the schedulers maintain their etcd themselves; change its members with `tinykv-ctl members`"
     )]
     Unchangeable,
 }
@@ -268,6 +266,14 @@ impl Maintenance for Etcd {
             header.member_id = self.state.membership.me().member_id;
         }
         Ok(Response::new(status))
+    }
+
+    async fn alarm(&self, _: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
+        unchangeable()
+    }
+
+    async fn defragment(&self, _: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
+        unchangeable()
     }
 }
 

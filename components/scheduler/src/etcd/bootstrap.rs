@@ -1,0 +1,250 @@
+//! Decides how a supervised etcd starts.
+//!
+//! | the data directory | etcd |
+//! |---|---|
+//! | has etcd's log | restarts; the settings `initial-cluster` and `join` do not matter |
+//! | is empty, and a scheduler of `join` runs | joins as a learner |
+//! | is empty otherwise | forms a new cluster if the settings describe one, and else waits for a scheduler of `join` |
+//! | is that of a single scheduler | forms a cluster of one, which then gets the metadata |
+//!
+//! A member that has lost its log never starts under its old id, because it would have forgotten its votes.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::tinykvext::MemberStatus;
+use security::Security;
+use slog::{Discard, Logger, info, o};
+use tinykv_client::SchedulerClient;
+use util::Rng;
+
+use super::RETRY_INTERVAL;
+use super::supervisor::{Supervisor, WIPED};
+use crate::config::Config;
+use crate::error::{Error, NodeError};
+use crate::metadata::{Backend, EngineMetadataStore};
+use crate::node::Environment;
+use crate::rebuild::first_listening;
+
+/// With these timeouts, etcd replaces its leader before the lease of a healthy scheduler ends.
+const FLAGS: [&str; 8] = [
+    "--data-dir=data",
+    "--heartbeat-interval=50",
+    "--election-timeout=400",
+    "--pre-vote",
+    "--snapshot-count=10000",
+    "--enable-grpc-gateway=false",
+    "--logger=zap",
+    "--log-level=warn",
+];
+
+/// The file that names the member whose directory this is.
+const IDENTITY: &str = "identity";
+
+/// This file exists from before a new cluster is forced until the timestamps and ids have jumped ahead.
+pub(crate) const FORCED: &str = "forced";
+
+/// Timeout of one attempt to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An etcd that is ready to start.
+pub(crate) struct Bootstrap {
+    command: Command,
+    directory: PathBuf,
+}
+
+/// Returns whether the data directory contains the log of a supervised etcd.
+pub(crate) fn has_log(config: &Config) -> bool {
+    config.etcd_dir().join("data/member/wal").exists()
+}
+
+impl Bootstrap {
+    /// Waits until the members of etcd are known. The scheduler must not listen yet: others take an open port as
+    /// evidence that a cluster exists.
+    pub(crate) async fn prepare(
+        config: &Config,
+        environment: &Environment,
+        security: &Security,
+    ) -> Result<Self, NodeError> {
+        let directory = config.etcd_dir();
+        let storage = EngineMetadataStore::new(Arc::clone(&environment.engine));
+        let backend = storage.owner()?.map(|(_, backend)| backend);
+        if backend == Some(Backend::External) {
+            return Err(rejected("the data directory belongs to a cluster with --etcd-endpoints"));
+        }
+        let mut command = command(config, environment)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+        check_identity(config, &directory.join(IDENTITY))?;
+        if config.force_new_cluster {
+            check_is_last(config).await?;
+            fs::File::create(directory.join(FORCED))?;
+            fs::File::open(&directory)?.sync_all()?;
+            command.arg("--force-new-cluster");
+        }
+        if has_log(config) {
+            command.arg(initial_cluster(&[config.own_member()]));
+        } else {
+            command.args(first_start(config, environment, security, backend).await?);
+        }
+        Ok(Bootstrap { command, directory })
+    }
+
+    /// Starts etcd. It advertises the URL of its scheduler, so that its member list also names schedulers that are down.
+    pub(crate) fn start(
+        mut self,
+        client_url: &str,
+        environment: &Environment,
+    ) -> Result<Supervisor, NodeError> {
+        self.command.arg(format!("--advertise-client-urls={client_url}"));
+        Ok(Supervisor::start(self.command, &self.directory, environment)?)
+    }
+}
+
+fn rejected(reason: impl Into<String>) -> NodeError {
+    Error::invalid(reason).into()
+}
+
+fn initial_cluster(members: &[String]) -> String {
+    format!("--initial-cluster={}", members.join(","))
+}
+
+/// Returns the command with the flags that every start has.
+fn command(config: &Config, environment: &Environment) -> Result<Command, NodeError> {
+    // etcd runs in another working directory.
+    let binary = &config.etcd.binary;
+    let is_path = binary.components().count() > 1;
+    let mut command =
+        Command::new(if is_path { std::path::absolute(binary)? } else { binary.clone() });
+    // etcd reads its settings from variables, too.
+    for (name, _) in
+        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD_"))
+    {
+        command.env_remove(name);
+    }
+    let advertised = config.advertised_peer_url();
+    let (scheme, _) = advertised.split_once("://").expect("the settings were validated");
+    let addr = config.peer_addr().expect("the settings were validated");
+    config.security.check_exposure(addr).map_err(NodeError::Exposed)?;
+    command.args(FLAGS).arg(format!("--name={}", config.name));
+    command.arg(format!("--listen-peer-urls={scheme}://{addr}"));
+    command.arg(format!("--initial-advertise-peer-urls={advertised}"));
+    let etcd = config.etcd_security();
+    if etcd.is_on() {
+        // The peer port of etcd 3.4 also serves all keys.
+        let as_attacker = security::Config { ca: etcd.ca.clone(), ..config.security.clone() };
+        let clock = Arc::clone(&environment.clock);
+        if Security::of_client(&as_attacker, clock, Logger::root(Discard, o!())).is_ok() {
+            return Err(NodeError::EtcdExposed(advertised));
+        }
+        command.arg("--peer-client-cert-auth");
+        for (flag, file) in [("trusted-ca", etcd.ca), ("cert", etcd.certificate), ("key", etcd.key)]
+        {
+            command.arg(format!("--peer-{flag}-file={}", std::path::absolute(file)?.display()));
+        }
+    }
+    Ok(command)
+}
+
+/// Rejects the directory of another member. etcd would accept it, and one member would then vote twice.
+fn check_identity(config: &Config, file: &Path) -> Result<(), NodeError> {
+    let own = config.own_member();
+    if !has_log(config) {
+        fs::write(file, own)?;
+        return Ok(fs::File::open(file)?.sync_all()?);
+    }
+    let found = fs::read_to_string(file)?;
+    if found == own {
+        return Ok(());
+    }
+    Err(rejected(format!(
+        "the data directory is that of the scheduler {found}, or a clone of it, and this is {own}; start a new \
+         scheduler on an empty directory, with -join"
+    )))
+}
+
+/// Checks that a new cluster can be forced. Two clusters with the same metadata would issue unordered timestamps.
+async fn check_is_last(config: &Config) -> Result<(), NodeError> {
+    if !has_log(config) {
+        return Err(rejected(
+            "-force-new-cluster needs the data directory of a scheduler with etcd",
+        ));
+    }
+    let peers = config.initial_cluster.iter().filter_map(|member| Some(member.split_once('=')?.1));
+    match first_listening(peers.chain(config.join.iter().map(String::as_str))).await {
+        Some(url) => {
+            Err(rejected(format!("a scheduler still runs at {url}; stop it, and delete its data")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the flags for an etcd without a log.
+async fn first_start(
+    config: &Config,
+    environment: &Environment,
+    security: &Security,
+    backend: Option<Backend>,
+) -> Result<Vec<String>, NodeError> {
+    let is_alone = config.initial_cluster.len() <= 1;
+    let may_form = config.join.is_empty() || !config.initial_cluster.is_empty();
+    let mut rng = Rng::new(environment.clock.seed());
+    loop {
+        let running = first_listening(config.join.iter().map(String::as_str)).await;
+        let forms = may_form && running.is_none();
+        match backend {
+            Some(Backend::Local) if !(forms && is_alone) => {
+                return Err(rejected(
+                    "the data directory has the metadata of a single scheduler; start it with -peer-urls alone, \
+                     and then the others with -join",
+                ));
+            }
+            Some(Backend::Supervised) if config.join.is_empty() => return Err(rejected(WIPED)),
+            Some(Backend::Local) | None if forms && is_alone => {
+                // With another token, the members of an earlier cluster at these addresses reject this one.
+                let token = format!("--initial-cluster-token={}", rng.next_u64());
+                return Ok(vec![initial_cluster(&[config.own_member()]), token]);
+            }
+            None if forms => return Ok(vec![initial_cluster(&config.initial_cluster)]),
+            Some(_) | None => {}
+        }
+        let reason = match running {
+            None => "no scheduler of -join runs".to_owned(),
+            Some(_) => match add_member(config, security, rng.fork("join")).await {
+                Ok(members) => return join_flags(config, &members),
+                Err(error) => error.to_string(),
+            },
+        };
+        info!(environment.logger, "waiting to join the other schedulers"; "reason" => reason);
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn add_member(
+    config: &Config,
+    security: &Security,
+    rng: Rng,
+) -> tinykv_client::Result<Vec<MemberStatus>> {
+    let security = security.clone();
+    let settings =
+        tinykv_client::Config { security, scheduler_total: JOIN_TIMEOUT, ..Default::default() };
+    let client = SchedulerClient::connect(&[&config.join.join(",")], settings, rng).await?;
+    client.add_member(&config.advertised_peer_url(), &config.name).await
+}
+
+fn join_flags(config: &Config, members: &[MemberStatus]) -> Result<Vec<String>, NodeError> {
+    let own_url = config.advertised_peer_url();
+    let mut list = vec![config.own_member()];
+    for (index, member) in members.iter().enumerate() {
+        if member.etcd_url != own_url {
+            // etcd matches the other members by their URLs.
+            list.push(format!("{}-other{index}={}", config.name, member.etcd_url));
+        } else if !member.client_url.is_empty() {
+            return Err(rejected(WIPED));
+        }
+    }
+    Ok(vec![initial_cluster(&list), "--initial-cluster-state=existing".to_owned()])
+}

@@ -1,0 +1,220 @@
+//! Runs etcd as a child process: restarts it, merges its log into the scheduler's, and never leaves it behind.
+//!
+//! etcd serves clients only on a Unix socket in its working directory, which only the scheduler's user can enter.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use server_common::Failure;
+use slog::{Logger, info, warn};
+use util::clock::Clock;
+use util::worker::{Alarm, Thread};
+
+use crate::node::Environment;
+
+/// The name of the socket. etcd requires a port in it.
+const SOCKET: &str = "client:0";
+
+const RESTART_PAUSE: Duration = Duration::from_millis(500);
+
+/// etcd is not restarted if it gives up sooner after its start, because it would fail again.
+const LIFE_MIN: Duration = Duration::from_secs(10);
+
+/// How long etcd may take to transfer its leadership and stop.
+const STOP_MAX: Duration = Duration::from_secs(3);
+
+/// Warnings that etcd logs in normal operation.
+const NOISE: [&str; 3] = ["simple token", "on single port", "TCP streaming connection"];
+
+/// Lines of etcd after which a restart cannot help, each with its meaning.
+const FATAL: [(&str, &str); 4] = [
+    ("permanently removed", REMOVED),
+    ("already been bootstrapped", WIPED),
+    ("tocommit(", OUTDATED),
+    (
+        "removed all voters",
+        "this scheduler has never been a voter; force a new cluster on another one",
+    ),
+];
+const REMOVED: &str = "this scheduler was removed from the cluster; to add it again, delete its data directory, \
+                       and start it with -join";
+const OUTDATED: &str = "the data directory is an older copy; delete it, run `tinykv-ctl members replace NAME`, and \
+                        start this scheduler with -join";
+pub(super) const WIPED: &str = "this scheduler is a member, but has lost its data; run `tinykv-ctl members replace \
+                                NAME`, and start it with -join";
+
+/// A running etcd. Dropping this value stops it.
+pub(crate) struct Supervisor {
+    directory: File,
+    shared: Arc<Shared>,
+    thread: Option<Thread>,
+}
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// The process, until it is reaped. So its id cannot belong to another process.
+    child: Option<Child>,
+    is_stopping: bool,
+}
+
+impl Supervisor {
+    /// Starts etcd in `directory`. If it cannot run, the scheduler fails.
+    pub(super) fn start(
+        mut command: Command,
+        directory: &Path,
+        environment: &Environment,
+    ) -> io::Result<Self> {
+        command.arg(format!("--listen-client-urls=unix://{SOCKET}")).current_dir(directory);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        // Ctrl-c must not stop etcd before the scheduler has stepped down.
+        command.process_group(0);
+        end_with_parent(&mut command);
+        let shared = Arc::<Shared>::default();
+        let watcher = Watcher {
+            command,
+            socket: directory.join(SOCKET),
+            shared: Arc::clone(&shared),
+            clock: Arc::clone(&environment.clock),
+            failure: Arc::clone(&environment.failure),
+            logger: environment.logger.clone(),
+        };
+        let directory = File::open(directory)?;
+        // The panic hook stops the process after a panic on this thread.
+        let thread = Some(Thread::spawn("etcd", &Alarm::ignored(), || watcher.run())?);
+        Ok(Supervisor { directory, shared, thread })
+    }
+
+    /// Returns the URL of the socket. Its real path may exceed the 107 bytes that a socket address can have.
+    pub(crate) fn url(&self) -> String {
+        format!("unix:///proc/self/fd/{}/{SOCKET}", self.directory.as_raw_fd())
+    }
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        let mut state = self.shared.state.lock();
+        state.is_stopping = true;
+        self.shared.changed.notify_all();
+        for signal in [Signal::TERM, Signal::KILL] {
+            let Some(child) = &state.child else { break };
+            // An error means that the process has ended.
+            let _ = kill_process(Pid::from_child(child), signal);
+            self.shared.changed.wait_while_for(&mut state, |it| it.child.is_some(), STOP_MAX);
+        }
+        drop(state);
+        let _ = self.thread.take().map(Thread::join);
+    }
+}
+
+/// Makes the kernel kill the child when the *thread* that starts it ends, also by `kill -9`.
+#[expect(unsafe_code, reason = "the child must make this system call between fork and exec")]
+fn end_with_parent(command: &mut Command) {
+    let parent = rustix::process::getpid();
+    let request_signal = move || {
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+        // The parent may have died before the request.
+        let is_alive = rustix::process::getppid() == Some(parent);
+        if is_alive { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+    };
+    // SAFETY: the closure makes two system calls, and neither allocates nor takes a lock.
+    unsafe { command.pre_exec(request_signal) };
+}
+
+/// The thread that starts etcd, and reads its log.
+struct Watcher {
+    command: Command,
+    socket: PathBuf,
+    shared: Arc<Shared>,
+    clock: Arc<dyn Clock>,
+    failure: Arc<Failure>,
+    logger: Logger,
+}
+
+impl Watcher {
+    fn run(mut self) {
+        loop {
+            let result = self.run_once();
+            let mut state = self.shared.state.lock();
+            match result {
+                _ if state.is_stopping => return,
+                Err(reason) if reason == REMOVED => return self.failure.dismiss(&reason),
+                Err(reason) => return self.failure.report(&reason),
+                Ok(()) => warn!(self.logger, "etcd has ended; restarting it"),
+            }
+            self.shared.changed.wait_while_for(&mut state, |it| !it.is_stopping, RESTART_PAUSE);
+        }
+    }
+
+    /// Runs etcd until it ends. The error says why it must not be restarted.
+    fn run_once(&mut self) -> Result<(), String> {
+        let started = self.clock.now();
+        let mut state = self.shared.state.lock();
+        if state.is_stopping {
+            return Ok(());
+        }
+        // etcd 3.4 does not start if its previous process has left the socket behind.
+        let _ = std::fs::remove_file(&self.socket);
+        let mut child = self.command.spawn().map_err(|error| {
+            format!(
+                "cannot run {}: {error}; install etcd 3.4 or newer, on Debian with `sudo apt install etcd-server`, \
+                 or name its binary in the setting etcd.binary",
+                self.command.get_program().display()
+            )
+        })?;
+        info!(self.logger, "etcd started"; "pid" => child.id());
+        let log = BufReader::new(child.stderr.take().expect("it is a pipe"));
+        state.child = Some(child);
+        drop(state);
+
+        let mut fatal = None;
+        let mut last = String::new();
+        for line in log.split(b'\n').map_while(Result::ok) {
+            let line = describe(&String::from_utf8_lossy(&line));
+            fatal = fatal.or(FATAL.iter().find(|(text, _)| line.contains(text)));
+            if line.contains("cluster ID mismatch") {
+                warn!(
+                    self.logger,
+                    "a scheduler was first started with another -initial-cluster; delete its data \
+                    directory, and start it with the list of the others"
+                );
+            } else if !NOISE.iter().any(|noise| line.contains(noise)) {
+                warn!(self.logger, "etcd reports"; "line" => &line);
+                last = line;
+            }
+        }
+        let child = self.shared.state.lock().child.take();
+        let status = child.expect("only this thread takes it").wait();
+        self.shared.changed.notify_all();
+        if let Some((_, reason)) = fatal {
+            return Err((*reason).to_owned());
+        }
+        let gave_up = status.is_ok_and(|status| status.code().is_some());
+        if gave_up && self.clock.now().since(started) < LIFE_MIN {
+            return Err(format!("its etcd does not start: {last}"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the message and the error of a line of etcd's log. A panic is not JSON.
+fn describe(line: &str) -> String {
+    let Ok(record) = serde_json::from_str::<Value>(line) else { return line.to_owned() };
+    let parts: Vec<_> =
+        ["msg", "error"].iter().filter_map(|field| record[field].as_str()).collect();
+    parts.join(": ")
+}
