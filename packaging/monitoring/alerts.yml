@@ -20,6 +20,12 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "No scheduler leads, so no transaction can start."}
 
+      - alert: TinyKVSchedulerDown
+        expr: tinyscheduler_members_down * tinyscheduler_leader > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: "A scheduler or a member of its etcd is down."}
+
       - alert: TinyKVRegionsWithoutLeader
         expr: (sum(tinykv_raftstore_leaders) or vector(0)) < max(tinyscheduler_regions)
           or max(tinyscheduler_regions_incomplete) > 0

@@ -20,12 +20,14 @@ export function overview(main) {
   const stores = storeTable();
   const regions = regionTable();
   const activity = activityList();
+  const schedulers = element("p");
   const garbage = element("p");
   main.append(
     element("section", { "aria-label": "Summary", role: "status" }, heading, more),
     picture.whole,
     stores.whole,
     element("div", { class: "thirds" }, ...charts.cards, activity.whole),
+    card("Schedulers", "", schedulers),
     card("Garbage collection", "", garbage),
     regions.whole,
   );
@@ -42,6 +44,7 @@ export function overview(main) {
       write(text, assessment.text);
       write(advice, assessment.advice);
       write(facts, describe(state));
+      write(schedulers, state.get("schedulers")?.join(" ") ?? "");
       write(garbage, state.get("garbage") ?? "The scheduler has not reported yet.");
       picture.update(state);
       charts.update(state);

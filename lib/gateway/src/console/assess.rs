@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 
 use proto::StoreId;
+use proto::tinykvext::MemberState;
 use serde::Serialize;
 
 use super::cluster::{Cluster, Region, Store, StoreState};
 use super::words::{any, count, plural, stores};
-use super::zones;
+use super::{schedulers, zones};
 
 /// A disk is almost full if less than `1 / DISK_PARTS` of it is free.
 const DISK_PARTS: u64 = 20;
@@ -45,19 +46,21 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 13] = [
+const CHECKS: [(&str, Check); 15] = [
     ("no-scheduler", no_scheduler),
     ("no-store", no_store),
     ("no-majority", no_majority),
     ("unreported", unreported),
     ("stores-absent", absent_stores),
     ("stores-disconnected", disconnected_stores),
+    ("schedulers-down", down_schedulers),
     ("stores-unverified", unverified_stores),
     ("elections", elections),
     ("disks-full", full_disks),
     ("replicas-lagging", lagging_replicas),
     ("replicas-missing", few_replicas),
     ("gc-stuck", stuck_gc),
+    ("schedulers-joining", joining_schedulers),
     ("regions-changing", changing_regions),
 ];
 
@@ -110,7 +113,7 @@ fn healthy(cluster: &Cluster) -> Assessment {
         [_] => format!("{} is being removed; let it run until then.", stores(&leaving)),
         _ => format!("{} are being removed; let them run until then.", stores(&leaving)),
     };
-    assessment(Level::Healthy, "Healthy.", outlook(cluster), advice)
+    assessment(Level::Healthy, "Healthy.", outlook(cluster) + schedulers::outlook(cluster), advice)
 }
 
 fn no_scheduler(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
@@ -119,6 +122,32 @@ fn no_scheduler(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
         let advice = "Start tinyscheduler-server again. Its log says why it stopped.";
         assessment(Level::Action, "The scheduler does not respond.", text, advice)
     })
+}
+
+fn down_schedulers(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
+    let member = cluster.members.iter().find(|member| member.state() == MemberState::Down)?;
+    let title = format!("The {} does not respond.", schedulers::name(member));
+    let advice =
+        "Start it again. If it is permanently lost, replace it: see `tinykv-ctl members --help`.";
+    Some(assessment(Level::Action, title, transactions(cluster), advice))
+}
+
+fn joining_schedulers(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
+    let member = cluster.members.iter().find(|member| member.state() == MemberState::Joining)?;
+    let title = format!("The {} is joining.", schedulers::name(member));
+    let advice = format!(
+        "If this lasts, start its scheduler, or run `tinykv-ctl members remove {}`.",
+        member.etcd_url
+    );
+    Some(assessment(Level::Repairing, title, transactions(cluster), advice))
+}
+
+fn transactions(cluster: &Cluster) -> &'static str {
+    if schedulers::survive_one(cluster) {
+        "Transactions continue, also after the loss of another scheduler."
+    } else {
+        "Transactions continue, but of the schedulers no other may fail."
+    }
 }
 
 fn no_store(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {

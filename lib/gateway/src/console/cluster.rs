@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::metapb;
+use proto::tinykvext::MemberStatus;
 use proto::{PeerId, RegionId, StoreId};
 use serde::Serialize;
 
@@ -13,6 +14,8 @@ use serde::Serialize;
 pub(super) struct Cluster {
     /// Whether the scheduler responds. If it does not, the other fields are stale.
     pub(super) has_scheduler: bool,
+    /// The schedulers, and the members of their etcd.
+    pub(super) members: Vec<MemberStatus>,
     /// The number of replicas that the scheduler wants for each region.
     pub(super) replicas: usize,
     /// The stores, in the order of their ids.

@@ -32,6 +32,7 @@ mod parts;
 mod peers;
 mod progress;
 mod recorder;
+mod schedulers;
 mod view;
 mod words;
 mod zones;

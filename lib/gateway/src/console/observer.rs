@@ -26,6 +26,7 @@ use super::parts::Parts;
 use super::peers::peers;
 use super::progress;
 use super::recorder::{Recorder, SharedHeat};
+use super::schedulers;
 use super::view::ClusterSample;
 
 /// Timeout of a request to the scheduler.
@@ -216,6 +217,7 @@ impl Observer {
     async fn describe(&mut self) -> Option<Cluster> {
         let scheduler = self.client.scheduler();
         let mut cluster = Cluster { has_scheduler: true, is_complete: true, ..Cluster::default() };
+        cluster.members = with_timeout(scheduler.member_statuses()).await?;
         if !with_timeout(scheduler.is_bootstrapped()).await? {
             // No store has joined yet.
             return Some(cluster);
@@ -408,6 +410,7 @@ pub(super) fn user_key(boundary: &[u8]) -> Vec<u8> {
 fn parts(cluster: &Cluster) -> Parts {
     let mut parts = Parts::default();
     parts.put("assessment", &assess(cluster));
+    parts.put("schedulers", &schedulers::describe(cluster));
     parts.put("replicas", &cluster.replicas);
     parts.put("complete", &cluster.is_complete);
     let replicas = cluster.regions.iter().map(|region| region.voters().count());

@@ -6,6 +6,7 @@ use proto::StoreId;
 
 use super::assess::{Assessment, Level};
 use super::cluster::{Cluster, Region, StoreState};
+use super::schedulers::survive_zone;
 use super::words::{plural, stores};
 
 /// Adds what the loss of a zone would mean to the assessment of a cluster that is otherwise healthy.
@@ -29,7 +30,12 @@ pub(super) fn assess(cluster: &Cluster, mut found: Assessment) -> Assessment {
     let endangered = cluster.regions.iter().filter(stops).count();
     let all = cluster.regions.len();
     let outlook = match endangered {
-        0 if cluster.is_complete => "It survives the loss of any zone.".to_owned(),
+        0 if cluster.is_complete && survive_zone(cluster) => {
+            "It survives the loss of any zone.".to_owned()
+        }
+        0 if cluster.is_complete => {
+            "Its data survives the loss of any zone, but its schedulers may not.".to_owned()
+        }
         0 => "No zone is known to be indispensable.".to_owned(),
         _ => format!("The loss of a zone can stop {endangered} of {all} regions."),
     };
