@@ -21,9 +21,10 @@ endef
 ## Run
 
 .PHONY: playground build s3 package deb image
-playground: packages ## a cluster with a prompt; STORES=3 TLS=1
+playground: packages $(if $(SCHEDULERS),etcd) ## a cluster with a prompt; STORES=3 SCHEDULERS=3 TLS=1
 	$(call programs,$(CLUSTER),--no-default-features --features jemalloc)
-	@bin/tinykv-playground --stores $(or $(STORES),3) $(if $(TLS),--tls)
+	@PATH="$$PATH:$(abspath $(TARGET_DIR))/debian/usr/bin" bin/tinykv-playground --stores $(or $(STORES),3) \
+		--schedulers $(or $(SCHEDULERS),1) $(if $(TLS),--tls)
 build s3: packages ## all binaries into bin/; s3 adds backups in S3
 	$(call programs,$(PROGRAMS),$(if $(filter s3,$@),--features s3))
 
@@ -104,7 +105,7 @@ test-course: packages ## every lesson in a new skeleton
 e2e:
 	$(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(E2E) $(ONLY) -- --test-threads 2 --skip abuse:: --skip browser:: \
 		$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
-chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause RELEASE=1
+chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause SCHEDULERS=1 RELEASE=1
 	@scripts/system-packages gdb:gdb
 	CHAOS_SECONDS=$(or $(SECONDS),300) $(REAL) --test chaos -- --nocapture
 model: packages ## random commands of an administrator; SEEDS=100 SEED=n

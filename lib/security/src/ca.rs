@@ -176,6 +176,19 @@ impl CertificateAuthority {
         Self::with_certificate(directory, &certificates(&directory.join(CA))?[0])
     }
 
+    /// Opens the CA in a directory, or [creates](Self::create) one.
+    pub fn open_or_create(
+        directory: &Path,
+        cluster: &str,
+        now: Duration,
+    ) -> Result<Self, CredentialsError> {
+        if directory.join(CA).exists() {
+            Self::open(directory)
+        } else {
+            Self::create(directory, cluster, now)
+        }
+    }
+
     /// Opens one of the CAs in `ca.pem`.
     fn with_certificate(
         directory: &Path,

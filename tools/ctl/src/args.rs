@@ -15,14 +15,17 @@ use util::units::Period;
 
 use crate::backup::{Backup, Restore};
 use crate::certificates::Cert;
+use crate::error::CtlError;
 use crate::export::{Export, Import};
 use crate::form::Form;
 use crate::locks::Locks;
+use crate::members::MemberCommand;
 use crate::output::Style;
 use crate::proxy::Proxy;
 use crate::rolling_restart::RollingRestart;
 use crate::safe_point::SafePointCommand;
 use crate::settings::ConfigCommand;
+use crate::setup::{SCHEDULERS, Setup};
 use crate::store::StoreCommand;
 use crate::token::TokenCommand;
 
@@ -48,15 +51,12 @@ pub struct CommandLine {
 /// The options of all commands.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Address of the scheduler, or a comma-separated list.
-    #[arg(
-        long,
-        global = true,
-        env = "TINYKV_SCHEDULER",
-        default_value = "127.0.0.1:2379",
-        value_name = "ADDR"
-    )]
-    pub scheduler: String,
+    /// Address of the scheduler, or a comma-separated list [default: 127.0.0.1:2379].
+    #[arg(long, global = true, env = "TINYKV_SCHEDULER", value_name = "ADDR")]
+    pub scheduler: Option<String>,
+    /// The administrator's bundle of `setup`, instead of --scheduler, --ca, --certificate and --key.
+    #[arg(long, global = true, env = "TINYKV_BUNDLE", value_name = "DIR")]
+    pub bundle: Option<PathBuf>,
     /// Output format.
     #[arg(long, short, global = true, value_enum, default_value_t, value_name = "STYLE")]
     pub output: Style,
@@ -69,6 +69,29 @@ pub struct Options {
     /// The certificates for a cluster that requires encryption.
     #[command(flatten)]
     pub security: Files,
+}
+
+impl Options {
+    /// Returns the addresses of the schedulers, and the files for TLS. Flags take precedence over the bundle.
+    pub(crate) fn resolve(&self) -> crate::Result<(String, Files)> {
+        let mut files = self.security.clone();
+        let mut default = "127.0.0.1:2379".to_owned();
+        if let Some(bundle) = &self.bundle {
+            let list = std::fs::read_to_string(bundle.join(SCHEDULERS)).map_err(|error| {
+                CtlError::usage(format!(
+                    "{} is not the administrator's bundle: {error}",
+                    bundle.display()
+                ))
+            })?;
+            default = list.replace('\n', ",").trim_end_matches(',').to_owned();
+            files.ca.get_or_insert_with(|| bundle.join("ca.pem"));
+            if files.token.is_none() {
+                files.certificate.get_or_insert_with(|| bundle.join("certificate.pem"));
+                files.key.get_or_insert_with(|| bundle.join("key.pem"));
+            }
+        }
+        Ok((self.scheduler.clone().unwrap_or(default), files))
+    }
 }
 
 /// The files for TLS. Servers read the same variables. Two flags have an id that differs from their
@@ -158,8 +181,12 @@ pub enum Command {
     Config(ConfigCommand),
     /// Show the health of the cluster, and what to do.
     Status,
-    /// List the schedulers.
-    Members,
+    /// List the schedulers and the members of their etcd, or change them.
+    Members {
+        /// The change.
+        #[command(subcommand)]
+        change: Option<MemberCommand>,
+    },
     /// Show the scheduler's current or latest operator for each region.
     Operators {
         /// Id of a region; without it, all regions.
@@ -244,6 +271,11 @@ pub enum Command {
         #[arg(long, value_name = "IDS", value_delimiter = ',')]
         lost: Vec<u64>,
     },
+    /// Prepare the machines of a cluster: write a bundle for each, and one for you, into the directory `bundles`.
+    ///
+    /// Copy each bundle to its machine, and run `sudo tinykv-install BUNDLE` there. To add a machine later, run this
+    /// command again in the same directory.
+    Setup(Setup),
     /// Issue TLS certificates.
     Cert(Cert),
     /// Manage tokens, with which users and applications without a certificate use a cluster.
@@ -486,7 +518,7 @@ mod tests {
                 "rolling-restart reboot",
                 Command::RollingRestart(RollingRestart { command: text("reboot") }),
             ),
-            ("--scheduler a:1 members", Command::Members),
+            ("--scheduler a:1 members", Command::Members { change: None }),
             ("operators", Command::Operators { region: None }),
             ("split m --raw", Command::Split { key: text("m"), raw: true }),
             ("merge 7", Command::Merge { region: RegionId::new(7) }),

@@ -15,7 +15,8 @@ use crate::form::Form;
 use crate::output::{Output, Style};
 use crate::{
     Progress, Result, backup, certificates, change, check, data, export, garbage, inventory, locks,
-    offline, proxy, recover, rolling_restart, safe_point, settings, show, store, token,
+    members, offline, proxy, recover, rolling_restart, safe_point, settings, setup, show, store,
+    token,
 };
 
 /// The timeout for connecting to a scheduler. A running scheduler responds immediately.
@@ -53,13 +54,12 @@ impl Session {
             holds_safe_point: false,
             ..defaults
         };
-        let files = options.security.clone();
+        let (scheduler, files) = options.resolve()?;
         let config = Config { security: files.open(Logger::root(Discard, o!()))?, ..config };
-        let connected = Client::connect_with(&options.scheduler, config).await;
+        let connected = Client::connect_with(&scheduler, config).await;
         let client = connected.map_err(|error| {
             CtlError::from(error).hint(format!(
-                "check that a scheduler runs at {}, or name another one with --scheduler",
-                options.scheduler
+                "check that a scheduler runs at {scheduler}, or name another one with --scheduler"
             ))
         })?;
         Ok(Session { client, form: options.form, style: options.output, files })
@@ -86,7 +86,7 @@ impl Session {
             Command::RollingRestart(args) => rolling_restart::run(self, args, progress).await,
             Command::Config(command) => settings::run(self, command).await,
             Command::Status => show::status(self).await,
-            Command::Members => show::members(self).await,
+            Command::Members { change } => members::run(self, change.as_ref()).await,
             Command::Operators { region } => show::operators(self, *region).await,
             Command::Split { key, raw } => change::split(self, key, *raw).await,
             Command::Merge { region } => change::merge(self, *region).await,
@@ -107,6 +107,7 @@ impl Session {
             | Command::Offline { .. }
             | Command::Inventory { .. }
             | Command::Recover { .. }
+            | Command::Setup(_)
             | Command::Cert(_)
             | Command::Completion { .. } => {
                 unreachable!("`run_locally` runs it")
@@ -124,6 +125,15 @@ impl Session {
         Box::pin(async {
             let stores = self.client.scheduler().stores(false).await?;
             Ok(stores.into_iter().map(|store| (store.store_id(), store.address)).collect())
+        })
+    }
+
+    /// Returns the name of the leading scheduler.
+    pub fn leading_scheduler(&self) -> BoxedFuture<'_, Option<String>> {
+        Box::pin(async {
+            // Only the leader responds to this, so the client looks for it.
+            self.client.scheduler().is_bootstrapped().await?;
+            Ok(self.client.scheduler().members().await?.1.map(|leader| leader.name))
         })
     }
 
@@ -157,6 +167,7 @@ impl Session {
             Command::Recover { dirs, yes, lost } => {
                 Some(recover::run(dirs, yes.then_some(lost.as_slice()), form))
             }
+            Command::Setup(args) => Some(setup::run(args)),
             Command::Cert(args) => Some(certificates::run(args)),
             Command::Restore(args) if args.check => Some(backup::check(args, form)),
             Command::Completion { shell } => Some(Ok(Output::Text(completion(*shell)))),
@@ -170,7 +181,7 @@ impl Session {
             | Command::RollingRestart(_)
             | Command::Config(_)
             | Command::Status
-            | Command::Members
+            | Command::Members { .. }
             | Command::Operators { .. }
             | Command::Split { .. }
             | Command::Merge { .. }

@@ -1,4 +1,4 @@
-//! Commands that show regions, stores, schedulers and operators.
+//! Commands that show regions, stores and operators.
 
 use std::time::Duration;
 
@@ -274,22 +274,6 @@ async fn warn_of_raw_boundary(session: &Session) -> Result<Option<String>> {
             found.region.id
         )
     }))
-}
-
-/// Lists the schedulers.
-pub(crate) async fn members(session: &Session) -> Result<Output> {
-    let (members, leader) = session.client.scheduler().members().await?;
-    let leads = |id: u64| leader.as_ref().is_some_and(|leader| leader.member_id == id);
-    let rows = members.iter().map(|member| {
-        vec![
-            Cell::Text(member.name.clone()),
-            Cell::Text(format!("{:016x}", member.member_id)),
-            Cell::Text(member.client_urls.join(",")),
-            Cell::Flag(leads(member.member_id)),
-        ]
-    });
-    let columns = &["name", "id", "address", "leads"];
-    Ok(Output::Table(Table { columns, rows: rows.collect() }))
 }
 
 /// Lists the scheduler's latest operator for one region or for all regions.

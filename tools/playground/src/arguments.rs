@@ -18,6 +18,10 @@ pub(crate) struct CommandLine {
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(STORES_MAX)))]
     pub(crate) stores: u16,
 
+    /// Number of schedulers. Several need the binary `etcd`.
+    #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
+    pub(crate) schedulers: u16,
+
     /// Number of zones, assigned to the stores round-robin. Without it, the stores have no labels.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) zones: Option<u16>,
@@ -26,7 +30,7 @@ pub(crate) struct CommandLine {
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
 
-    /// Port of the scheduler; 0 means any free port.
+    /// Port of the first scheduler; 0 means any free port, which the other schedulers always use.
     #[arg(long, value_name = "PORT", default_value_t = 2379)]
     pub(crate) scheduler_port: u16,
 

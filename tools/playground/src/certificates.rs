@@ -10,39 +10,47 @@ use util::clock::{Clock as _, SystemClock};
 /// The certificates of the servers, and of the user of the playground.
 #[derive(Default)]
 pub(crate) struct Certificates {
-    pub(crate) servers: Files,
+    servers: Files,
+    etcd: Files,
     pub(crate) user: Files,
 }
 
 impl Certificates {
     /// Issues new certificates. The CA may exist from an earlier start.
     pub(crate) fn make(dir: &Path) -> Result<Self, CredentialsError> {
-        let directory = dir.join("certificates");
         let now = SystemClock.wall();
-        let ca = if directory.join("ca.pem").exists() {
-            CertificateAuthority::open(&directory)?
-        } else {
-            CertificateAuthority::create(&directory, "playground", now)?
-        };
-        let files = |made: CertificateFiles| Files {
+        let cluster = dir.join("certificates");
+        let etcd = cluster.join("etcd");
+        let ca = CertificateAuthority::open_or_create(&cluster, "playground", now)?;
+        let etcd_ca = CertificateAuthority::open_or_create(&etcd, "etcd", now)?;
+        let files = |directory: &Path, made: CertificateFiles| Files {
             ca: Some(directory.join("ca.pem")),
             certificate: Some(made.certificate),
             key: Some(made.key),
             ..Files::default()
         };
         Ok(Certificates {
-            servers: files(ca.store(&[], now)?),
-            user: files(ca.client("playground", Role::Admin, now)?),
+            servers: files(&cluster, ca.store(&[], now)?),
+            etcd: files(&etcd, etcd_ca.store(&[], now)?),
+            user: files(&cluster, ca.client("playground", Role::Admin, now)?),
         })
     }
 
-    /// Returns the settings of the servers.
+    /// Returns the settings of the stores.
     pub(crate) fn settings(&self) -> Vec<String> {
-        let Files { ca, certificate, key, .. } = &self.servers;
-        let named = [("ca", ca), ("certificate", certificate), ("key", key)];
-        let setting = |(name, path): (&str, &Option<std::path::PathBuf>)| {
-            path.as_ref().map(|path| format!("security.{name}={}", path.display()))
-        };
-        named.into_iter().filter_map(setting).collect()
+        section("security", &self.servers)
     }
+
+    /// Returns the settings of the schedulers.
+    pub(crate) fn scheduler_settings(&self) -> Vec<String> {
+        [self.settings(), section("etcd", &self.etcd)].concat()
+    }
+}
+
+fn section(section: &str, Files { ca, certificate, key, .. }: &Files) -> Vec<String> {
+    let named = [("ca", ca), ("certificate", certificate), ("key", key)];
+    let setting = |(name, path): (&str, &Option<std::path::PathBuf>)| {
+        path.as_ref().map(|path| format!("{section}.{name}={}", path.display()))
+    };
+    named.into_iter().filter_map(setting).collect()
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ctl::Session;
 use ctl::args::{Files, Options};
 use ctl::output::Style;
+use futures_util::future::{join_all, try_join_all};
 use gateway::Fault;
 use launcher::{FAST_HEARTBEATS, Process, Server};
 use proto::StoreId;
@@ -107,7 +108,7 @@ pub(crate) struct Cluster {
     /// The same directory, if it is to be deleted at the end.
     temporary: Option<TempDir>,
     certificates: Certificates,
-    scheduler: Option<Server>,
+    schedulers: Vec<Server>,
     stores: Vec<Store>,
     faults: Faults,
 }
@@ -125,7 +126,7 @@ impl Cluster {
         let line = line.clone();
         let stores = Vec::new();
         let faults = Faults::default();
-        Ok(Cluster { line, dir, temporary, certificates, scheduler: None, stores, faults })
+        Ok(Cluster { line, dir, temporary, certificates, schedulers: Vec::new(), stores, faults })
     }
 
     /// Starts the scheduler, and then the stores, one after another.
@@ -136,19 +137,39 @@ impl Cluster {
         if self.line.tls {
             self.certificates = Certificates::make(&self.dir)?;
         }
-        let encryption = self.certificates.settings();
+        let encryption = self.certificates.scheduler_settings();
         let encryption: Vec<&str> = encryption.iter().map(String::as_str).collect();
         print("starting the scheduler ...");
-        let mut scheduler = Server::scheduler(&self.dir, &encryption)?;
-        scheduler.address = format!("127.0.0.1:{}", self.line.scheduler_port);
-        start(&mut scheduler, self.line.stores).await?;
-        self.scheduler = Some(scheduler);
+        let scheme = if self.line.tls { "https" } else { "http" };
+        self.schedulers =
+            Server::schedulers(&self.dir, self.line.schedulers.into(), scheme, &encryption)?;
+        self.schedulers[0].address = format!("127.0.0.1:{}", self.line.scheduler_port);
+        self.start_schedulers().await?;
         for number in 1..=self.line.stores {
             // The id of a store is not its number, and is known only after its start.
             print(&format!("starting the stores: {number} of {} ...", self.line.stores));
             self.start_store(number).await?;
         }
         Ok(())
+    }
+
+    /// Starts the schedulers that do not run, all at once, because each waits for a majority.
+    pub(crate) async fn start_schedulers(&mut self) -> Result<(), PlaygroundError> {
+        let stopped = self.schedulers.iter_mut().filter(|server| server.process.is_none());
+        try_join_all(stopped.map(|server| start(server, self.line.stores))).await.map(drop)
+    }
+
+    /// Kills the leading scheduler with its etcd, and returns its name.
+    pub(crate) async fn kill_scheduler(
+        &mut self,
+        session: &Session,
+    ) -> Result<String, PlaygroundError> {
+        let leader = session.leading_scheduler().await?;
+        let index = self.schedulers.iter().position(|server| Some(&server.name) == leader.as_ref());
+        // A single scheduler has another name in the cluster.
+        let server = &mut self.schedulers[index.unwrap_or(0)];
+        server.process = None;
+        Ok(server.name.clone())
     }
 
     /// Starts a store, by its number from 1 on.
@@ -159,7 +180,7 @@ impl Cluster {
         let zone =
             self.line.zones.map(|zones| format!("labels=zone=z{}", (number - 1) % zones + 1));
         let settings: Vec<&str> = settings.chain(zone.as_deref()).collect();
-        let mut server = Server::store(&self.dir, data, self.scheduler_address(), &settings)?;
+        let mut server = Server::store(&self.dir, data, &self.scheduler_address(), &settings)?;
         server.address = format!("127.0.0.1:{}", self.line.port_of_store(number));
         start(&mut server, self.line.stores).await?;
         self.stores.push(Store { id: StoreId::INVALID, server });
@@ -195,10 +216,17 @@ impl Cluster {
 
     /// Returns the options of a connection to this cluster.
     pub(crate) fn options(&self) -> Options {
-        let scheduler = self.scheduler_address().to_owned();
+        let scheduler = Some(self.scheduler_address());
         let timeout = Period::from(COMMAND_MAX);
         let security = self.certificates.user.clone();
-        Options { scheduler, output: Style::Table, form: ctl::Form::Text, timeout, security }
+        Options {
+            scheduler,
+            bundle: None,
+            output: Style::Table,
+            form: ctl::Form::Text,
+            timeout,
+            security,
+        }
     }
 
     /// Names each store after the id that the scheduler has given to it.
@@ -305,12 +333,12 @@ impl Cluster {
 
     /// Returns all servers, the scheduler first.
     pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
-        self.scheduler.iter().chain(self.stores.iter().map(|store| &store.server))
+        self.schedulers.iter().chain(self.stores.iter().map(|store| &store.server))
     }
 
-    /// Returns the address of the scheduler.
-    pub(crate) fn scheduler_address(&self) -> &str {
-        self.scheduler.as_ref().map_or("", |scheduler| &scheduler.address)
+    /// Returns the addresses of the schedulers, separated by commas.
+    pub(crate) fn scheduler_address(&self) -> String {
+        Vec::from_iter(self.schedulers.iter().map(|scheduler| scheduler.address.as_str())).join(",")
     }
 
     /// Returns the files with which the user connects to an encrypted cluster.
@@ -326,7 +354,7 @@ impl Cluster {
     /// Returns a server that has exited unexpectedly. `restart` can start it again.
     pub(crate) fn ended(&mut self) -> Option<Ended> {
         let stores = self.stores.iter_mut().map(|store| (Some(store.id), &mut store.server));
-        let scheduler = self.scheduler.iter_mut().map(|scheduler| (None, scheduler));
+        let scheduler = self.schedulers.iter_mut().map(|scheduler| (None, scheduler));
         scheduler.chain(stores).find_map(|(store, server)| {
             let status = server.exit_status()?.to_string();
             server.process = None;
@@ -346,9 +374,7 @@ impl Cluster {
         for store in self.stores.drain(..).rev() {
             stop(store.server).await;
         }
-        if let Some(scheduler) = self.scheduler.take() {
-            stop(scheduler).await;
-        }
+        join_all(self.schedulers.drain(..).map(stop)).await;
     }
 }
 
@@ -377,7 +403,10 @@ async fn serve(server: &mut Server, stores: u16) -> std::io::Result<()> {
     server.start(command.process_group(0))?;
     while !server.is_serving() {
         if let Some(status) = server.exit_status() {
-            return Err(std::io::Error::other(format!("it ended ({status})")));
+            let log = server.process.as_ref().map(Process::log).unwrap_or_default();
+            let reason =
+                log.rsplit_once("cannot serve, error").map_or("", |(_, reason)| reason.trim_end());
+            return Err(std::io::Error::other(format!("it ended ({status}){reason}")));
         }
         sleep(INTERVAL).await;
     }

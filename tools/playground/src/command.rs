@@ -25,6 +25,9 @@ move-leader REGION STORE  transfer the leader of a region to a store
 move REGION STORE STORE   move the replica of a region from one store to another
 kill STORE                kill the process of a store
 restart STORE             restart a killed store
+members                   list the schedulers
+kill-scheduler            kill the leading scheduler
+restart-schedulers        restart the killed schedulers
 add-store                 start one more store
 help                      show this list
 quit                      stop the cluster and exit";
@@ -40,6 +43,10 @@ pub(crate) enum Input {
     Kill(StoreId),
     /// Restart a store.
     Restart(StoreId),
+    /// Kill the leading scheduler.
+    KillScheduler,
+    /// Restart the killed schedulers.
+    RestartSchedulers,
     /// Start one more store.
     AddStore,
     /// List the commands.
@@ -100,6 +107,9 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
         }
         ("kill", [store]) => Input::Kill(number(store)?),
         ("restart", [store]) => Input::Restart(number(store)?),
+        ("members", []) => Input::Ctl(Command::Members { change: None }),
+        ("kill-scheduler", []) => Input::KillScheduler,
+        ("restart-schedulers", []) => Input::RestartSchedulers,
         ("add-store", []) => Input::AddStore,
         ("help" | "?", _) => Input::Help,
         ("quit" | "exit", _) => Input::Quit,

@@ -227,6 +227,13 @@ async fn execute(
             cluster.lock().await.restart(store).await?;
             format!("store {store} serves again")
         }
+        Input::KillScheduler => {
+            format!("killed {}", cluster.lock().await.kill_scheduler(session).await?)
+        }
+        Input::RestartSchedulers => {
+            cluster.lock().await.start_schedulers().await?;
+            "all schedulers serve".to_owned()
+        }
         Input::AddStore => {
             let store = cluster.lock().await.add_store(session).await?;
             format!("store {store} joined; the scheduler gives it replicas")

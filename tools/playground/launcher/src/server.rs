@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{Error, ErrorKind, Result};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
@@ -14,6 +15,9 @@ pub const FAST_HEARTBEATS: [&str; 2] =
 
 /// Any free port of this machine.
 const ANY_PORT: &str = "127.0.0.1:0";
+
+/// The flags for the address and the data of a scheduler.
+const SCHEDULER_FLAGS: [&str; 2] = ["-client-urls=http://", "-data-dir="];
 
 /// A scheduler or a store, whether or not its process runs.
 pub struct Server {
@@ -35,8 +39,42 @@ pub struct Server {
 impl Server {
     /// Creates a scheduler with its data and its log below `home`. `settings` are values of `--set`.
     pub fn scheduler(home: &Path, settings: &[&str]) -> Result<Server> {
-        let flags = ["-client-urls=http://", "-data-dir="];
-        Server::new("tinyscheduler-server", flags, home, "scheduler".as_ref(), settings)
+        Server::new("tinyscheduler-server", SCHEDULER_FLAGS, home, "scheduler".as_ref(), settings)
+    }
+
+    /// Creates one scheduler, or several that each run a member of etcd. Their peer ports are chosen once, and kept in
+    /// `home`. Start all of them before waiting for one.
+    pub fn schedulers(
+        home: &Path,
+        count: usize,
+        scheme: &str,
+        settings: &[&str],
+    ) -> Result<Vec<Server>> {
+        if count <= 1 {
+            return Ok(vec![Server::scheduler(home, settings)?]);
+        }
+        let file = home.join("initial-cluster");
+        if !file.exists() {
+            // The listeners stay open until the end of this block, so that the ports differ.
+            let listeners =
+                (0..count).map(|_| TcpListener::bind(ANY_PORT)).collect::<Result<Vec<_>>>()?;
+            let member = |(number, it): (usize, &TcpListener)| {
+                Ok(format!("scheduler{number}={scheme}://{}", it.local_addr()?))
+            };
+            std::fs::create_dir_all(home)?;
+            std::fs::write(
+                &file,
+                (1..).zip(&listeners).map(member).collect::<Result<Vec<_>>>()?.join(","),
+            )?;
+        }
+        let members = format!("initial-cluster={}", std::fs::read_to_string(file)?);
+        let scheduler = |number| {
+            let name = format!("scheduler{number}");
+            let name_setting = format!("name={name}");
+            let settings = [&[name_setting.as_str(), &members], settings].concat();
+            Server::new("tinyscheduler-server", SCHEDULER_FLAGS, home, name.as_ref(), &settings)
+        };
+        (1..=count).map(scheduler).collect()
     }
 
     /// Creates a store of the cluster with this scheduler. Its data is in the directory `data`, relative to `home`.

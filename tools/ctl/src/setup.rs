@@ -1,0 +1,151 @@
+//! The command `setup`: writes a bundle of certificates and settings for each machine, and one for the administrator.
+//!
+//! ```text
+//! certificates/, certificates/etcd/    the two CAs, which stay on the administrator's machine
+//! bundles/10.0.0.1/                    the files for /etc/tinykv, which `tinykv-install` installs
+//! bundles/admin/                       a certificate and the list of the schedulers, for `--bundle`
+//! ```
+//!
+//! Only the first scheduler can form a cluster, and only if none of the others runs. So a bundle also fits the
+//! replacement of its machine.
+
+use std::fs;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use security::Role;
+use security::ca::{CertificateAuthority, CertificateFiles};
+use util::clock::{Clock as _, SystemClock};
+
+use crate::output::{Cell, Output, Table};
+use crate::{CtlError, Result};
+
+/// The file of the administrator's bundle that lists the schedulers.
+pub(crate) const SCHEDULERS: &str = "schedulers";
+
+const CLUSTER_CA: &str = "certificates";
+const ETCD_CA: &str = "certificates/etcd";
+
+/// The arguments of `setup`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct Setup {
+    /// IP address or name of each machine, optionally with its zone: 10.0.0.1=rack1.
+    #[arg(required = true, value_name = "ADDRESS[=ZONE]")]
+    pub machines: Vec<String>,
+    /// Also run a scheduler on these machines. In a new cluster, the first three have one anyway.
+    #[arg(long)]
+    pub with_scheduler: bool,
+}
+
+/// Writes the bundles below the working directory.
+pub(crate) fn run(args: &Setup) -> Result<Output> {
+    let now = SystemClock.wall();
+    let cluster_ca = CertificateAuthority::open_or_create(CLUSTER_CA.as_ref(), "tinykv", now)?;
+    let etcd_ca = CertificateAuthority::open_or_create(ETCD_CA.as_ref(), "etcd", now)?;
+    let machines: Vec<_> =
+        args.machines.iter().map(|it| it.split_once('=').unwrap_or((it, ""))).collect();
+    // This also checks all addresses, before any gets into the list of the schedulers.
+    let issue = |(host, _): &(&str, &str)| cluster_ca.store(&[(*host).to_owned()], now);
+    let certificates = machines.iter().map(issue).collect::<Result<Vec<_>, _>>()?;
+
+    let admin = Path::new("bundles/admin");
+    let known = fs::read_to_string(admin.join(SCHEDULERS)).unwrap_or_default();
+    let mut schedulers: Vec<String> = known.split_whitespace().map(str::to_owned).collect();
+    if schedulers.is_empty() {
+        copy(admin, "", CLUSTER_CA, &cluster_ca.client("admin", Role::Admin, now)?)?;
+    }
+    for (host, _) in &machines {
+        let is_wanted = args.with_scheduler || (known.is_empty() && schedulers.len() < 3);
+        if is_wanted && !schedulers.contains(&address(host, 2379)) {
+            schedulers.push(address(host, 2379));
+        }
+    }
+    write(&admin.join(SCHEDULERS), &(schedulers.join("\n") + "\n"))?;
+
+    let mut rows = Vec::new();
+    for ((host, zone), certificate) in machines.into_iter().zip(certificates) {
+        let bundle = Path::new("bundles").join(host);
+        copy(&bundle, "", CLUSTER_CA, &certificate)?;
+        write(&bundle.join("tinykv-server.toml"), &store_settings(host, zone, &schedulers))?;
+        let mut servers = "store";
+        if schedulers.contains(&address(host, 2379)) {
+            copy(&bundle, "etcd-", ETCD_CA, &etcd_ca.store(&[host.to_owned()], now)?)?;
+            write(
+                &bundle.join("tinyscheduler-server.toml"),
+                &scheduler_settings(host, &schedulers),
+            )?;
+            servers = "store, scheduler";
+        }
+        rows.push(vec![Cell::Text(bundle.display().to_string()), Cell::Text(servers.to_owned())]);
+    }
+    rows.push(vec![Cell::Text(admin.display().to_string()), Cell::Empty]);
+    Ok(Output::Table(Table { columns: &["bundle", "servers"], rows }))
+}
+
+fn address(host: &str, port: u16) -> String {
+    if host.parse::<Ipv6Addr>().is_ok() {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
+/// A server cannot listen on a name, so it then listens on all addresses.
+fn listen_address(host: &str, port: u16) -> String {
+    address(if host.parse::<IpAddr>().is_ok() { host } else { "0.0.0.0" }, port)
+}
+
+/// Returns a section of settings that names the files of [`copy`].
+fn certificate_section(name: &str, prefix: &str) -> String {
+    let line = |file| format!("{file} = \"/etc/tinykv/{prefix}{file}.pem\"\n");
+    format!("\n[{name}]\n{}", ["ca", "certificate", "key"].map(line).concat())
+}
+
+fn store_settings(host: &str, zone: &str, schedulers: &[String]) -> String {
+    let labels = if zone.is_empty() { String::new() } else { format!("zone={zone}") };
+    format!(
+        "addr = {:?}\nadvertise-addr = {:?}\nscheduler = {:?}\nlabels = {labels:?}\npath = \"/var/lib/tinykv/store\"\n{}",
+        listen_address(host, 20160),
+        address(host, 20160),
+        schedulers.join(","),
+        certificate_section("security", ""),
+    )
+}
+
+fn scheduler_settings(host: &str, schedulers: &[String]) -> String {
+    let url = |address: &str| format!("https://{address}");
+    let peer = url(&address(host, 2380));
+    let is_first = schedulers[0] == address(host, 2379);
+    format!(
+        "name = {host:?}\ndata-dir = \"/var/lib/tinykv/scheduler\"\nclient-urls = {:?}\nadvertise-client-urls = {:?}\n\
+         peer-urls = {:?}\nadvertise-peer-urls = {peer:?}\ninitial-cluster = {:?}\njoin = {:?}\n{}{}",
+        url(&listen_address(host, 2379)),
+        url(&address(host, 2379)),
+        url(&listen_address(host, 2380)),
+        Vec::from_iter(is_first.then(|| format!("{host}={peer}"))),
+        Vec::from_iter(schedulers.iter().map(|address| url(address))),
+        certificate_section("etcd", "etcd-"),
+        certificate_section("security", ""),
+    )
+}
+
+/// Copies a certificate, its key and its CA into a bundle, which only the user can enter.
+fn copy(bundle: &Path, prefix: &str, ca: &str, files: &CertificateFiles) -> Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(bundle).map_err(failed(bundle))?;
+    let ca: PathBuf = [ca, "ca.pem"].iter().collect();
+    for (name, from) in [("ca", &ca), ("certificate", &files.certificate), ("key", &files.key)] {
+        fs::copy(from, bundle.join(format!("{prefix}{name}.pem"))).map_err(failed(bundle))?;
+    }
+    Ok(())
+}
+
+fn write(file: &Path, text: &str) -> Result<()> {
+    fs::write(file, text).map_err(failed(file))
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> CtlError {
+    move |error| CtlError::failed(format!("cannot write {}: {error}", path.display()))
+}
