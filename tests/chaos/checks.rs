@@ -97,7 +97,7 @@ impl Run {
     }
 
     /// Each task must complete another operation.
-    async fn expect_progress(&mut self) {
+    pub(crate) async fn expect_progress(&mut self) {
         let before = self.load.successes();
         self.until("the workloads make progress", async |run| {
             let mut stuck = run.load.successes();

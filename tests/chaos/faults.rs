@@ -31,6 +31,10 @@ pub(crate) enum Fault {
     ZoneLoss,
     KillAll,
     SchedulerAway,
+    /// The leading scheduler is killed, stopped or paused, or loses only its etcd.
+    SchedulerFailover,
+    /// The leading scheduler loses its disk, and is replaced.
+    SchedulerReplaced,
     SlowDisk,
     /// Flushes begin slowly on all stores, as under heavy load, so that they race with the ingestion of snapshots.
     SlowFlush,
@@ -50,7 +54,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 20] = [
+    pub(crate) const ALL: [Fault; 22] = [
         Fault::Challenge,
         Fault::Kill,
         Fault::Outage,
@@ -60,6 +64,8 @@ impl Fault {
         Fault::ZoneLoss,
         Fault::KillAll,
         Fault::SchedulerAway,
+        Fault::SchedulerFailover,
+        Fault::SchedulerReplaced,
         Fault::SlowDisk,
         Fault::SlowFlush,
         Fault::HungDisk,
@@ -77,6 +83,9 @@ impl Fault {
         if self == Fault::AlmostFullDisk && testbed.small_disk.is_none() {
             testbed.note("skipped: the almost full disk, which needs root");
             return false;
+        }
+        if matches!(self, Fault::SchedulerFailover | Fault::SchedulerReplaced) {
+            return testbed.schedulers >= 3;
         }
         self != Fault::ZoneLoss || testbed.has_zones
     }
@@ -96,6 +105,8 @@ impl Run {
             Fault::ZoneLoss => self.lose_zone(ZONES[victim]).await,
             Fault::KillAll => self.kill_all(),
             Fault::SchedulerAway => self.kill_scheduler(victim).await,
+            Fault::SchedulerFailover => self.fail_over().await,
+            Fault::SchedulerReplaced => self.replace_scheduler().await,
             Fault::SlowDisk => self.disturb_disk(victim, DiskFault::Slow).await,
             Fault::SlowFlush => self.slow_down_flushes().await,
             Fault::HungDisk => self.disturb_disk(victim, DiskFault::Hung).await,

@@ -87,6 +87,7 @@ impl Load {
         for queue in Queue::ALL {
             load.spawn(source, queue.name.to_owned(), |task| queue.run(task));
         }
+        load.spawn(source, "timestamps".to_owned(), crate::schedulers::take_timestamps);
         load.spawn(source, "moves".to_owned(), move_replicas);
         load
     }

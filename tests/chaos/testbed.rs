@@ -66,6 +66,7 @@ pub(crate) struct Testbed {
     pub(crate) small_disk: Option<SmallDisk>,
     pub(crate) cluster: Cluster,
     pub(crate) client: Client,
+    pub(crate) schedulers: usize,
     pub(crate) has_zones: bool,
     /// The stores that a fault may have stopped or blocked.
     pub(crate) is_faulty: [bool; STORES],
@@ -82,7 +83,9 @@ impl Testbed {
     pub(crate) async fn start(seed: u64, rng: &mut Rng) -> Self {
         let variants = VARIANTS.map(|choices| *rng.pick(choices).unwrap());
         let has_zones = rng.chance(1, 2);
+        let schedulers = std::env::var("SCHEDULERS").map_or(3, |count| count.parse().unwrap());
         let settings = Settings {
+            schedulers: Some(schedulers),
             scheduler: SCHEDULER.to_vec(),
             store: [&STORE[..], &variants[..]].concat(),
             ..Settings::default()
@@ -96,6 +99,7 @@ impl Testbed {
             ),
             client: Client::connect(cluster.address()).await.unwrap(),
             cluster,
+            schedulers,
             has_zones,
             is_faulty: [false; STORES],
             peak_memory_mib: 0,
@@ -161,7 +165,7 @@ impl Testbed {
     }
 
     fn page(&self, index: usize, path: &str) -> std::io::Result<String> {
-        status_page(self.cluster.status_addresses()[1 + index], path)
+        status_page(self.cluster.status_addresses()[self.schedulers + index], path)
     }
 
     pub(crate) fn exit_status(&mut self, index: usize) -> Option<ExitStatus> {

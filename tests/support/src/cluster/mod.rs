@@ -43,7 +43,9 @@ const MEMORY_MIN: u64 = 1 << 30;
 /// Settings that differ from the defaults, in the form of `--set`.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// For the scheduler.
+    /// The number of schedulers, if there are several. Each then runs a member of etcd.
+    pub schedulers: Option<usize>,
+    /// For every scheduler.
     pub scheduler: Vec<&'static str>,
     /// For every store.
     pub store: Vec<&'static str>,
@@ -59,7 +61,9 @@ pub struct Settings {
 /// A scheduler and its stores. All processes are killed when this value is dropped.
 pub struct Cluster {
     settings: Settings,
-    scheduler: Server,
+    schedulers: Vec<Server>,
+    /// Their addresses, separated by commas.
+    address: String,
     stores: Vec<Server>,
     home: TempDir,
 }
@@ -71,10 +75,15 @@ impl Cluster {
         let is_in_memory = settings.is_one_of_many && statvfs(MEMORY).is_ok_and(has_room);
         let home = if is_in_memory { TempDir::new_in(MEMORY) } else { TempDir::new() };
         let home = home.expect("a directory for the data");
-        let scheduler = Server::scheduler(home.path(), &settings.scheduler);
-        let scheduler = scheduler.expect("Cargo has built the binaries");
+        let count = settings.schedulers.unwrap_or(1);
+        let etcd =
+            (count > 1).then(|| format!("etcd.binary={}", crate::etcd::binary("etcd").display()));
+        let own: Vec<&str> = settings.scheduler.iter().copied().chain(etcd.as_deref()).collect();
+        let schedulers = Server::schedulers(home.path(), count, "http", &own);
+        let schedulers = schedulers.expect("Cargo has built the binaries");
         let settings = settings.clone();
-        let mut cluster = Cluster { settings, scheduler, stores: Vec::new(), home };
+        let mut cluster =
+            Cluster { settings, schedulers, address: String::new(), stores: Vec::new(), home };
         cluster.start_scheduler();
         for _ in 0..stores {
             cluster.add_store();
@@ -82,9 +91,9 @@ impl Cluster {
         cluster
     }
 
-    /// Returns the scheduler's address, such as `127.0.0.1:1234`.
+    /// Returns the scheduler's address, such as `127.0.0.1:1234`, or a list of them.
     pub fn address(&self) -> &str {
-        &self.scheduler.address
+        &self.address
     }
 
     /// Returns the temporary directory that contains the data of all servers.
@@ -94,7 +103,7 @@ impl Cluster {
 
     /// Returns the name and the whole log of each server.
     pub fn logs(&self) -> impl Iterator<Item = (&str, String)> {
-        let servers = std::iter::once(&self.scheduler).chain(&self.stores);
+        let servers = self.schedulers.iter().chain(&self.stores);
         servers.map(|server| {
             (server.name.as_str(), std::fs::read_to_string(&server.log).unwrap_or_default())
         })
@@ -102,13 +111,13 @@ impl Cluster {
 
     /// Returns the name and the process id of each server that was started.
     pub fn process_ids(&self) -> Vec<(String, u32)> {
-        let servers = std::iter::once(&self.scheduler).chain(&self.stores);
+        let servers = self.schedulers.iter().chain(&self.stores);
         servers.filter_map(|it| Some((it.name.clone(), it.process.as_ref()?.id()))).collect()
     }
 
     /// Returns the addresses of the status pages of all servers.
     pub fn status_addresses(&self) -> Vec<&str> {
-        let servers = std::iter::once(&self.scheduler).chain(&self.stores);
+        let servers = self.schedulers.iter().chain(&self.stores);
         servers.map(|server| server.status_address.as_str()).collect()
     }
 
@@ -122,19 +131,43 @@ impl Cluster {
         self.settings.binaries = Some(directory);
     }
 
-    /// Starts the scheduler, with the address that it had before.
+    /// Starts all schedulers that do not run, with the addresses that they had before.
     pub fn start_scheduler(&mut self) {
-        start(&mut self.scheduler, &self.settings);
+        let mut stopped: Vec<_> =
+            self.schedulers.iter_mut().filter(|it| it.process.is_none()).collect();
+        // Each waits for a majority.
+        stopped.iter_mut().for_each(|scheduler| spawn(scheduler, &self.settings));
+        stopped.into_iter().for_each(wait_until_serving);
+        self.address =
+            Vec::from_iter(self.schedulers.iter().map(|it| it.address.as_str())).join(",");
     }
 
-    /// Kills the scheduler.
+    /// Starts a scheduler that was removed, and whose directory is empty, with `-join`.
+    pub fn rejoin_scheduler(&mut self, index: usize) {
+        let scheduler = &mut self.schedulers[index];
+        let members = std::fs::read_to_string(self.home.path().join("initial-cluster"));
+        let members = members.expect("there are several schedulers");
+        let own = members.split([',', '=']).nth(2 * index + 1).expect("each has a peer URL");
+        let join = format!("--set=join=http://{}", self.address.replace(',', ",http://"));
+        let mut command = scheduler.command();
+        command.args(["--set=initial-cluster=", &format!("--set=peer-urls={own}"), &join]);
+        scheduler.start(at_default_level(&mut command)).expect("the binary can be started");
+        wait_until_serving(scheduler);
+    }
+
+    /// Kills all schedulers.
     pub fn kill_scheduler(&mut self) {
-        take(&mut self.scheduler).kill();
+        self.schedulers.iter_mut().for_each(|scheduler| take(scheduler).kill());
     }
 
-    /// Stops the scheduler, and waits until it has ended.
+    /// Stops all schedulers, and waits until they have ended.
     pub fn stop_scheduler(&mut self) {
-        stop(take(&mut self.scheduler));
+        self.schedulers.iter_mut().for_each(|scheduler| stop(take(scheduler)));
+    }
+
+    /// Returns the schedulers.
+    pub fn schedulers(&mut self) -> &mut [Server] {
+        &mut self.schedulers
     }
 
     /// Starts another store, and returns its index.
@@ -209,9 +242,9 @@ impl Cluster {
         stop(self.take_store(index));
     }
 
-    /// Returns the process of the running scheduler.
+    /// Returns the process of the first scheduler, which must run.
     pub fn scheduler(&mut self) -> &mut launcher::Process {
-        self.scheduler.process.as_mut().expect("the server runs")
+        self.schedulers[0].process.as_mut().expect("the server runs")
     }
 
     /// Returns the process of a running store.
@@ -250,6 +283,11 @@ pub async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) 
 }
 
 fn start(server: &mut Server, settings: &Settings) {
+    spawn(server, settings);
+    wait_until_serving(server);
+}
+
+fn spawn(server: &mut Server, settings: &Settings) {
     assert!(server.process.is_none(), "the server runs");
     if settings.is_one_of_many && server.address.ends_with(":0") {
         server.address = format!("{}:0", next_loopback());
@@ -260,6 +298,9 @@ fn start(server: &mut Server, settings: &Settings) {
     let environment = settings.environment.iter().cloned();
     let started = server.start(at_default_level(&mut server.command()).envs(environment));
     started.expect("the binary can be started");
+}
+
+fn wait_until_serving(server: &mut Server) {
     wait_for(server.process.as_mut().expect("the server was started"), 0, "serving");
     assert!(server.is_serving(), "the line names the address");
 }
