@@ -376,6 +376,24 @@ mod tests {
     }
 
     #[test]
+    fn service_safe_points_of_version_0_2_yield_to_their_own_records() {
+        let point = |name: &str, timestamp| Hold {
+            name: name.to_owned(),
+            timestamp,
+            ends: 9,
+            ..Hold::default()
+        };
+        let legacy =
+            [point("a", 1), point("b", 2)].map(|it| it.encode_length_delimited_to_vec()).concat();
+        let renewed = Record::ServiceSafePoint(point("a", 3));
+        let mut loaded = Loaded::default();
+        loaded.add(LEGACY_SERVICE_SAFE_POINTS, &legacy).unwrap();
+        loaded.add(&renewed.name(), &renewed.value().unwrap()).unwrap();
+        assert!(loaded.has_legacy_record && *renewed.name() > *LEGACY_SERVICE_SAFE_POINTS);
+        assert!(loaded.service_safe_points.valid(0).eq(&[point("b", 2), point("a", 3)]));
+    }
+
+    #[test]
     fn keys_match_go_tinykv_and_corruption_is_an_error() {
         let store = Store { id: 123, ..Store::default() };
         assert_eq!(Record::Store(store).name(), "raft/s/00000000000000000123");

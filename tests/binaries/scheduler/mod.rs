@@ -4,6 +4,7 @@ mod failover;
 mod load;
 mod loss;
 mod process;
+mod supervised;
 
 use tonic::transport::{Channel, Endpoint};
 

@@ -13,8 +13,11 @@ use proto::etcdserverpb::{RangeRequest, StatusRequest};
 use tempfile::TempDir;
 use tonic::transport::Endpoint;
 
-/// Returns the path of `etcd` or `etcdctl`.
+/// Returns the path of `etcd` or `etcdctl`. The variable `ETCD` names another version of the former.
 pub fn binary(name: &str) -> PathBuf {
+    if let Some(other) = std::env::var_os("ETCD").filter(|_| name == "etcd") {
+        return other.into();
+    }
     debian_binary(name, "etcd", &["etcd-server", "etcd-client"])
 }
 
@@ -70,6 +73,11 @@ impl Etcd {
     /// Starts a cluster, and waits until all members serve.
     pub async fn start_members(count: usize) -> Self {
         Self::start_with(count, "", &[]).await
+    }
+
+    /// Starts one member that raises the alarm `NOSPACE` at this size.
+    pub async fn start_with_quota(bytes: u64) -> Self {
+        Self::start_with(1, "", &[format!("--quota-backend-bytes={bytes}")]).await
     }
 
     /// Starts one member with a second address, which requires a certificate of a `trusted` CA. Returns this

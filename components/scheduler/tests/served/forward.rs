@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
-use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{RangeRequest, StatusRequest};
+use proto::pdpb::UpdateServiceGcSafePointRequest;
+use proto::pdpb::pd_client::PdClient;
+use proto::schedulerpb::{AllocIdRequest, PutStoreRequest};
 use scheduler::config::Config;
 use test_support::etcd::Etcd;
 use tonic::Code;
@@ -11,7 +15,7 @@ use util::clock::SystemClock;
 use util::units::{ByteSize, Period};
 
 use crate::etcd::{NO_SPACE, put, range, read};
-use crate::fixture::{Fixture, channel, config, eventually};
+use crate::fixture::{Fixture, channel, config, eventually, store};
 
 async fn start(etcd: &Etcd, quota: ByteSize) -> Fixture {
     let mut config = Config { etcd_endpoints: etcd.urls.clone(), ..config() };
@@ -49,4 +53,55 @@ async fn the_schedulers_compact_etcd() {
         || async { direct.clone().range(RangeRequest { revision: 1, ..read("/tidb/a") }).await };
     let rejected = eventually(first, Result::is_err).await.unwrap_err();
     assert!(rejected.message().contains("compacted"), "{rejected}");
+}
+
+async fn wait_until_leading(fixture: &Fixture) {
+    let allocate = || async {
+        fixture.client.clone().alloc_id(AllocIdRequest { header: fixture.header() }).await
+    };
+    eventually(allocate, Result::is_ok).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scheduler_starts_on_a_full_etcd_and_frees_its_space() {
+    let etcd = Etcd::start_with_quota(4 << 20).await;
+    let direct = channel(&etcd.url).await;
+    let large = put("/tidb/large", &"x".repeat(100_000));
+    let overwrite = || async { KvClient::new(direct.clone()).put(large.clone()).await };
+    assert_eq!(eventually(overwrite, Result::is_err).await.unwrap_err().message(), NO_SPACE);
+    wait_until_leading(&start(&etcd, ByteSize::mib(1)).await).await;
+    let status =
+        MaintenanceClient::new(direct).status(StatusRequest {}).await.unwrap().into_inner();
+    assert!(status.errors.is_empty() && status.db_size < 1 << 20, "{status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn service_safe_points_and_stores_do_not_fill_etcd() {
+    let etcd = Etcd::start_with_quota(8 << 20).await;
+    let mut fixture = start(&etcd, ByteSize::mib(1)).await;
+    wait_until_leading(&fixture).await;
+    fixture.bootstrap(1).await;
+    let pd = PdClient::new(fixture.channel.clone());
+    // As one record, these writes would have 25 MB.
+    for number in 0..1000 {
+        let request = UpdateServiceGcSafePointRequest {
+            header: fixture.header(),
+            service_id: format!("{:0100}", number % 240).into(),
+            ttl: 3600,
+            safe_point: number + 1,
+        };
+        // A busy machine may let the lease expire.
+        let update = || {
+            let mut pd = pd.clone();
+            let request = request.clone();
+            async move { pd.update_service_gc_safe_point(request).await }
+        };
+        eventually(update, Result::is_ok).await.unwrap();
+    }
+    let status = MaintenanceClient::new(channel(&etcd.url).await).status(StatusRequest {}).await;
+    assert!(status.unwrap().into_inner().db_size < 4 << 20);
+    let mut large = store(2);
+    large.host = "x".repeat(2000);
+    let request = PutStoreRequest { header: fixture.header(), store: Some(large) };
+    assert!(fixture.client.put_store(request).await.unwrap_err().message().contains("too long"));
 }
