@@ -61,7 +61,7 @@ progress: ## the state of all lessons; JSON=1 SEED=n SEEDS=n
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-all test-long test-docs test-course test-clients e2e chaos model browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-all test-long test-docs test-course test-clients test-etcd e2e chaos model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
@@ -92,7 +92,7 @@ test: packages etcd ## unit tests, the course, some seeds, real clusters
 REAL = $(TEST) $(if $(RELEASE),--release)
 E2E = $(REAL) --features e2e --test e2e
 test-all abuse: RELEASE := 1
-test-all: test test-long test-docs test-course e2e chaos model browser abuse check-http test-clients ## test, and those of the next six lines
+test-all: test test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd ## test, and those of the next seven lines
 test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
 test-long:
 	$(TEST) --release --test long
@@ -120,6 +120,9 @@ check-http: s3
 	scripts/check-http "$(TARGET_DIR)/schemathesis"
 test-clients: $(if $(BIN),,build) ## TiKV's clients; ONLY=part BIN=directory QUICK=1
 	BIN="$(BIN)" QUICK="$(QUICK)" tests/clients/run $(ONLY)
+test-etcd: packages ## the schedulers with the current etcd; needs Go
+	scripts/current-etcd "$(abspath $(TARGET_DIR))/current/etcd"
+	ETCD="$(abspath $(TARGET_DIR))/current/etcd" $(TEST) --test binaries --test served -- supervised:: failover:: forward::
 e2e-hosts: ## docs/operations, in namespaces; needs root
 	@tests/e2e/hosts/run
 	@$(MAKE) --no-print-directory deb

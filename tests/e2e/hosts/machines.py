@@ -134,7 +134,7 @@ class Machine:
         return self.enter + ["runuser", "--login", "ada", "--command", command]
 
     def logs(self):
-        journal = ["journalctl", "--no-pager", "--lines=40", "--unit=etcd", "--unit=tiny*"]
+        journal = ["journalctl", "--no-pager", "--lines=40", "--unit=tiny*"]
         return subprocess.run(self.enter + journal, capture_output=True, text=True).stdout
 
 

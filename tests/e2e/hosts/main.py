@@ -11,7 +11,6 @@ from pages import Failure, Page, commands, replace
 
 START = time.monotonic()
 
-ADMINISTRATION = Page("docs/administration.md")
 BACKUP = Page("docs/backup.md")
 THREE = Page("docs/operations/three-machines.md")
 DRILL = Page("docs/operations/drill.md")
@@ -19,7 +18,8 @@ CHANGE = Page("docs/operations/change-machines.md")
 RECOVER = Page("docs/operations/recover.md")
 
 SERVERS = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-STATUS = "$ tinykv-ctl status\nstatus   healthy"
+COMMANDS_MAX = 12
+STATUS = "$ tinykv-ctl status\nstatus   healthy\nsummary ... It also survives the loss of any one machine."
 # The row of an empty cluster's only region. Numbers may differ.
 THREE_REPLICAS = '2 "" "" 1 1,4,6 1 3'
 
@@ -34,67 +34,54 @@ def first_cluster(network, package):
     """Returns the administrator's own machine."""
     own = network.machine("10.0.0.9")
     shutil.copy(package, own.root / "home/ada")
-    [install] = read(ADMINISTRATION, "Install").blocks
-    own.run(install)
-
-    certificates, _ = read(THREE, "1. Make certificates").blocks
-    own.run(certificates)
-    three_machines(network, own)
-    [write] = read(THREE, "8. Write something").blocks
-    own.run(write)
-    return own
-
-
-def three_machines(network, own):
-    """Starts a cluster on three new machines."""
     servers = [network.machine(address) for address in SERVERS]
-    _, copy = THREE.section("1. Make certificates").blocks
-    own.run(copy)
-    for server in servers:
-        set_up(server, {"own=10.0.0.1": f"own={server.address}"})
-    connect, look = read(THREE, "7. Check the cluster").blocks
+    [bundles] = read(THREE, "1. Make the bundles").blocks
+    [installation] = THREE.section("2. Install them").blocks
+    [write] = THREE.section("3. Write something").blocks
+    count = len(bundles.splitlines()) + len(servers) * len(installation.splitlines()) + len(commands(write))
+    if count > COMMANDS_MAX:
+        raise Failure(f"the page needs {count} commands")
+    own.run(bundles)
+    # The first machine forms the cluster, so the others have to wait for it.
+    for server in reversed(servers):
+        install(server)
+    own.run(write)
+    connect, look = read(THREE, "Check the cluster").blocks
     own.run(connect)
     own.until(look)
     until_healthy(own)
+    install_wrongly(own, servers[0])
+    return own
 
 
-def set_up(server, changes):
-    """Does the steps 3 to 6 on a server, with these changes of the variables."""
-    install(server, changes)
-    start_etcd(server)
-    start_scheduler(server)
-    start_store(server)
+def install(server, without=()):
+    [installation] = read(THREE, "2. Install them", server).blocks
+    server.run(replace(installation, {SERVERS[0]: server.address, **dict.fromkeys(without, "")}))
+    server.until("$ systemctl is-active etcd\ninactive")
 
 
-def install(server, changes, without=()):
-    variables, packages = read(THREE, "3. Install the package", server).blocks
-    server.run(replace(variables, changes))
-    server.run(replace(packages, dict.fromkeys(without, "")))
+def install_wrongly(own, server):
+    """A second installation restarts nothing, and the bundles of another machine or cluster are rejected."""
+    process = "sudo systemctl show --property=MainPID tinyscheduler-server"
+    before = server.run(process)
+    server.run(f"sudo tinykv-install {server.address}")
+    own.run(f"scp -r bundles/{SERVERS[1]} {server.address}:")
+    server.until(f"sudo tinykv-install {SERVERS[1]}", f"this bundle is for {SERVERS[1]}")
+    server.run(f"tinykv-ctl setup {server.address}")
+    server.until(f"sudo tinykv-install bundles/{server.address}", "a cluster with another CA")
+    if server.run(process) != before:
+        raise Failure("the scheduler was restarted")
 
 
-def start_etcd(server):
-    step = read(THREE, "4. Start etcd", server)
-    [start] = step.blocks
-    server.run(start)
-    state = "activating" if server.address == SERVERS[0] else "active"
-    server.until(f"$ {step.code('systemctl is-active')}\n{state}")
-
-
-def start_scheduler(server):
-    step = read(THREE, "5. Start the scheduler", server)
-    [start] = step.blocks
-    server.run(start)
-    # The first server waits for the second one.
-    if server.address != SERVERS[0]:
-        server.until(step.code("sudo journalctl"), "serving")
-
-
-def start_store(server):
-    step = read(THREE, "6. Start the store", server)
-    [start] = step.blocks
-    server.run(start)
-    if server.address != SERVERS[0]:
-        server.until(step.code("sudo journalctl"), "joined the cluster")
+def set_up_again(network, own, addresses):
+    """Installs the bundles of lost machines on new ones."""
+    [bundles] = THREE.section("1. Make the bundles").blocks
+    for address in addresses:
+        server = network.machine(address)
+        [copy] = [line for line in bundles.splitlines() if line.endswith(f"{address}:")]
+        own.run(copy)
+        install(server)
+    until_healthy(own)
 
 
 def lose_all_data(network, own):
@@ -141,66 +128,43 @@ def daily_backup(network, own):
     playground.close()
 
 
-def lose_a_machine(network, own):
-    step = read(CHANGE, "Replace a lost machine")
-    forget, remove_member, add_member = step.blocks
-    lost = network.machines[SERVERS[2]]
+def lose_a_machine(network, own, address):
+    lost = network.machines[address]
+    forget, replace_member = read(CHANGE, "Replace a lost machine", lost).blocks
     store = store_at(own, lost)
     lost.destroy()
+    own.until(THREE.section("3. Write something").blocks[0])
     own.until(replace(forget, {"forget 4": f"forget {store}"}))
-    first = network.machines[SERVERS[0]]
-    first.run(remove_member)
-    output = first.until(add_member, "ETCD_INITIAL_CLUSTER=")
-    new = network.machine(lost.address)
-    _, copy = THREE.section("1. Make certificates").blocks
-    own.run(replace(copy, {" ".join(SERVERS): new.address}))
-    set_up(new, existing(new, output))
+    new = network.machine(address)
+    own.run(replace(replace_member, {SERVERS[2]: address}))
+    install(new)
     until_healthy(own)
 
 
-def existing(server, output):
-    """The variables of a server that joins. `members add` has printed the output."""
-    variables, _ = THREE.section("3. Install the package").blocks
-    [peers] = re.findall("^peers=.*$", variables, re.MULTILINE)
-    [members] = re.findall("^ETCD_INITIAL_CLUSTER=(.*)$", output, re.MULTILINE)
-    return {"own=10.0.0.1": f"own={server.address}", peers: f"peers={members}", "state=new": "state=existing"}
-
-
 def move_a_machine(network, own):
-    """10.0.0.4 takes the place of 10.0.0.2."""
-    first, old = (network.machines[address] for address in SERVERS[:2])
-    step = read(CHANGE, "Move to a new machine")
-    certificate, add_member, remove_member, tell = step.blocks
+    """10.0.0.4 takes the place of 10.0.0.2. It first gets only a store."""
+    old = network.machines[SERVERS[1]]
     new = add_store(network, own)
+    step = read(CHANGE, "Move to a new machine")
+    bundle, remove_member, tell = step.blocks
+    own.run(bundle)
+    install(new)
+    own.until("tinykv-ctl members", f"{new.address}:2380 up ")
     remove_store(own, old)
-
-    own.run(certificate)
-    output = first.until(add_member, "ETCD_INITIAL_CLUSTER=")
-    new.run(step.code("sudo apt install"))
-    variables, _ = THREE.section("3. Install the package").blocks
-    new.run(replace(variables, existing(new, output)))
-    start_etcd(new)
-    start_scheduler(new)
-    own.until(step.code("tinykv-ctl members"), f"{new.address} ")
-
-    old.run(step.code("sudo systemctl disable --now tinyscheduler-server"))
-    first.run(remove_member)
-    old.run(step.code("sudo systemctl disable --now etcd"))
+    own.run(remove_member)
+    old.until("$ systemctl is-active tinyscheduler-server\ninactive")
+    old.run(step.code("sudo systemctl disable"))
     old.destroy()
-    for server in network.machines.values():
-        if server != own:
-            server.run(tell)
-            own.until("tinykv-ctl members", f"{server.address} ")
-    own.run(f"TINYKV_SCHEDULER=${{TINYKV_SCHEDULER/{old.address}/{new.address}}}")
-    # The guide now restarts all stores. So does the upgrade, which comes next.
+    for address in (SERVERS[0], SERVERS[2]):
+        network.machines[address].run(tell)
+    until_healthy(own)
 
 
 def add_store(network, own):
     [copy] = read(CHANGE, "Add a store").blocks
     new = network.machine("10.0.0.4")
     own.run(copy)
-    install(new, {"own=10.0.0.1": f"own={new.address}"}, [" etcd-server"])
-    start_store(new)
+    install(new, [" etcd-server"])
     own.until("tinykv-ctl stores", f"{new.address}:20160 up ")
     return new
 
@@ -242,7 +206,7 @@ def upgrade(network, own):
     step = read(CHANGE, "Restart all stores")
     for server in servers:
         server.run(step.code("sudo systemctl restart tinyscheduler-server"))
-        own.until("tinykv-ctl members", f"{server.address} ")
+        own.until("tinykv-ctl members", f"{server.address}:2380 up ")
     look, restart = step.blocks
     servers[0].run(look)
     # Which lines come before the last one depends on timing.
@@ -267,7 +231,7 @@ def store_at(own, server):
 def lose_most_machines(network, own):
     """Only the first machine is left."""
     step = read(RECOVER, "Most machines are lost")
-    copy, start_etcd_alone, look = step.blocks
+    copy, force, look = step.blocks
     left = network.machines[SERVERS[0]]
     lost = [server for server in network.machines.values() if server not in (own, left)]
     stores = [store_at(own, server) for server in lost]
@@ -275,9 +239,7 @@ def lose_most_machines(network, own):
         server.destroy()
 
     left.run(copy)
-    left.run(start_etcd_alone)
-    left.until(f"$ {step.code('systemctl is-active')}\nactive")
-    left.run(step.code("sudo systemctl start tinyscheduler-server"))
+    left.run(force)
     [(recover, shown)] = commands(look)
     left.run(f"$ {recover}\n{shown[0]}")
     left.run(f"{recover} {replace(step.code('--yes --lost'), {'4,5': ','.join(stores)})}")
@@ -287,14 +249,15 @@ def lose_most_machines(network, own):
     for store in stores:
         own.until(f"$ {replace(step.code('tinykv-ctl store forget'), {'ID': store})}\nstate removed")
     own.until(step.code("tinykv-ctl status"), step.code("2 more stores"))
-    own.run(read(THREE, "8. Write something").blocks[0])
+    own.run(THREE.section("3. Write something").blocks[0])
+    set_up_again(network, own, SERVERS[1:])
 
 
 def lose_all_machines(network, own):
     """The backup of the drill is left."""
     for server in [server for server in network.machines.values() if server != own]:
         server.destroy()
-    three_machines(network, own)
+    set_up_again(network, own, SERVERS)
     step = read(BACKUP, "When all machines are lost")
     own.until(f"$ {step.code('tinykv-ctl regions')}\n{THREE_REPLICAS}")
     own.run(f"tinykv-ctl {step.code('restore --check')} drill")
@@ -310,13 +273,14 @@ def main():
         own = first_cluster(network, package)
         lose_all_data(network, own)
         daily_backup(network, own)
-        lose_a_machine(network, own)
+        for address in SERVERS:
+            lose_a_machine(network, own, address)
         replace_a_disk(own, network.machines[SERVERS[2]])
         reboot(own, network.machines[SERVERS[2]])
-        move_a_machine(network, own)
-        upgrade(network, own)
         lose_most_machines(network, own)
         lose_all_machines(network, own)
+        move_a_machine(network, own)
+        upgrade(network, own)
     except Failure as failure:
         for machine in network.machines.values():
             print(f"\n{machine.name}:\n{machine.logs()}")
