@@ -81,7 +81,8 @@ impl Machines {
         if !output.status.success() {
             return Err(String::from_utf8(output.stderr).unwrap());
         }
-        Ok(serde_json::from_slice(&output.stdout).unwrap())
+        // A new token is not JSON.
+        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
     }
 
     /// Waits until the members have these states, and returns the index of the leader.

@@ -42,7 +42,15 @@ impl Maintenance {
     pub(crate) fn new(member: Endpoints, config: &config::Etcd, logger: Logger) -> Self {
         let history = config.history.get();
         let quota = i64::try_from(config.quota.get()).unwrap_or(i64::MAX);
-        Maintenance { member, history, quota, revision: 0, age: history, smallest: 0, logger }
+        Maintenance {
+            member,
+            history,
+            quota,
+            revision: 0,
+            age: Duration::ZERO,
+            smallest: 0,
+            logger,
+        }
     }
 
     /// Runs until the future is dropped.
@@ -67,6 +75,9 @@ impl Maintenance {
         let current = status.header.map_or(0, |header| header.revision);
         let in_use = status.db_size_in_use;
         let is_full = status.errors.iter().any(|error| error.contains("NOSPACE"));
+        if self.revision == 0 {
+            self.revision = current;
+        }
         self.smallest = self.smallest.min(in_use);
         // Clients decide how fast the history grows, so its age alone would not bound it.
         let is_large = in_use - self.smallest > self.quota / 2;

@@ -51,7 +51,7 @@ use proto::etcdserverpb::{
 };
 use proto::schedulerpb::Member;
 use proto::tinykvext::Token;
-use slog::{Logger, warn};
+use slog::{Logger, info};
 use tonic::Status;
 
 use crate::error::NodeError;
@@ -167,7 +167,7 @@ impl<E: Etcd> EtcdClient<E> {
             match etcd.txn(request.clone()).await {
                 Ok(response) => break response,
                 Err(error) => {
-                    warn!(logger, "waiting for a majority of etcd"; "error" => error.message());
+                    info!(logger, "waiting for a majority of etcd"; "error" => error.message());
                     etcd.pause(RETRY_INTERVAL).await;
                 }
             }

@@ -33,7 +33,8 @@ const LIFE_MIN: Duration = Duration::from_secs(10);
 const STOP_MAX: Duration = Duration::from_secs(3);
 
 /// Warnings that etcd logs in normal operation.
-const NOISE: [&str; 3] = ["simple token", "on single port", "TCP streaming connection"];
+const NOISE: [&str; 4] =
+    ["has been compacted", "simple token", "on single port", "TCP streaming connection"];
 
 /// Lines of etcd after which a restart cannot help, each with its meaning.
 const FATAL: [(&str, &str); 4] = [
