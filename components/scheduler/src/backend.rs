@@ -95,7 +95,7 @@ impl Metadata {
         }
         let members = if backend == Backend::Supervised {
             finish_bootstrap(config, environment, (&own, cluster_id), &storage).await?;
-            Members::Supervised(endpoints)
+            Members::Supervised(endpoints, config.etcd_dir().join(bootstrap::PEERS))
         } else {
             // While plain connections are accepted, every client has all roles anyway.
             if security.is_on() && !config.security.accept_plain {

@@ -149,8 +149,8 @@ async fn stops_on_a_signal_and_logs_startup_errors() {
     assert!(!status.success());
     assert!(log.iter().any(|line| line.contains("belongs to cluster")), "{log:?}");
     let mut unknown = command(home.path());
-    unknown.arg("-initial-cluster=x");
+    unknown.arg("-unknown-flag=x");
     let (status, log) = Process::start(&mut unknown).finish();
     assert_eq!(status.code(), Some(2), "{log:?}");
-    assert!(log.iter().any(|line| line.contains("--initial-cluster")), "{log:?}");
+    assert!(log.iter().any(|line| line.contains("--unknown-flag")), "{log:?}");
 }

@@ -1,6 +1,7 @@
 //! Schedulers that run their own etcd. `make test-etcd` repeats these tests with its current version.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -191,13 +192,17 @@ async fn one_scheduler_grows_into_three_with_its_metadata_and_is_removed() {
             .contains("-peer-urls")
     );
     single.kill();
-    for flags in [THREE, JOIN] {
-        assert!(machines.rejected(1, flags).contains("start it with -peer-urls alone"));
-    }
+    assert!(machines.rejected(1, THREE).contains("start it with -peer-urls alone"));
 
     let first = machines.serving(1, "-peer-urls=http://@1:2380");
     machines.ctl(&format!("{ALL} members add http://@2:2380")).unwrap();
     machines.expect_members(ALL, &["joining", "up"]).await;
+    let future = machines.home.path().join("future-etcd");
+    fs::write(&future, "#!/bin/sh\necho etcd Version: 3.99.0\n").unwrap();
+    fs::set_permissions(&future, fs::Permissions::from_mode(0o755)).unwrap();
+    machines
+        .scheduler(4, &format!("{JOIN} --set=etcd.binary=./future-etcd"))
+        .wait_for("within one minor version");
     let _others = [2, 3].map(|number| machines.serving(number, JOIN));
     machines.expect_members(ALL, &UP).await;
     eventually("the removal", async || {

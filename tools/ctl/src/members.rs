@@ -33,10 +33,11 @@ pub enum MemberCommand {
 /// Makes a change, if there is one, and lists the members.
 pub(crate) async fn run(session: &Session, command: Option<&MemberCommand>) -> Result<Output> {
     let scheduler = session.client.scheduler();
+    let mut gone = None;
     match command {
         None => {}
         Some(MemberCommand::Add { peer_url }) => drop(scheduler.add_member(peer_url, "").await?),
-        Some(MemberCommand::Remove { member }) => drop(remove(session, member).await?),
+        Some(MemberCommand::Remove { member }) => gone = Some(remove(session, member).await?),
         Some(MemberCommand::Replace { member, peer_url }) => {
             let removed = remove(session, member).await?;
             let url = peer_url.as_ref().unwrap_or(&removed);
@@ -48,7 +49,11 @@ pub(crate) async fn run(session: &Session, command: Option<&MemberCommand>) -> R
                 .map_err(|error| CtlError::from(error).hint(hint))?;
         }
     }
-    let members = scheduler.member_statuses().await?;
+    let mut members = scheduler.member_statuses().await?;
+    // A removed scheduler counts as running until its lease has expired.
+    members.retain(|it| {
+        gone.is_none() || !it.etcd_url.is_empty() && Some(&it.etcd_url) != gone.as_ref()
+    });
     let leader = scheduler.members().await?.1.map(|leader| leader.name);
     let text = |text: String| if text.is_empty() { Cell::Empty } else { Cell::Text(text) };
     let rows = members.into_iter().map(|member| {

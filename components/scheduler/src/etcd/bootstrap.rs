@@ -16,14 +16,17 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::etcdserverpb::StatusRequest;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::tinykvext::MemberStatus;
 use security::Security;
 use slog::{Discard, Logger, info, o};
-use tinykv_client::SchedulerClient;
+use tinykv_client::{SchedulerClient, dial};
+use tokio::time::timeout;
 use util::Rng;
 
 use super::RETRY_INTERVAL;
-use super::supervisor::{Supervisor, WIPED};
+use super::supervisor::{Supervisor, WIPED, cannot_run};
 use crate::config::Config;
 use crate::error::{Error, NodeError};
 use crate::metadata::{Backend, EngineMetadataStore};
@@ -47,6 +50,9 @@ const IDENTITY: &str = "identity";
 
 /// This file exists from before a new cluster is forced until the timestamps and ids have jumped ahead.
 pub(crate) const FORCED: &str = "forced";
+
+/// The file with the last known peer URL of each member.
+pub(crate) const PEERS: &str = "peers";
 
 /// Timeout of one attempt to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -196,14 +202,14 @@ async fn first_start(
         let running = first_listening(config.join.iter().map(String::as_str)).await;
         let forms = may_form && running.is_none();
         match backend {
-            Some(Backend::Local) if !(forms && is_alone) => {
+            Some(Backend::Local) if running.is_some() || !is_alone => {
                 return Err(rejected(
                     "the data directory has the metadata of a single scheduler; start it with -peer-urls alone, \
-                     and then the others with -join",
+                     and then the others, on empty directories, with -join",
                 ));
             }
             Some(Backend::Supervised) if config.join.is_empty() => return Err(rejected(WIPED)),
-            Some(Backend::Local) | None if forms && is_alone => {
+            Some(Backend::Local) | None if is_alone && (forms || backend.is_some()) => {
                 // With another token, the members of an earlier cluster at these addresses reject this one.
                 let token = format!("--initial-cluster-token={}", rng.next_u64());
                 return Ok(vec![initial_cluster(&[config.own_member()]), token]);
@@ -213,7 +219,7 @@ async fn first_start(
         }
         let reason = match running {
             None => "no scheduler of -join runs".to_owned(),
-            Some(_) => match add_member(config, security, rng.fork("join")).await {
+            Some(url) => match add_member(config, url, security, rng.fork("join")).await {
                 Ok(members) => return join_flags(config, &members),
                 Err(error) => error.to_string(),
             },
@@ -223,16 +229,39 @@ async fn first_start(
     }
 }
 
+/// Adds this scheduler as a learner, if its etcd is compatible with that of the scheduler at `url`.
 async fn add_member(
     config: &Config,
+    url: &str,
     security: &Security,
     rng: Rng,
-) -> tinykv_client::Result<Vec<MemberStatus>> {
+) -> Result<Vec<MemberStatus>, Box<dyn std::error::Error + Send + Sync>> {
+    let output = Command::new(&config.etcd.binary).arg("--version").output();
+    let output = output.map_err(|error| cannot_run(config.etcd.binary.as_os_str(), &error))?;
+    let own = String::from_utf8_lossy(&output.stdout);
+    let channel =
+        dial::connect(&url.replace("https:", "http:"), JOIN_TIMEOUT, JOIN_TIMEOUT, security)
+            .await?;
+    let mut running = MaintenanceClient::new(channel);
+    let status = timeout(JOIN_TIMEOUT, running.status(StatusRequest {})).await?;
+    let theirs = status.map_err(|status| status.message().to_owned())?.into_inner().version;
+    // A much newer member proposes entries on which the others panic.
+    if minor_version(&own).abs_diff(minor_version(&theirs)) > 1 {
+        return Err(format!(
+            "the others run etcd {theirs}; install a version within one minor version of it"
+        )
+        .into());
+    }
     let security = security.clone();
     let settings =
         tinykv_client::Config { security, scheduler_total: JOIN_TIMEOUT, ..Default::default() };
     let client = SchedulerClient::connect(&[&config.join.join(",")], settings, rng).await?;
-    client.add_member(&config.advertised_peer_url(), &config.name).await
+    Ok(client.add_member(&config.advertised_peer_url(), &config.name).await?)
+}
+
+/// Returns 4 for a text such as `etcd Version: 3.4.23`.
+fn minor_version(text: &str) -> u32 {
+    text.split('.').nth(1).and_then(|minor| minor.parse().ok()).unwrap_or_default()
 }
 
 fn join_flags(config: &Config, members: &[MemberStatus]) -> Result<Vec<String>, NodeError> {

@@ -2,6 +2,8 @@
 //!
 //! A new member is a learner until it has caught up. So a scheduler that never starts cannot cost etcd its majority.
 
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,8 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub enum Members {
     /// The URL of each member, and a connection to it. A single scheduler has none.
     External(Vec<(String, Endpoints)>),
-    /// The connection to this scheduler's own member.
-    Supervised(Endpoints),
+    /// The connection to this scheduler's own member, and the file that remembers the peer URLs of all.
+    Supervised(Endpoints, PathBuf),
 }
 
 impl Members {
@@ -36,9 +38,20 @@ impl Members {
         loop {
             // A scheduler that cannot reach its member does not lead, so nobody reads its old list.
             if let Ok(members) = self.promote_and_list().await {
+                self.remember(&members);
                 state.membership.set_etcd_members(members);
             }
             tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// Keeps the peer URLs for `-force-new-cluster`, which must check them before etcd starts.
+    fn remember(&self, members: &[MemberStatus]) {
+        let Members::Supervised(_, file) = self else { return };
+        let urls = Vec::from_iter(members.iter().map(|member| member.etcd_url.as_str())).join("\n");
+        if fs::read_to_string(file).ok().as_ref() != Some(&urls) {
+            // The next iteration tries again.
+            let _ = fs::write(file, urls);
         }
     }
 
@@ -68,7 +81,7 @@ impl Members {
 
     /// Adds a learner, unless a member has this URL. Returns all members.
     pub(crate) async fn add(&self, url: String, name: &str) -> RpcResult<Vec<MemberStatus>> {
-        if !has_host(&url) {
+        if !has_host(&url) || url.contains([',', '=']) {
             return Err(Status::invalid_argument("a peer URL looks like https://10.0.0.1:2380"));
         }
         let members = self.list().await?;
@@ -104,7 +117,7 @@ impl Members {
 
     fn client(&self) -> RpcResult<ClusterClient> {
         let why = match self {
-            Members::Supervised(member) => return Ok(ClusterClient::new(member.clone())),
+            Members::Supervised(member, _) => return Ok(ClusterClient::new(member.clone())),
             Members::External(none) if none.is_empty() => {
                 "this scheduler runs without etcd; restart it with -peer-urls before others join"
             }

@@ -2,6 +2,7 @@
 //!
 //! etcd serves clients only on a Unix socket in its working directory, which only the scheduler's user can enter.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::os::fd::AsRawFd as _;
@@ -51,7 +52,7 @@ const REMOVED: &str = "this scheduler was removed from the cluster; to add it ag
 const OUTDATED: &str = "the data directory is an older copy; delete it, run `tinykv-ctl members replace NAME`, and \
                         start this scheduler with -join";
 pub(super) const WIPED: &str = "this scheduler is a member, but has lost its data; run `tinykv-ctl members replace \
-                                NAME`, and start it with -join";
+                                NAME`, and start it with -join; if most members have, see -force-new-cluster";
 
 /// A running etcd. Dropping this value stops it.
 pub(crate) struct Supervisor {
@@ -170,13 +171,8 @@ impl Watcher {
         }
         // etcd 3.4 does not start if its previous process has left the socket behind.
         let _ = std::fs::remove_file(&self.socket);
-        let mut child = self.command.spawn().map_err(|error| {
-            format!(
-                "cannot run {}: {error}; install etcd 3.4 or newer, on Debian with `sudo apt install etcd-server`, \
-                 or name its binary in the setting etcd.binary",
-                self.command.get_program().display()
-            )
-        })?;
+        let spawned = self.command.spawn();
+        let mut child = spawned.map_err(|error| cannot_run(self.command.get_program(), &error))?;
         info!(self.logger, "etcd started"; "pid" => child.id());
         let log = BufReader::new(child.stderr.take().expect("it is a pipe"));
         state.child = Some(child);
@@ -190,12 +186,15 @@ impl Watcher {
             if line.contains("cluster ID mismatch") {
                 warn!(
                     self.logger,
-                    "a scheduler was first started with another -initial-cluster; delete its data \
-                    directory, and start it with the list of the others"
+                    "the schedulers have formed separate clusters, by another -initial-cluster or on a wiped \
+                    directory; delete the data of the one without your stores, and let it join"
                 );
             } else if !NOISE.iter().any(|noise| line.contains(noise)) {
                 warn!(self.logger, "etcd reports"; "line" => &line);
-                last = line;
+                // A stack trace follows a panic.
+                if !last.starts_with("panic") {
+                    last = line;
+                }
             }
         }
         let child = self.shared.state.lock().child.take();
@@ -210,6 +209,14 @@ impl Watcher {
         }
         Ok(())
     }
+}
+
+pub(super) fn cannot_run(binary: &OsStr, error: &io::Error) -> String {
+    format!(
+        "cannot run {}: {error}; install etcd 3.4 or newer, on Debian with `sudo apt install etcd-server`, or name its \
+         binary in the setting etcd.binary",
+        binary.display()
+    )
 }
 
 /// Returns the message and the error of a line of etcd's log. A panic is not JSON.
