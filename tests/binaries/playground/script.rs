@@ -7,6 +7,9 @@ use std::process::{Command, Output, Stdio};
 fn run_script(flags: &[&str], script: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
     command.args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"]).args(flags);
+    if flags.contains(&"--schedulers") {
+        command.env("TINYSCHEDULER_ETCD_BINARY", test_support::etcd::binary("etcd"));
+    }
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary is built");
     let mut input = child.stdin.take().expect("the pipe was requested");
@@ -34,6 +37,15 @@ delete apple
 scan
 help
 ";
+
+#[test]
+fn transactions_continue_after_the_leading_scheduler_is_killed() {
+    let script = "put a 1\nkill-scheduler\nput a 2\nrestart-schedulers\nget a\n";
+    let result = run_script(&["--stores", "1", "--schedulers", "3", "--tls"], script);
+    let output = text(&result.stdout);
+    assert!(result.status.success(), "{output}{}", text(&result.stderr));
+    assert!(output.contains("killed scheduler") && output.contains("value  2"), "{output}");
+}
 
 #[test]
 fn a_script_runs_line_by_line() {
