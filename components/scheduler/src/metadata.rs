@@ -320,7 +320,7 @@ impl MetadataStore for EngineMetadataStore {
             match record.value() {
                 Some(value) => batch.put(CF, key(&record.name()), value),
                 None => batch.delete(CF, key(&record.name())),
-            };
+            }
         }
         Ok(self.engine.write(&batch, Durability::Synced)?)
     }

@@ -294,7 +294,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn set_service_safe_point(&self, point: Hold, seconds: u64) -> Result<u64> {
+    fn set_service_safe_point(&self, point: &Hold, seconds: u64) -> Result<u64> {
         self.check_leader()?;
         let (safe_point, service_safe_points) = {
             let core = self.state.core();
@@ -307,7 +307,7 @@ impl MetadataWriter {
         };
         if safe_point <= point.timestamp || seconds == 0 {
             let mut records = Vec::new();
-            if let Some(own) = service_safe_points.get(&point) {
+            if let Some(own) = service_safe_points.get(point) {
                 // This undoes a higher safe point whose write had an unknown outcome. No store has received that one.
                 records =
                     vec![Record::ServiceSafePoint(own.clone()), Record::SafePoint(safe_point)];
@@ -389,7 +389,7 @@ impl Runner for MetadataWriter {
                 reply.respond(Done(self.remove_service_safe_point(&name)));
             }
             Task::SetServiceSafePoint(point, seconds, reply) => {
-                reply.respond(Done(self.set_service_safe_point(point, seconds)));
+                reply.respond(Done(self.set_service_safe_point(&point, seconds)));
             }
             Task::ReserveIds(wanted, reply) => reply.respond(Done(self.reserve_ids(wanted))),
             Task::BecomeLeader(reply) => reply.respond(Done(self.become_leader())),

@@ -237,10 +237,7 @@ impl Running {
     /// Starts all parts. When the function returns, the port is open.
     pub async fn start(config: &Config, environment: Environment) -> Result<Self, NodeError> {
         let security = open_security(config, &environment)?;
-        let mut bootstrap = None;
-        if config.supervises_etcd() {
-            bootstrap = Some(Bootstrap::prepare(config, &environment, &security).await?);
-        }
+        let bootstrap = Bootstrap::prepare(config, &environment, &security).await?;
         let (listener, addr) = listen(config.client_addr(), "-client-urls").await?;
         let status = match listen_address(&config.status_addr) {
             Some(addr) => Some(listen(addr, "-status-addr").await?),

@@ -83,7 +83,7 @@ impl Options {
                     bundle.display()
                 ))
             })?;
-            default = list.replace('\n', ",").trim_end_matches(',').to_owned();
+            default = list.trim().replace('\n', ",");
             files.ca.get_or_insert_with(|| bundle.join("ca.pem"));
             if files.token.is_none() {
                 files.certificate.get_or_insert_with(|| bundle.join("certificate.pem"));

@@ -126,7 +126,7 @@ fn scheduler_settings(host: &str, schedulers: &[String]) -> String {
         url(&address(host, 2379)),
         url(&listen_address(host, 2380)),
         Vec::from_iter(is_first.then(|| format!("{host}={peer}"))),
-        Vec::from_iter(schedulers.iter().map(|address| url(address))),
+        schedulers.iter().map(|address| url(address)).collect::<Vec<_>>(),
         certificate_section("etcd", "etcd-"),
         certificate_section("security", ""),
     )

@@ -338,7 +338,11 @@ impl Cluster {
 
     /// Returns the addresses of the schedulers, separated by commas.
     pub(crate) fn scheduler_address(&self) -> String {
-        Vec::from_iter(self.schedulers.iter().map(|scheduler| scheduler.address.as_str())).join(",")
+        self.schedulers
+            .iter()
+            .map(|scheduler| scheduler.address.as_str())
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Returns the files with which the user connects to an encrypted cluster.

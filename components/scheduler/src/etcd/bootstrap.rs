@@ -69,13 +69,16 @@ pub(crate) fn has_log(config: &Config) -> bool {
 }
 
 impl Bootstrap {
-    /// Waits until the members of etcd are known. The scheduler must not listen yet: others take an open port as
+    /// Waits until the members of etcd are known, if the scheduler supervises one. The scheduler must not listen yet: others take an open port as
     /// evidence that a cluster exists.
     pub(crate) async fn prepare(
         config: &Config,
         environment: &Environment,
         security: &Security,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<Option<Self>, NodeError> {
+        if !config.supervises_etcd() {
+            return Ok(None);
+        }
         let directory = config.etcd_dir();
         let storage = EngineMetadataStore::new(Arc::clone(&environment.engine));
         let backend = storage.owner()?.map(|(_, backend)| backend);
@@ -96,7 +99,7 @@ impl Bootstrap {
         } else {
             command.args(first_start(config, environment, security, backend).await?);
         }
-        Ok(Bootstrap { command, directory })
+        Ok(Some(Bootstrap { command, directory }))
     }
 
     /// Starts etcd. It advertises the URL of its scheduler, so that its member list also names schedulers that are down.
@@ -179,8 +182,9 @@ async fn check_is_last(config: &Config) -> Result<(), NodeError> {
             "-force-new-cluster needs the data directory of a scheduler with etcd",
         ));
     }
-    let peers = config.initial_cluster.iter().filter_map(|member| Some(member.split_once('=')?.1));
-    match first_listening(peers.chain(config.join.iter().map(String::as_str))).await {
+    // The list is missing if the scheduler has never served.
+    let peers = fs::read_to_string(config.etcd_dir().join(PEERS)).unwrap_or_default();
+    match first_listening(peers.lines()).await {
         Some(url) => {
             Err(rejected(format!("a scheduler still runs at {url}; stop it, and delete its data")))
         }

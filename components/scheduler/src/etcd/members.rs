@@ -48,7 +48,8 @@ impl Members {
     /// Keeps the peer URLs for `-force-new-cluster`, which must check them before etcd starts.
     fn remember(&self, members: &[MemberStatus]) {
         let Members::Supervised(_, file) = self else { return };
-        let urls = Vec::from_iter(members.iter().map(|member| member.etcd_url.as_str())).join("\n");
+        let urls =
+            members.iter().map(|member| member.etcd_url.as_str()).collect::<Vec<_>>().join("\n");
         if fs::read_to_string(file).ok().as_ref() != Some(&urls) {
             // The next iteration tries again.
             let _ = fs::write(file, urls);

@@ -136,10 +136,12 @@ impl Cluster {
         let mut stopped: Vec<_> =
             self.schedulers.iter_mut().filter(|it| it.process.is_none()).collect();
         // Each waits for a majority.
-        stopped.iter_mut().for_each(|scheduler| spawn(scheduler, &self.settings));
+        for scheduler in &mut stopped {
+            spawn(scheduler, &self.settings);
+        }
         stopped.into_iter().for_each(wait_until_serving);
         self.address =
-            Vec::from_iter(self.schedulers.iter().map(|it| it.address.as_str())).join(",");
+            self.schedulers.iter().map(|it| it.address.as_str()).collect::<Vec<_>>().join(",");
     }
 
     /// Starts a scheduler that was removed, and whose directory is empty, with `-join`.
