@@ -109,7 +109,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
             () = stopping.asked() => None,
         }
     });
-    let Some(running) = started.transpose()? else { return stopped(&failure, logger) };
+    let Some(mut running) = started.transpose()? else { return stopped(&failure, logger) };
     if config.force_new_cluster {
         // If the scheduler continued, the flag could stay in its settings, and split the cluster at a later start.
         info!(logger, "this scheduler is the only member now; start it without -force-new-cluster");
@@ -119,12 +119,15 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         info!(logger, "status port open"; "addr" => %addr);
     }
     info!(logger, "serving"; "addr" => %running.addr);
+    let supervisor = running.parts.supervisor.take();
     let own = running.own_url();
     let security = running.parts.security.clone();
     let console = crate::console::open(config, own, security, stop.stopping(), logger.clone())?;
     let (served, workers) = runtime.block_on(running.serve(&stopping, logger));
     // The runtime ends first. The queues of the workers then close, and their threads end.
     drop(runtime);
+    // etcd may take seconds to stop. Clients must not wait on open connections meanwhile.
+    drop(supervisor);
     let ended = workers.into_iter().try_for_each(Worker::join);
     if let Some(console) = console {
         // The panic hook has reported a panic already.
@@ -185,6 +188,10 @@ struct Parts {
     limits: RpcLimits,
     candidate: Option<Candidate<GrpcEtcd>>,
     members: Members,
+    #[cfg_attr(
+        not(feature = "rocksdb"),
+        expect(dead_code, reason = "etcd stops when it is dropped")
+    )]
     supervisor: Option<Supervisor>,
     background: JoinSet<()>,
     ticker: Tasks<NoTask>,
@@ -378,7 +385,6 @@ impl Running {
         drop(parts.ticker);
         // A leader steps down, so that the next leader does not have to wait for the end of its lease.
         let _ = tokio::time::timeout(DRAIN_MAX, elections.join_next()).await;
-        drop(parts.supervisor);
         (outcome, parts.workers)
     }
 }
