@@ -16,6 +16,9 @@ pub const FAST_HEARTBEATS: [&str; 2] =
 /// Any free port of this machine.
 const ANY_PORT: &str = "127.0.0.1:0";
 
+/// The first port for etcd. The system gives higher ones to connections, which could take a port before etcd starts.
+const PEER_PORTS: u32 = 21000;
+
 /// The flags for the address and the data of a scheduler.
 const SCHEDULER_FLAGS: [&str; 2] = ["-client-urls=http://", "-data-dir="];
 
@@ -55,17 +58,13 @@ impl Server {
         }
         let file = home.join("initial-cluster");
         if !file.exists() {
-            // The listeners stay open until the end of this block, so that the ports differ.
-            let listeners =
-                (0..count).map(|_| TcpListener::bind(ANY_PORT)).collect::<Result<Vec<_>>>()?;
-            let member = |(number, it): (usize, &TcpListener)| {
-                Ok(format!("scheduler{number}={scheme}://{}", it.local_addr()?))
-            };
+            let first = PEER_PORTS + std::process::id() % 1000 * 8;
+            let addresses = (first..).map(|port| format!("127.0.0.1:{port}"));
+            let free = addresses.take(100).filter(|address| TcpListener::bind(address).is_ok());
+            let member = |(number, address)| format!("scheduler{number}={scheme}://{address}");
+            let members: Vec<_> = (1..=count).zip(free).map(member).collect();
             std::fs::create_dir_all(home)?;
-            std::fs::write(
-                &file,
-                (1..).zip(&listeners).map(member).collect::<Result<Vec<_>>>()?.join(","),
-            )?;
+            std::fs::write(&file, members.join(","))?;
         }
         let members = format!("initial-cluster={}", std::fs::read_to_string(file)?);
         let scheduler = |number| {
