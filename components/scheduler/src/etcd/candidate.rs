@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, TxnRequest,
@@ -49,6 +50,7 @@ fn granted(seconds: i64, wanted: Duration) -> Duration {
 }
 
 /// A lease, and the time until which it is valid.
+#[derive(Clone, Copy)]
 struct Session {
     lease: i64,
     /// The time before the last renewal was sent.
@@ -90,22 +92,24 @@ impl<E: Etcd> Candidate<E> {
         let grant = self.client.etcd.grant(LeaseGrantRequest { ttl, id: 0 }).await?;
         *lease = grant.id;
         let ends = sent + granted(grant.ttl, self.ttl);
-        self.keep_session(&mut Session { lease: grant.id, renewed: sent, ends, is_leader: false })
-            .await
+        let session =
+            Mutex::new(Session { lease: grant.id, renewed: sent, ends, is_leader: false });
+        // On a busy machine, a renewal behind the other requests would come too late.
+        tokio::select! {
+            biased;
+            ended = self.keep_lease(&session) => ended,
+            ended = self.take_part(&session) => ended,
+        }
     }
 
-    async fn keep_session(&self, session: &mut Session) -> RpcResult<()> {
-        let me = self.state.membership.me();
-        let value = Bytes::from(me.encode_to_vec());
-        let register = put(&self.client.member_key(&me.name), value.clone(), session.lease);
-        let register = TxnRequest { success: vec![register], ..TxnRequest::default() };
-        self.client.etcd.txn(register).await?;
+    async fn keep_lease(&self, session: &Mutex<Session>) -> RpcResult<()> {
         loop {
             let now = self.now();
-            if now >= session.ends {
+            let Session { renewed, ends, .. } = *session.lock();
+            if now >= ends {
                 return Err(Status::unavailable("the lease could not be renewed in time"));
             }
-            if now.since(session.renewed) >= self.ttl / 3 {
+            if now.since(renewed) >= self.ttl / 4 {
                 // The next iteration tries again, as long as the lease is valid.
                 match self.renew(session).await {
                     Ok(()) => {}
@@ -113,7 +117,21 @@ impl<E: Etcd> Candidate<E> {
                     Err(error) => warn!(self.logger, "cannot renew the lease"; "error" => %error),
                 }
             }
-            if session.is_leader {
+            self.client.etcd.pause(self.ttl / 12).await;
+        }
+    }
+
+    /// Registers this scheduler, and campaigns or checks its leadership.
+    async fn take_part(&self, session: &Mutex<Session>) -> RpcResult<()> {
+        let lease = session.lock().lease;
+        let me = self.state.membership.me();
+        let value = Bytes::from(me.encode_to_vec());
+        let register = put(&self.client.member_key(&me.name), value.clone(), lease);
+        let register = TxnRequest { success: vec![register], ..TxnRequest::default() };
+        self.client.etcd.txn(register).await?;
+        loop {
+            let is_leader = session.lock().is_leader;
+            if is_leader {
                 self.check_key().await?;
             } else {
                 self.campaign(session, &value).await?;
@@ -123,7 +141,7 @@ impl<E: Etcd> Candidate<E> {
             }
             // A leader has the tokens in its core.
             if self.state.security.is_on()
-                && !session.is_leader
+                && !is_leader
                 && let Ok(tokens) = self.client.tokens().await
             {
                 self.state.accept_tokens(&tokens);
@@ -132,13 +150,14 @@ impl<E: Etcd> Candidate<E> {
         }
     }
 
-    async fn renew(&self, session: &mut Session) -> RpcResult<()> {
+    async fn renew(&self, session: &Mutex<Session>) -> RpcResult<()> {
         let sent = self.now();
-        let request = LeaseKeepAliveRequest { id: session.lease };
+        let request = LeaseKeepAliveRequest { id: session.lock().lease };
         let response = self.client.etcd.renew(request).await?;
         if response.ttl <= 0 {
             return Err(Status::not_found("the lease has expired"));
         }
+        let mut session = session.lock();
         session.renewed = sent;
         session.ends = sent + granted(response.ttl, self.ttl);
         if session.is_leader {
@@ -148,11 +167,12 @@ impl<E: Etcd> Candidate<E> {
     }
 
     /// Creates the leader key, unless it exists. If it exists, the scheduler that it names is the leader.
-    async fn campaign(&self, session: &mut Session, me: &Bytes) -> RpcResult<()> {
+    async fn campaign(&self, session: &Mutex<Session>, me: &Bytes) -> RpcResult<()> {
+        let lease = session.lock().lease;
         let name = self.client.leader_key();
         let term = self.client.term_key();
         let compare = vec![created_at(&name, 0), created_at(&term, 0)];
-        let success = [&name, &term].map(|key| put(key, me.clone(), session.lease)).into();
+        let success = [&name, &term].map(|key| put(key, me.clone(), lease)).into();
         let request = TxnRequest { compare, success, failure: vec![get(&name)] };
         let response = self.client.etcd.txn(request).await?;
         if !response.succeeded {
@@ -169,6 +189,7 @@ impl<E: Etcd> Candidate<E> {
             Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
             None => return Err(Status::unavailable("the metadata writer is busy")),
         }
+        let mut session = session.lock();
         session.is_leader = true;
         self.state.membership.become_leader(Lease::Until(session.ends));
         info!(self.logger, "elected"; "revision" => created);
