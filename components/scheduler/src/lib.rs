@@ -10,7 +10,7 @@
 //!   +--------------------- service (one function per RPC) -------------------------+
 //!   |                                                                              |
 //!   |  core: cluster -> schedule -> commands     tso, id        key_space          |
-//!   |        (gets the time as an argument)      (a window)     (or external etcd) |
+//!   |        (gets the time as an argument)      (a window)     (or etcd)          |
 //!   |                                                                              |
 //!   |  tick_worker: ticks the core     metadata_writer: persists the metadata      |
 //!   +---------------------------------- engine ------------------------------------+

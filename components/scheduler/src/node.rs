@@ -272,7 +272,7 @@ impl Running {
             environment.logger.clone(),
         );
         let backend = if let Some(etcd) = &metadata.etcd {
-            Backend::External(etcd.forwarder.clone())
+            Backend::Forwarded(etcd.forwarder.clone())
         } else {
             writer.become_leader()?;
             state.membership.become_leader(Lease::Unlimited);

@@ -146,7 +146,7 @@ fn transactions(cluster: &Cluster) -> &'static str {
     if schedulers::survive_one(cluster) {
         "Transactions continue, also after the loss of another scheduler."
     } else {
-        "Transactions continue, but of the schedulers no other may fail."
+        "Transactions continue, but no other scheduler may fail."
     }
 }
 

@@ -171,9 +171,9 @@ mod tests {
             ([1, 2, 3], "1b 1b 3b", Level::Healthy, "any one scheduler"),
             ([1, 2, 3], "1b 2b", Level::Healthy, "Transactions may stop"),
             ([1, 2, 3], "1s 2s 3s 4e", Level::Healthy, "Transactions may stop"),
-            ([1, 2, 3], "1b 2b 3d", Level::Action, "no other may fail"),
+            ([1, 2, 3], "1b 2b 3d", Level::Action, "no other scheduler may fail"),
             ([1, 2, 3], "1b 2b 3b 4b 5d", Level::Action, "also after the loss of another"),
-            ([1, 2, 3], "1b 2b 3j", Level::Repairing, "no other may fail"),
+            ([1, 2, 3], "1b 2b 3j", Level::Repairing, "no other scheduler may fail"),
         ];
         for (stores, members, level, part) in cases {
             let found = assess(&cluster(stores, members));

@@ -1,4 +1,4 @@
-//! The backend of several schedulers: requests are forwarded to the external etcd.
+//! The backend of several schedulers: requests are forwarded to their etcd.
 //!
 //! Before each put, the scheduler asks etcd how much space is in use. So the quota includes old versions, and applies
 //! across all schedulers and their restarts. The latest puts may exceed it, because etcd has not counted them yet.
@@ -12,7 +12,7 @@ use super::{EtcdError, RESPONSE_BYTES_PER_KEY, require};
 use crate::endpoints::Endpoints;
 use crate::service::respond::RpcResult;
 
-/// Forwards requests to an external etcd.
+/// Forwards requests to the schedulers' etcd.
 #[derive(Clone)]
 pub struct Forwarder {
     endpoints: Endpoints,

@@ -1,6 +1,6 @@
 //! The part of etcd's API that TinySQL and TiKV's clients need: they read, write and delete a few small keys.
 //!
-//! One scheduler and several serve the same API with the same limits. Only the [`Backend`] differs. An external etcd
+//! One scheduler and several serve the same API with the same limits. Only the [`Backend`] differs. The etcd of several
 //! also contains the schedulers' metadata. A client that reached it could make itself an administrator, and a client
 //! that filled etcd would stop all schedulers. So clients are confined to one prefix:
 //!
@@ -12,7 +12,7 @@
 //! Revisions, transactions, watches and leases are not supported.
 //!
 //! The member list and the leader are never forwarded. Clients replace their endpoints by the addresses in the member
-//! list, and would then connect to the external etcd directly.
+//! list, and would then connect to etcd directly.
 
 mod forward;
 mod local;
@@ -97,8 +97,8 @@ impl From<EtcdError> for Status {
 pub enum Backend {
     /// The scheduler's own key space.
     Local(Local),
-    /// An external etcd.
-    External(Forwarder),
+    /// The etcd of several schedulers.
+    Forwarded(Forwarder),
 }
 
 /// Serves etcd's API.
@@ -144,7 +144,7 @@ impl Etcd {
     async fn read(&self, request: RangeRequest, keys: usize) -> RpcResult<RangeResponse> {
         match &self.backend {
             Backend::Local(local) => Ok(Response::new(local.range(&request, self.header()))),
-            Backend::External(forwarder) => forwarder.client(keys).range(request).await,
+            Backend::Forwarded(forwarder) => forwarder.client(keys).range(request).await,
         }
     }
 
@@ -180,7 +180,7 @@ impl Kv for Etcd {
             Backend::Local(local) => {
                 local.put(put, self.header(), writing).await.map(Response::new)
             }
-            Backend::External(forwarder) => {
+            Backend::Forwarded(forwarder) => {
                 forwarder.check_quota().await?;
                 forwarder.client(keys).put(put).await
             }
@@ -198,7 +198,7 @@ impl Kv for Etcd {
             Backend::Local(local) => {
                 local.delete_range(delete, self.header(), writing).await.map(Response::new)
             }
-            Backend::External(forwarder) => forwarder.client(keys).delete_range(delete).await,
+            Backend::Forwarded(forwarder) => forwarder.client(keys).delete_range(delete).await,
         }
     }
 
@@ -211,7 +211,7 @@ impl Kv for Etcd {
         let (compaction, _permit) = admit(request, 1)?;
         match &self.backend {
             Backend::Local(_) => Ok(Response::new(CompactionResponse { header: self.header() })),
-            Backend::External(forwarder) => forwarder.client(1).compact(compaction).await,
+            Backend::Forwarded(forwarder) => forwarder.client(1).compact(compaction).await,
         }
     }
 }
@@ -259,7 +259,7 @@ impl Maintenance for Etcd {
     async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         let mut status = match &self.backend {
             Backend::Local(_) => Local::status(self.header()),
-            Backend::External(forwarder) => forwarder.status().await?.into_inner(),
+            Backend::Forwarded(forwarder) => forwarder.status().await?.into_inner(),
         };
         status.leader = self.state.membership.leader().map_or(0, |leader| leader.member_id);
         if let Some(header) = &mut status.header {
