@@ -200,6 +200,11 @@ pub(super) fn compare(subject: &dyn Subject, layout: Layout, steps: &[Step]) {
     let snapshots = Vec::new();
     let files = 0;
     let mut run = Run { subject, dir: dir.path(), layout, engine, model, snapshots, files };
+    // A compaction of RocksDB ignores a snapshot at sequence number 0, which only files ingested into an engine that was
+    // never written can fill. A store writes the applying state before it ingests.
+    let mut first = WriteBatch::new();
+    first.delete(Cf::Local, "first");
+    run.engine.write(&first, Durability::Unsynced).unwrap();
     for step in steps {
         run.step(step);
     }
