@@ -211,7 +211,11 @@ impl State {
 
     /// Closes all streams, because this scheduler is no longer the leader.
     pub fn drop_streams(&self) {
-        self.streams().of_store.clear();
+        // An idle store would notice only at its next heartbeat, and the successor needs its regions now.
+        for (_, sender) in std::mem::take(&mut self.streams().of_store).into_values() {
+            // The store reads a full stream soon, and its next heartbeat is rejected.
+            let _ = sender.try_send(Err(Status::unavailable(Error::NotLeader.to_string())));
+        }
     }
 
     fn streams(&self) -> MutexGuard<'_, Streams> {

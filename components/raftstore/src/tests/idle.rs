@@ -75,6 +75,19 @@ fn hibernated_leaders_stagger_reports_and_resend_after_loss() {
 }
 
 #[test]
+fn lost_heartbeats_are_resent_before_their_period_ends() {
+    let region_heartbeat_period = Period::secs(100);
+    let mut cluster = Cluster::new(1, &[1], Config { region_heartbeat_period, ..quiet() });
+    cluster.put("a", "1");
+    cluster.split(FIRST, "m", 2);
+    cluster.tick(3);
+    cluster.scheduler.heartbeats();
+    cluster.process(1).unwrap().router.resend_heartbeats();
+    cluster.tick(1);
+    assert_eq!(cluster.scheduler.heartbeats().len(), 2);
+}
+
+#[test]
 fn log_of_hibernated_region_is_compacted() {
     let hibernate_after = Period::secs(1);
     let log_gc_period = Period::secs(10);

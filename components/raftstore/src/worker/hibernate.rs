@@ -15,6 +15,7 @@ use super::sweep::Sweeps;
 use crate::context::{Context, Outgoing};
 use crate::error::Result;
 use crate::peer::Peer;
+use crate::peer::ticks::PeerTick;
 
 /// Maximum number of peers that a tick wakes without a request.
 pub(crate) const WAKE_MAX: usize = 128;
@@ -125,11 +126,14 @@ impl Hibernation {
 
     /// Runs the periodic tasks of hibernated leaders that are due.
     pub(super) fn sweep(&mut self, peers: &mut Peers, context: &Context, out: &mut Outgoing) {
+        let is_urgent = self.sweeps.check_urgent(&self.leaders, context);
         for (task, due) in self.sweeps.tick(&self.leaders, context) {
+            // A leader that is awake has its own timers, but lost heartbeats cannot wait for them.
+            let includes_awake = is_urgent && task == PeerTick::Heartbeat;
             for id in due {
                 let Some(peer) = peers.get_mut(id) else { continue };
                 // A leader that waits to be woken may be deposed. Its heartbeat would replace that of its successor.
-                if !peer.is_hibernated() || self.queue.contains(&(true, id)) {
+                if !(peer.is_hibernated() || includes_awake) || self.queue.contains(&(true, id)) {
                     continue;
                 }
                 peer.on_periodic_task(task, context, out);

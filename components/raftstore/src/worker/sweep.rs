@@ -17,6 +17,10 @@ const HEARTBEATS_MAX: u64 = 16;
 /// Maximum number of region heartbeats per tick after some were lost. A new scheduler may be waiting for all of them.
 const URGENT_HEARTBEATS_MAX: u64 = 512;
 
+/// Minimum number of region heartbeats per tick after some were lost. A new scheduler cannot route a client to a region
+/// before its heartbeat.
+const URGENT_HEARTBEATS_MIN: u64 = 64;
+
 /// Maximum number of logs, and of sizes, that are checked in a tick.
 const CHECKS_MAX: u64 = 128;
 
@@ -42,7 +46,7 @@ impl Cursor {
     /// Returns the regions to visit in this tick.
     fn advance(&mut self, regions: &BTreeSet<RegionId>, period: u64, max: u64) -> Vec<RegionId> {
         self.credit += regions.len() as u64;
-        let count = (self.credit / period).min(max);
+        let count = (self.credit / period).min(max).min(regions.len() as u64);
         self.credit %= period;
         let lap = regions.range(RegionId::new(self.next)..).chain(regions);
         let due: Vec<RegionId> = (0..count).zip(lap).map(|(_, id)| *id).collect();
@@ -52,6 +56,15 @@ impl Cursor {
 }
 
 impl Sweeps {
+    /// Returns whether the heartbeats of the next tick replace lost ones.
+    pub(super) fn check_urgent(&mut self, leaders: &BTreeSet<RegionId>, context: &Context) -> bool {
+        if context.router.take_resend_request() {
+            // During the first lap, other stores may still deliver the queued heartbeats of former leaders.
+            self.urgent = 2 * leaders.len();
+        }
+        self.urgent > 0
+    }
+
     /// Counts a tick, and returns the tasks that are due, each with its regions.
     pub(super) fn tick(
         &mut self,
@@ -59,12 +72,16 @@ impl Sweeps {
         context: &Context,
     ) -> [(PeerTick, Vec<RegionId>); 3] {
         let ticks = context.ticks;
-        if context.router.take_resend_request() {
-            // During the first lap, other stores may still deliver the queued heartbeats of former leaders.
-            self.urgent = 2 * leaders.len();
-        }
-        let max = if self.urgent > 0 { URGENT_HEARTBEATS_MAX } else { HEARTBEATS_MAX };
-        let reports = self.reports.advance(leaders, ticks.region_heartbeat, max);
+        let reports = if self.urgent > 0 {
+            let lap = (leaders.len() as u64).div_ceil(URGENT_HEARTBEATS_MIN);
+            self.reports.advance(
+                leaders,
+                lap.clamp(1, ticks.region_heartbeat),
+                URGENT_HEARTBEATS_MAX,
+            )
+        } else {
+            self.reports.advance(leaders, ticks.region_heartbeat, HEARTBEATS_MAX)
+        };
         self.urgent = self.urgent.saturating_sub(reports.len());
         let logs = self.logs.advance(leaders, ticks.log_gc, CHECKS_MAX);
         let sizes = self.sizes.advance(leaders, ticks.split_check, CHECKS_MAX);
