@@ -255,6 +255,36 @@ async fn cloned_and_wiped_members_are_rejected_until_they_are_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn two_wiped_members_do_not_form_a_cluster_while_the_third_is_down() {
+    let machines = Machines::new();
+    let all = machines.three();
+    machines.expect_members(ALL, &UP).await;
+    let before = machines.take().await;
+    for scheduler in all {
+        scheduler.terminate();
+        scheduler.finish();
+    }
+    let wiped = [1, 2].map(|number| {
+        fs::remove_dir_all(machines.data(number)).unwrap();
+        machines.scheduler(number, THREE)
+    });
+    let wiped = wiped.map(|mut scheduler| {
+        scheduler.wait_for("missing: s3");
+        scheduler
+    });
+    let third = machines.scheduler(3, THREE);
+    for scheduler in wiped {
+        assert!(scheduler.finish().1.concat().contains("has lost its data"));
+    }
+    third.terminate();
+    third.finish();
+
+    assert!(machines.scheduler(3, &format!("{THREE} -force-new-cluster")).finish().0.success());
+    let _last = machines.serving(3, THREE);
+    machines.expect_after(before).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_forced_cluster_issues_nothing_twice_even_from_a_stale_member() {
     let machines = Machines::new();
     let mut all = machines.three();
@@ -287,11 +317,13 @@ async fn mistakes_of_the_operator_are_explained() {
     let error = machines.rejected(1, &format!("{THREE} --set=etcd.binary=absent"));
     assert!(error.contains("apt install etcd-server"), "{error}");
     let taken = std::net::TcpListener::bind(machines.expand("@1:2380")).unwrap();
-    assert!(machines.rejected(1, THREE).contains("address already in use"));
+    assert!(machines.rejected(1, THREE).contains("-peer-urls"));
     drop(taken);
 
     let mut first = machines.scheduler(1, THREE);
+    first.wait_for("missing: s2");
     let _second = machines.scheduler(2, "-initial-cluster=s1=http://@1:2380,s2=http://@2:2380");
+    let _third = machines.scheduler(3, THREE);
     first.wait_for("another -initial-cluster");
     first.terminate();
     assert!(

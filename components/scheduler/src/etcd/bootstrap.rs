@@ -4,7 +4,7 @@
 //! |---|---|
 //! | has etcd's log | restarts; the settings `initial-cluster` and `join` do not matter |
 //! | is empty, and a scheduler of `join` runs | joins as a learner |
-//! | is empty otherwise | forms a new cluster if the settings describe one, and else waits for a scheduler of `join` |
+//! | is empty otherwise | forms the cluster of `initial-cluster` once all of them run, or waits for a scheduler of `join` |
 //! | is that of a single scheduler | forms a cluster of one, which then gets the metadata |
 //!
 //! A member that has lost its log never starts under its old id, because it would have forgotten its votes.
@@ -20,6 +20,7 @@ use proto::etcdserverpb::StatusRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::tinykvext::MemberStatus;
 use security::Security;
+use server_common::listen;
 use slog::{Discard, Logger, info, o};
 use tinykv_client::{SchedulerClient, dial};
 use tokio::time::timeout;
@@ -199,6 +200,8 @@ async fn first_start(
     security: &Security,
     backend: Option<Backend>,
 ) -> Result<Vec<String>, NodeError> {
+    // A missing etcd is reported before the wait for the others.
+    installed_version(config).map_err(rejected)?;
     let is_alone = config.initial_cluster.len() <= 1;
     let may_form = config.join.is_empty() || !config.initial_cluster.is_empty();
     let mut rng = Rng::new(environment.clock.seed());
@@ -218,7 +221,10 @@ async fn first_start(
                 let token = format!("--initial-cluster-token={}", rng.next_u64());
                 return Ok(vec![initial_cluster(&[config.own_member()]), token]);
             }
-            None if forms => return Ok(vec![initial_cluster(&config.initial_cluster)]),
+            None if forms => {
+                wait_for_all(config, &environment.logger).await?;
+                return Ok(vec![initial_cluster(&config.initial_cluster)]);
+            }
             Some(_) | None => {}
         }
         let reason = match running {
@@ -233,6 +239,38 @@ async fn first_start(
     }
 }
 
+/// Waits until every member of `initial-cluster` has listened at its peer URL.
+///
+/// etcd derives its ids from this list. So two wiped members would form a cluster that the third mistakes for its own.
+/// etcd prevents that only if it reaches the third.
+async fn wait_for_all(config: &Config, logger: &Logger) -> Result<(), NodeError> {
+    let addr = config.peer_addr().expect("the settings were validated");
+    let (listener, _) = listen(addr, "-peer-urls").await?;
+    let own = config.own_member();
+    let wait = async {
+        for member in config.initial_cluster.iter().filter(|member| **member != own) {
+            let (name, url) = member.split_once('=').expect("the settings were validated");
+            while first_listening([url].into_iter()).await.is_none() {
+                info!(logger, "a new cluster waits for all of -initial-cluster"; "missing" => name);
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    };
+    // The etcd of another member would wait for a response on an open connection.
+    let close_connections = async { while listener.accept().await.is_ok() {} };
+    tokio::select! {
+        () = wait => Ok(()),
+        () = close_connections => Err(rejected(format!("cannot accept connections at {addr}"))),
+    }
+}
+
+/// Returns the output of `etcd --version`.
+fn installed_version(config: &Config) -> Result<String, String> {
+    let output = Command::new(&config.etcd.binary).arg("--version").output();
+    let output = output.map_err(|error| cannot_run(config.etcd.binary.as_os_str(), &error))?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// Adds this scheduler as a learner, if its etcd is compatible with that of the scheduler at `url`.
 async fn add_member(
     config: &Config,
@@ -240,9 +278,7 @@ async fn add_member(
     security: &Security,
     rng: Rng,
 ) -> Result<Vec<MemberStatus>, Box<dyn std::error::Error + Send + Sync>> {
-    let output = Command::new(&config.etcd.binary).arg("--version").output();
-    let output = output.map_err(|error| cannot_run(config.etcd.binary.as_os_str(), &error))?;
-    let own = String::from_utf8_lossy(&output.stdout);
+    let own = installed_version(config)?;
     let channel =
         dial::connect(&url.replace("https:", "http:"), JOIN_TIMEOUT, JOIN_TIMEOUT, security)
             .await?;
