@@ -78,10 +78,8 @@ impl Metadata {
         let connect = |urls: &[String], timeout| Endpoints::new(urls, &connector, timeout);
         let mut tasks = JoinSet::new();
         tasks.spawn(access::warn_of_expiry(to_etcd.clone()));
-        let mut each = Vec::new();
-        for url in urls.chunks(1) {
-            each.push((url.concat(), connect(url, Some(ETCD_TIMEOUT))?));
-            if !config.etcd.history.get().is_zero() {
+        if !config.etcd.history.get().is_zero() {
+            for url in urls.chunks(1) {
                 let member = connect(url, Some(maintenance::TIMEOUT))?;
                 tasks.spawn(Maintenance::new(member, &config.etcd, logger.clone()).run());
             }
@@ -100,6 +98,10 @@ impl Metadata {
             // While plain connections are accepted, every client has all roles anyway.
             if security.is_on() && !config.security.accept_plain {
                 access::check(&urls, &to_etcd, security).await?;
+            }
+            let mut each = Vec::new();
+            for url in urls.chunks(1) {
+                each.push((url.concat(), connect(url, Some(ETCD_TIMEOUT))?));
             }
             Members::External(each)
         };
@@ -125,7 +127,7 @@ impl Metadata {
             store: Arc::new(storage.clone()),
             region_storage: Some(storage),
             etcd: None,
-            members: Members::External(Vec::new()),
+            members: Members::None,
             to_etcd: Security::default(),
             tasks: JoinSet::new(),
         })

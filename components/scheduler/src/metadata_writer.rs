@@ -116,7 +116,7 @@ impl MetadataWriter {
             let points = loaded.service_safe_points.valid(time.wall_ms / 1000).cloned();
             let mut records: Vec<_> = points.map(Record::ServiceSafePoint).collect();
             records.push(Record::Removed(LEGACY_SERVICE_SAFE_POINTS.to_owned()));
-            records.chunks(RECORDS_MAX).try_for_each(|part| self.save(part))?;
+            self.save_in_parts(&records)?;
         }
         let mut ids = Ids::after(loaded.ids);
         let ids_end = ids.next_batch(1).expect("nothing is reserved yet");
@@ -167,6 +167,11 @@ impl MetadataWriter {
                 self.failure.report(&error.to_string());
             }
         })
+    }
+
+    /// Saves records that need not be saved atomically, and may exceed one transaction of etcd.
+    fn save_in_parts(&self, records: &[Record]) -> Result<()> {
+        records.chunks(RECORDS_MAX).try_for_each(|part| self.save(part))
     }
 
     fn check_leader(&self) -> Result<()> {
@@ -289,7 +294,7 @@ impl MetadataWriter {
         let removal =
             |point: &Hold| Record::Removed(Record::ServiceSafePoint(point.clone()).name());
         records.extend(self.state.core().cluster.service_safe_points.missing_in(&new).map(removal));
-        records.chunks(RECORDS_MAX).try_for_each(|part| self.save(part))?;
+        self.save_in_parts(&records)?;
         self.state.core().cluster.service_safe_points = new;
         Ok(())
     }

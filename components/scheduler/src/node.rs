@@ -35,7 +35,7 @@ use crate::member::{Lease, Membership, advertised_url, own_member};
 use crate::metadata::Record;
 use crate::metadata_writer::{self, MetadataWriter};
 use crate::metrics::SchedulerMetrics;
-use crate::service::etcd::{Backend, Etcd, Local};
+use crate::service::etcd::{Etcd, KeyStore, Local};
 use crate::service::extension::Extension;
 use crate::service::limits::RpcLimits;
 use crate::service::pd::PdService;
@@ -272,12 +272,12 @@ impl Running {
             environment.logger.clone(),
         );
         let backend = if let Some(etcd) = &metadata.etcd {
-            Backend::Forwarded(etcd.forwarder.clone())
+            KeyStore::Forwarded(etcd.forwarder.clone())
         } else {
             writer.become_leader()?;
             state.membership.become_leader(Lease::Unlimited);
             let space = KeySpace::open(Arc::clone(&environment.engine))?;
-            Backend::Local(Local::new(space, Arc::clone(&environment.failure)))
+            KeyStore::Local(Local::new(space, Arc::clone(&environment.failure)))
         };
         let (writer, writer_thread) =
             Worker::spawn_ticking("metadata", WRITER_QUEUE, WRITER_TICK, &alarm, writer)?;

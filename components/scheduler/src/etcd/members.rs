@@ -26,7 +26,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// The members of the schedulers' etcd.
 #[derive(Clone)]
 pub enum Members {
-    /// The URL of each member, and a connection to it. A single scheduler has none.
+    /// A single scheduler has no etcd.
+    None,
+    /// The URL of each member, and a connection to it.
     External(Vec<(String, Endpoints)>),
     /// The connection to this scheduler's own member, and the file that remembers the peer URLs of all.
     Supervised(Endpoints, PathBuf),
@@ -35,6 +37,9 @@ pub enum Members {
 impl Members {
     /// Keeps the membership up to date, until the future is dropped.
     pub(crate) async fn watch(self, state: Arc<State>) {
+        if matches!(self, Members::None) {
+            return;
+        }
         loop {
             // A scheduler that cannot reach its member does not lead, so nobody reads its old list.
             if let Ok(members) = self.promote_and_list().await {
@@ -119,7 +124,7 @@ impl Members {
     fn client(&self) -> RpcResult<ClusterClient> {
         let why = match self {
             Members::Supervised(member, _) => return Ok(ClusterClient::new(member.clone())),
-            Members::External(none) if none.is_empty() => {
+            Members::None => {
                 "this scheduler runs without etcd; restart it with -peer-urls before others join"
             }
             Members::External(_) => {

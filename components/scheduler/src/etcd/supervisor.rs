@@ -38,8 +38,7 @@ const NOISE: [&str; 4] =
     ["has been compacted", "simple token", "on single port", "TCP streaming connection"];
 
 /// Lines of etcd after which a restart cannot help, each with its meaning.
-const FATAL: [(&str, &str); 4] = [
-    ("permanently removed", REMOVED),
+const FATAL: [(&str, &str); 3] = [
     ("already been bootstrapped", WIPED),
     ("tocommit(", OUTDATED),
     (
@@ -150,39 +149,41 @@ struct Watcher {
 impl Watcher {
     fn run(mut self) {
         loop {
-            let result = self.run_once();
+            let exit = self.run_once();
             let mut state = self.shared.state.lock();
-            match result {
+            match exit {
                 _ if state.is_stopping => return,
-                Err(reason) if reason == REMOVED => return self.failure.dismiss(&reason),
-                Err(reason) => return self.failure.report(&reason),
-                Ok(()) => warn!(self.logger, "etcd has ended; restarting it"),
+                Exit::Removed => return self.failure.dismiss(REMOVED),
+                Exit::Fatal(reason) => return self.failure.report(&reason),
+                Exit::Transient => warn!(self.logger, "etcd has ended; restarting it"),
             }
             self.shared.changed.wait_while_for(&mut state, |it| !it.is_stopping, RESTART_PAUSE);
         }
     }
 
-    /// Runs etcd until it ends. The error says why it must not be restarted.
-    fn run_once(&mut self) -> Result<(), String> {
+    /// Runs etcd until it ends.
+    fn run_once(&mut self) -> Exit {
         let started = self.clock.now();
         let mut state = self.shared.state.lock();
         if state.is_stopping {
-            return Ok(());
+            return Exit::Transient;
         }
         // etcd 3.4 does not start if its previous process has left the socket behind.
         let _ = std::fs::remove_file(&self.socket);
-        let spawned = self.command.spawn();
-        let mut child = spawned.map_err(|error| cannot_run(self.command.get_program(), &error))?;
+        let mut child = match self.command.spawn() {
+            Ok(child) => child,
+            Err(error) => return Exit::Fatal(cannot_run(self.command.get_program(), &error)),
+        };
         info!(self.logger, "etcd started"; "pid" => child.id());
         let log = BufReader::new(child.stderr.take().expect("it is a pipe"));
         state.child = Some(child);
         drop(state);
 
-        let mut fatal = None;
+        let mut exit = None;
         let mut last = String::new();
         for line in log.split(b'\n').map_while(Result::ok) {
             let line = describe(&String::from_utf8_lossy(&line));
-            fatal = fatal.or(FATAL.iter().find(|(text, _)| line.contains(text)));
+            exit = exit.or_else(|| Exit::after(&line));
             if line.contains("cluster ID mismatch") {
                 warn!(
                     self.logger,
@@ -200,14 +201,35 @@ impl Watcher {
         let child = self.shared.state.lock().child.take();
         let status = child.expect("only this thread takes it").wait();
         self.shared.changed.notify_all();
-        if let Some((_, reason)) = fatal {
-            return Err((*reason).to_owned());
-        }
         let gave_up = status.is_ok_and(|status| status.code().is_some());
-        if gave_up && self.clock.now().since(started) < LIFE_MIN {
-            return Err(format!("its etcd does not start: {last}"));
+        match exit {
+            Some(exit) => exit,
+            None if gave_up && self.clock.now().since(started) < LIFE_MIN => {
+                Exit::Fatal(format!("its etcd does not start: {last}"))
+            }
+            None => Exit::Transient,
         }
-        Ok(())
+    }
+}
+
+/// Why etcd has ended.
+enum Exit {
+    /// A restart may help.
+    Transient,
+    /// An administrator has removed this member.
+    Removed,
+    /// A restart cannot help, for this reason.
+    Fatal(String),
+}
+
+impl Exit {
+    /// Returns the exit that a line of etcd's log announces.
+    fn after(line: &str) -> Option<Exit> {
+        if line.contains("permanently removed") {
+            return Some(Exit::Removed);
+        }
+        let (_, reason) = FATAL.iter().find(|(text, _)| line.contains(text))?;
+        Some(Exit::Fatal((*reason).to_owned()))
     }
 }
 

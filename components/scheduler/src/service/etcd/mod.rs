@@ -1,6 +1,6 @@
 //! The part of etcd's API that TinySQL and TiKV's clients need: they read, write and delete a few small keys.
 //!
-//! One scheduler and several serve the same API with the same limits. Only the [`Backend`] differs. The etcd of several
+//! One scheduler and several serve the same API with the same limits. Only the [`KeyStore`] differs. The etcd of several
 //! also contains the schedulers' metadata. A client that reached it could make itself an administrator, and a client
 //! that filled etcd would stop all schedulers. So clients are confined to one prefix:
 //!
@@ -94,7 +94,7 @@ impl From<EtcdError> for Status {
 
 /// Where the keys are stored.
 #[derive(Clone)]
-pub enum Backend {
+pub enum KeyStore {
     /// The scheduler's own key space.
     Local(Local),
     /// The etcd of several schedulers.
@@ -105,14 +105,14 @@ pub enum Backend {
 #[derive(Clone)]
 pub struct Etcd {
     state: Arc<State>,
-    backend: Backend,
+    backend: KeyStore,
     /// Serializes writes, so that a put is not overtaken between its check of the limits and its write.
     writing: Arc<Mutex<()>>,
 }
 
 impl Etcd {
     /// Creates the services for a backend.
-    pub fn new(state: Arc<State>, backend: Backend) -> Self {
+    pub fn new(state: Arc<State>, backend: KeyStore) -> Self {
         Etcd { state, backend, writing: Arc::default() }
     }
 
@@ -143,8 +143,8 @@ impl Etcd {
 
     async fn read(&self, request: RangeRequest, keys: usize) -> RpcResult<RangeResponse> {
         match &self.backend {
-            Backend::Local(local) => Ok(Response::new(local.range(&request, self.header()))),
-            Backend::Forwarded(forwarder) => forwarder.client(keys).range(request).await,
+            KeyStore::Local(local) => Ok(Response::new(local.range(&request, self.header()))),
+            KeyStore::Forwarded(forwarder) => forwarder.client(keys).range(request).await,
         }
     }
 
@@ -177,10 +177,10 @@ impl Kv for Etcd {
             || self.count(&put.key, b"").await? > 0;
         require(fits, EtcdError::NoSpace)?;
         match &self.backend {
-            Backend::Local(local) => {
+            KeyStore::Local(local) => {
                 local.put(put, self.header(), writing).await.map(Response::new)
             }
-            Backend::Forwarded(forwarder) => {
+            KeyStore::Forwarded(forwarder) => {
                 forwarder.check_quota().await?;
                 forwarder.client(keys).put(put).await
             }
@@ -195,10 +195,10 @@ impl Kv for Etcd {
         let (delete, _permit) = admit(request, keys)?;
         let writing = Arc::clone(&self.writing).lock_owned().await;
         match &self.backend {
-            Backend::Local(local) => {
+            KeyStore::Local(local) => {
                 local.delete_range(delete, self.header(), writing).await.map(Response::new)
             }
-            Backend::Forwarded(forwarder) => forwarder.client(keys).delete_range(delete).await,
+            KeyStore::Forwarded(forwarder) => forwarder.client(keys).delete_range(delete).await,
         }
     }
 
@@ -210,8 +210,8 @@ impl Kv for Etcd {
     async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
         let (compaction, _permit) = admit(request, 1)?;
         match &self.backend {
-            Backend::Local(_) => Ok(Response::new(CompactionResponse { header: self.header() })),
-            Backend::Forwarded(forwarder) => forwarder.client(1).compact(compaction).await,
+            KeyStore::Local(_) => Ok(Response::new(CompactionResponse { header: self.header() })),
+            KeyStore::Forwarded(forwarder) => forwarder.client(1).compact(compaction).await,
         }
     }
 }
@@ -258,8 +258,8 @@ fn is_plain_read(request: &RangeRequest) -> bool {
 impl Maintenance for Etcd {
     async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         let mut status = match &self.backend {
-            Backend::Local(_) => Local::status(self.header()),
-            Backend::Forwarded(forwarder) => forwarder.status().await?.into_inner(),
+            KeyStore::Local(_) => Local::status(self.header()),
+            KeyStore::Forwarded(forwarder) => forwarder.status().await?.into_inner(),
         };
         status.leader = self.state.membership.leader().map_or(0, |leader| leader.member_id);
         if let Some(header) = &mut status.header {
