@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sim::store::Registers;
 use test_support::cluster::eventually;
+use test_support::registers::Registers;
 use tinykv_client::Client;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sim::store::{Moment, Registers};
+use test_support::registers::{Moment, Registers};
 use tinykv_client::{Client, Result, Transaction};
 use util::Rng;
 

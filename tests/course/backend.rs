@@ -39,6 +39,9 @@ pub(crate) trait Backend {
     /// Tries a lease read on a running store.
     fn read(&mut self, store: StoreId, header: &Header) -> LocalRead;
 
+    /// Returns the router of a running store.
+    fn router(&mut self, store: StoreId) -> raftstore::Router;
+
     /// Returns the engines of a store, running or not.
     fn engines(&self, store: StoreId) -> Engines;
 

@@ -57,21 +57,23 @@ impl Cluster {
         })
     }
 
-    /// Sends a command to one store, and waits for the response until the timeout.
-    pub(crate) async fn ask(
+    /// Sends a command to one store now. The timeout begins when the caller waits for the response.
+    pub(crate) fn send(
         &self,
         store: StoreId,
         header: Header,
         command: Command,
-    ) -> RequestResult {
+    ) -> impl Future<Output = RequestResult> {
         let (reply, response) = Reply::new();
         let asked = Described(command.clone());
         self.note(|| format!("a client asks store {store}: {asked}"));
         self.backend().command(store, header, command, reply);
-        let result =
-            self.timeout(COMMAND_LIMIT, response).await.map(|CommandResult(result)| result);
-        self.note(|| format!("store {store}, asked to {asked}: {}", describe(&result)));
-        result
+        async move {
+            let result = self.timeout(COMMAND_LIMIT, response).await;
+            let result = result.map(|CommandResult(result)| result);
+            self.note(|| format!("store {store}, asked to {asked}: {}", describe(&result)));
+            result
+        }
     }
 
     /// Sends a command to the leader of a region, and follows leader changes until the time limit. An epoch
@@ -86,7 +88,7 @@ impl Cluster {
         let mut leader = self.leader(region.id).await;
         while self.now() < until {
             let header = header(region, leader);
-            let result = self.ask(leader.store_id.into(), header, command.clone()).await;
+            let result = self.send(leader.store_id.into(), header, command.clone()).await;
             leader = match self.next_leader(region, leader, result) {
                 ControlFlow::Break(result) => return Some(result),
                 ControlFlow::Continue(next) => next,
@@ -143,9 +145,7 @@ impl Cluster {
     }
 
     pub(crate) async fn put_cf(&self, cf: Cf, key: &str, value: &str) {
-        let mut batch = WriteBatch::new();
-        batch.put(cf, bytes(key), bytes(value));
-        let done = self.request(key, Command::Write(batch)).await;
+        let done = self.request(key, put(cf, key, value)).await;
         assert!(matches!(done, CommandResponse::Written), "unexpected response to a put: {done:?}");
     }
 
@@ -234,6 +234,30 @@ impl Cluster {
             }
         }
         self.log_read(key).await
+    }
+
+    /// Returns the command that splits a region at a key.
+    pub(crate) fn split(&self, region: &Region, key: impl AsRef<[u8]>) -> Command {
+        let new_region = RegionId::new(self.scheduler().next_id());
+        let new_peers = region.peers.iter().map(|_| self.scheduler().next_id().into()).collect();
+        let key = Bytes::copy_from_slice(key.as_ref());
+        Command::Admin(Admin::Split { key, new_region, new_peers })
+    }
+
+    /// Sends commands to the leader of a region at the same instant, and returns their results.
+    pub(crate) async fn ask_together<const N: usize>(
+        &self,
+        region: &Region,
+        commands: [Command; N],
+    ) -> Vec<RequestResult> {
+        let leader = self.leader(region.id).await;
+        let sent = commands
+            .map(|command| self.send(leader.store_id.into(), header(region, leader), command));
+        let mut results = Vec::new();
+        for response in sent {
+            results.push(response.await);
+        }
+        results
     }
 
     /// Requests a leader transfer once. The response is immediate, because nothing is replicated.
@@ -342,15 +366,22 @@ fn describe(result: &RequestResult) -> String {
     }
 }
 
+/// Returns a command that writes one key.
+pub(crate) fn put(cf: Cf, key: &str, value: &str) -> Command {
+    let mut batch = WriteBatch::new();
+    batch.put(cf, bytes(key), bytes(value));
+    Command::Write(batch)
+}
+
 /// Returns a command that reads one key through the log.
 pub(crate) fn get(key: &str) -> Command {
     Command::LogRead { keys: vec![bytes(key)] }
 }
 
-fn header(region: &Region, leader: Peer) -> Header {
+pub(crate) fn header(region: &Region, leader: Peer) -> Header {
     Header { region: region.region_id(), peer: Some(leader), epoch: region.epoch(), term: 0 }
 }
 
-fn bytes(text: &str) -> Bytes {
+pub(crate) fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }

@@ -56,6 +56,15 @@ pub(crate) struct Cluster {
     rng: RefCell<Rng>,
 }
 
+/// Drops the remaining tasks at the end of a test, also of one that fails. They would keep the cluster alive.
+struct Tasks<'a>(&'a Executor);
+
+impl Drop for Tasks<'_> {
+    fn drop(&mut self) {
+        self.0.clear();
+    }
+}
+
 impl Cluster {
     /// Creates a cluster whose stores do not run yet.
     pub(crate) fn new(backend: impl Backend + 'static, stores: u64, seed: u64) -> Rc<Self> {
@@ -71,6 +80,7 @@ impl Cluster {
 
     /// Starts all stores, and runs a test to completion, together with the tasks that it spawns.
     pub(crate) fn run(&self, test: impl Future<Output = ()>) {
+        let _tasks = Tasks(&self.executor);
         self.stores().into_iter().for_each(|store| self.start(store));
         self.time.pass_to(self.backend().now());
         self.executor.block_on(test, || {
@@ -82,11 +92,6 @@ impl Cluster {
         });
         let violations = self.scheduler().violations();
         assert!(violations.is_empty(), "Heartbeats contradict each other: {}.", violations[0]);
-    }
-
-    /// Drops the remaining tasks, which would keep the cluster alive.
-    pub(crate) fn abandon_tasks(&self) {
-        self.executor.clear();
     }
 
     /// Returns the scheduler of all stores.

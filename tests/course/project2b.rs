@@ -6,21 +6,25 @@ use crate::cluster::settings;
 use crate::generic::{Faults, generic};
 use crate::runner::run;
 
+/// Every put gets a response, and a later scan finds it.
 #[test]
 fn basic() {
     generic(Faults { clients: 1, ..Faults::default() });
 }
 
+/// Every put gets a response, and a later scan finds it.
 #[test]
 fn concurrent() {
     generic(Faults { clients: 5, ..Faults::default() });
 }
 
+/// No acknowledged write is lost while the network loses messages.
 #[test]
 fn unreliable() {
     generic(Faults { clients: 5, unreliable: true, ..Faults::default() });
 }
 
+/// The side with the majority serves clients, and the other side applies nothing until it returns.
 #[test]
 fn one_partition() {
     run(5, &settings(), async |cluster| {
@@ -55,36 +59,43 @@ fn one_partition() {
     });
 }
 
+/// No acknowledged write is lost while partitions change the leader.
 #[test]
 fn many_partitions_one_client() {
     generic(Faults { clients: 1, partitions: true, ..Faults::default() });
 }
 
+/// No acknowledged write is lost while partitions change the leader.
 #[test]
 fn many_partitions_many_clients() {
     generic(Faults { clients: 5, partitions: true, ..Faults::default() });
 }
 
+/// No acknowledged write is lost in a power failure of all stores, because it was synced before.
 #[test]
 fn persist_one_client() {
     generic(Faults { clients: 1, crash: true, ..Faults::default() });
 }
 
+/// No acknowledged write is lost in a power failure of all stores, because it was synced before.
 #[test]
 fn persist_concurrent() {
     generic(Faults { clients: 5, crash: true, ..Faults::default() });
 }
 
+/// No acknowledged write is lost in network faults that are followed by a power failure of all stores.
 #[test]
 fn persist_concurrent_unreliable() {
     generic(Faults { clients: 5, unreliable: true, crash: true, ..Faults::default() });
 }
 
+/// No acknowledged write is lost in network faults that are followed by a power failure of all stores.
 #[test]
 fn persist_partition() {
     generic(Faults { clients: 5, crash: true, partitions: true, ..Faults::default() });
 }
 
+/// No acknowledged write is lost in network faults that are followed by a power failure of all stores.
 #[test]
 fn persist_partition_unreliable() {
     let all = Faults { unreliable: true, crash: true, partitions: true, ..Faults::default() };

@@ -19,6 +19,7 @@ const SNAPSHOT: Faults = Faults {
     split: false,
 };
 
+/// A store that has missed compacted entries gets a snapshot, which replaces its data, and survives a restart.
 #[test]
 fn one_snapshot() {
     let config = Config { log_gc_count: 10, ..settings() };
@@ -55,26 +56,31 @@ fn one_snapshot() {
     });
 }
 
+/// Logs stay short, and no acknowledged write is lost in a power failure.
 #[test]
 fn snapshot_recover() {
     generic(Faults { clients: 1, crash: true, ..SNAPSHOT });
 }
 
+/// Logs stay short, and no acknowledged write is lost in a power failure.
 #[test]
 fn snapshot_recover_many_clients() {
     generic(Faults { clients: 20, crash: true, ..SNAPSHOT });
 }
 
+/// Logs stay short, and stores that fall behind under faults catch up without losing a write.
 #[test]
 fn snapshot_unreliable() {
     generic(Faults { unreliable: true, ..SNAPSHOT });
 }
 
+/// Logs stay short, and stores that fall behind under faults catch up without losing a write.
 #[test]
 fn snapshot_unreliable_recover() {
     generic(Faults { unreliable: true, crash: true, ..SNAPSHOT });
 }
 
+/// Logs stay short, and stores that fall behind under faults catch up without losing a write.
 #[test]
 fn snapshot_unreliable_recover_concurrent_partition() {
     generic(Faults { unreliable: true, crash: true, partitions: true, ..SNAPSHOT });

@@ -17,6 +17,7 @@ fn own(number: u64) -> Peer {
     Peer { id: number, store_id: number }
 }
 
+/// The leadership of a region can be transferred to each of its peers.
 #[test]
 fn transfer_leader() {
     run(5, &settings(), async |cluster| {
@@ -27,6 +28,7 @@ fn transfer_leader() {
     });
 }
 
+/// A new peer gets all data, and a removed one deletes its data, also if it is added again later.
 #[test]
 fn basic_conf_change() {
     run(5, &settings(), async |cluster| {
@@ -73,6 +75,7 @@ fn basic_conf_change() {
     });
 }
 
+/// A region stays available when its leader is removed, even in a group of two.
 #[test]
 fn conf_change_remove_leader() {
     run(5, &settings(), async |cluster| {
@@ -112,21 +115,25 @@ const CONF_CHANGE: Faults = Faults {
     split: false,
 };
 
+/// Peers are added and removed under faults, and no acknowledged write is lost.
 #[test]
 fn conf_change_recover() {
     generic(Faults { clients: 1, crash: true, ..CONF_CHANGE });
 }
 
+/// Peers are added and removed under faults, and no acknowledged write is lost.
 #[test]
 fn conf_change_recover_many_clients() {
     generic(Faults { clients: 20, crash: true, ..CONF_CHANGE });
 }
 
+/// Peers are added and removed under faults, and no acknowledged write is lost.
 #[test]
 fn conf_change_unreliable() {
     generic(Faults { unreliable: true, ..CONF_CHANGE });
 }
 
+/// Peers are added and removed under faults, and no acknowledged write is lost.
 #[test]
 fn conf_change_unreliable_recover() {
     generic(Faults { unreliable: true, crash: true, ..CONF_CHANGE });
@@ -135,16 +142,19 @@ fn conf_change_unreliable_recover() {
 const CONF_CHANGE_SNAPSHOT: Faults =
     Faults { unreliable: true, crash: true, max_log: Some(100), ..CONF_CHANGE };
 
+/// Peers are added and removed under faults, and no acknowledged write is lost.
 #[test]
 fn conf_change_snapshot_unreliable_recover() {
     generic(CONF_CHANGE_SNAPSHOT);
 }
 
+/// Peers are added and removed under faults, and no acknowledged write is lost.
 #[test]
 fn conf_change_snapshot_unreliable_recover_concurrent_partition() {
     generic(Faults { partitions: true, ..CONF_CHANGE_SNAPSHOT });
 }
 
+/// A large region splits into two that cover its range, and each rejects the keys of the other.
 #[test]
 fn one_split() {
     let config = Config {
@@ -186,31 +196,37 @@ fn one_split() {
 
 const SPLIT: Faults = Faults { conf_change: false, split: true, ..CONF_CHANGE };
 
+/// Regions split under faults, and no acknowledged write is lost.
 #[test]
 fn split_recover() {
     generic(Faults { clients: 1, crash: true, ..SPLIT });
 }
 
+/// Regions split under faults, and no acknowledged write is lost.
 #[test]
 fn split_recover_many_clients() {
     generic(Faults { clients: 20, crash: true, ..SPLIT });
 }
 
+/// Regions split under faults, and no acknowledged write is lost.
 #[test]
 fn split_unreliable() {
     generic(Faults { unreliable: true, ..SPLIT });
 }
 
+/// Regions split under faults, and no acknowledged write is lost.
 #[test]
 fn split_unreliable_recover() {
     generic(Faults { unreliable: true, crash: true, ..SPLIT });
 }
 
+/// Regions split, move and send snapshots under all faults, and no acknowledged write is lost.
 #[test]
 fn split_conf_change_snapshot_unreliable_recover() {
     generic(Faults { split: true, ..CONF_CHANGE_SNAPSHOT });
 }
 
+/// Regions split, move and send snapshots under all faults, and no acknowledged write is lost.
 #[test]
 fn split_conf_change_snapshot_unreliable_recover_concurrent_partition() {
     generic(Faults { partitions: true, split: true, ..CONF_CHANGE_SNAPSHOT });

@@ -164,6 +164,10 @@ impl Backend for Real {
         self.nodes[&store].router().read(header)
     }
 
+    fn router(&mut self, store: StoreId) -> raftstore::Router {
+        self.nodes[&store].router().clone()
+    }
+
     fn engines(&self, store: StoreId) -> Engines {
         self.engines[&store].clone()
     }

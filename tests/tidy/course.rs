@@ -193,3 +193,18 @@ fn the_checks_of_the_course_can_fail() {
         rows("| `TestA2B` | `course::project2b::a` |\n| `TestB2B` | `course::project2b::a` |");
     assert_eq!(check_ported(&twice, "course::project2b", "2B", &["a"]).len(), 1);
 }
+
+/// `scripts/each-test` shows this comment when the test fails.
+#[test]
+fn every_test_of_a_lesson_says_what_it_expects() {
+    let is_lesson = |file: &File| {
+        ["/project", "/mistakes.rs", "/experiments.rs"].iter().any(|part| file.path.contains(part))
+    };
+    let mut complaints = Vec::new();
+    for file in files(&[".rs"]).into_iter().filter(is_lesson) {
+        let lines: Vec<&str> = file.text.lines().map(str::trim).collect();
+        let bare = lines.windows(3).filter(|it| it[1] == "#[test]" && !it[0].starts_with("///"));
+        complaints.extend(bare.map(|it| format!("{}: say what `{}` expects", file.path, it[2])));
+    }
+    assert_none(complaints);
+}

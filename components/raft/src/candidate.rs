@@ -58,7 +58,8 @@ impl Candidate {
         }
     }
 
-    /// Counts the responses of the members, and returns what the candidate does next.
+    /// Counts the responses of the members, and returns what the candidate does next. A loser follows in the same
+    /// term.
     pub(crate) fn tally(&self, core: &Core<impl Storage>) -> Transition {
         let members = &core.members;
         let count = |wanted: bool| {
@@ -76,6 +77,11 @@ impl Candidate {
     }
 
     /// Handles a message of the current term.
+    ///
+    /// A vote counts only in the stage `Vote`. During a pre-vote, the node can still grant its vote, and then
+    /// follows. A request that needs a leader (`Propose`, `TransferLeader`, `ReadIndex`) fails with
+    /// [`Error::NotLeader`].
+    /// `Campaign` is an election timeout that the driver asks for. `count_votes` counts in any configuration.
     pub(crate) fn step(
         &mut self,
         core: &mut Core<impl Storage>,

@@ -201,6 +201,7 @@ impl<S: Storage> Core<S> {
     /// A node votes for the first candidate that requests its vote, unless the candidate's log is
     /// behind its own: such a log may lack a committed entry (paper, section 5.4.1). A node that
     /// knows the leader of the term grants no vote, because the election is over.
+    /// A vote that it has granted is always repeated for the same candidate.
     pub(crate) fn vote(
         &mut self,
         candidate: NodeId,

@@ -40,6 +40,10 @@ impl Follower {
     }
 
     /// Handles a message of the current term.
+    ///
+    /// The free functions of this file handle the three messages of a leader, which also show who leads. A granted
+    /// vote restarts the timers, and a rejected one does not. A proposal fails with [`Error::NotLeader`].
+    /// `Campaign` is an election timeout that the driver asks for.
     pub(crate) fn step(
         &mut self,
         core: &mut Core<impl Storage>,
@@ -47,14 +51,15 @@ impl Follower {
     ) -> Result<Transition> {
         let Message { from, term, body, .. } = message;
         match body {
+            // A node that does not know the members needs a snapshot first.
+            Body::Append { base, .. } if core.members.is_empty() => {
+                self.follow(from);
+                request_snapshot(core, from, base);
+            }
             // These messages also show who the leader is.
             Body::Append { base, entries, commit } => {
                 self.follow(from);
-                if core.members.is_empty() {
-                    request_snapshot(core, from, base);
-                } else {
-                    append(core, from, base, entries, commit)?;
-                }
+                append(core, from, base, entries, commit)?;
             }
             Body::Heartbeat { commit, round } => {
                 self.follow(from);
@@ -104,6 +109,7 @@ impl Follower {
         Ok(Transition::Stay)
     }
 
+    /// Records that a message of the leader has arrived, so that there is no reason for an election.
     fn follow(&mut self, leader: NodeId) {
         self.leader = Some(leader);
         self.reset_timers();
@@ -115,7 +121,11 @@ impl Follower {
     }
 }
 
-/// Appends the leader's entries, and removes entries that conflict with them (paper, section 5.3).
+/// Appends the leader's entries, removes entries that conflict with them, and responds (paper, section 5.3).
+///
+/// An append whose base is before the commit index is old: it changes nothing, and is accepted up to the commit
+/// index. A rejection has the result of `find_conflict_by_term` for the base as its hint.
+/// The commit index advances to `commit`, but at most to the end of this append.
 pub(crate) fn append(
     core: &mut Core<impl Storage>,
     leader: NodeId,
@@ -151,6 +161,7 @@ fn request_snapshot(core: &mut Core<impl Storage>, leader: NodeId, base: Positio
     core.send(leader, Body::AppendReject { base_index: base.index, hint: Position::default() });
 }
 
+/// Takes the commit index of a heartbeat, unless it is beyond the log, and responds.
 fn heartbeat(core: &mut Core<impl Storage>, leader: NodeId, commit: Index, round: u64) {
     if commit <= core.log.last_index() {
         core.log.commit_to(commit);
@@ -165,8 +176,9 @@ fn heartbeat(core: &mut Core<impl Storage>, leader: NodeId, commit: Index, round
     core.send(leader, Body::HeartbeatResponse { round, is_installing, lease_duration });
 }
 
-/// Replaces the log and the state by the leader's snapshot, if the snapshot is newer (paper,
-/// section 7).
+/// Replaces the log and the members by those of the leader's snapshot, unless that would lose something, or the
+/// snapshot is from before this node was added (paper, section 7). In every case, the node accepts up to its commit
+/// index afterwards.
 pub(crate) fn restore(
     core: &mut Core<impl Storage>,
     leader: NodeId,

@@ -91,7 +91,7 @@ impl Leader {
         self.append(core, Entry::default());
     }
 
-    /// Advances the time by one tick.
+    /// Advances the time by one tick, and sends heartbeats every `heartbeat_ticks`.
     pub(crate) fn tick(&mut self, core: &mut Core<impl Storage>) -> Transition {
         for progress in self.all_mut() {
             progress.tick(&core.config);
@@ -118,7 +118,9 @@ impl Leader {
         Transition::Stay
     }
 
-    /// Handles a message of the current term.
+    /// Handles a message of the current term, with the methods below. A message of another leader is an
+    /// [`Error::ProtocolViolation`].
+    /// `Beat` sends heartbeats, `Propose` proposes each of its entries, and a vote request is rejected.
     pub(crate) fn step(
         &mut self,
         core: &mut Core<impl Storage>,
@@ -170,6 +172,9 @@ impl Leader {
     }
 
     /// Appends a proposal to the log, and returns its position.
+    ///
+    /// During a transfer it fails with [`Error::Transferring`]. A membership change fails with
+    /// [`Error::ConfChangePending`] until the previous one, at `pending_change`, is applied.
     pub(crate) fn propose(
         &mut self,
         core: &mut Core<impl Storage>,
@@ -246,8 +251,10 @@ impl Leader {
         }
     }
 
-    /// Handles the acknowledgement that the log of `from` is equal to the leader's up to
-    /// `match_index`. Returns whether this is more than the leader knew.
+    /// Handles the acknowledgement that the log of `from` is equal to the leader's up to `match_index`. Returns
+    /// whether this is more than the leader knew. The follower may need its next append in any case.
+    ///
+    /// A sender that is no follower is ignored. An index beyond the log is an [`Error::ProtocolViolation`].
     fn on_append_accept(
         &mut self,
         core: &mut Core<impl Storage>,
@@ -269,8 +276,10 @@ impl Leader {
         Ok(is_news)
     }
 
-    /// Handles the rejection of an append after `base_index`, so that the next append to `from` begins
-    /// earlier. The logs may be equal up to `hint`.
+    /// Handles the rejection of an append after `base_index`, so that the next append to `from` begins earlier. The
+    /// logs may be equal up to `hint`. The leader first moves the hint back over the terms that the follower cannot
+    /// have.
+    /// A sender that is no follower is ignored.
     fn on_append_reject(
         &mut self,
         core: &mut Core<impl Storage>,
@@ -325,8 +334,9 @@ impl Leader {
         self.all_mut().filter(move |progress| progress.id != own)
     }
 
-    /// Sends a heartbeat to all followers. The *round* gets a sequence number if the leader needs the
-    /// responses.
+    /// Sends a heartbeat to all followers, and begins the next interval. A heartbeat has the commit index only as
+    /// far as its follower is known to have the leader's log. The *round* gets a sequence number if the leader
+    /// needs the responses.
     fn broadcast_heartbeat(&mut self, core: &mut Core<impl Storage>) {
         self.heartbeat_elapsed = 0;
         let is_numbered =
@@ -416,9 +426,12 @@ impl Leader {
         shortest.unwrap_or_default()
     }
 
-    /// Starts a leader transfer to `transferee` (thesis, section 3.10). From now on the leader
-    /// rejects proposals, so that the transferee can catch up. If the transferee does not become
-    /// leader within an election timeout, the leader cancels the transfer.
+    /// Starts a leader transfer to `transferee` (thesis, section 3.10). From now on the leader rejects proposals,
+    /// and sends the transferee what it lacks. If the transferee does not become leader within an election timeout,
+    /// `tick` cancels the transfer.
+    ///
+    /// A repeated request changes nothing, and one for the leader itself cancels the transfer. A request for a node
+    /// that is no follower, or cannot lead, is ignored.
     fn transfer_to(&mut self, core: &mut Core<impl Storage>, transferee: NodeId) {
         if self.transfer.as_ref().is_some_and(|transfer| transfer.to == transferee) {
             mark!("repeated transfer to the same transferee");
@@ -455,8 +468,8 @@ impl Leader {
         is_installing
     }
 
-    /// Asks the transferee to campaign, if it has the whole log and its state machine installs no
-    /// snapshot.
+    /// Asks the transferee to campaign, if it has the whole log and its state machine installs no snapshot. The
+    /// leader gives up its lease by that.
     fn send_timeout_now(&mut self, core: &mut Core<impl Storage>) {
         let Some(Transfer { to, .. }) = self.transfer else { return };
         let last_index = core.log.last_index();
@@ -479,7 +492,9 @@ impl Leader {
         has_quorum
     }
 
-    /// Updates the progress after a membership change.
+    /// Makes the progress match the members after a membership change. A new member counts as active, and is
+    /// assumed to have the whole log. A transfer to the node of the change ends. The remaining members may already
+    /// be a majority for more entries and reads.
     pub(crate) fn change_members(&mut self, core: &mut Core<impl Storage>, change: &ConfChange) {
         let next_index = core.log.last_index() + 1;
         self.progress.retain(|progress| core.members.binary_search(&progress.id).is_ok());
@@ -571,9 +586,7 @@ impl Leader {
         }
         assert!(
             self.term_start <= core.log.last_index(),
-            "the log must have the no-op entry of the term: {} {:?}",
-            self.term_start,
-            core.log.last_index()
+            "a leader must begin its term with a no-op entry, or it cannot commit the earlier entries"
         );
     }
 }

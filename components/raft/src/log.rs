@@ -135,8 +135,8 @@ impl<S: Storage> RaftLog<S> {
         Ok(last >= self.last()?)
     }
 
-    /// Returns whether the log has this position. By the Log Matching Property, two logs with the
-    /// same position are equal up to it.
+    /// Returns whether the log has this position. By the Log Matching Property, two logs with the same position are
+    /// equal up to it. A compacted or missing entry does not match, and is no error.
     pub(crate) fn matches(&self, position: Position) -> Result<bool, StorageError> {
         match self.term(position.index) {
             Ok(term) => Ok(term == position.term),
@@ -181,7 +181,7 @@ impl<S: Storage> RaftLog<S> {
         Ok(Some(match_index))
     }
 
-    /// Returns how many of `entries` the log already has.
+    /// Returns how many of the first `entries`, which follow `base`, the log already has.
     fn count_matching(&self, base: Position, entries: &[Entry]) -> Result<usize, StorageError> {
         if base.index == self.last_index() {
             return Ok(0);
@@ -194,12 +194,13 @@ impl<S: Storage> RaftLog<S> {
         Ok(entries.len())
     }
 
-    /// Returns the last position at or before `index` whose term is at most `term`.
+    /// Returns the last position at or before `index` whose term is at most `term`. If the search reaches an index
+    /// whose term is compacted, the result is that index with the term zero.
     ///
-    /// With this function, two nodes find the last common position of their logs without a message
-    /// for each index. Terms never decrease along a log. So if this log has a higher term at some
-    /// index than the other log has at a later one, the logs differ there. The function uses binary
-    /// search, so that a long log needs only a few reads.
+    /// With this function, two nodes find the last common position of their logs without a message for each index.
+    /// Terms never decrease along a log. So if this log has a higher term at some index than the other log has at a
+    /// later one, the logs differ there.
+    /// If `index` is beyond the log, the search starts at the last entry.
     pub(crate) fn find_conflict_by_term(
         &self,
         index: Index,
@@ -214,6 +215,7 @@ impl<S: Storage> RaftLog<S> {
         if found <= term {
             return Ok(Position { term: found, index });
         }
+        // With a binary search, a long log needs only a few reads.
         // The first index with a higher term is between `low` and `high`.
         let mut low = first - 1;
         let mut high = index;
@@ -313,6 +315,7 @@ impl<S: Storage> RaftLog<S> {
 
     /// Returns the next committed entries for applying, each entry once. The total size of the
     /// entries that are handed out and not applied is limited.
+    /// Each batch is recorded until it is applied.
     pub(crate) fn take_next_entries(&mut self) -> Result<Vec<Entry>, StorageError> {
         if !self.has_next_entries() {
             return Ok(Vec::new());
@@ -356,7 +359,8 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// Replaces the log by a leader's snapshot. The driver replaces the state machine later.
+    /// Replaces the log by a leader's snapshot. The driver replaces the state machine later, and until then
+    /// the log is `restoring`.
     pub(crate) fn restore(&mut self, snapshot: Snapshot) {
         self.committed = Position::of_snapshot(&snapshot).index;
         self.restoring = self.committed;

@@ -50,10 +50,10 @@ impl<S: Storage> Raft<S> {
         Ok(Raft { core, role })
     }
 
-    /// Handles a message from another node or from this node's driver.
+    /// Handles a message from another node or from this node's driver. A message that has a term must pass
+    /// `check_term`. The role then handles the message, and may ask for a transition.
     ///
-    /// After an error the message has had no effect, except that the node may have entered a later
-    /// term.
+    /// After an error the message has had no effect, except that the node may have entered a later term.
     pub fn step(&mut self, message: Message) -> Result<()> {
         if message.term >= self.core.term && self.ignores_candidate(&message.body) {
             mark!("candidate ignored: a leader may have a lease");
@@ -71,7 +71,8 @@ impl<S: Storage> Raft<S> {
         self.change_role(next)
     }
 
-    /// Advances the time by one tick.
+    /// Advances the time of the core and of the role by one tick, and makes the transition that the role asks for.
+    /// A candidate has only its timer.
     pub fn tick(&mut self) -> Result<()> {
         self.core.tick();
         let next = match &mut self.role {
@@ -82,9 +83,13 @@ impl<S: Storage> Raft<S> {
         self.change_role(next)
     }
 
-    /// Applies the rules about terms, which are the same in every role (paper, section 5.1).
-    /// Returns whether the role must handle the message, because the message belongs to the current
-    /// term.
+    /// Applies the rules about terms, which are the same in every role (paper, section 5.1). Returns whether the
+    /// role must handle the message, which it must unless the message is of an earlier term.
+    ///
+    /// A later term ends the current one, unless the message only has a [hypothetical
+    /// term](Body::has_hypothetical_term). A candidate never sees a message of a leader, because that message has
+    /// made it a follower.
+    /// The sender of a message is the leader only if the message [is from one](Body::is_from_leader).
     fn check_term(&mut self, message: &Message) -> Result<bool> {
         let Message { from, term, body, .. } = message;
         if *term < self.core.term {
@@ -100,9 +105,11 @@ impl<S: Storage> Raft<S> {
         Ok(true)
     }
 
-    /// Responds to a message of an earlier term, which has no other effect. The response tells the sender
-    /// the current term. Otherwise a leader that was disconnected would never learn that it was
-    /// replaced.
+    /// Responds to a message of an earlier term, which has no other effect. The response tells the sender the
+    /// current term. Otherwise a leader that was disconnected would never learn that it was replaced.
+    ///
+    /// A leader gets an `AppendReject` whose fields are zero, and a candidate a rejection. [`Core::pre_vote`]
+    /// responds to a pre-vote. A response gets no response.
     fn reject_old_term(&mut self, message: &Message) -> Result<()> {
         let Message { from, term, body, .. } = message;
         if body.is_from_leader() {
@@ -156,7 +163,10 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// Becomes a follower in `term`, of `leader` if it is known.
+    /// Becomes a follower in `term`, of `leader` if it is known, with a new random timeout.
+    ///
+    /// A follower that learns of no leader keeps its running timer instead. Otherwise a candidate that cannot win
+    /// could campaign again and again, and so prevent the campaign of a node that can win.
     pub fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         if !matches!(self.role, Role::Follower(_)) || term > self.core.term {
             debug!(self.core.logger, "following"; "term" => term, "leader" => leader);
@@ -169,15 +179,14 @@ impl<S: Storage> Raft<S> {
         self.core.enter_term(term);
         let mut next = Follower::new(leader, self.core.random_election_timeout());
         if let (Role::Follower(follower), None) = (&self.role, leader) {
-            // Otherwise a candidate that cannot win could campaign again and again, and so prevent
-            // the campaign of a node that can win.
             next.timer = follower.timer;
         }
         self.role = Role::Follower(next);
     }
 
-    /// Becomes a candidate in the next term and votes for itself. The function `campaign` requests
-    /// the votes of the other members.
+    /// Becomes a candidate in the next term, with a new random timeout, and votes for itself. The function
+    /// `campaign` requests the votes of the other members.
+    /// [`Candidate::record_own_vote`] knows when the own vote counts.
     pub fn become_candidate(&mut self) {
         self.core.enter_term(self.core.term + 1);
         self.core.vote = Some(self.core.id);
@@ -196,7 +205,7 @@ impl<S: Storage> Raft<S> {
         self.role = Role::Candidate(candidate);
     }
 
-    /// Becomes the leader of the current term.
+    /// Becomes the leader of the current term, and appends the empty entry with which the term begins.
     pub fn become_leader(&mut self) {
         assert!(
             matches!(&self.role, Role::Candidate(candidate) if candidate.stage == Stage::Vote),
@@ -210,6 +219,10 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Starts an election unless there is a [`CampaignBlocker`](crate::core::CampaignBlocker) (paper, section 5.2).
+    /// The only member of a group wins it immediately.
+    ///
+    /// If pre-votes are configured, a campaign for the reason `Timeout` is only a pre-vote: the node keeps its
+    /// term, and its requests carry the next one.
     fn campaign(&mut self, reason: CampaignReason) -> Result<()> {
         let forced = reason == CampaignReason::Transfer;
         if self.core.config.check_quorum && !forced {
@@ -221,16 +234,15 @@ impl<S: Storage> Raft<S> {
             self.reset_timeout();
             return Ok(());
         }
+        // `force` overrides leases. If no member respects leases, `force` is not necessary.
+        let uses_leases = self.core.config.check_quorum || self.core.config.restart_wait_ticks > 0;
+        let force = forced && uses_leases;
         let last = self.core.log.last()?;
         if self.core.config.pre_vote && reason == CampaignReason::Timeout {
             self.become_pre_candidate();
             self.request_votes(self.core.term + 1, &Body::RequestPreVote { last });
         } else {
             self.become_candidate();
-            // `force` overrides leases. If no member respects leases, `force` is not necessary.
-            let config = &self.core.config;
-            let uses_leases = config.check_quorum || config.restart_wait_ticks > 0;
-            let force = forced && uses_leases;
             self.request_votes(self.core.term, &Body::RequestVote { last, force });
         }
         // The only member of a group wins immediately.
@@ -244,6 +256,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    /// Makes the transition that [`Candidate::count_votes`] asks for, if this node is a candidate.
     fn tally(&mut self) -> Result<()> {
         match &self.role {
             Role::Candidate(candidate) => {
@@ -255,6 +268,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Starts a new election timeout, because the node was not allowed to campaign.
+    /// The timeout is a new random one. A leader has none.
     fn reset_timeout(&mut self) {
         let timer = ElectionTimer::new(self.core.random_election_timeout());
         match &mut self.role {
@@ -264,8 +278,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Appends a proposal if this node is the leader, and returns its position. The proposal is
-    /// committed if an entry of that term is applied at that index.
+    /// Lets the leader append a proposal, and returns its position. The proposal is committed if an entry of that
+    /// term is applied at that index. Other roles fail with [`Error::NotLeader`].
     pub fn propose(&mut self, entry_type: EntryType, data: Bytes) -> Result<Position> {
         match &mut self.role {
             Role::Leader(leader) => leader.propose(&mut self.core, entry_type, data),
@@ -293,7 +307,8 @@ impl<S: Storage> Raft<S> {
         Ok(self.core.conf_state())
     }
 
-    /// Adds or removes a member. A leader that is removed becomes a follower.
+    /// Adds or removes a member, and tells the role of a leader. A learner is no member. A leader that is removed
+    /// sends its last appends, so that the followers learn of the commit, and then becomes a follower.
     pub(crate) fn change_members(&mut self, change: &ConfChange) -> Result<()> {
         let mut members = self.core.members.clone();
         match change.change_type() {
@@ -314,8 +329,9 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// Handles the report that entries are on disk, and with them the node's own vote in
-    /// `vote_term`.
+    /// Handles the report that entries are on disk, and with them the node's own vote in `vote_term`. A leader
+    /// counts its own entries. With `async_persist`, a candidate of this term counts its own vote, and may win by
+    /// it.
     pub(crate) fn on_persisted(&mut self, vote_term: Option<Term>) -> Result<()> {
         match &mut self.role {
             Role::Candidate(candidate)

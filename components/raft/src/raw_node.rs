@@ -305,7 +305,9 @@ impl<S: Storage> RawNode<S> {
             || SoftState::of(&self.raft) != self.soft_state
     }
 
-    /// Returns everything that the driver must do. The node hands out each item once.
+    /// Returns everything that the driver must do, with the appends that a leader has delayed. The node hands out
+    /// each item once, and records the `Ready`.
+    /// It must be synced if it has entries, a snapshot, or a new term or vote.
     pub fn ready(&mut self) -> Result<Ready> {
         self.raft.flush()?;
         let (snapshot, entries) = self.raft.core.log.unstable.take_new();
@@ -376,7 +378,9 @@ impl<S: Storage> RawNode<S> {
         Ok(())
     }
 
-    /// Like `on_persisted`, and returns the last index that these `Ready`s hand out for applying.
+    /// Removes the records of the `Ready`s up to `number`. For each of them, it tells the unstable log which
+    /// snapshot and entries are on disk, and then tells the role. Returns the last index that these `Ready`s hand
+    /// out for applying.
     fn report_persisted(&mut self, number: u64) -> Result<Option<Index>> {
         assert!(number <= self.number, "there was no Ready {number} to be written");
         let mut applying = None;

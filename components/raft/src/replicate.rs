@@ -9,7 +9,8 @@ use crate::message::{Body, Position};
 use crate::progress::Progress;
 use crate::storage::Storage;
 
-/// Sends the follower all appends that it needs and may receive now.
+/// Sends the follower appends as long as its progress wants one, and records each there. A follower that needs a
+/// snapshot, or a compacted entry, gets a snapshot instead.
 pub(crate) fn replicate(core: &mut Core<impl Storage>, progress: &mut Progress) -> Result<()> {
     let last_index = core.log.last_index();
     let commit = core.log.committed;
@@ -29,7 +30,8 @@ pub(crate) fn replicate(core: &mut Core<impl Storage>, progress: &mut Progress) 
     Ok(())
 }
 
-/// Returns the next append for a follower: the position before its entries, and the entries.
+/// Returns the next append for a follower: the position before its entries, and the entries. The progress says
+/// whether it may have entries, and how many bytes.
 fn read_append(
     core: &Core<impl Storage>,
     progress: &Progress,
@@ -44,8 +46,8 @@ fn read_append(
     Ok((base, entries))
 }
 
-/// Sends the follower a snapshot that covers at least the entries which the log no longer has. If
-/// there is none yet, the follower waits.
+/// Sends the follower a snapshot that covers at least the entries which the log no longer has, and at least one. If
+/// there is none yet, the follower waits. The progress records either case.
 fn send_snapshot(core: &mut Core<impl Storage>, progress: &mut Progress) -> Result<()> {
     let at_least = core.log.first_index().saturating_sub(1).max(1);
     match core.log.snapshot() {

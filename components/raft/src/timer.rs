@@ -16,6 +16,7 @@ impl ElectionTimer {
     }
 
     /// Counts a tick, and asks for a campaign if the election timeout has passed.
+    /// The timer does not restart itself.
     pub(crate) fn tick(&mut self) -> Transition {
         self.elapsed += 1;
         if self.elapsed >= self.timeout {

@@ -8,7 +8,7 @@ const ENTRIES = 16;
 /** The number of entries that leaves room for a note beside them. */
 const ENTRIES_WITH_NOTE = 10;
 
-const LEGEND = [["applied", "applied"], ["committed", "committed"], ["appended", "not on a majority yet"]];
+const LEGEND = [["applied", "applied"], ["committed", "committed"], ["appended", "not known to be committed"]];
 
 /** Creates the diagram of the latest log entries. `noun` is the label of a row. */
 export function logPicture(noun = "store") {

@@ -16,8 +16,8 @@ const KINDS = ["entries", "heartbeat", "vote", "accepted", "rejected"];
 /** The number of messages that are also listed as text. */
 const ROWS = 20;
 
-/** `noun` is the label of a row, and `clock` formats a time in microseconds. */
-export function messagePicture(noun = "store", clock = (at) => exactTime(Math.floor(at / 1000))) {
+/** `noun` is the label of a row, and `clock` formats a time in microseconds. With `fills`, a few messages use the whole width. */
+export function messagePicture(noun = "store", clock = (at) => exactTime(Math.floor(at / 1000)), fills = false) {
   const names = element("ol");
   const drawing = shape("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none" });
   const path = (name) => drawing.appendChild(shape("path", { class: name }));
@@ -44,7 +44,8 @@ export function messagePicture(noun = "store", clock = (at) => exactTime(Math.fl
       const heights = new Map(peers.map(({ store }, row) => [store, ((row + 0.5) / peers.length) * HEIGHT]));
       const placed = arrange(messages.filter(({ from, to }) => heights.has(from) && heights.has(to)));
       const lost = lastMessageTimes(peers.filter((peer) => peer.role === null || cutOff.has(peer.store)), messages);
-      const x = (column) => ((1 - column / COLUMNS) * WIDTH).toFixed(1);
+      const columns = fills ? (placed.at(-1)?.[1] ?? 1) : COLUMNS;
+      const x = (column) => ((1 - column / columns) * WIDTH).toFixed(1);
       list(names, peers, (peer) => peer.store, () => element("li"), (name, { store }) => write(name, `${noun} ${store}`));
       attribute(stores, "d", [...heights.values()].map((y) => `M0,${y}H${WIDTH}`).join(""));
       for (const [kind, [line, dots]] of lines) {

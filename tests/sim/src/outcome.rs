@@ -77,9 +77,7 @@ impl RunInfo {
         let page = trace.recording().map(|recording| {
             let headline = match &verdict {
                 Ok(_) => "No property was violated.".to_owned(),
-                Err(Violation { property, detail }) => {
-                    format!("Violated: {} ({}).\n{detail}", property.name, property.source)
-                }
+                Err(violation) => violation.headline(),
             };
             let name = self.replay.trim_start_matches("make ").replace([' ', '='], "-");
             let name = &name.to_lowercase();

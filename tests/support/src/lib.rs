@@ -10,8 +10,11 @@ pub mod etcd;
 pub mod executor;
 pub mod fuzz;
 pub mod property;
+pub mod registers;
 #[cfg(feature = "rounds")]
 pub mod rounds;
+#[cfg(feature = "safety")]
+pub mod safety;
 pub mod scripts;
 #[cfg(feature = "stores")]
 pub mod stores;

@@ -40,3 +40,19 @@ impl fmt::Display for Violation {
         write!(f, "{} ({}): {}", self.property.name, self.property.source, self.detail)
     }
 }
+
+impl Violation {
+    /// Returns the property in one line, and what was observed in the next.
+    pub fn headline(&self) -> String {
+        format!("Violated: {} ({}).\n{}", self.property.name, self.property.source, self.detail)
+    }
+}
+
+/// Fails the current test at a violation.
+#[track_caller]
+pub fn enforce<T>(verdict: Verdict<T>) -> T {
+    match verdict {
+        Ok(value) => value,
+        Err(violation) => panic!("{}", violation.headline()),
+    }
+}

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::eraftpb::{ConfChange, Entry, EntryType, HardState};
 
+use super::observer::Observer;
 use super::quiet;
 use crate::message::{Entries, Message, Position};
 use crate::{
@@ -33,7 +34,6 @@ pub(super) struct Machine {
 }
 
 /// The machines, and the network between them.
-#[derive(Default)]
 pub(super) struct Cluster {
     pub(super) config: Config,
     /// The initial members.
@@ -47,6 +47,22 @@ pub(super) struct Cluster {
     pub(super) late: VecDeque<Message>,
     /// Links that lose all messages, from the first node to the second.
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
+    pub(super) observer: Observer,
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        Cluster {
+            config: Config::default(),
+            initial_members: Vec::new(),
+            machines: BTreeMap::new(),
+            disks: BTreeMap::new(),
+            network: VecDeque::new(),
+            late: VecDeque::new(),
+            cut: BTreeSet::new(),
+            observer: Observer::new(),
+        }
+    }
 }
 
 impl Cluster {
@@ -71,6 +87,7 @@ impl Cluster {
             applies_by_hand: false,
             reads: Vec::new(),
         };
+        self.observer.node(machine.node.raft());
         self.machines.insert(id, machine);
     }
 
@@ -82,6 +99,8 @@ impl Cluster {
     /// Crashes a machine: only its disk and its state machine survive.
     pub(super) fn crash(&mut self, id: NodeId) {
         let Machine { mut node, history, .. } = self.machines.remove(&id).unwrap();
+        self.observer.fault(format!("node {id} crashes"));
+        self.observer.down(id);
         self.disks.insert(id, (node.storage_mut().clone(), history));
     }
 
@@ -99,6 +118,7 @@ impl Cluster {
     pub(super) fn restart_wiped(&mut self, id: NodeId) {
         let (storage, _) = self.disks.remove(&id).unwrap();
         let members = self.members_after(&storage);
+        self.observer.replaced(id);
         self.boot(id, members, MemoryStorage::new(), Vec::new());
     }
 
@@ -107,6 +127,7 @@ impl Cluster {
         let mut storage = super::storage_with(terms);
         storage.set_hard_state(HardState { term, ..HardState::default() });
         let peers = self.at(id).node.raft().members().to_vec();
+        self.observer.replaced(id);
         self.boot(id, peers, storage, Vec::new());
     }
 
@@ -128,9 +149,20 @@ impl Cluster {
     pub(super) fn collect(&mut self) -> Result<Vec<Message>> {
         let mut sent = Vec::new();
         for machine in self.machines.values_mut() {
-            while machine.node.has_ready() {
-                let ready = machine.node.ready()?;
-                machine.handle(ready, self.config.async_persist, &mut sent)?;
+            for count in 0.. {
+                self.observer.node(machine.node.raft());
+                if !machine.node.has_ready() {
+                    break;
+                }
+                assert!(
+                    count < 1000,
+                    "A Ready hands out each item once, but `has_ready` stays true."
+                );
+                let mut ready = machine.node.ready()?;
+                let early = std::mem::take(&mut ready.messages);
+                sent.extend(machine.send(early, &mut self.observer));
+                let late = machine.handle(ready, self.config.async_persist)?;
+                sent.extend(machine.send(late, &mut self.observer));
             }
         }
         self.network.extend(sent.iter().cloned());
@@ -139,10 +171,10 @@ impl Cluster {
 
     /// Delivers a message to its receiver, and returns whether it has arrived.
     pub(super) fn deliver(&mut self, message: Message) -> bool {
-        if self.cut.contains(&(message.from, message.to)) {
-            return false;
-        }
-        let Some(machine) = self.machines.get_mut(&message.to) else { return false };
+        let is_cut = self.cut.contains(&(message.from, message.to));
+        let target = self.machines.get_mut(&message.to).filter(|_| !is_cut);
+        self.observer.delivered(&message, target.is_none());
+        let Some(machine) = target else { return false };
         // Encodes and decodes every message, so that each script also tests the encoding.
         let wire = proto::eraftpb::Message::from(message.clone());
         let bytes = wire.encode_to_vec();
@@ -151,6 +183,7 @@ impl Cluster {
         assert_eq!(received, message, "encoding and decoding changed the message");
         // A rejected message has no effect, like a lost one.
         let _ = machine.node.step(message);
+        self.observer.node(machine.node.raft());
         true
     }
 
@@ -180,11 +213,12 @@ impl Cluster {
 
     /// Completes the oldest `count` writes of `id`.
     pub(super) fn persist(&mut self, id: NodeId, count: usize) -> Result<Vec<Message>> {
-        let machine = self.at(id);
+        let machine = self.machines.get_mut(&id).expect("the machine runs");
         let mut sent = Vec::new();
         for _ in 0..count.min(machine.writing.len()) {
             let ready = machine.writing.pop_front().expect("count is at most the length");
-            machine.write(ready, &mut sent)?;
+            let late = machine.write(ready)?;
+            sent.extend(machine.send(late, &mut self.observer));
         }
         self.network.extend(sent.iter().cloned());
         Ok(sent)
@@ -222,26 +256,37 @@ impl Cluster {
 }
 
 impl Machine {
-    /// Carries out a `Ready`. Slow operations stay in a queue.
-    fn handle(&mut self, ready: Ready, is_async: bool, sent: &mut Vec<Message>) -> Result<()> {
-        sent.extend(ready.messages.iter().cloned());
+    /// Shows the observer these messages, together with the disk as it is now.
+    fn send(&self, messages: Vec<Message>, observer: &mut Observer) -> Vec<Message> {
+        for message in &messages {
+            observer.sent(message, Some(self.node.storage()));
+        }
+        messages
+    }
+
+    /// Carries out a `Ready` from step 2 on. Slow operations stay in a queue. Returns the messages that have waited.
+    fn handle(&mut self, ready: Ready, is_async: bool) -> Result<Vec<Message>> {
         self.reads.extend(ready.read_states.iter().cloned());
         self.applying.extend(ready.committed_entries.iter().cloned());
         if ready.snapshot.is_some() {
             // The snapshot contains these entries.
             self.applying.clear();
         }
+        let mut sent = Vec::new();
         if is_async {
             self.writing.push_back(ready);
         } else {
-            self.write(ready, sent)?;
+            sent = self.write(ready)?;
         }
-        if self.applies_by_hand { Ok(()) } else { self.apply() }
+        if !self.applies_by_hand {
+            self.apply()?;
+        }
+        Ok(sent)
     }
 
     /// Performs step 2 of a `Ready` and the steps that wait for it. It writes only what must be
     /// synced, which is the least that a driver may do.
-    fn write(&mut self, ready: Ready, sent: &mut Vec<Message>) -> Result<()> {
+    fn write(&mut self, ready: Ready) -> Result<Vec<Message>> {
         let storage = self.node.storage_mut();
         if let Some(snapshot) = &ready.snapshot {
             storage.apply_snapshot(snapshot.clone())?;
@@ -251,12 +296,11 @@ impl Machine {
         if let Some(hard_state) = ready.hard_state.filter(|_| ready.must_sync) {
             storage.set_hard_state(hard_state);
         }
-        sent.extend(ready.messages_after_persist);
         self.node.on_persisted(ready.number)?;
         if let Some(snapshot) = &ready.snapshot {
             self.node.on_applied(Position::of_snapshot(snapshot).index);
         }
-        Ok(())
+        Ok(ready.messages_after_persist)
     }
 
     fn apply(&mut self) -> Result<()> {

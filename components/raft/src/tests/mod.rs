@@ -5,11 +5,13 @@
 //! state of a node. This module has their helper functions.
 
 mod cluster;
+mod experiments;
 mod joint;
 mod learners;
 mod limits;
 mod mistakes;
 mod network;
+mod observer;
 mod project2aa;
 mod project2ab;
 mod project2ac;

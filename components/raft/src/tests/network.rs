@@ -1,14 +1,12 @@
 //! A network without delays for the course's tests. It delivers a node's messages immediately, unless a
-//! link is cut. If a test fails, the network writes a trace page with all messages.
+//! link is cut. An [`Observer`] sees each step.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
-use test_support::trace::{Kind, Page, Recording, Test};
-
+use super::observer::Observer;
 use super::{TestRaft, quiet, test_config};
 use crate::message::{Body, Message};
-use crate::{Config, MemoryStorage, NodeId, Raft, Status};
+use crate::{Config, MemoryStorage, NodeId, Raft};
 
 /// The maximum number of messages that one `send` may cause.
 const MESSAGES_MAX: u64 = 1000;
@@ -38,9 +36,7 @@ pub(super) struct Network {
     peers: BTreeMap<NodeId, Option<Box<TestRaft>>>,
     cut: BTreeSet<(NodeId, NodeId)>,
     ignored: Option<fn(&Body) -> bool>,
-    recording: Recording,
-    /// The time in the trace: one millisecond per message.
-    now: Duration,
+    pub(super) observer: Observer,
 }
 
 impl Network {
@@ -70,13 +66,7 @@ impl Network {
             Peer::BlackHole => (*id, None),
         };
         let peers = ids.iter().zip(peers).map(make).collect();
-        Network {
-            peers,
-            cut: BTreeSet::new(),
-            ignored: None,
-            recording: Recording::default(),
-            now: Duration::ZERO,
-        }
+        Network { peers, cut: BTreeSet::new(), ignored: None, observer: Observer::new() }
     }
 
     /// Returns the node `id`.
@@ -92,41 +82,33 @@ impl Network {
     /// Delivers these messages and all responses.
     pub(super) fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
         let mut queue: VecDeque<Message> = messages.into_iter().collect();
-        self.record_nodes();
+        for (id, peer) in &self.peers {
+            match peer {
+                Some(raft) => self.observer.node(raft),
+                None => self.observer.down(*id),
+            }
+        }
         for _ in 0..MESSAGES_MAX {
             let Some(message) = queue.pop_front() else { return };
-            self.record_message(&message, false);
-            let to = message.to;
-            let Some(raft) = self.peers.get_mut(&to).expect("a known receiver") else { continue };
+            let receiver = self.peers.get_mut(&message.to).expect("a known receiver");
+            self.observer.delivered(&message, receiver.is_none());
+            let Some(raft) = receiver else { continue };
             // The Go tests ignore rejections as well.
             let _ = raft.step(message);
             let said = raft.take_messages();
-            self.record_nodes();
+            self.observer.node(raft);
             for message in said {
+                self.observer.sent(&message, None);
                 if self.delivers(&message) {
                     queue.push_back(message);
                 } else {
-                    self.record_message(&message, true);
+                    self.observer.delivered(&message, true);
                 }
             }
         }
         panic!(
             "Without ticks a group becomes quiet, but its nodes have sent {MESSAGES_MAX} messages."
         );
-    }
-
-    fn record_message(&mut self, message: &Message, is_lost: bool) {
-        self.now += Duration::from_millis(1);
-        self.recording.set_time(self.now);
-        self.recording.message(1, (message.from, message.to), message.to_string(), is_lost);
-    }
-
-    fn record_nodes(&mut self) {
-        for raft in self.peers.values().flatten() {
-            let status = Status::of(raft);
-            let term = |index| raft.log().term(index).ok();
-            self.recording.peer(1, raft.id(), status.to_string(), status.last_index, term);
-        }
     }
 
     fn delivers(&self, message: &Message) -> bool {
@@ -137,16 +119,15 @@ impl Network {
 
     /// Cuts the link between two nodes in both directions.
     pub(super) fn cut(&mut self, one: NodeId, other: NodeId) {
-        self.recording.text(Kind::Fault, format!("the link between {one} and {other} is cut"));
+        self.observer.fault(format!("the link between {one} and {other} is cut"));
         self.cut.extend([(one, other), (other, one)]);
     }
 
     /// Cuts all links of `id`.
     pub(super) fn isolate(&mut self, id: NodeId) {
-        let others: Vec<NodeId> = self.peers.keys().copied().filter(|other| *other != id).collect();
-        for other in others {
-            self.cut(id, other);
-        }
+        self.observer.fault(format!("node {id} is cut off"));
+        self.cut.extend(self.peers.keys().flat_map(|other| [(id, *other), (*other, id)]));
+        self.cut.remove(&(id, id));
     }
 
     /// Loses all messages for which `ignored` returns true.
@@ -156,20 +137,8 @@ impl Network {
 
     /// Repairs all faults.
     pub(super) fn recover(&mut self) {
-        self.recording.text(Kind::Fault, "the network is repaired".to_owned());
+        self.observer.fault("the network is repaired".to_owned());
         self.cut.clear();
         self.ignored = None;
-    }
-}
-
-impl Drop for Network {
-    #[expect(clippy::print_stderr, reason = "a failure says how to look into it")]
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let Test { name, command } = &Test::current();
-            let headline = &format!("The test {name} has failed after the last of these messages.");
-            let page = Page { name, headline, replay: command, noun: "node" };
-            eprintln!("replay with: {command}\n{}", page.write(&self.recording));
-        }
     }
 }

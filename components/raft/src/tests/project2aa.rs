@@ -15,26 +15,31 @@ fn updates_term_from_message(role: StateRole) {
     assert_eq!((raft.term(), raft.state()), (2, StateRole::Follower));
 }
 
+/// A message of a later term makes any node a follower of that term, because its own term is over.
 #[test]
 fn follower_update_term_from_message() {
     updates_term_from_message(StateRole::Follower);
 }
 
+/// A message of a later term makes any node a follower of that term, because its own term is over.
 #[test]
 fn candidate_update_term_from_message() {
     updates_term_from_message(StateRole::Candidate);
 }
 
+/// A message of a later term makes any node a follower of that term, because its own term is over.
 #[test]
 fn leader_update_term_from_message() {
     updates_term_from_message(StateRole::Leader);
 }
 
+/// A new node is a follower, because the group may already have a leader.
 #[test]
 fn start_as_follower() {
     assert_eq!(raft(1, &[1, 2, 3], 10, 1).state(), StateRole::Follower);
 }
 
+/// At each heartbeat interval, a leader sends every follower a heartbeat, so that none of them campaigns.
 #[test]
 fn leader_bcast_beat() {
     let mut raft = raft(1, &[1, 2, 3], 10, 1);
@@ -59,11 +64,13 @@ fn starts_election(start: fn(&mut TestRaft)) {
     assert_eq!(sorted(raft.take_messages()), want);
 }
 
+/// After its election timeout, a node enters the next term, votes for itself, and asks all others for their votes.
 #[test]
 fn follower_start_election() {
     starts_election(|raft| raft.become_follower(1, Some(2)));
 }
 
+/// After its election timeout, a node enters the next term, votes for itself, and asks all others for their votes.
 #[test]
 fn candidate_start_new_election() {
     starts_election(TestRaft::become_candidate);
@@ -72,6 +79,7 @@ fn candidate_start_new_election() {
 /// The voters, with their responses.
 type Votes = [(NodeId, bool)];
 
+/// A candidate leads as soon as a majority has voted for it, and stays a candidate while it can still win.
 #[test]
 fn leader_election_in_one_round_rpc() {
     use StateRole::{Candidate, Leader};
@@ -98,6 +106,7 @@ fn leader_election_in_one_round_rpc() {
     }
 }
 
+/// A node votes for one candidate in a term, and repeats this vote, because its first response may be lost.
 #[test]
 fn follower_vote() {
     let table = [
@@ -118,6 +127,7 @@ fn follower_vote() {
     }
 }
 
+/// A candidate follows a leader of its own or a later term, because the election is over.
 #[test]
 fn candidate_fallback() {
     for term in [1, 2] {
@@ -147,11 +157,13 @@ fn election_timeout_is_randomized(start: fn(&mut TestRaft)) {
     }
 }
 
+/// Each new term has a new random timeout from `[n, 2n)`, so that a split vote does not repeat itself.
 #[test]
 fn follower_election_timeout_randomized() {
     election_timeout_is_randomized(|raft| raft.become_follower(raft.term() + 1, Some(2)));
 }
 
+/// Each new term has a new random timeout from `[n, 2n)`, so that a split vote does not repeat itself.
 #[test]
 fn candidate_election_timeout_randomized() {
     election_timeout_is_randomized(TestRaft::become_candidate);
@@ -176,16 +188,19 @@ fn election_timeouts_rarely_collide(start: fn(&mut TestRaft)) {
     assert!(conflicts <= 300, "{conflicts} conflicts in 1000 rounds");
 }
 
+/// Usually only one node times out first, because the timeouts are random.
 #[test]
 fn followers_election_timeout_nonconflict() {
     election_timeouts_rarely_collide(|raft| raft.become_follower(raft.term() + 1, None));
 }
 
+/// Usually only one node times out first, because the timeouts are random.
 #[test]
 fn candidates_election_timeout_nonconflict() {
     election_timeouts_rarely_collide(TestRaft::become_candidate);
 }
 
+/// A candidate wins only if more than half of all members vote for it, the dead ones included.
 #[test]
 fn leader_election() {
     use StateRole::{Candidate, Leader};
@@ -197,12 +212,18 @@ fn leader_election() {
         (vec![FRESH, HOLE, HOLE, FRESH, FRESH], Leader),
     ];
     for (peers, want) in table {
+        let size = peers.len();
         let mut network = Network::new(peers);
         network.send([campaign(1)]);
-        assert_eq!((network.at(1).state(), network.at(1).term()), (want, 1));
+        let case = format!(
+            "the role and the term of node 1, if {} of {size} nodes run",
+            network.nodes().count()
+        );
+        assert_eq!((network.at(1).state(), network.at(1).term()), (want, 1), "{case}");
     }
 }
 
+/// Each node can win a later term, and the previous leader then follows it.
 #[test]
 fn leader_cycle() {
     let mut network = Network::of(3);
@@ -216,6 +237,7 @@ fn leader_cycle() {
     }
 }
 
+/// A vote request of a later term makes any node a follower, which then grants its vote.
 #[test]
 fn vote_from_any_state() {
     for role in [StateRole::Follower, StateRole::Candidate, StateRole::Leader] {
@@ -236,6 +258,7 @@ fn vote_from_any_state() {
     }
 }
 
+/// The only member of a group wins at once, because its own vote is a majority.
 #[test]
 fn single_node_candidate() {
     let mut network = Network::of(1);
@@ -269,16 +292,19 @@ fn candidate_resets_term(body: Body) {
     assert_eq!(network.at(1).term(), term);
 }
 
+/// A candidate that was cut off follows the leader of a later term at its first message.
 #[test]
 fn candidate_reset_term_message_type_msg_heartbeat() {
     candidate_resets_term(heartbeat(0));
 }
 
+/// A candidate that was cut off follows the leader of a later term at its first message.
 #[test]
 fn candidate_reset_term_message_type_msg_append() {
     candidate_resets_term(append(0, 0, &[], 0));
 }
 
+/// A node responds to a leader of an earlier term with its own term, so that this leader steps down.
 #[test]
 fn disruptive_follower() {
     use StateRole::{Candidate, Follower, Leader};
@@ -303,6 +329,7 @@ fn disruptive_follower() {
     assert_eq!((network.at(1).state(), network.at(1).term()), (Follower, 3));
 }
 
+/// `Body::Beat` makes a leader send heartbeats, and the other roles ignore it.
 #[test]
 fn recv_message_type_msg_beat() {
     let table = [(StateRole::Leader, 2), (StateRole::Candidate, 0), (StateRole::Follower, 0)];
@@ -319,6 +346,7 @@ fn recv_message_type_msg_beat() {
     }
 }
 
+/// A leader ignores `Body::Campaign`, because it has nothing to win.
 #[test]
 fn campaign_while_leader() {
     let mut raft = raft(1, &[1], 5, 1);
@@ -330,6 +358,7 @@ fn campaign_while_leader() {
     assert_eq!((raft.state(), raft.term()), (StateRole::Leader, term));
 }
 
+/// After a split vote, both nodes stay candidates, and the first to campaign again wins the next term.
 #[test]
 fn split_vote() {
     let nodes = [1, 2, 3].map(|id| {

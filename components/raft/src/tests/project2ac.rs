@@ -3,6 +3,7 @@
 use super::*;
 use crate::{RawNode, Ready};
 
+/// A `Ready` has each new entry once for the disk, and once for the state machine, and then nothing is left.
 #[test]
 fn raw_node_start() {
     let config = test_config(1, &[1], 10, 1);
@@ -23,6 +24,7 @@ fn raw_node_start() {
     assert!(!node.has_ready());
 }
 
+/// After a restart, the first `Ready` has the committed entries, and nothing that is already on disk.
 #[test]
 fn raw_node_restart() {
     let entries = [entry(1, 1), entry_with(2, 1, "foo")];

@@ -4,6 +4,7 @@ use super::network::Network;
 use super::*;
 use crate::{RawNode, Ready};
 
+/// A newer snapshot replaces the log and the members.
 #[test]
 fn restore_snapshot() {
     let mut raft = raft(1, &[1, 2], 10, 1);
@@ -12,6 +13,7 @@ fn restore_snapshot() {
     assert_eq!(raft.members(), [1, 2, 3]);
 }
 
+/// A snapshot from before the commit index is ignored, because the node already has that state.
 #[test]
 fn restore_ignore_snapshot() {
     let mut raft = raft_over(storage_with(&[1, 1, 1]), 1, &[1, 2], 10, 1);
@@ -20,6 +22,7 @@ fn restore_ignore_snapshot() {
     assert_eq!(raft.committed(), 3);
 }
 
+/// A leader sends a snapshot to a follower that needs a compacted entry.
 #[test]
 fn provide_snap() {
     let mut raft = raft(1, &[1], 10, 1);
@@ -34,6 +37,7 @@ fn provide_snap() {
     assert!(matches!(sent.body, Body::Snapshot { .. }), "{sent}");
 }
 
+/// A snapshot also tells a follower who leads, as every message of a leader does.
 #[test]
 fn restore_from_snap_msg() {
     let mut raft = raft(2, &[1, 2], 10, 1);
@@ -42,6 +46,7 @@ fn restore_from_snap_msg() {
     assert_eq!(raft.leader(), Some(1));
 }
 
+/// The members of a snapshot replace the known ones, because the changes in between are compacted.
 #[test]
 fn restore_from_snap_with_overlaping_peers_msg() {
     let mut raft = raft(2, &[1, 2, 3], 10, 1);
@@ -51,6 +56,7 @@ fn restore_from_snap_with_overlaping_peers_msg() {
     assert_eq!(raft.members(), [2, 3, 4]);
 }
 
+/// A follower that has missed compacted entries catches up by a snapshot, and then by appends.
 #[test]
 fn slow_node_restore() {
     let mut network = Network::of(3);
@@ -75,6 +81,7 @@ fn slow_node_restore() {
     assert_eq!(network.at(3).core.log.first_index(), applied + 1);
 }
 
+/// After a restart from a snapshot, only the committed entries after it are handed out.
 #[test]
 fn raw_node_restart_from_snapshot() {
     let mut storage = MemoryStorage::new();

@@ -6,6 +6,7 @@ use super::network::Network;
 use super::*;
 use crate::RawNode;
 
+/// An applied `AddNode` adds the node to the members.
 #[test]
 fn add_node() {
     let mut raft = raft(1, &[1], 10, 1);
@@ -13,6 +14,7 @@ fn add_node() {
     assert_eq!(raft.members(), [1, 2]);
 }
 
+/// An applied `RemoveNode` removes the node, even the last one.
 #[test]
 fn remove_node() {
     let mut raft = raft(1, &[1, 2], 10, 1);
@@ -22,6 +24,7 @@ fn remove_node() {
     assert!(raft.members().is_empty());
 }
 
+/// After a removal, the leader recomputes the commit index, because the smaller group may already be a majority.
 #[test]
 fn commit_after_remove_node() {
     let mut raft = raft(1, &[1, 2], 5, 1);
@@ -64,6 +67,7 @@ fn check_leader_transfer_state(network: &mut Network, role: StateRole, leader: N
     assert_eq!((network.at(1).state(), network.at(1).leader()), (role, Some(leader)));
 }
 
+/// A transferee that has the whole log campaigns at once, and wins.
 #[test]
 fn leader_transfer_to_up_to_date_node() {
     let mut network = led_by_one();
@@ -74,6 +78,7 @@ fn leader_transfer_to_up_to_date_node() {
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
 
+/// A follower forwards a request for a transfer to its leader.
 #[test]
 fn leader_transfer_to_up_to_date_node_from_follower() {
     let mut network = led_by_one();
@@ -84,6 +89,7 @@ fn leader_transfer_to_up_to_date_node_from_follower() {
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
 
+/// The leader first sends the transferee the entries that it lacks, because it could not win otherwise.
 #[test]
 fn leader_transfer_to_slow_follower() {
     let mut network = led_by_one();
@@ -95,6 +101,7 @@ fn leader_transfer_to_slow_follower() {
     check_leader_transfer_state(&mut network, StateRole::Follower, 3);
 }
 
+/// A transferee that needs a snapshot campaigns when it has installed it.
 #[test]
 fn leader_transfer_after_snapshot() {
     let mut network = led_by_one();
@@ -124,6 +131,7 @@ fn leader_transfer_after_snapshot() {
     check_leader_transfer_state(&mut network, StateRole::Follower, 3);
 }
 
+/// A transfer to the leader itself changes nothing.
 #[test]
 fn leader_transfer_to_self() {
     let mut network = led_by_one();
@@ -131,6 +139,7 @@ fn leader_transfer_to_self() {
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
 
+/// A transfer to a node that is no member is ignored.
 #[test]
 fn leader_transfer_to_non_existing_node() {
     let mut network = led_by_one();
@@ -138,6 +147,7 @@ fn leader_transfer_to_non_existing_node() {
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
 
+/// During a transfer, another node can still win an election.
 #[test]
 fn leader_transfer_receive_higher_term_vote() {
     let mut network = led_by_one();
@@ -149,6 +159,7 @@ fn leader_transfer_receive_higher_term_vote() {
     check_leader_transfer_state(&mut network, StateRole::Follower, 2);
 }
 
+/// A transfer to a node that is no member is ignored.
 #[test]
 fn leader_transfer_remove_node() {
     let mut network = led_by_one();
@@ -157,6 +168,7 @@ fn leader_transfer_remove_node() {
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
 
+/// A transfer to the leader itself cancels the transfer in progress.
 #[test]
 fn leader_transfer_back() {
     let mut network = led_by_one();
@@ -166,6 +178,7 @@ fn leader_transfer_back() {
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
 
+/// A transfer to another node replaces the one in progress.
 #[test]
 fn leader_transfer_second_transfer_to_another_node() {
     let mut network = led_by_one();
@@ -175,6 +188,7 @@ fn leader_transfer_second_transfer_to_another_node() {
     check_leader_transfer_state(&mut network, StateRole::Follower, 2);
 }
 
+/// A node that is no member never campaigns, even if it is told to.
 #[test]
 fn transfer_non_member() {
     let mut raft = raft(1, &[2, 3, 4], 5, 1);
@@ -196,6 +210,7 @@ fn single_raw_node() -> RawNode<MemoryStorage> {
     node
 }
 
+/// A membership change is an entry of its own type in the log.
 #[test]
 fn raw_node_propose_and_conf_change() {
     let mut node = single_raw_node();
@@ -216,6 +231,7 @@ fn raw_node_propose_and_conf_change() {
     assert_eq!(change_entry.data, change.encode_to_vec());
 }
 
+/// A change without effect is applied like any other, so that it does not block the next one.
 #[test]
 fn raw_node_propose_add_duplicate_node() {
     let mut node = single_raw_node();

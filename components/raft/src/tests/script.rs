@@ -264,7 +264,7 @@ impl Script {
                     self.cluster.network.push_back(message);
                 }
                 "delay" => self.cluster.late.push_back(message),
-                _ => {} // lose
+                _ => self.cluster.observer.delivered(&message, true),
             }
         }
         Ok(output)
@@ -272,6 +272,7 @@ impl Script {
 
     fn disturb(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Output {
         if name == "heal" {
+            self.cluster.observer.fault("the network is repaired".to_owned());
             self.cluster.cut.clear();
             return Ok(String::new());
         }
@@ -279,12 +280,14 @@ impl Script {
         match name {
             "cut" => {
                 let other = position(args)?;
+                self.cluster.observer.fault(format!("the link from {id} to {other} is cut"));
                 self.cluster.cut.insert((id, other));
                 if args.next_pos() != Some("one-way") {
                     self.cluster.cut.insert((other, id));
                 }
             }
             "isolate" => {
+                self.cluster.observer.fault(format!("node {id} is cut off"));
                 for other in self.cluster.machines.keys().filter(|other| **other != id) {
                     self.cluster.cut.extend([(id, *other), (*other, id)]);
                 }

@@ -12,7 +12,8 @@ use crate::error::RegionError;
 use crate::message::{AdminResponse, Effect};
 
 impl Applier {
-    /// Moves the start of the log past the entry in the request, if that entry is applied and not compacted yet.
+    /// Moves the start of the log past the entry in the request, if that entry is applied and not compacted yet,
+    /// and reports that by an effect. The response is the same either way. A missing request is malformed.
     pub(super) fn compact_log(
         &mut self,
         request: Option<&CompactLogRequest>,

@@ -16,7 +16,8 @@ use crate::message::{AdminResponse, Effect};
 use crate::{keys, state};
 
 impl Applier {
-    /// Applies an entry that changes the peers.
+    /// Applies an entry that changes the peers, if its epoch is current and the change is valid. The raft thread
+    /// learns of it by an effect. A peer that is removed destroys itself after this effect.
     pub(super) fn change_peer(
         &mut self,
         entry: &Entry,
@@ -43,7 +44,7 @@ impl Applier {
         Ok(Executed::Admin(AdminResponse::ChangePeer(region)))
     }
 
-    /// Writes the tombstone, and deletes the data.
+    /// Writes the tombstone, deletes the apply state and the data, and reports that this applier is destroyed.
     fn destroy(&mut self, after: &Region, context: &mut ApplyContext) {
         let tombstone = state::tombstone_region(after, self.peer, after.epoch());
         state::put_tombstone(&mut context.batch, &tombstone);

@@ -130,7 +130,8 @@ impl Applier {
         (std::mem::take(&mut self.effects), std::mem::take(&mut self.bytes_written))
     }
 
-    /// Applies the next entry. `kv` has the tombstones of the store; without it, a split always creates its right part.
+    /// Applies the next entry, which counts as applied even if it is rejected. `kv` has the tombstones of the
+    /// store; without it, a split always creates its right part.
     pub(crate) fn apply(
         &mut self,
         entry: &Entry,
@@ -146,7 +147,7 @@ impl Applier {
         Ok(executed)
     }
 
-    /// Puts the applied index into the batch.
+    /// Puts the apply state into the batch, unless the peer is destroyed.
     pub(crate) fn save(&self, batch: &mut WriteBatch) {
         let truncated = self.state.truncated_state.unwrap_or_default().index;
         assert!(

@@ -20,7 +20,11 @@ use crate::message::{AdminResponse, Effect};
 use crate::state;
 
 impl Applier {
-    /// Applies a split that was proposed in `epoch`.
+    /// Applies a split that was proposed in `epoch`, and reports it by an effect. An invalid split is
+    /// `Executed::Rejected`, also one without a peer on this store: an `Err` stops the store.
+    ///
+    /// The right part begins with the initial apply state. If `kv` shows that its peer was removed, its data is
+    /// cleared instead.
     pub(super) fn split(
         &mut self,
         epoch: RegionEpoch,
@@ -71,7 +75,8 @@ fn was_removed(kv: &dyn Engine, right: &Region) -> Result<bool> {
     }
 }
 
-/// Returns both parts of a region, or the reason to reject the split.
+/// Returns both parts of a region, or the reason to reject the split. The peers of the right part have the same
+/// stores and roles as those of the region.
 fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), RegionError> {
     if !region.contains_inside(&request.split_key) {
         return Err(RegionError::key_not_in_region(&request.split_key, region));
@@ -93,7 +98,8 @@ fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), Re
     Ok((left, right))
 }
 
-/// Rejects a key that is too long, and ids that the right part cannot have.
+/// Rejects a key that is too long for the engine, and ids that the right part cannot have: zero, the id of the
+/// region, and peer ids that repeat or differ in number from the peers.
 fn check_request(region: &Region, request: &SplitRequest) -> Result<(), RegionError> {
     if request.split_key.len() > engine::MAX_KEY_BYTES {
         return Err(RegionError::Rejected(KEY_TOO_LONG));

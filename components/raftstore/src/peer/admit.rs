@@ -35,6 +35,8 @@ impl Peer {
         }
     }
 
+    /// Rejects a command for another peer (`NotFound`), or if this peer does not lead (`NotLeader`), or if the
+    /// command was computed in another term (`Busy`). A peer id or a term of zero matches any.
     fn admit_leader(&self, header: &Header) -> Result<(), RegionError> {
         let region = self.region().id;
         if header.peer.is_some_and(|peer| peer.id != 0 && peer.id != self.own.id) {
@@ -53,6 +55,8 @@ impl Peer {
         Ok(())
     }
 
+    /// Rejects a command whose sender has an outdated view of the region, and tells it the region. A read or write
+    /// depends only on the range. A compaction depends on nothing, and every other command on the whole epoch.
     fn admit_epoch(&self, asked: RegionEpoch, command: &Command) -> Result<(), RegionError> {
         let current = self.region().epoch();
         let matches = match command {

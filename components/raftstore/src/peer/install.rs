@@ -25,8 +25,9 @@ impl Peer {
         Peer::new(context, own, storage, Stage::Installing, true)
     }
 
-    /// Replaces the log by the waiting snapshot, and requests the replacement of the data. The apply worker
-    /// has written the applying state, and applies no more entries of the region.
+    /// Replaces the log by the waiting snapshot (step 3), and requests the install of the data for the time when
+    /// that write is on disk. The apply worker has written the applying state, and applies no more entries of the
+    /// region. The messages of the waiting Ready are handled like those of any other.
     pub(crate) fn on_applier_stopped(
         &mut self,
         applying: Box<ApplyingState>,
@@ -45,8 +46,8 @@ impl Peer {
         self.confirm_when_persisted(&mut ready, out)
     }
 
-    /// Handles the end of an install. Returns the region if it is installed, and `None` if the files are
-    /// corrupt.
+    /// Handles the end of an install. Returns the region if it is installed, and `None` if the files are corrupt.
+    /// The peer is then active: Raft learns that the snapshot is applied, and the apply worker gets the peer again.
     pub(crate) fn on_installed(&mut self, installed: bool, out: &mut Outgoing) -> Option<Region> {
         if !matches!(self.stage, Stage::Installing) {
             return None;
@@ -59,12 +60,12 @@ impl Peer {
             self.stage = Stage::Broken;
             return None;
         }
-        self.stage = Stage::Active;
         let index = self.storage().applied_index();
         info!(self.log, "snapshot installed"; "index" => index);
-        self.node.on_applied(index);
         self.periodic.on_snapshot_installed();
         self.log_gc.compacted(index);
+        self.stage = Stage::Active;
+        self.node.on_applied(index);
         out.apply.push(self.registration());
         Some(self.region().clone())
     }

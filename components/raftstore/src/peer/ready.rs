@@ -85,6 +85,7 @@ impl Peer {
     }
 
     /// Sends the votes and acknowledgements of a Ready, and tells Raft, as soon as the region's log is on disk.
+    /// That is now, unless a write of `out.unpersisted` changes this log.
     pub(super) fn confirm_when_persisted(
         &mut self,
         ready: &mut Ready,
@@ -108,7 +109,8 @@ impl Peer {
             && out.unpersisted.contains(self.region_id())
     }
 
-    /// Stops applying entries before a snapshot replaces the log and the data.
+    /// Begins an install, by asking the apply worker to stop and to write the applying state (step 2). The Ready
+    /// waits in the stage until that is done. The clients of entries that the snapshot covers get no result.
     fn stop_for_snapshot(&mut self, ready: Ready, out: &mut Outgoing) {
         let covered = ready.snapshot.as_ref().map(|snapshot| (snapshot.index(), snapshot.term()));
         let (index, term) = covered.unwrap_or_default();

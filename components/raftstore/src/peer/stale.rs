@@ -44,8 +44,11 @@ pub(crate) enum Verdict {
     LastMember,
 }
 
-/// Classifies a message to a region of this store. `region` is the region as this store knows it, and
-/// `own` is the store's peer.
+/// Classifies a message to a region of this store. `region` is the region as this store knows it, and `own` is the
+/// store's peer.
+///
+/// A stale vote request comes first. Peer ids grow, so a message for a higher id shows that `own` was removed, but
+/// only if its epoch is newer too.
 pub(crate) fn check_message(
     message: &RaftMessage,
     region: &Region,
@@ -67,7 +70,9 @@ pub(crate) fn check_message(
     Verdict::Fresh
 }
 
-/// Classifies a message to a region whose peer on this store was removed.
+/// Classifies a message to a region whose peer on this store was removed. A stale vote request is recognized only
+/// if the tombstone knows the members. A message for a newer peer is fresh. Others are ignored, unless they are
+/// from the [last member](last_member).
 pub(crate) fn check_tombstone(
     message: &RaftMessage,
     tombstone: &Region,
@@ -106,7 +111,8 @@ pub(crate) fn is_newer_peer(peer: Peer, epoch: RegionEpoch, tombstone: &Region) 
     epoch.conf_ver > ended || (epoch.conf_ver == ended && peer.id > gone.id)
 }
 
-/// Whether the sender requests a vote, although it was removed.
+/// Whether the sender requests a vote, although it was removed: its `epoch` has older peers than `region`, and it
+/// is not among the current ones.
 fn is_stale_vote_request(
     epoch: RegionEpoch,
     region: &Region,

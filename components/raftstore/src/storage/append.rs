@@ -30,8 +30,8 @@ impl PeerStorage {
         true
     }
 
-    /// Adds entries to `batch`. They replace all entries of the log from the first of them on. Compacted
-    /// entries are left out.
+    /// Adds entries to `batch`, and returns the raft state that describes the log afterwards. They replace all
+    /// entries of the log from the first of them on. Compacted entries are left out.
     pub fn append(&self, entries: &[Entry], batch: &mut WriteBatch) -> RaftLocalState {
         let mut after = self.raft_state;
         let first = self.truncated().index + 1;

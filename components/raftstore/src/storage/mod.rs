@@ -224,6 +224,8 @@ impl Storage for PeerStorage {
         self.raft_state.last_index
     }
 
+    /// The entry before the first one has its term in the truncated state, and the last one in the raft state. An
+    /// earlier entry is `Compacted`, and a later one `Unavailable`.
     fn term(&self, index: u64) -> Result<u64, StorageError> {
         let truncated = self.truncated();
         if index == truncated.index {
@@ -241,6 +243,8 @@ impl Storage for PeerStorage {
         Ok(self.entry(index)?.term)
     }
 
+    /// Returns the entries from `low` up to, but without, `high`: as many as fit into `bytes_max`, but at least
+    /// one. The errors for indexes outside the log are those of `term`.
     fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<Entry>, StorageError> {
         if low <= self.truncated().index {
             return Err(StorageError::Compacted);

@@ -118,8 +118,9 @@ impl PeerStorage {
         }
     }
 
-    /// Returns the applying state of step 2 for the snapshot of `ready`, without the range to clear. The range may
-    /// still change while earlier entries are being applied.
+    /// Returns the applying state of step 2 for the snapshot of `ready`: the snapshot, its region, and the raft
+    /// state of a log that ends with it and is committed up to there. The range to clear is left out, because it
+    /// may still change while earlier entries are being applied.
     pub(crate) fn applying_state(&self, ready: &Ready) -> ApplyingState {
         let snapshot = ready.snapshot.clone().unwrap_or_default();
         let hard_state = ready.hard_state.unwrap_or_else(|| self.hard_state());
@@ -136,7 +137,8 @@ impl PeerStorage {
         ApplyingState { raft_state, snapshot, region, ..ApplyingState::default() }
     }
 
-    /// Step 3: replaces the log by the snapshot of `ready`. `applying` is on disk, so the data will follow.
+    /// Step 3: replaces the log by the snapshot of `ready`, and saves its entries and its hard state. `applying` is
+    /// on disk, so the data will follow.
     pub(crate) fn accept_snapshot(
         &mut self,
         ready: &Ready,
@@ -155,7 +157,8 @@ impl PeerStorage {
         cleared_by(self.is_initialized().then_some(&self.region), region)
     }
 
-    /// Adds step 3 to `batch`, and updates the records in memory.
+    /// Adds step 3 to `batch`: the old log is cleared, and the raft state of `applying` and the record `raft_base`
+    /// are written. Also updates the records in memory.
     fn replace_log(&mut self, applying: &ApplyingState, batch: &mut WriteBatch) {
         let id = self.region_id();
         let snapshot = applying.snapshot.clone().unwrap_or_default();
@@ -182,7 +185,7 @@ impl PeerStorage {
     }
 
     /// Creates the storage of a region whose applying state was found at the start. Executes step 3 if that is not
-    /// done yet. The caller continues with step 5.
+    /// done yet, and keeps a vote from after the snapshot. The caller continues with step 5.
     pub(crate) fn recover(engines: engine::Engines, applying: &ApplyingState) -> Result<Self> {
         let (Some(region), Some(snapshot)) = (&applying.region, &applying.snapshot) else {
             return Err(Error::corrupt(
@@ -252,7 +255,8 @@ fn installed_apply_state(snapshot: &Snapshot) -> RaftApplyState {
     }
 }
 
-/// Adds the records of step 6 to a batch that must be synced.
+/// Adds the records of step 6 to a batch that must be synced: the region and its apply state, in place of the
+/// applying state.
 pub(crate) fn finish_install(applying: &ApplyingState, batch: &mut WriteBatch) {
     let region = applying.region.clone().unwrap_or_default();
     let snapshot = applying.snapshot.clone().unwrap_or_default();

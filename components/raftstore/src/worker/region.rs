@@ -185,6 +185,7 @@ impl RegionWorker {
         Ok(())
     }
 
+    /// Replaces the data of a region by the files of a snapshot, in the order of the steps 5 to 7.
     fn ingest(&self, applying: &ApplyingState) -> Result<()> {
         let snapshot = applying.snapshot.clone().unwrap_or_default();
         let region = applying.region.clone().unwrap_or_default();

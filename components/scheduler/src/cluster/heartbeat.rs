@@ -43,7 +43,8 @@ pub struct Accepted {
 }
 
 impl Cluster {
-    /// Handles a heartbeat of a region, unless it is stale.
+    /// Handles a heartbeat of a region, unless it is stale, and updates the load of each store that gains or loses
+    /// a peer. `self.prepared` counts a region that is new, or had no known leader.
     pub fn region_heartbeat(&mut self, region: RegionInfo) -> Result<Accepted> {
         let old = self.regions.get(region.id()).cloned();
         self.check_is_not_stale(&region, old.as_deref())?;

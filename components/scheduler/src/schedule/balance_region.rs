@@ -26,7 +26,8 @@ use crate::cluster::regions::PeerRole;
 const CHOICES: usize = 8;
 
 impl<'a> Context<'a> {
-    /// Returns an operator that moves one peer, or `None` if the stores are balanced.
+    /// Returns an operator that moves one peer, or `None` if the stores are balanced. It tries the fullest source
+    /// first. A source must be up and connected, and the filter must allow each store its role.
     pub fn balance_region(&mut self) -> Option<Operator> {
         let mut sources = self.fullness();
         let mut targets = sources.clone();

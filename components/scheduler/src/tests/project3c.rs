@@ -90,6 +90,9 @@ mod heartbeats {
             let lags =
                 |region: &&RegionInfo| region.pending.iter().any(|peer| peer.store_id == store);
             let load = cluster.regions.load(StoreId::new(store));
+            if let Some(registered) = cluster.stores.get(StoreId::new(store)) {
+                assert_eq!(registered.load, load, "the load of store {store} must be up to date");
+            }
             assert_eq!(load.regions, held.clone().count() as u64, "store {store}");
             assert_eq!(load.leaders, led.len() as u64, "store {store}");
             assert_eq!(load.pending, expected.iter().filter(lags).count() as u64);
@@ -106,16 +109,19 @@ mod heartbeats {
         });
     }
 
+    /// A repeated heartbeat is accepted, and changes nothing.
     #[test]
     fn region_not_update() {
         Fixture::new().report_each(|_| {});
     }
 
+    /// A heartbeat with a newer epoch replaces the known region.
     #[test]
     fn region_update_version() {
         Fixture::new().report_each(|region| epoch_plus(region, 0, 1));
     }
 
+    /// A heartbeat with an older `version` is stale, even if its `conf_ver` is newer.
     #[test]
     fn region_with_stale_version() {
         let mut fixture = Fixture::new();
@@ -129,11 +135,13 @@ mod heartbeats {
         }
     }
 
+    /// A heartbeat with a newer epoch replaces the known region.
     #[test]
     fn region_update_version_and_confver() {
         Fixture::new().report_each(|region| epoch_plus(region, 1, 1));
     }
 
+    /// A heartbeat with an older `conf_ver` is stale, because it lists old peers.
     #[test]
     fn region_with_stale_conf_ver() {
         let mut fixture = Fixture::new();
@@ -146,6 +154,7 @@ mod heartbeats {
         }
     }
 
+    /// A heartbeat with the same epoch is accepted, because the lagging peers may have changed.
     #[test]
     fn region_add_pending_peer() {
         let mut rng = Rng::new(1);
@@ -154,6 +163,7 @@ mod heartbeats {
         });
     }
 
+    /// A heartbeat with the same epoch is accepted, because the lagging peers may have changed.
     #[test]
     fn region_remove_pending_peer() {
         let mut rng = Rng::new(1);
@@ -167,11 +177,13 @@ mod heartbeats {
         }
     }
 
+    /// The load of every store that loses or gains a peer is updated.
     #[test]
     fn region_remove_peers() {
         Fixture::new().report_each(|region| region.meta.peers.truncate(1));
     }
 
+    /// The load of every store that loses or gains a peer is updated.
     #[test]
     fn region_add_back_peers() {
         let mut fixture = Fixture::new();
@@ -181,16 +193,19 @@ mod heartbeats {
         fixture.report_each(|region| *region = originals.pop().unwrap());
     }
 
+    /// A heartbeat with the same epoch is accepted, because the leader may have changed.
     #[test]
     fn region_change_leader() {
         Fixture::new().report_each(|region| region.leader = Some(region.meta.peers[1]));
     }
 
+    /// A heartbeat with the same epoch is accepted, because the size may have changed.
     #[test]
     fn region_change_approximate_size() {
         Fixture::new().report_each(|region| region.size_mib = 144);
     }
 
+    /// After its first heartbeat, a region is known with all its peers.
     #[test]
     fn region_counts() {
         let fixture = Fixture::new();
@@ -199,6 +214,7 @@ mod heartbeats {
         }
     }
 
+    /// After its first heartbeat, a region is known with all its peers.
     #[test]
     fn region_get_regions() {
         let fixture = Fixture::new();
@@ -206,6 +222,7 @@ mod heartbeats {
         assert_eq!(known, fixture.regions.iter().collect::<Vec<_>>());
     }
 
+    /// After its first heartbeat, a region is known with all its peers.
     #[test]
     fn region_get_stores() {
         let fixture = Fixture::new();
@@ -217,6 +234,7 @@ mod heartbeats {
         }
     }
 
+    /// After a heartbeat, each store has the load that its regions add up to.
     #[test]
     fn region_get_stores_info() {
         let fixture = Fixture::new();
@@ -244,6 +262,7 @@ mod heartbeats {
         RegionInfo::new(meta, None)
     }
 
+    /// A heartbeat replaces the older regions that it overlaps, in whatever order the parts report.
     #[test]
     fn heartbeat_split() {
         let mut cluster = Cluster::new(Instant::default());
@@ -265,8 +284,18 @@ mod heartbeats {
         assert_eq!(at(&cluster, "n"), Some(3));
     }
 
+    /// A heartbeat of an unknown region is stale if it overlaps a newer one, which a split or a merge has created since.
+    #[test]
+    fn an_unknown_region_can_be_stale() {
+        let mut cluster = Cluster::new(Instant::default());
+        cluster.region_heartbeat(bare(2, "m", "", 2)).unwrap();
+        let rejected = cluster.region_heartbeat(bare(1, "", "", 1));
+        assert!(matches!(rejected, Err(Error::Stale { .. })), "{rejected:?}");
+    }
+
     use crate::tests::regions::{merged, split};
 
+    /// A heartbeat replaces the older regions that it overlaps, in whatever order the parts report.
     #[test]
     fn region_split_and_merge() {
         let mut cluster = Cluster::new(Instant::default());
@@ -298,8 +327,7 @@ mod heartbeats {
         assert_eq!(cluster.regions.len(), regions.len());
     }
 
-    /// This test checks only the known regions. `project3c_concurrent_handle_region` in
-    /// `tests/served/service.rs` corresponds to the course's test over gRPC.
+    /// Regions that do not overlap are all kept.
     #[test]
     fn many_heartbeats_cover_the_key_space() {
         let mut cluster = Cluster::new(Instant::default());
@@ -324,6 +352,7 @@ mod balance_region {
 
     const BALANCE: Kind = Kind::BALANCE;
 
+    /// A peer moves from the fullest store to the emptiest one that is up, unless its region lacks replicas.
     #[test]
     fn replicas1() {
         let mut fixture = Fixture::new(1);
@@ -344,6 +373,7 @@ mod balance_region {
         assert!(fixture.balance_region().is_some());
     }
 
+    /// A peer moves to the emptiest store that is up and has no peer of the region, if the difference is large enough.
     #[test]
     fn replicas3() {
         let mut fixture = Fixture::new(3);
@@ -367,6 +397,7 @@ mod balance_region {
         assert!(fixture.balance_region().is_none());
     }
 
+    /// A peer moves to the emptiest store that is up and has no peer of the region, if the difference is large enough.
     #[test]
     fn replicas5() {
         let mut fixture = Fixture::new(5);
@@ -387,6 +418,7 @@ mod balance_region {
         assert_moves(fixture.balance_region(), BALANCE, 11, 6);
     }
 
+    /// A lagging peer moves first, because its region needs it least.
     #[test]
     fn replace_pending_region() {
         let mut fixture = Fixture::new(3);

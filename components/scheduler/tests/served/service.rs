@@ -96,7 +96,7 @@ async fn timestamps_increase_and_ids_are_distinct_for_concurrent_clients() {
     assert!(all.is_sorted_by(|a, b| a < b), "all values must be distinct");
 }
 
-/// The course's test of the same name, in lesson 3C.
+/// Heartbeats that arrive on several streams at once are all accepted.
 #[tokio::test]
 async fn project3c_concurrent_handle_region() {
     let mut fixture = Fixture::new().await;

@@ -2,6 +2,7 @@
 //! the course, and a function that waits for a future without a runtime.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +13,7 @@ use engine::{Cf, KeyRange, Op, WriteBatch};
 use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 
-use crate::mvcc::{Lock, Write, WriteKind, decode_user_key, encode_key};
+use crate::mvcc::{Lock, Write, WriteKind, decode_user_key, encode_key, split_key};
 use crate::storage::{Changes, Pending, Storage};
 use crate::txn::{CheckStatus, Command, Commit, Mutation, Prewrite, Rollback};
 use crate::{KeyError, Kv, Limits, Result, Standalone, Wrapper};
@@ -102,6 +103,23 @@ pub(super) struct Row {
     cf: Cf,
     key: Bytes,
     value: Bytes,
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let version = || Some((decode_user_key(&self.key).ok()?, split_key(&self.key).ok()?.1));
+        match (self.cf, version()) {
+            (Cf::Default, Some((key, ts))) => {
+                write!(f, "the value {:?} of key {key:?} at {ts}", &self.value[..])
+            }
+            (Cf::Write, Some((key, ts))) => {
+                write!(f, "the record {:?} of key {key:?} at {ts}", Write::parse(&self.value).ok())
+            }
+            _ => {
+                write!(f, "the lock {:?} on key {:?}", Lock::parse(&self.value).ok(), &self.key[..])
+            }
+        }
+    }
 }
 
 /// D(key, ts) = value.
@@ -262,24 +280,40 @@ impl Builder {
         (len(Cf::Default), len(Cf::Lock), len(Cf::Write))
     }
 
+    /// Checks the number of records in `default`, `lock` and `write`.
+    #[track_caller]
+    pub(super) fn check_lens(&self, want: (usize, usize, usize)) {
+        assert_eq!(self.lens(), want, "the numbers of values, locks and write records afterwards");
+    }
+
     fn bytes_of(&self, row: &Row) -> Option<Bytes> {
         let rows = self.storage.rows(row.cf);
         rows.into_iter().find(|(key, _)| *key == row.key).map(|(_, value)| value)
     }
 
     /// Checks that these records exist.
+    #[track_caller]
     pub(super) fn check(&self, rows: &[Row]) {
         for row in rows {
-            assert_eq!(self.bytes_of(row).as_ref(), Some(&row.value), "{row:?}");
+            let found = self.bytes_of(row).map(|value| Row { value, ..row.clone() }.to_string());
+            let found = found.unwrap_or_else(|| "nothing".to_owned());
+            assert!(
+                self.bytes_of(row).as_ref() == Some(&row.value),
+                "There must be {row}, but there is {found}."
+            );
         }
     }
 
     /// Checks that these records exist and were not written again, not even with the same bytes.
+    #[track_caller]
     pub(super) fn check_untouched(&self, rows: &[Row]) {
         self.check(rows);
         let written = self.storage.written.lock();
         for row in rows {
-            assert!(!written.contains(&(row.cf, row.key.clone())), "{row:?} was written");
+            assert!(
+                !written.contains(&(row.cf, row.key.clone())),
+                "The command must not write {row} again."
+            );
         }
     }
 }

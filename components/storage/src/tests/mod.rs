@@ -10,6 +10,7 @@ mod budget;
 mod contract;
 mod delete_range;
 mod directed;
+mod experiments;
 mod fixture;
 mod gc_worker;
 mod known_bugs;

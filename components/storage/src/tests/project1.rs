@@ -79,6 +79,7 @@ fn pairs(keys: &[u8]) -> Vec<(Bytes, Bytes)> {
     keys.iter().map(|key| (bytes(&[*key]), bytes(&[233, *key]))).collect()
 }
 
+/// A get returns the value that the engine has.
 #[test]
 fn raw_get() {
     let server = server();
@@ -86,11 +87,13 @@ fn raw_get() {
     assert_eq!(server.raw_get("default", &[99]), Some(bytes(&[42])));
 }
 
+/// A missing key is `Ok(None)`, and no error.
 #[test]
 fn raw_get_not_found() {
     assert_eq!(server().raw_get("default", &[99]), None);
 }
 
+/// A put writes its value to the engine.
 #[test]
 fn raw_put() {
     let server = server();
@@ -98,6 +101,7 @@ fn raw_put() {
     assert_eq!(server.reader().get(Cf::Default, &[99]).unwrap(), Some(bytes(&[42])));
 }
 
+/// Column families are separate maps, so the same key has a value in each.
 #[test]
 fn raw_get_after_raw_put() {
     let server = server();
@@ -107,6 +111,7 @@ fn raw_get_after_raw_put() {
     assert_eq!(server.raw_get("write", &[99]), Some(bytes(&[44])));
 }
 
+/// A delete removes the key from the engine.
 #[test]
 fn raw_get_after_raw_delete() {
     let server = server();
@@ -115,6 +120,7 @@ fn raw_get_after_raw_delete() {
     assert_eq!(server.raw_get("default", &[99]), None);
 }
 
+/// A delete removes the key from the engine.
 #[test]
 fn raw_delete() {
     let server = server();
@@ -123,6 +129,7 @@ fn raw_delete() {
     assert_eq!(server.reader().get(Cf::Default, &[99]).unwrap(), None);
 }
 
+/// A scan returns the first `limit` keys from its start on, in order.
 #[test]
 fn raw_scan() {
     let server = server();
@@ -130,6 +137,7 @@ fn raw_scan() {
     assert_eq!(server.raw_scan(&[1], 3), pairs(&[1, 2, 3]));
 }
 
+/// A scan sees the writes that were done before it.
 #[test]
 fn raw_scan_after_raw_put() {
     let server = server();
@@ -138,6 +146,7 @@ fn raw_scan_after_raw_put() {
     assert_eq!(server.raw_scan(&[1], 10), pairs(&[1, 2, 3, 4, 5]));
 }
 
+/// A scan sees the writes that were done before it.
 #[test]
 fn raw_scan_after_raw_delete() {
     let server = server();
@@ -146,6 +155,7 @@ fn raw_scan_after_raw_delete() {
     assert_eq!(server.raw_scan(&[1], 10), pairs(&[1, 2, 4]));
 }
 
+/// A snapshot does not see the writes that come after it.
 #[test]
 fn iter_with_raw_delete() {
     let server = server();

@@ -44,6 +44,7 @@ fn get_value(rows: &[Row], start_ts: u64, key: &[u8]) -> Option<Bytes> {
     MvccTxn::new(&*reader(rows), start_ts).get_value(key).unwrap()
 }
 
+/// A lock is in `lock` under the plain user key, because a key has at most one.
 #[test]
 fn put_lock() {
     let reader = reader(&[]);
@@ -53,6 +54,7 @@ fn put_lock() {
     assert_eq!(txn.writes(), [put_op(Cf::Lock, vec![1], record.to_vec())]);
 }
 
+/// A write record is in `write` under the user key and the given timestamp.
 #[test]
 fn put_write() {
     let reader = reader(&[]);
@@ -62,6 +64,7 @@ fn put_write() {
     assert_eq!(txn.writes(), [put_op(Cf::Write, encode_key(KEY, 0), record.to_vec())]);
 }
 
+/// A value is in `default` under the start timestamp, because the commit timestamp does not exist yet.
 #[test]
 fn put_value() {
     let reader = reader(&[]);
@@ -72,6 +75,7 @@ fn put_value() {
     assert_eq!(txn.writes(), [put_op(Cf::Default, key, fibonacci.to_vec())]);
 }
 
+/// A lock is in `lock` under the plain user key, because a key has at most one.
 #[test]
 fn get_lock() {
     let lock = sample_lock();
@@ -82,6 +86,7 @@ fn get_lock() {
     assert_eq!(txn.get_lock(&[2]).unwrap(), None);
 }
 
+/// A lock is in `lock` under the plain user key, because a key has at most one.
 #[test]
 fn delete_lock() {
     let reader = reader(&[]);
@@ -90,6 +95,7 @@ fn delete_lock() {
     assert_eq!(txn.writes(), [Op::Delete { cf: Cf::Lock, key: Bytes::from_static(&[1]) }]);
 }
 
+/// A value is in `default` under the start timestamp, because the commit timestamp does not exist yet.
 #[test]
 fn delete_value() {
     let reader = reader(&[]);
@@ -99,41 +105,49 @@ fn delete_value() {
     assert_eq!(txn.writes(), [Op::Delete { cf: Cf::Default, key }]);
 }
 
+/// A read follows the visible write record to the value under its start timestamp.
 #[test]
 fn get_value_simple() {
     assert_eq!(get_value(&single(), 43, KEY).unwrap()[..], [1, 2, 3]);
 }
 
+/// A key without records has no value, whatever its neighbours have.
 #[test]
 fn get_value_missing() {
     assert_eq!(get_value(&single(), 43, &[16, 241]), None);
 }
 
+/// A value is invisible before its commit timestamp, even after its start timestamp.
 #[test]
 fn get_value_too_early() {
     assert_eq!(get_value(&single(), 41, KEY), None);
 }
 
+/// A read at exactly a commit timestamp sees that commit.
 #[test]
 fn get_value_overwritten() {
     assert_eq!(get_value(&two(), 52, KEY).unwrap()[..], [255, 0, 255]);
 }
 
+/// A read does not see a commit with a later timestamp than its own.
 #[test]
 fn get_value_not_overwritten() {
     assert_eq!(get_value(&two(), 50, KEY).unwrap()[..], [1, 2, 3]);
 }
 
+/// A delete hides all older versions.
 #[test]
 fn get_value_deleted() {
     assert_eq!(get_value(&deleted(), 500, KEY), None);
 }
 
+/// A read does not see a commit with a later timestamp than its own.
 #[test]
 fn get_value_not_deleted() {
     assert_eq!(get_value(&deleted(), 45, KEY).unwrap()[..], [1, 2, 3]);
 }
 
+/// A transaction's record is found by the start timestamp in it, and not by the timestamp in its key.
 #[test]
 fn current_write() {
     let reader = reader(&two());
@@ -144,6 +158,7 @@ fn current_write() {
     assert_eq!(of(41), None);
 }
 
+/// The newest record of exactly this key is found, whatever its kind and the reader's timestamp.
 #[test]
 fn most_recent_write() {
     let newest = |rows: &[Row], start_ts, key: &[u8]| {

@@ -12,23 +12,26 @@ use crate::{Abort, KeyError};
 /// The start timestamp of the tests for the status check.
 const T: u64 = (5 << 40) + 100;
 
+/// A command that has no key to change succeeds, and writes nothing.
 #[test]
 fn empty_rollback() {
     let mut builder = Builder::new();
     let rollback = builder.rollback(&[]);
     builder.run(rollback).unwrap();
-    assert_eq!(builder.lens(), (0, 0, 0));
+    builder.check_lens((0, 0, 0));
 }
 
+/// A rollback deletes the lock and the value, and leaves a record, which stops a late prewrite.
 #[test]
 fn rollback() {
     let mut builder = Builder::with(&[value(&[3], 100, &[42]), lock(&[3], &[1], Put, 100, 0)]);
     let rollback = builder.rollback(&[&[3]]);
     builder.run(rollback).unwrap();
-    assert_eq!(builder.lens(), (0, 0, 1));
+    builder.check_lens((0, 0, 1));
     builder.check(&[write(&[3], 100, Rollback, 100)]);
 }
 
+/// A rollback deletes the lock and the value, and leaves a record, which stops a late prewrite.
 #[test]
 fn rollback_duplicate_keys() {
     let mut builder = Builder::with(&[
@@ -39,19 +42,21 @@ fn rollback_duplicate_keys() {
     ]);
     let rollback = builder.rollback(&[&[3], &[15], &[3]]);
     builder.run(rollback).unwrap();
-    assert_eq!(builder.lens(), (0, 0, 2));
+    builder.check_lens((0, 0, 2));
     builder.check(&[write(&[3], 100, Rollback, 100), write(&[15], 100, Rollback, 100)]);
 }
 
+/// A rollback without a lock still leaves a record, because the prewrite may be on its way.
 #[test]
 fn rollback_missing_prewrite() {
     let mut builder = Builder::new();
     let rollback = builder.rollback(&[&[3]]);
     builder.run(rollback).unwrap();
-    assert_eq!(builder.lens(), (0, 0, 1));
+    builder.check_lens((0, 0, 1));
     builder.check(&[write(&[3], 100, Rollback, 100)]);
 }
 
+/// A committed transaction cannot be rolled back, because readers may have seen it.
 #[test]
 fn rollback_committed() {
     let rows = [value(&[3], 100, &[42]), write(&[3], 110, Put, 100)];
@@ -59,40 +64,44 @@ fn rollback_committed() {
     let rollback = builder.rollback(&[&[3]]);
     let committed = Abort::Committed { start_ts: 100, commit_ts: 110 };
     assert_eq!(builder.rejected(rollback), KeyError::Abort(committed));
-    assert_eq!(builder.lens(), (1, 0, 1));
+    builder.check_lens((1, 0, 1));
     builder.check_untouched(&rows);
 }
 
+/// A repeated rollback succeeds without a write.
 #[test]
 fn rollback_duplicate() {
     let rolled_back = write(&[3], 100, Rollback, 100);
     let mut builder = Builder::with(std::slice::from_ref(&rolled_back));
     let rollback = builder.rollback(&[&[3]]);
     builder.run(rollback).unwrap();
-    assert_eq!(builder.lens(), (0, 0, 1));
+    builder.check_lens((0, 0, 1));
     builder.check_untouched(&[rolled_back]);
 }
 
+/// A rollback leaves another transaction's lock alone, and still writes its own record.
 #[test]
 fn rollback_other_txn() {
     let rows = [value(&[3], 80, &[42]), lock(&[3], &[1], Put, 80, 0)];
     let mut builder = Builder::with(&rows);
     let rollback = builder.rollback(&[&[3]]);
     builder.run(rollback).unwrap();
-    assert_eq!(builder.lens(), (1, 1, 1));
+    builder.check_lens((1, 1, 1));
     builder.check_untouched(&rows);
     builder.check(&[write(&[3], 100, Rollback, 100)]);
 }
 
+/// A status check rolls back an expired primary lock, so that its transaction can never commit.
 #[test]
 fn check_txn_status_ttl_expired() {
     let mut builder = Builder::with(&[value(&[3], T, &[42]), lock(&[3], &[3], Put, T, 8)]);
     let check = builder.check_status(&[3]);
     assert_eq!(builder.run(check).unwrap(), TxnStatus::Expired);
-    assert_eq!(builder.lens(), (0, 0, 1));
+    builder.check_lens((0, 0, 1));
     builder.check(&[write(&[3], T, Rollback, T)]);
 }
 
+/// A status check leaves a lock alone while its time to live lasts, because its client may be working.
 #[test]
 fn check_txn_status_ttl_not_expired() {
     let rows = [value(&[3], T, &[42]), lock(&[3], &[3], Put, T, 4_294_967_304)];
@@ -103,10 +112,11 @@ fn check_txn_status_ttl_not_expired() {
         panic!("the lock has not expired, but the status is {status:?}")
     };
     assert_eq!(lock.ttl(), 4_294_967_304);
-    assert_eq!(builder.lens(), (1, 1, 0));
+    builder.check_lens((1, 1, 0));
     builder.check_untouched(&rows);
 }
 
+/// A rollback record decides the status, whatever lock another transaction has now.
 #[test]
 fn check_txn_status_rolled_back() {
     let rows = [
@@ -117,26 +127,28 @@ fn check_txn_status_rolled_back() {
     let mut builder = Builder::with(&rows);
     let check = builder.check_status(&[3]);
     assert_eq!(builder.run(check).unwrap(), TxnStatus::RolledBack);
-    assert_eq!(builder.lens(), (1, 1, 1));
+    builder.check_lens((1, 1, 1));
     builder.check_untouched(&rows);
 }
 
+/// A commit record decides the status, and tells the commit timestamp.
 #[test]
 fn check_txn_status_committed() {
     let rows = [value(&[3], T, &[42]), write(&[3], T, Put, T)];
     let mut builder = Builder::with(&rows);
     let check = builder.check_status(&[3]);
     assert_eq!(builder.run(check).unwrap(), TxnStatus::Committed { commit_ts: T });
-    assert_eq!(builder.lens(), (1, 0, 1));
+    builder.check_lens((1, 0, 1));
     builder.check_untouched(&rows);
 }
 
+/// A status check that finds nothing writes a rollback record, so that its response stays true.
 #[test]
 fn check_txn_status_no_lock_no_write() {
     let mut builder = Builder::new();
     let check = builder.check_status(&[3]);
     assert_eq!(builder.run(check).unwrap(), TxnStatus::NeverSeen);
-    assert_eq!(builder.lens(), (0, 0, 1));
+    builder.check_lens((0, 0, 1));
     builder.check(&[write(&[3], T, Rollback, T)]);
 }
 
@@ -169,47 +181,52 @@ fn resolved() -> Vec<Row> {
     rows
 }
 
+/// A command that has no key to change succeeds, and writes nothing.
 #[test]
 fn empty_resolve() {
     let builder = Builder::new();
     resolve(&builder, 0, None);
-    assert_eq!(builder.lens(), (0, 0, 0));
+    builder.check_lens((0, 0, 0));
 }
 
+/// Resolving commits all locks of one transaction, and no others.
 #[test]
 fn resolve_commit() {
     let (ours, theirs) = locked();
     let builder = Builder::with(&[ours.clone(), theirs.clone()].concat());
     resolve(&builder, 100, Some(120));
-    assert_eq!(builder.lens(), (3, 1, 2));
+    builder.check_lens((3, 1, 2));
     builder.check(&[write(&[3], 120, Put, 100), write(&[7], 120, Put, 100)]);
     builder.check_untouched(&[ours[0].clone(), ours[2].clone()]);
     builder.check_untouched(&theirs);
 }
 
+/// Resolving rolls back all locks of one transaction, and no others.
 #[test]
 fn resolve_rollback() {
     let (ours, theirs) = locked();
     let builder = Builder::with(&[ours, theirs.clone()].concat());
     resolve(&builder, 100, None);
-    assert_eq!(builder.lens(), (1, 1, 2));
+    builder.check_lens((1, 1, 2));
     builder.check(&[write(&[3], 100, Rollback, 100), write(&[7], 100, Rollback, 100)]);
     builder.check_untouched(&theirs);
 }
 
+/// Resolving changes nothing if another client has already resolved the locks.
 #[test]
 fn resolve_commit_written() {
     let builder = Builder::with(&resolved());
     resolve(&builder, 100, Some(120));
-    assert_eq!(builder.lens(), (3, 1, 2));
+    builder.check_lens((3, 1, 2));
     builder.check_untouched(&resolved());
 }
 
+/// Resolving changes nothing if another client has already resolved the locks.
 #[test]
 fn resolve_rollback_written() {
     let builder = Builder::with(&resolved());
     resolve(&builder, 100, None);
-    assert_eq!(builder.lens(), (3, 1, 2));
+    builder.check_lens((3, 1, 2));
     builder.check_untouched(&resolved());
 }
 
@@ -241,16 +258,19 @@ fn scan(builder: &Builder, start: &[u8], limit: u32, version: u64) -> Vec<(Vec<u
     pairs.collect()
 }
 
+/// A scan without a key in its range, or with the limit zero, returns nothing.
 #[test]
 fn scan_empty() {
     assert_eq!(scan(&scan_fixture(), &[200], 10_000, 100), []);
 }
 
+/// A scan without a key in its range, or with the limit zero, returns nothing.
 #[test]
 fn scan_limit_zero() {
     assert_eq!(scan(&scan_fixture(), &[3], 0, 100), []);
 }
 
+/// A scan returns each key once, with the value that is visible at its timestamp, up to its limit.
 #[test]
 fn scan_all() {
     let pairs = scan(&scan_fixture(), &[0], 10_000, 100);
@@ -258,6 +278,7 @@ fn scan_all() {
     assert_eq!((&pairs[0], &pairs[10]), (&(vec![1], vec![50]), &(vec![199], vec![54])));
 }
 
+/// A scan returns each key once, with the value that is visible at its timestamp, up to its limit.
 #[test]
 fn scan_limit() {
     let pairs = scan(&scan_fixture(), &[2], 6, 100);
@@ -265,6 +286,7 @@ fn scan_limit() {
     assert_eq!((&pairs[0], &pairs[5]), (&(vec![3], vec![51]), &(vec![4], vec![52])));
 }
 
+/// A scan skips a key between its delete and its next put.
 #[test]
 fn scan_deleted() {
     let builder = scan_fixture();

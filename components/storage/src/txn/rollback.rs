@@ -57,6 +57,7 @@ impl Command for Rollback {
         Some(self.start_ts)
     }
 
+    /// Rolls back each key. It must be in the region, and `check_async` must allow it.
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);
         for key in &self.keys {

@@ -31,7 +31,6 @@ mod real_scheduler;
 pub(crate) mod simulation;
 pub(crate) mod workload;
 
-pub use check::zones::{Moment, Registers};
 pub use check::{Property, Verdict, Violation};
 pub use real_scheduler::SchedulerCounts;
 pub use test_support::stores::Counts;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use engine::{Engine as _, Engines, WriteBatch};
 use parking_lot::Mutex;
 use proto::StoreId;
+use proto::raft_serverpb::RaftMessage;
 use raftstore::worker::raft::RaftWorker;
 use raftstore::{Admin, Command, CommandResult, Header, LocalRead, Router};
 use slog::{Logger, o};
@@ -76,6 +77,8 @@ pub struct SimulatedCluster {
     pub counts: Counts,
     /// Whether a store may crash while it receives a snapshot.
     pub crashes_receivers: bool,
+    /// If a test sets this, it collects the messages that stores send.
+    pub sent: Option<Vec<RaftMessage>>,
 }
 
 impl SimulatedCluster {
@@ -111,6 +114,7 @@ impl SimulatedCluster {
             log_lines,
             counts: Counts::default(),
             crashes_receivers: false,
+            sent: None,
         }
     }
 

@@ -288,6 +288,9 @@ impl SimulatedCluster {
     pub fn schedule_work(&mut self, store: u64) {
         for message in self.machines[&store].outbox.take() {
             self.send(&message);
+            if let Some(sent) = &mut self.sent {
+                sent.push(message);
+            }
         }
         self.send_commands();
         self.schedule_sync(store);

@@ -8,13 +8,15 @@
 
 mod hashed;
 mod page;
+mod test;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
 pub use hashed::{Trace, mix};
-pub use page::{Page, Test};
+pub use page::Page;
+pub use test::{Test, for_each_seed, setting};
 
 /// The number of events that a recording keeps. A page with so many has about 10 MB.
 const EVENTS_MAX: usize = 100_000;
@@ -34,6 +36,8 @@ pub enum Kind {
     Note,
     /// A fault or its repair.
     Fault,
+    /// The failure of the run. The page opens here.
+    Violation,
 }
 
 #[derive(Debug)]
@@ -41,6 +45,7 @@ enum What {
     Text(Kind),
     Message { region: u64, from: u64, to: u64, is_lost: bool },
     Peer { region: u64, store: u64, terms: Vec<u64> },
+    Key(String),
 }
 
 #[derive(Debug)]
@@ -59,6 +64,7 @@ impl fmt::Display for Event {
                 write!(f, "{fate}: store {from} -> store {to}, region {region}: ")?;
             }
             What::Peer { region, store, .. } => write!(f, "store {store}, region {region}: ")?,
+            What::Key(ref key) => write!(f, "key {key}: ")?,
         }
         f.write_str(&self.text)
     }
@@ -77,6 +83,8 @@ pub struct Recording {
     first_peers: BTreeMap<(u64, u64), Event>,
     /// The status and the last term of the peer for each store and region.
     peers: BTreeMap<(u64, u64), (String, Option<u64>)>,
+    /// The page of the test that owns this recording.
+    test_page: Option<test::TestPage>,
 }
 
 impl Recording {
@@ -129,6 +137,11 @@ impl Recording {
         }
     }
 
+    /// Records the versions and the lock that a key has now.
+    pub fn key(&mut self, key: &str, records: String) {
+        self.push(What::Key(key.to_owned()), records);
+    }
+
     /// Records that a store has peers only of these regions.
     pub fn retain_peers(&mut self, store: u64, regions: &BTreeSet<u64>) {
         for region in self.regions_of(store).difference(regions) {
@@ -164,6 +177,7 @@ impl Recording {
                 self.first_peers.insert((store, region), oldest);
             }
         }
+        self.stream_last_event();
     }
 }
 

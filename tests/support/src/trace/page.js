@@ -13,12 +13,12 @@ const MESSAGES_SHOWN = 64;
 /** The text of `raft::Status`. Without a match, the peer is "down" or "removed". */
 const STATUS = /^\d+ (\w+) t(\d+).*? log=(\d+)\.\.(\d+) commit=(\d+) applied=(\d+)/;
 
-/** The kind of a message, by the text of `raft::Message`. All others are drawn like heartbeats. */
+/** The kind of a message, by the text of `raft::Message`, or by the usual words in a student's own type. All others are drawn like heartbeats. */
 const BODIES = [
-  ["rejected", /^(reject|(pre-)?vote no)/],
-  ["accepted", /^(accept|(pre-)?vote yes)/],
-  ["vote", /^((pre-)?vote\?|timeout-now)/],
-  ["entries", /^(append|snapshot)/],
+  ["rejected", /^(reject|(pre-)?vote no)|(granted|success): false/i],
+  ["accepted", /^(accept|(pre-)?vote yes)|(granted|success): true/i],
+  ["vote", /^((pre-)?vote\?|timeout-now|(request)?vote)/i],
+  ["entries", /^(append|(install)?snapshot)(?!.*entries: \[\])/i],
 ];
 
 const seconds = (microseconds) => `${(microseconds / 1e6).toFixed(4)} s`;
@@ -35,7 +35,7 @@ function upTo(events, step) {
 }
 
 function parse([at, text, kind, region, store, more], step) {
-  const event = { at, text, kind, region, store, step };
+  const event = { at, text, kind, region: region ?? undefined, store, step };
   if (kind !== "peer") return { ...event, to: more };
   const [, role = text, ...numbers] = STATUS.exec(text) ?? [];
   const [term, first, last, committed, applied] = numbers.map(Number);
@@ -55,7 +55,8 @@ function regionOf(all, id) {
     stores,
     withoutWork: events.filter(({ kind }) => kind !== "work"),
     messages: events.filter(({ to }) => to !== undefined),
-    faults: events.filter(({ kind }) => kind === "fault"),
+    faults: events.filter(({ kind }) => kind === "fault" || kind === "violation"),
+    keys: [...Map.groupBy(events.filter(({ kind }) => kind === "key"), ({ store }) => store).values()],
     changes: stores.flatMap(({ changes }) => changes).sort((a, b) => a.step - b.step),
   };
 }
@@ -95,12 +96,13 @@ function lanesOf(region, noun, last, go) {
     });
     return lane(`${noun} ${store}`, parts);
   });
-  return [...stores, ...lane("faults", region.faults.map(({ step, text }) => part("fault", step, step, text)))];
+  return [...stores, ...lane("faults", region.faults.map(({ kind, step, text }) => part(kind, step, step, text)))];
 }
 
 /** Formats an event as text. */
 function wordsOf({ kind, text, store, to }, noun) {
   if (kind === "peer") return `${noun} ${store} is now: ${text}`;
+  if (kind === "key") return `${store} is now: ${text.replaceAll("\n", "; ")}`;
   if (to === undefined) return text;
   return `${kind === "lost" ? "lost: " : ""}${store} → ${to} ${text.replace(/^\d+ -> \d+ /, "")}`;
 }
@@ -118,18 +120,22 @@ function summaryOf({ headline, replay, dropped }) {
   );
 }
 
-function show(run, rows) {
-  const all = rows.map(parse);
+function show(run) {
+  // The last line is empty, or was cut off. The lines of a log may have been added late.
+  const rows = document.getElementById("events").text.split("\n").slice(1, -1).map((line) => JSON.parse(line));
+  const all = rows.sort(([a], [b]) => a - b).map(parse);
   const last = Math.max(all.length - 1, 1);
   const ids = [...new Set(all.filter(({ kind }) => kind === "peer").map(({ region }) => region))].sort((a, b) => a - b);
   const named = Number(/region (\d+)/.exec(run.headline)?.[1]);
-  let [region, step] = [undefined, all.findLastIndex(({ at }) => at <= run.opensAt)];
+  // A run ends at its first violation.
+  let [region, step] = [undefined, all.findLastIndex(({ at }) => at <= (run.opensAt ?? Infinity))];
 
   const slider = element("input", { type: "range", max: last, "aria-label": "Step", oninput: () => go(slider.valueAsNumber) });
   const choice = element("select", { onchange: () => choose() }, ...ids.map((id) => element("option", {}, String(id))));
   const withWork = element("input", { type: "checkbox", onchange: () => go(step) });
   const listed = () => (withWork.checked ? region.events : region.withoutWork);
   const jumps = [["event", listed], ["role or term", () => region.changes], ["fault", () => region.faults]];
+  if (ids.length === 0) jumps.splice(1, 1);
   const buttons = jumps.flatMap(([name, events]) => {
     const button = (text, label, index) => {
       const onclick = () => go(events()[index()]?.step ?? step);
@@ -138,18 +144,19 @@ function show(run, rows) {
     return [button(`← ${name}`, "Previous", () => upTo(events(), step - 1) - 1), button("→", "Next", () => upTo(events(), step))];
   });
   const [lanes, place] = [element("div", { class: "lanes" }), element("p", { role: "status" })];
-  const timeline = card("Roles and terms", "", lanes, element("div", { class: "steps" }, ...buttons, place));
+  const timeline = card(ids.length > 0 ? "Roles and terms" : "Steps", "", lanes, element("div", { class: "steps" }, ...buttons, place));
   const roles = ["leader", "candidate", "follower", "down"].map((role) => element("li", {}, element("i", { class: role }), role));
   timeline.firstElementChild.append(
     element("label", { hidden: ids.length < 2 }, "region ", choice),
-    element("ul", { class: "legend", "aria-label": "Legend" }, ...roles),
+    element("ul", { class: "legend", "aria-label": "Legend", hidden: ids.length === 0 }, ...roles),
   );
-  const [messages, logs] = [messagePicture(run.noun, seconds), logPicture(run.noun)];
+  const [messages, logs] = [messagePicture(run.noun, seconds, true), logPicture(run.noun)];
   const [statuses, events] = [element("tbody"), element("ol", { class: "events" })];
   const happened = card("Events", "the latest first", events);
   happened.firstElementChild.append(element("label", { class: "check" }, withWork, "ticks and threads"));
-  const peers = card("Peers", "a leader also shows its followers", element("table", { class: "statuses" }, statuses));
-  const columns = element("div", { class: "columns" }, element("div", {}, messages.whole, logs.whole, peers), happened);
+  const table = element("table", { class: "statuses" }, statuses);
+  const cards = ids.length > 0 ? [logs.whole, messages.whole, card("Peers", "a leader also shows its followers", table)] : [card("Keys", "", table)];
+  const columns = element("div", { class: "columns" }, element("div", {}, ...cards), happened);
 
   function go(to) {
     step = Math.min(Math.max(to, 0), last);
@@ -160,8 +167,10 @@ function show(run, rows) {
     const states = region.stores.flatMap((store) => drawnPeer(store, step));
     messages.update(latest(region.messages, MESSAGES_SHOWN).map(drawnMessage), region.stores, new Set());
     logs.update(states);
-    const status = ({ store, text }) => element("tr", {}, element("td", {}, `${run.noun} ${store}`), element("td", {}, text));
-    statuses.replaceChildren(...states.map(status));
+    const keys = region.keys.flatMap((versions) => latest(versions, 1));
+    const label = ({ kind, store }) => (kind === "key" ? store : `${run.noun} ${store}`);
+    const status = (state) => element("tr", {}, element("td", {}, label(state)), element("td", {}, state.text));
+    statuses.replaceChildren(...[...states, ...keys].map(status));
     const line = (event) => {
       const parts = [element("time", {}, seconds(event.at)), element("span", { class: event.kind }, wordsOf(event, run.noun))];
       return element("li", { onclick: () => go(event.step) }, ...parts);

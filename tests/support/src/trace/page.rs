@@ -1,11 +1,11 @@
 //! Writes a recording as a page.
 
 use std::fmt::Write as _;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use super::{Event, Kind, Recording, What};
+use super::{Event, Recording, What};
 
 macro_rules! console {
     ($name:literal) => {
@@ -40,21 +40,32 @@ impl Page<'_> {
     /// Writes the page into `traces` in the target directory. Returns a line that says where it is, or why it is not
     /// there: the failure of a test matters more than that of its page.
     pub fn write(&self, recording: &Recording) -> String {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace");
-        let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
-        let directory = root.join(target).join("traces");
-        let path = directory.join(format!("{}.html", self.name));
-        match fs::create_dir_all(&directory).and_then(|()| fs::write(&path, self.html(recording))) {
-            Ok(()) => format!("open in a browser: {}", path.display()),
+        let path = self.path();
+        match self.create(recording) {
+            Ok(_) => format!("open in a browser: {}", path.display()),
             Err(error) => format!("cannot write {}: {error}", path.display()),
         }
     }
 
+    pub(super) fn path(&self) -> PathBuf {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace");
+        let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
+        root.join(target).join(format!("traces/{}.html", self.name))
+    }
+
+    /// Writes the page. The caller may append the [`row`] of each further event.
+    pub(super) fn create(&self, recording: &Recording) -> io::Result<File> {
+        let path = self.path();
+        fs::create_dir_all(path.parent().expect("it is in a directory"))?;
+        let mut file = File::create(path)?;
+        file.write_all(self.html(recording).as_bytes())?;
+        Ok(file)
+    }
+
+    /// Returns the page. Its last element has the events, and is never closed, so that the page is complete at any time.
     pub(crate) fn html(&self, recording: &Recording) -> String {
-        let mut events: Vec<_> = recording.first_peers.values().chain(&recording.events).collect();
-        // The lines of a log may have been added afterwards.
-        events.sort_by_key(|event| event.at);
-        let events: Vec<String> = events.into_iter().map(row).collect();
+        let events: String =
+            recording.first_peers.values().chain(&recording.events).map(row).collect();
         let [name, headline, replay, noun] =
             [self.name, self.headline, self.replay, self.noun].map(quoted);
         let lines = SCRIPTS.iter().flat_map(|script| script.lines());
@@ -64,58 +75,40 @@ impl Page<'_> {
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
              <style>\n{styles}</style>\n<main></main>\n<script type=\"module\">\n{script}\n\
              show({{ name: {name}, headline: {headline}, replay: {replay}, noun: {noun}, \
-             dropped: {dropped}, opensAt: {opens_at} }}, [\n{events}\n]);\n</script>\n",
+             dropped: {dropped}, opensAt: {opens_at} }});\n</script>\n\
+             <script type=\"text/plain\" id=\"events\">\n{events}",
             styles = STYLES.concat(),
             script = script.join("\n"),
             dropped = recording.dropped,
-            opens_at = recording.opens_at.unwrap_or(Duration::MAX).as_micros(),
-            events = events.join(",\n"),
+            opens_at =
+                recording.opens_at.map_or("null".to_owned(), |at| at.as_micros().to_string()),
         )
     }
 }
 
-/// Returns an event as an array of JavaScript.
-fn row(event: &Event) -> String {
-    let mut row = format!("[{},{},", event.at.as_micros(), quoted(&event.text));
-    let written = match &event.what {
-        What::Text(Kind::Work) => write!(row, "'work']"),
-        What::Text(Kind::Note) => write!(row, "'note']"),
-        What::Text(Kind::Fault) => write!(row, "'fault']"),
+/// Returns an event as a line with a JSON array.
+pub(super) fn row(event: &Event) -> String {
+    let rest = match &event.what {
+        What::Text(kind) => quoted(&format!("{kind:?}").to_lowercase()),
         What::Message { region, from, to, is_lost } => {
-            write!(row, "'{}',{region},{from},{to}]", if *is_lost { "lost" } else { "message" })
+            let kind = if *is_lost { "lost" } else { "message" };
+            format!("\"{kind}\",{region},{from},{to}")
         }
-        What::Peer { region, store, terms } => write!(row, "'peer',{region},{store},{terms:?}]"),
+        What::Peer { region, store, terms } => format!("\"peer\",{region},{store},{terms:?}"),
+        What::Key(key) => format!("\"key\",null,{}", quoted(key)),
     };
-    written.expect("a string takes all text");
-    row
+    format!("[{},{},{rest}]\n", event.at.as_micros(), quoted(&event.text))
 }
 
-/// Returns a JavaScript string literal. Rust's escapes are valid there. A `<` is escaped, as it could end the script.
+/// Returns a JSON string. A `<` is escaped, because it could end the script.
 fn quoted(text: &str) -> String {
-    format!("{text:?}").replace('<', "\\x3c")
-}
-
-/// The test that runs on this thread.
-#[derive(Debug)]
-pub struct Test {
-    /// A name for its page.
-    pub name: String,
-    /// The command that runs only this test.
-    pub command: String,
-}
-
-impl Test {
-    /// Takes the test from the name of the thread.
-    pub fn current() -> Self {
-        let thread = std::thread::current();
-        let path = thread.name().unwrap_or_default();
-        let path = &path[path.find("project").unwrap_or(0)..];
-        let command = match path.split_once("::") {
-            Some((lesson, test)) if lesson.starts_with("project") => {
-                format!("make {lesson} ONLY={test}")
-            }
-            Some(_) | None => format!("cargo test {path}"),
-        };
-        Test { name: path.replace("::", "-"), command }
+    let mut json = String::from('"');
+    for character in text.chars() {
+        if matches!(character, '"' | '\\' | '<' | '\0'..' ') {
+            write!(json, "\\u{:04x}", u32::from(character)).expect("a string takes all text");
+        } else {
+            json.push(character);
+        }
     }
+    json + "\""
 }

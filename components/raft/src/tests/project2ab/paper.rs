@@ -3,6 +3,7 @@
 use super::super::network::{HOLE, Network, node};
 use super::super::*;
 
+/// A leader appends a proposal, and sends it to every follower with the position before it, but does not commit it yet.
 #[test]
 fn leader_start_replication() {
     let mut raft = raft(1, &[1, 2, 3], 10, 1);
@@ -17,6 +18,7 @@ fn leader_start_replication() {
     assert_eq!(raft.core.log.unstable_entries(), proposed);
 }
 
+/// A leader commits what a majority has accepted, hands it out for applying, and tells the followers.
 #[test]
 fn leader_commit_entry() {
     let mut raft = raft(1, &[1, 2, 3], 10, 1);
@@ -40,6 +42,7 @@ fn leader_commit_entry() {
     }
 }
 
+/// An entry is committed exactly when a majority has it, and the leader counts itself.
 #[test]
 fn leader_acknowledge_commit() {
     let table: &[(NodeId, &[NodeId], bool)] = &[
@@ -68,6 +71,7 @@ fn leader_acknowledge_commit() {
     }
 }
 
+/// The commit of an entry also commits all entries before it, including those of earlier leaders.
 #[test]
 fn leader_commit_preceding_entries() {
     let table: &[&[Term]] = &[&[], &[2], &[1, 2], &[1]];
@@ -89,6 +93,7 @@ fn leader_commit_preceding_entries() {
     }
 }
 
+/// A follower commits up to the leader's commit index, and hands out these entries in order.
 #[test]
 fn follower_commit_entry() {
     let first = entry_with(1, 1, "some data");
@@ -108,6 +113,7 @@ fn follower_commit_entry() {
     }
 }
 
+/// A follower rejects an append unless its log has the base, because only then are the logs equal before it.
 #[test]
 fn follower_check_message_type_msg_append() {
     // The term and index of the base, and whether the follower rejects the append.
@@ -125,6 +131,7 @@ fn follower_check_message_type_msg_append() {
     }
 }
 
+/// A follower removes entries only from the first conflict on, and appends only those that it lacks.
 #[test]
 fn follower_append_entries() {
     struct Case {
@@ -169,6 +176,7 @@ fn follower_append_entries() {
     }
 }
 
+/// A new leader makes every follower's log equal to its own, whatever it lacks or has too much (Figure 7).
 #[test]
 fn leader_sync_follower_log() {
     let leader_terms = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
@@ -200,6 +208,7 @@ fn leader_sync_follower_log() {
     }
 }
 
+/// A vote request names the candidate's last entry, so that voters can compare the logs.
 #[test]
 fn vote_request() {
     for (terms, want_term) in [(vec![1], 2), (vec![1, 2], 3)] {
@@ -217,6 +226,7 @@ fn vote_request() {
     }
 }
 
+/// A voter rejects a candidate whose last entry has an earlier term, or the same term and a lower index.
 #[test]
 fn voter() {
     // The voter's log, the term and index of the candidate's last entry, and whether the voter
@@ -236,10 +246,15 @@ fn voter() {
         let mut raft = raft_over(storage_with(terms), 1, &[1, 2], 10, 1);
         raft.step(message(2, 1, 3, request_vote(*last_index, *last_term))).unwrap();
         let want = [message(1, 2, 3, Body::VoteResponse { granted: !rejected })];
-        assert_eq!(raft.take_messages(), want, "{terms:?} asked with {last_index}@{last_term}");
+        assert_eq!(
+            raft.take_messages(),
+            want,
+            "the voter's log has the terms {terms:?}, and the candidate's ends at {last_index}@{last_term}"
+        );
     }
 }
 
+/// A leader counts replicas only for entries of its own term, because older ones can be overwritten (Figure 8).
 #[test]
 fn leader_only_commits_log_from_current_term() {
     for (accepted, committed) in [(1, 0), (2, 0), (3, 3)] {

@@ -3,6 +3,7 @@
 use super::super::network::{FRESH, HOLE, Network, Peer, node};
 use super::super::*;
 
+/// The leader's own progress follows its log, because the leader counts toward the majority.
 #[test]
 fn progress_leader() {
     let mut raft = raft(1, &[1, 2], 5, 1);
@@ -14,6 +15,7 @@ fn progress_leader() {
     }
 }
 
+/// A leader overwrites uncommitted entries, even those of a later term than its last entry had.
 #[test]
 fn leader_election_overwrite_newer_logs() {
     let peers = [1, 2, 3, 4, 5];
@@ -51,6 +53,7 @@ fn leader_election_overwrite_newer_logs() {
     }
 }
 
+/// All nodes commit the same commands, also across a change of the leader.
 #[test]
 fn log_replication() {
     let table = [
@@ -75,6 +78,7 @@ fn log_replication() {
     }
 }
 
+/// The only member of a group commits at once, because it is a majority.
 #[test]
 fn single_node_commit() {
     let mut network = Network::of(1);
@@ -84,6 +88,7 @@ fn single_node_commit() {
     assert_eq!(network.at(1).committed(), 3);
 }
 
+/// The empty entry of a new leader commits the entries of earlier terms without a new proposal.
 #[test]
 fn commit_without_new_term_entry() {
     let mut network = Network::of(5);
@@ -100,6 +105,7 @@ fn commit_without_new_term_entry() {
     assert_eq!(network.at(1).committed(), 4);
 }
 
+/// A heartbeat response makes the leader send the entries that the follower has missed.
 #[test]
 fn commit_with_heartbeat() {
     let mut network = Network::of(5);
@@ -113,6 +119,7 @@ fn commit_with_heartbeat() {
     assert_eq!(network.at(5).committed(), 3);
 }
 
+/// A candidate whose log is behind ends the term of the others, but does not win.
 #[test]
 fn dueling_candidates() {
     let nodes = [1, 2, 3].map(|id| node(raft(id, &[1, 2, 3], 10, 1)));
@@ -135,6 +142,7 @@ fn dueling_candidates() {
     }
 }
 
+/// A candidate that was cut off follows the winner of its term, and gets its entries.
 #[test]
 fn candidate_concede() {
     let mut network = Network::of(3);
@@ -152,6 +160,7 @@ fn candidate_concede() {
     }
 }
 
+/// An append of an earlier term changes no log, because its leader was replaced.
 #[test]
 fn old_messages() {
     let mut network = Network::of(3);
@@ -167,6 +176,7 @@ fn old_messages() {
     }
 }
 
+/// A proposal is committed if a majority runs, and is in no log otherwise.
 #[test]
 fn proposal() {
     let table: [(Vec<Peer>, bool); 5] = [
@@ -195,6 +205,7 @@ fn proposal() {
 /// The index and term of each entry.
 type Sent = [(Index, Term)];
 
+/// A follower checks the base, replaces conflicting entries, and commits only what the append has confirmed.
 #[test]
 fn handle_message_type_msg_append() {
     // Base term, base index, commit index and entries; then the expected last index, commit index,
@@ -215,29 +226,28 @@ fn handle_message_type_msg_append() {
         (2, 2, 3, &[], 2, 2, false),
         (2, 2, 4, &[], 2, 2, false),
     ];
-    for (n, (base_term, base_index, commit, sent, last, committed, rejected)) in
-        table.iter().enumerate()
-    {
+    for (base_term, base_index, commit, sent, last, committed, rejected) in table {
         let mut raft = raft_over(storage_with(&[1, 2]), 1, &[1], 10, 1);
         raft.become_follower(2, None);
         let sent: Vec<_> = sent.iter().map(|(index, term)| entry(*index, *term)).collect();
-        raft.handle_append(2, append(*base_index, *base_term, &sent, *commit));
+        let body = append(*base_index, *base_term, &sent, *commit);
+        let case = format!("the log [1@1, 2@2] gets `{body}`");
+        raft.handle_append(2, body);
+        assert_eq!(raft.last_index(), *last, "the last index after {case}");
         assert_eq!(
-            (raft.last_index(), raft.committed()),
-            (*last, *committed),
-            "wrong last index or commit index in row {n} of the table"
+            raft.committed(),
+            *committed,
+            "the commit index after {case}; it must not pass the last entry that the append confirms"
         );
         let [response] = &raft.take_messages()[..] else {
-            panic!("expected exactly one response in row {n}")
+            panic!("there must be exactly one response after {case}")
         };
-        assert_eq!(
-            matches!(response.body, Body::AppendReject { .. }),
-            *rejected,
-            "only a base that does not match is rejected; row {n} of the table"
-        );
+        let is_rejection = matches!(response.body, Body::AppendReject { .. });
+        assert_eq!(is_rejection, *rejected, "whether it is rejected when {case}");
     }
 }
 
+/// A node grants its vote only if it has no other in this term, and the candidate's log is not behind its own.
 #[test]
 fn recv_message_type_msg_request_vote() {
     use StateRole::{Candidate, Follower, Leader};
@@ -271,10 +281,15 @@ fn recv_message_type_msg_request_vote() {
         raft.core.term = log_term.max(2);
         raft.step(message(2, 1, raft.term(), request_vote(index, log_term))).unwrap();
         let want = [message(1, 2, raft.term(), Body::VoteResponse { granted: !rejected })];
-        assert_eq!(raft.take_messages(), want, "{role:?} {index}@{log_term} {vote:?}");
+        assert_eq!(
+            raft.take_messages(),
+            want,
+            "a {role:?} with the log [1@2, 2@2] and the vote {vote:?} is asked by 2, whose log ends at {index}@{log_term}"
+        );
     }
 }
 
+/// Any role follows in a later term, keeps its log, and knows the leader only from a message of the leader.
 #[test]
 fn all_server_stepdown() {
     let table = [(StateRole::Follower, 0), (StateRole::Candidate, 0), (StateRole::Leader, 1)];
@@ -295,6 +310,7 @@ fn all_server_stepdown() {
     }
 }
 
+/// A heartbeat commits only what the follower has acknowledged, because it does not compare the logs.
 #[test]
 fn heartbeat_update_commit() {
     for (failed, succeeded) in [(1, 1), (5, 3), (5, 10)] {
@@ -321,6 +337,7 @@ fn heartbeat_update_commit() {
     }
 }
 
+/// After a follower has caught up, the leader's next index for it is the one after the log.
 #[test]
 fn leader_increase_next() {
     let lead = raft_over(storage_with(&[1, 1, 1]), 1, &[1, 2], 10, 1);

@@ -115,8 +115,11 @@ impl RaftWorker {
         self.merges().on_step(region);
     }
 
-    /// Creates the peer of the right part of a split. A message may have created this peer before, without
-    /// data.
+    /// Creates the active peer of the right part of a split, and adds it to the apply worker, the index and the
+    /// peers. It then gets the vote requests that have waited for it.
+    ///
+    /// A message may have created this peer before, without data. The new one then inherits its raft state, and
+    /// waits before it votes.
     fn create_split_peer(&mut self, right: &Region, campaigns: bool, written: u64) -> Result<()> {
         let id = right.region_id();
         let Some(own) = right.peer_on_store(self.context.store).copied() else { return Ok(()) };

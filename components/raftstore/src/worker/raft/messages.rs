@@ -220,7 +220,13 @@ impl RaftWorker {
         Ok(())
     }
 
-    /// Handles a message for a region that this store does not have.
+    /// Handles a message for a region that this store does not have. It creates the peer and is then delivered,
+    /// unless:
+    ///
+    /// - a tombstone forbids that, or the message is not an initial one;
+    /// - another region on this store has some of the keys. Its peers are woken, because they may have a split to
+    ///   apply, and a vote request is kept for the right part;
+    /// - the deletion of an earlier peer's log is not on disk yet.
     fn on_unknown(&mut self, envelope: RaftMessage) -> Result<()> {
         let id = RegionId::new(envelope.region_id);
         let Some(message) = envelope.message.clone() else { return Ok(()) };
@@ -262,7 +268,9 @@ impl RaftWorker {
         self.on_raft_message(envelope)
     }
 
-    /// Creates the receiver of a message. The peer has no data yet, but may vote.
+    /// Creates and inserts the receiver of a message. The peer is uninitialized: it has no data yet, but may vote.
+    /// It and its storage record the region as the message announces it. If the disk has a hard state from before a
+    /// restart, the peer waits before it votes.
     fn create(&mut self, envelope: &RaftMessage) -> Result<()> {
         let Some(own) = envelope.to_peer else { return Ok(()) };
         let region = Region { id: envelope.region_id, ..Region::default() };

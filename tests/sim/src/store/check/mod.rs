@@ -12,7 +12,7 @@
 //! | replicas with the same applied index have the same data | `replicas` | after each change of the disk, and at the end |
 //! | a snapshot is sent only in the epoch that it contains | `test_support::stores` | when its files arrive |
 //! | a command gets one response, in the epoch of its request | `responses` | at each response, and at the end |
-//! | each key is a linearizable register | `zones` | at the end |
+//! | each key is a linearizable register | `test_support::registers` | at the end |
 //! | appended values remain, once, in the same order for all readers | `lists` | at each read, and at the end |
 //! | no removal of a peer costs a region its majority | `majority` | at each removal by the real scheduler |
 //! | no move changes the number of votes | `votes` | at each command of the real scheduler |
@@ -30,7 +30,6 @@ pub(crate) mod region_states;
 pub(crate) mod replicas;
 pub(crate) mod responses;
 pub(crate) mod votes;
-pub(crate) mod zones;
 
 pub use test_support::property::{Property, Verdict, Violation};
 pub(crate) use test_support::stores::STORES;
@@ -41,6 +40,6 @@ pub(crate) struct Checks {
     pub(crate) leaders: leaders::Leaders,
     pub(crate) region_states: region_states::RegionStates,
     pub(crate) replicas: replicas::Replicas,
-    pub(crate) registers: zones::Registers,
+    pub(crate) registers: test_support::registers::Registers,
     pub(crate) lists: lists::Lists,
 }

@@ -31,7 +31,7 @@ use util::Rng;
 use util::reply::Reply;
 
 use super::check::Checks;
-use super::check::zones::Moment;
+use test_support::registers::Moment;
 
 pub(crate) use operation::Operation;
 pub(crate) use outcome::APPENDS;

@@ -11,8 +11,8 @@ use super::{
     Computed, LIST_MAX, Operation, PendingOperation, Workload, is_list, list_of, name, register_of,
 };
 use crate::store::Verdict;
-use crate::store::check::zones::Moment;
 use crate::store::check::{Checks, STORES, responses};
+use test_support::registers::Moment;
 
 /// The base id of the alarms for appends. The offset is the number of the append, which must now write
 /// its lists.

@@ -15,9 +15,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Property, Verdict};
+use crate::property::{Property, Verdict};
 
-pub(crate) static PROPERTY: Property = Property {
+static PROPERTY: Property = Property {
     name: "each key is a linearizable register",
     source: "Gibbons and Korach, Testing Shared Memories, 1997",
 };
