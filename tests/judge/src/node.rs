@@ -1,0 +1,120 @@
+//! The interface between a student's Raft and the judge.
+
+use std::fmt::Debug;
+
+/// The id of a node, from 1 on.
+pub type NodeId = u64;
+
+/// A command for the state machine. The judge never proposes the same one twice.
+pub type Command = u64;
+
+/// The shortest election timeout that the judge expects. A message usually takes less than a third of a tick.
+pub const ELECTION_TICKS: u32 = 10;
+
+/// What a node is told at its start.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The id of this node.
+    pub id: NodeId,
+    /// All nodes, with this one. They never change.
+    pub members: Vec<NodeId>,
+    /// The seed for [`Rng::new`](crate::Rng::new). With another source of random numbers, no run can be replayed.
+    pub seed: u64,
+}
+
+/// One node of a group. It has no clock, thread, socket or file: the judge calls it, and then takes its [`Ready`].
+pub trait Node: Sized {
+    /// What the nodes send to each other. The network may lose, duplicate, delay and reorder messages.
+    type Message: Clone + Debug;
+
+    /// What survives a crash. The default is the disk of a new node.
+    type Disk: Clone + Debug + Default;
+
+    /// Starts a node from the disk that it has saved last. Its state machine is empty.
+    fn start(config: Config, disk: Self::Disk) -> Self;
+
+    /// Advances the time by one tick.
+    fn tick(&mut self);
+
+    /// Handles a message from another node.
+    fn step(&mut self, from: NodeId, message: Self::Message);
+
+    /// Appends a command if this node believes that it leads, and returns whether it has done so.
+    fn propose(&mut self, command: Command) -> bool;
+
+    /// Takes the state of the state machine after the applied entry `index`. The node discards its log up to there.
+    fn compact(&mut self, index: u64, state: Vec<u8>);
+
+    /// Returns the effects of all calls since the last `Ready`, each once.
+    fn ready(&mut self) -> Ready<Self>;
+
+    /// Describes the node.
+    fn status(&self) -> Status;
+
+    /// Returns the term of an entry. Only the page of a failure uses it.
+    fn term_at(&self, _index: u64) -> Option<u64> {
+        None
+    }
+}
+
+/// What the judge does for a node, in this order.
+pub struct Ready<N: Node> {
+    /// The whole disk, if it has changed.
+    pub save: Option<N::Disk>,
+    /// Messages, each with its receiver.
+    pub messages: Vec<(NodeId, N::Message)>,
+    /// What is committed, in the order of the log.
+    pub apply: Vec<Apply>,
+}
+
+impl<N: Node> Default for Ready<N> {
+    fn default() -> Self {
+        Ready { save: None, messages: Vec::new(), apply: Vec::new() }
+    }
+}
+
+/// An input of the state machine.
+#[derive(Clone, Debug)]
+pub enum Apply {
+    /// A committed command.
+    Command {
+        /// The index of its entry. A node skips entries without a command.
+        index: u64,
+        /// The command.
+        command: Command,
+    },
+    /// The arguments of [`Node::compact`] on this or another node. They replace the state machine.
+    Snapshot {
+        /// The last entry that it covers.
+        index: u64,
+        /// The state.
+        state: Vec<u8>,
+    },
+}
+
+/// The role of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// It follows a leader, or waits for one.
+    #[default]
+    Follower,
+    /// It requests votes.
+    Candidate,
+    /// It believes that it leads.
+    Leader,
+}
+
+/// The state of a node. The judge uses the role and the term. The other fields are only for the page, and may be zero.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// Its role.
+    pub role: Role,
+    /// Its current term.
+    pub term: u64,
+    /// The index of the first entry in its log.
+    pub first_index: u64,
+    /// The index of the last one.
+    pub last_index: u64,
+    /// Its commit index.
+    pub commit: u64,
+}

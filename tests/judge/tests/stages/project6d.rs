@@ -1,0 +1,69 @@
+//! Stage 6D: snapshots.
+
+use judge::Chaos;
+
+use crate::run;
+
+/// A node discards the entries that a snapshot covers, so that its disk does not grow with the number of commands.
+#[test]
+fn the_disk_stays_small() {
+    run(3, |cluster| {
+        cluster.compacts_every = Some(10);
+        let mut sizes = Vec::new();
+        for commands in [19, 300] {
+            for _ in 0..commands {
+                cluster.commit_on(&cluster.ids());
+            }
+            sizes.push(cluster.disk_size(1));
+        }
+        let [early, late] = sizes[..] else { unreachable!("there are two") };
+        assert!(
+            late < 3 * early,
+            "A compacted log stays small, but the disk has grown from {early} to {late} characters."
+        );
+    });
+}
+
+/// A follower that needs compacted entries gets a snapshot instead, and then the entries after it.
+#[test]
+fn a_follower_gets_a_snapshot() {
+    run(3, |cluster| {
+        cluster.compacts_every = Some(10);
+        for absent in cluster.ids() {
+            cluster.isolate(&[absent]);
+            for _ in 0..25 {
+                cluster.commit_on(&cluster.except(&[absent]));
+            }
+            cluster.heal();
+            cluster.commit_on(&cluster.ids());
+        }
+    });
+}
+
+/// After a restart, a node gives its state machine the saved snapshot, and then the entries after it.
+#[test]
+fn nodes_restart_from_snapshots() {
+    run(3, |cluster| {
+        cluster.compacts_every = Some(10);
+        for commands in [10, 15, 1] {
+            for _ in 0..commands {
+                cluster.commit_on(&cluster.ids());
+            }
+            cluster.ids().into_iter().for_each(|id| cluster.crash(id));
+            cluster.repair();
+        }
+        cluster.commit_on(&cluster.ids());
+    });
+}
+
+/// No state machine goes back or skips a command, although snapshots are delayed, duplicated and interrupted by crashes.
+#[test]
+fn snapshots_under_faults() {
+    for size in [3, 5] {
+        run(size, |cluster| {
+            cluster.compacts_every = Some(3);
+            Chaos { has_clients: true, has_crashes: true }.run(cluster);
+            cluster.commit_on(&cluster.ids());
+        });
+    }
+}
