@@ -40,8 +40,10 @@ image:
 	@scripts/system-packages dpkg-shlibdeps:dpkg-dev mmdebstrap:mmdebstrap
 	@$(call pack,image)
 
-.PHONY: book
-book: python ## the documentation, as a site with search
+.PHONY: book experiments
+experiments: compiler ## the traces that the book embeds, with and without each rule
+	tools/skeleton/check experiments
+book: python experiments ## the documentation, as a site with search
 	@mdbook --version >/dev/null 2>&1 || $(CARGO) install --locked mdbook --version '^0.5'
 	scripts/book "$(TARGET_DIR)/book"
 
@@ -50,14 +52,16 @@ book: python ## the documentation, as a site with search
 # Not every shell expands the tilde in DIR=~/directory.
 workspace = $(patsubst ~/%,$(HOME)/%,$(DIR))
 
-.PHONY: course progress
+.PHONY: course progress hint
 course: compiler ## a skeleton to fill in; DIR=../my-tinykv FROM=3a BUG=n
 	@$(CARGO) run -p skeleton -- "$(workspace)" "$(FROM)" "$(BUG)"
 	@$(CARGO) update --quiet --workspace --manifest-path "$(workspace)/Cargo.toml"
-project%: ## the tests of lesson 1, 2aa, ... 4c; ONLY=test SEED=n REAL=0
+project%: ## the tests of lesson 1, 2aa, ... 6d; ONLY=test SEED=n REAL=0 TRACE=1
 	@scripts/lesson $*
 progress: ## the state of all lessons; JSON=1 SEED=n SEEDS=n
 	@scripts/progress
+hint: ## the next of three hints for a function; FOR=Raft::campaign
+	@scripts/hint "$(FOR)"
 
 ## Check (docs/testing.md)
 
@@ -100,8 +104,8 @@ test-long:
 		$(CARGO) run --release --bin simulate -- $$simulation --seconds $(or $(SECONDS),60) || exit 1; done
 test-docs:
 	$(TEST) --test docs
-test-course: packages ## every lesson in a new skeleton
-	tools/skeleton/check
+test-course: packages ## every lesson and its common mistakes, in a new skeleton; ONLY=part
+	tools/skeleton/check $(ONLY)
 e2e:
 	$(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(E2E) $(ONLY) -- --test-threads 2 --skip abuse:: --skip browser:: \
 		$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")

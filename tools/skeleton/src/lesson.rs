@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use serde::Deserialize;
-use syn::{Block, ImplItem, Item, Type};
+use syn::spanned::Spanned;
+use syn::{Block, Expr, ExprMatch, ImplItem, Item, Stmt, Type};
 
 use crate::{Result, read, read_all};
 
@@ -15,30 +16,29 @@ pub struct Lesson {
     #[serde(skip)]
     pub name: String,
     /// The functions that the student writes.
-    #[serde(rename = "exercise")]
+    #[serde(default, rename = "exercise")]
     pub exercises: Vec<Exercise>,
 }
 
 /// A function that the student writes.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Exercise {
-    /// Its file, in `components`.
-    pub file: String,
+    /// Its file, in `components`. An exercise of the second track has none, because it is not cut out of a solution.
+    pub file: Option<String>,
     /// Its name, or `Type::name` for a method.
     pub function: String,
-    /// A hint for the student, in addition to its documentation.
-    hint: String,
-    /// The tests of an earlier lesson that call the function, but do not depend on it.
-    stub: Option<Stub>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Stub {
-    lesson: String,
-    /// What the function returns to these tests, until the student has written it.
-    returns: String,
+    /// The first hint. `scripts/hint` shows the three hints.
+    pub question: String,
+    /// The second hint.
+    pub helpers: String,
+    /// The third hint.
+    pub recipe: String,
+    /// The beginnings of the statements and match arms that stay, because no lesson is about them.
+    #[serde(default)]
+    given: Vec<String>,
+    /// What stands in place of the `todo!`, because the tests of an earlier lesson call the function.
+    placeholder: Option<String>,
 }
 
 /// Returns all lessons in their order.
@@ -62,44 +62,104 @@ pub fn from<'a>(lessons: &'a [Lesson], name: &str) -> Result<&'a [Lesson]> {
 }
 
 impl Lesson {
-    /// Replaces the solutions in a copy of the sources by the exercises.
-    pub fn cut(&self, workspace: &Path) -> Result<()> {
+    /// Replaces the solutions in a copy of the sources by the exercises. Returns the number of lines of code removed.
+    pub fn cut(&self, workspace: &Path) -> Result<usize> {
+        let mut lines = 0;
         for exercise in &self.exercises {
-            let path = workspace.join("components").join(&exercise.file);
-            let source = exercise.cut(&self.name, &read(&path)?).map_err(|error| {
-                format!("tests/course/lessons/{}.toml: {}: {error}", self.name, exercise.file)
+            let Some(file) = &exercise.file else { continue };
+            let path = workspace.join("components").join(file);
+            let mut source = read(&path)?;
+            lines += exercise.cut(&self.name, &mut source).map_err(|error| {
+                format!("tests/course/lessons/{}.toml: {file}: {error}", self.name)
             })?;
             std::fs::write(path, source)?;
         }
-        Ok(())
+        Ok(lines)
     }
+}
+
+/// A part of a function that is removed, with the comments before it, and the lines that replace it.
+type Gap = (Range<usize>, Vec<String>);
+
+fn range_of(node: &impl Spanned) -> Range<usize> {
+    node.span().byte_range()
 }
 
 impl Exercise {
-    fn cut(&self, lesson: &str, source: &str) -> Result<String> {
+    fn cut(&self, lesson: &str, source: &mut String) -> Result<usize> {
         let body = find_body(source, &self.function)?;
-        let mut lines: Vec<String> = self.hint.lines().map(|line| format!("// {line}")).collect();
-        if let Some(Stub { lesson, returns }) = &self.stub {
-            let label = lesson.to_uppercase();
-            lines.extend([
-                String::new(),
-                format!("// Delete this `if`. It lets lesson {label} pass without this function."),
-                format!("if std::env::args().any(|test| test.contains(\"project{lesson}\")) {{"),
-                format!("    {};", format!("return {returns}").trim_end()),
-                "}".to_owned(),
-            ]);
+        let text = &source[range_of(&body)];
+        if let Some(missing) = self.given.iter().find(|given| !text.contains(*given)) {
+            return Err(format!("{} has no `{missing}`", self.function).into());
         }
-        lines.push(format!("todo!(\"{}: {}\")", lesson.to_uppercase(), self.function));
-        // The closing brace is on a line of its own.
-        let indent = source[..body.end - 1].rsplit('\n').next().unwrap_or_default();
-        let lines = lines.iter().map(|line| format!("{indent}    {line}").trim_end().to_owned());
-        let lines = lines.collect::<Vec<_>>().join("\n");
-        Ok(format!("{}{{\n{lines}\n{indent}}}{}", &source[..body.start], &source[body.end..]))
+        let marker = format!("\"{}: {}\"", lesson.to_uppercase(), self.function);
+        let mut lines = 0;
+        for (range, replacement) in self.gaps(&body, source, &marker).into_iter().rev() {
+            let removed = &source[range.clone()];
+            let mut code = removed.lines().filter(|line| !line.trim().is_empty()).peekable();
+            let indent: String =
+                code.peek().map_or("", |line| line).chars().take_while(|it| *it == ' ').collect();
+            lines += code.filter(|line| !line.trim().starts_with("//")).count();
+            let replacement: Vec<_> =
+                replacement.iter().map(|line| format!("\n{indent}{line}")).collect();
+            source.replace_range(range, &replacement.concat());
+        }
+        Ok(lines)
+    }
+
+    fn is_given(&self, code: &str) -> bool {
+        self.given.iter().any(|given| code.starts_with(given))
+    }
+
+    /// Returns the gaps of a function in their order. Consecutive statements are one gap.
+    fn gaps(&self, body: &Block, source: &str, marker: &str) -> Vec<Gap> {
+        let mut gaps: Vec<Gap> = Vec::new();
+        let mut start = body.brace_token.span.open().byte_range().end;
+        for (position, statement) in body.stmts.iter().enumerate() {
+            let range = range_of(statement);
+            if let Stmt::Expr(Expr::Match(dispatch), _) = statement
+                && dispatch.arms.iter().any(|arm| self.is_given(&source[range_of(arm)]))
+            {
+                gaps.extend(self.gaps_of_arms(dispatch, source, marker));
+            } else if !self.is_given(&source[range.clone()]) {
+                let from =
+                    gaps.pop_if(|(gap, _)| gap.end == start).map_or(start, |(gap, _)| gap.start);
+                gaps.push((
+                    from..range.end,
+                    self.stand_in(marker, position + 1 == body.stmts.len()),
+                ));
+            }
+            start = range.end;
+        }
+        gaps
+    }
+
+    /// Removes the arms that are not given, and adds one arm for all their cases at the end.
+    fn gaps_of_arms(&self, dispatch: &ExprMatch, source: &str, marker: &str) -> Vec<Gap> {
+        let mut gaps = Vec::new();
+        let mut start = dispatch.brace_token.span.open().byte_range().end;
+        for range in dispatch.arms.iter().map(range_of) {
+            if !self.is_given(&source[range.clone()]) {
+                gaps.push((start..range.end, Vec::new()));
+            }
+            start = range.end;
+        }
+        let (_, last) =
+            gaps.last_mut().filter(|(gap, _)| gap.end == start).expect("the last arm is not given");
+        last.push(format!("_ => todo!({marker}),"));
+        gaps
+    }
+
+    fn stand_in(&self, marker: &str, is_last: bool) -> Vec<String> {
+        let Some(placeholder) = &self.placeholder else {
+            return vec![format!("todo!({marker}){}", if is_last { "" } else { ";" })];
+        };
+        let comment = format!("// Placeholder for {marker}, so that earlier lessons run.");
+        std::iter::once(comment).chain(placeholder.lines().map(str::to_owned)).collect()
     }
 }
 
-/// Returns where the body of a function is, with its braces.
-fn find_body(source: &str, function: &str) -> Result<Range<usize>> {
+fn find_body(source: &str, function: &str) -> Result<Block> {
     let mut found: Vec<&Block> = Vec::new();
     let file = syn::parse_file(source)?;
     for item in &file.items {
@@ -121,7 +181,7 @@ fn find_body(source: &str, function: &str) -> Result<Range<usize>> {
         }
     }
     match found[..] {
-        [body] => Ok(body.brace_token.span.join().byte_range()),
+        [body] => Ok(body.clone()),
         _ => Err(format!("{} functions have the name {function}", found.len()).into()),
     }
 }
@@ -144,21 +204,52 @@ impl<S> Log<S> {
 }
 ";
 
-    fn cut(function: &str) -> Result<String> {
-        let file = String::new();
-        let hint = "First.\n\nSecond.\n".to_owned();
-        Exercise { file, function: function.to_owned(), hint, stub: None }.cut("2ab", SOURCE)
+    const DISPATCH: &str = "\
+fn step(body: Body) -> u8 {
+    // Why.
+    lease();
+    first();
+    second();
+    match body {
+        // A solution.
+        Body::Vote => {
+            vote();
+        }
+        Body::Read => read(),
+        Body::Beat => {}
+    }
+    0
+}
+";
+
+    fn cut(source: &str, exercise: &Exercise) -> Result<(usize, String)> {
+        let mut source = source.to_owned();
+        Ok((exercise.cut("2ab", &mut source)?, source))
+    }
+
+    fn of(function: &str) -> Exercise {
+        Exercise { function: function.to_owned(), ..Exercise::default() }
     }
 
     #[test]
     fn only_the_body_of_the_named_function_is_replaced() {
-        let body = "// First.\n        //\n        // Second.\n        todo!(\"2AB: Log::size\")";
-        assert_eq!(cut("Log::size").unwrap(), SOURCE.replace('2', body));
-        assert!(cut("size").unwrap().contains("    todo!(\"2AB: size\")\n}\n\nimpl"));
+        let want = SOURCE.replace('2', "todo!(\"2AB: Log::size\")");
+        assert_eq!(cut(SOURCE, &of("Log::size")).unwrap(), (1, want));
+        let early = Exercise { placeholder: Some("0".to_owned()), ..of("size") };
+        assert!(cut(SOURCE, &early).unwrap().1.contains("lessons run.\n    0\n}\n\nimpl"));
+    }
+
+    #[test]
+    fn given_statements_and_arms_stay() {
+        let given = ["lease", "Body::Read", "0"].map(str::to_owned).into();
+        let want = "fn step(body: Body) -> u8 {\n    // Why.\n    lease();\n    todo!(\"2AB: step\");\n    match body {\n        \
+                    Body::Read => read(),\n        _ => todo!(\"2AB: step\"),\n    }\n    0\n}\n";
+        assert_eq!(cut(DISPATCH, &Exercise { given, ..of("step") }).unwrap(), (6, want.to_owned()));
     }
 
     #[test]
     fn a_renamed_function_is_an_error() {
-        assert_eq!(cut("Log::len").unwrap_err().to_string(), "0 functions have the name Log::len");
+        let error = cut(SOURCE, &of("Log::len")).unwrap_err();
+        assert_eq!(error.to_string(), "0 functions have the name Log::len");
     }
 }

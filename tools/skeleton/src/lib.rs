@@ -26,7 +26,7 @@ fn read(path: &Path) -> Result<String> {
 
 /// Returns the name and the text of each file with this suffix in a directory of the repository, in the order of the
 /// names.
-fn read_all(directory: &str, ending: &str) -> Result<Vec<(String, String)>> {
+pub fn read_all(directory: &str, ending: &str) -> Result<Vec<(String, String)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(root().join(directory))? {
         let entry = entry?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::{Result, read, root};
 
 /// What the lessons need. The last step of the course, the playground, needs the rest of the servers and two tools.
-const COPIED: [&str; 25] = [
+const COPIED: [&str; 29] = [
     ".cargo",
     ".gitignore",
     "ARCHITECTURE.md",
@@ -25,17 +25,23 @@ const COPIED: [&str; 25] = [
     "scripts/c++",
     "scripts/each-test",
     "scripts/first-build",
+    "scripts/hint",
     "scripts/lesson",
     "scripts/progress",
     "scripts/system-packages",
     "tests/course",
+    "tests/judge/Cargo.toml",
+    "tests/judge/src",
+    "tests/judge/tests",
     "tests/support",
     "tools/ctl",
     "tools/playground",
 ];
 
 /// The files that exist only in the student's workspace.
-const OWN: [(&str, &str); 3] = [
+const OWN: [(&str, &str); 5] = [
+    ("components/my-raft/Cargo.toml", include_str!("../template/my-raft.toml")),
+    ("components/my-raft/src/lib.rs", include_str!("../template/my-raft.txt")),
     ("README.md", include_str!("../template/README.txt")),
     ("Makefile", include_str!("../template/Makefile")),
     (".cargo/optimised.toml", include_str!("../template/optimised.toml")),
@@ -73,6 +79,7 @@ fn fill(directory: &Path) -> Result<()> {
         let exists = |target: &str| document.with_file_name(target).exists();
         fs::write(document, without_dead_links(&read(document)?, exists))?;
     }
+    fs::create_dir_all(directory.join("components/my-raft/src"))?;
     for (path, text) in OWN {
         fs::write(directory.join(path), text)?;
     }
@@ -85,7 +92,8 @@ fn fill(directory: &Path) -> Result<()> {
 
 /// Returns the version and the dependencies from our manifest, without the crates that are not in `directory`.
 fn shared_manifest(directory: &Path) -> Result<String> {
-    let ours = read(&root().join("Cargo.toml"))?;
+    let ours =
+        read(&root().join("Cargo.toml"))?.replace("tests/judge/my-raft", "components/my-raft");
     let lines = ours.lines().skip_while(|line| *line != "[workspace.package]");
     let lines = lines.take_while(|line| !line.starts_with("[workspace.lints"));
     let is_there = |line: &&str| {

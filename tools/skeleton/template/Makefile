@@ -10,7 +10,9 @@ export CARGO REAL CLUSTER_OPTIONS
 BINARIES := tinykv-server tinyscheduler-server tinykv-ctl tinykv-playground
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
-.PHONY: progress playground
+.PHONY: progress hint playground
+hint:
+	@scripts/hint "$(FOR)"
 progress:
 	@scripts/progress
 project%:

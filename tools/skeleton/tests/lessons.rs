@@ -1,10 +1,11 @@
 //! The files of the lessons match the sources. `make lint` runs this; `make test-course` also compiles the lessons.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use skeleton::{bug, lesson, root};
+use skeleton::{bug, lesson, read_all, root, workspace};
 
 /// Runs the binary, and returns its output or its error.
 fn course(directory: &Path, from: &str, bug: &str) -> Result<String, String> {
@@ -27,10 +28,49 @@ fn every_exercise_has_its_function_and_is_in_the_handout() {
         let handout = root().join(format!("docs/course/{}.md", lesson.name));
         let handout = fs::read_to_string(handout).unwrap();
         for exercise in &lesson.exercises {
-            let todo = format!("todo!(\"{}: {}\")", lesson.name.to_uppercase(), exercise.function);
-            assert!(source(&directory, &exercise.file).contains(&todo), "{todo}");
+            let todo = format!("\"{}: {}\"", lesson.name.to_uppercase(), exercise.function);
+            let file = exercise.file.as_deref().unwrap_or("my-raft/src/lib.rs");
+            assert!(source(&directory, file).contains(&todo), "{todo}");
             assert!(handout.contains(&format!("`{}`", exercise.function)), "no handout has {todo}");
         }
+    }
+}
+
+#[test]
+fn the_student_writes_at_least_1300_lines() {
+    let home = tempfile::tempdir().unwrap();
+    let count = |directory: &Path| {
+        let lines: usize = lesson::all()?.iter().map(|lesson| lesson.cut(directory).unwrap()).sum();
+        assert!(lines >= 1300, "{lines}");
+        Ok(())
+    };
+    workspace::create(&home.path().join("mine"), count).unwrap();
+}
+
+#[test]
+fn every_common_mistake_is_a_mutant_and_every_experiment_is_shown() {
+    let patches = read_all("tests/mutants/course", ".patch").unwrap();
+    assert!(patches.len() >= 60);
+    for lesson in lesson::all().unwrap() {
+        let handout =
+            fs::read_to_string(root().join(format!("docs/course/{}.md", lesson.name))).unwrap();
+        let (_, mistakes) = handout.split_once("## Common mistakes").unwrap();
+        let mistakes = mistakes.split("\n## ").next().unwrap();
+        let mistakes: BTreeSet<_> =
+            mistakes.lines().filter_map(|it| it.strip_prefix("- ")).collect();
+        let own =
+            || patches.iter().filter(|(name, _)| name.split('-').next() == Some(&lesson.name));
+        assert_eq!(mistakes, own().filter_map(|(_, patch)| patch.lines().next()).collect());
+        for name in
+            own().filter_map(|(_, it)| it.lines().find_map(|it| it.strip_prefix("Experiment: ")))
+        {
+            for page in
+                ["with", "without"].map(|kind| format!("src=\"experiments/{name}-{kind}.html\""))
+            {
+                assert!(handout.contains(&page), "{page}");
+            }
+        }
+        assert!(handout.contains("<details><summary>5. "), "five questions in {}", lesson.name);
     }
 }
 
@@ -62,7 +102,7 @@ fn bad_input_says_what_to_do_and_writes_nothing() {
     let bugs = format!("1 to {}", bug::all(&lesson::all().unwrap()).unwrap().len());
     let cases = [
         (home.path(), "", "", "exists already"),
-        (&new, "5", "", "1, 2aa, 2ab, 2ac, 2b, 2c, 3a, 3b, 3c, 4a, 4b, 4c"),
+        (&new, "7", "", "1, 2aa, 2ab, 2ac, 2b, 2c, 3a, 3b, 3c, 4a, 4b, 4c, 5, 6a"),
         (&new, "", "0", &bugs),
         (&new, "", "one", &bugs),
         (&new, "2b", "1", "either"),
