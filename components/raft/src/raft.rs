@@ -186,7 +186,7 @@ impl<S: Storage> Raft<S> {
 
     /// Becomes a candidate in the next term, with a new random timeout, and votes for itself. The function
     /// `campaign` requests the votes of the other members.
-    /// [`Candidate::record_own_vote`] knows when the own vote counts.
+    /// `Candidate::record_own_vote` knows when the own vote counts.
     pub fn become_candidate(&mut self) {
         self.core.enter_term(self.core.term + 1);
         self.core.vote = Some(self.core.id);
