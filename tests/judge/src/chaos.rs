@@ -6,6 +6,9 @@ use crate::node::{ELECTION_TICKS, Node, NodeId, Role};
 /// The length of a run.
 const TICKS: u64 = 4000;
 
+/// The most commands that are proposed at the same instant.
+const BURST_MAX: u64 = 30;
+
 /// The faults that a stage has, in addition to partitions, an unreliable network and clocks that jump.
 #[derive(Clone, Copy, Debug)]
 pub struct Chaos {
@@ -37,7 +40,9 @@ impl Chaos {
 
     fn propose<N: Node>(self, cluster: &mut Cluster<N>, id: NodeId) {
         if self.has_clients && cluster.status(id).is_some_and(|it| it.role == Role::Leader) {
-            cluster.propose(id);
+            // A burst leaves a log that differs from the others by more than one append.
+            let count = if cluster.rng.chance(1, 20) { cluster.rng.range(2..BURST_MAX) } else { 1 };
+            cluster.propose_many(id, count);
         }
     }
 

@@ -40,6 +40,8 @@ pub struct Cluster<N: Node> {
     servers: BTreeMap<NodeId, Server<N>>,
     /// The sender, the receiver and the content of each message, by its time of arrival and its number.
     in_flight: BTreeMap<(u64, u64), (NodeId, NodeId, N::Message)>,
+    /// The messages that wait for [`Cluster::release`], by their sender and their receiver.
+    delayed: BTreeMap<(NodeId, NodeId), Vec<N::Message>>,
     now: u64,
     sent: u64,
     last_command: Command,
@@ -66,6 +68,7 @@ impl<N: Node> Cluster<N> {
         let mut cluster = Cluster {
             servers: (1..=size).map(|id| (id, server())).collect(),
             in_flight: BTreeMap::new(),
+            delayed: BTreeMap::new(),
             now: 0,
             sent: 0,
             last_command: 0,
@@ -130,11 +133,26 @@ impl<N: Node> Cluster<N> {
         }
     }
 
-    /// Ends all partitions.
+    /// Ends all partitions and delays. The messages that are still delayed are lost.
     pub fn heal(&mut self) {
+        self.delayed.clear();
         if self.servers.values().any(|server| server.side != 0) {
             self.record(Kind::Fault, || "the partitions end".to_owned());
             self.servers.values_mut().for_each(|server| server.side = 0);
+        }
+    }
+
+    /// Delays the messages from one node to another, until [`Cluster::release`].
+    pub fn delay(&mut self, from: NodeId, to: NodeId) {
+        self.record(Kind::Fault, || format!("the messages from {from} to {to} are delayed"));
+        self.delayed.insert((from, to), Vec::new());
+    }
+
+    /// Delivers the delayed messages in their order. They have passed before any later partition began.
+    pub fn release(&mut self, from: NodeId, to: NodeId) {
+        self.record(Kind::Fault, || format!("the delayed messages from {from} reach {to}"));
+        for message in self.delayed.remove(&(from, to)).expect("they were delayed") {
+            self.deliver(from, to, &message, false);
         }
     }
 
@@ -178,6 +196,11 @@ impl<N: Node> Cluster<N> {
         is_accepted.then_some(command)
     }
 
+    /// Proposes several commands at the same instant, and returns those that the node has accepted.
+    pub fn propose_many(&mut self, id: NodeId, count: u64) -> Vec<Command> {
+        (0..count).filter_map(|_| self.propose(id)).collect()
+    }
+
     /// Gives a node a tick.
     pub(crate) fn tick(&mut self, id: NodeId) {
         self.record(Kind::Work, || format!("node {id}: tick"));
@@ -195,7 +218,8 @@ impl<N: Node> Cluster<N> {
             server.disk = disk;
         }
         self.draw(id);
-        if role == Role::Leader && enforce(self.history.leads(id, term)) {
+        enforce(self.history.check_term(id, term, !ready.messages.is_empty()));
+        if role == Role::Leader && enforce(self.history.leaders.add(id, term)) {
             self.in_front = Some(id);
         }
         for (to, message) in ready.messages {
@@ -255,6 +279,15 @@ impl<N: Node> Cluster<N> {
         );
     }
 
+    fn deliver(&mut self, from: NodeId, to: NodeId, message: &N::Message, is_lost: bool) {
+        if let Some(recording) = &mut self.recording {
+            recording.message(1, (from, to), format!("{message:?}"), is_lost);
+        }
+        if !is_lost {
+            self.call(to, &|node| node.step(from, message.clone()));
+        }
+    }
+
     /// Advances the time by one millisecond.
     pub(crate) fn advance(&mut self) {
         self.now += 1;
@@ -269,11 +302,9 @@ impl<N: Node> Cluster<N> {
             let is_unreachable =
                 receiver.node.is_none() || receiver.side != self.servers[&from].side;
             let is_lost = is_unreachable || (self.is_unreliable && self.rng.chance(1, 10));
-            if let Some(recording) = &mut self.recording {
-                recording.message(1, (from, to), format!("{message:?}"), is_lost);
-            }
-            if !is_lost {
-                self.call(to, &|node| node.step(from, message.clone()));
+            match self.delayed.get_mut(&(from, to)) {
+                Some(delayed) if !is_lost => delayed.push(message),
+                Some(_) | None => self.deliver(from, to, &message, is_lost),
             }
         }
         // The nodes do not tick at the same instant.

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use test_support::property::{Property, Verdict};
+use test_support::terms::{Leaders, TERMS};
 
 use crate::node::{Apply, Command, NodeId};
 
-static ONE_LEADER: Property =
-    Property { name: "a term has at most one leader", source: "Election Safety" };
 static AGREEMENT: Property = Property {
     name: "all nodes apply the same commands in the same order",
     source: "State Machine Safety",
@@ -38,7 +37,9 @@ impl Machine {
 /// What all nodes have done so far.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    leaders: BTreeMap<u64, NodeId>,
+    pub(crate) leaders: Leaders,
+    /// The term in which each node has sent its last message.
+    terms: BTreeMap<NodeId, u64>,
     /// The commands that a leader has accepted, and no node has applied.
     pub(crate) proposed: BTreeSet<Command>,
     /// Each applied command with its index, and with the node that has applied it first.
@@ -46,13 +47,16 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Checks a node that claims to lead. Returns whether that is new.
-    pub(crate) fn leads(&mut self, id: NodeId, term: u64) -> Verdict<bool> {
-        let Some(other) = self.leaders.insert(term, id) else { return Ok(true) };
-        ONE_LEADER.require(other == id, || {
-            format!("The nodes {other} and {id} both lead term {term}.")
+    /// Checks the term of a node. A crash may take a term that the node has never sent a message in.
+    pub(crate) fn check_term(&mut self, id: NodeId, term: u64, sends: bool) -> Verdict {
+        let announced = self.terms.entry(id).or_default();
+        TERMS.require(term >= *announced, || {
+            format!("Node {id} has sent a message in term {announced}, and is now in term {term}.")
         })?;
-        Ok(false)
+        if sends {
+            *announced = term;
+        }
+        Ok(())
     }
 
     /// Checks an input of a state machine, and returns the state machine afterwards.

@@ -18,5 +18,6 @@ pub mod safety;
 pub mod scripts;
 #[cfg(feature = "stores")]
 pub mod stores;
+pub mod terms;
 pub mod trace;
 pub mod watchdog;

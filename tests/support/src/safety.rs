@@ -7,11 +7,8 @@ use std::collections::BTreeMap;
 use proto::eraftpb::{HardState, Message, MessageType};
 
 use crate::property::{Property, Verdict};
+use crate::terms::{Leaders, TERMS};
 
-static TERMS: Property =
-    Property { name: "the term of a node never falls", source: "Raft paper, section 5.1" };
-static ONE_LEADER: Property =
-    Property { name: "a term has at most one leader", source: "Election Safety" };
 static ONE_VOTE: Property = Property {
     name: "a node votes for at most one candidate in a term",
     source: "Raft paper, section 5.2",
@@ -73,7 +70,7 @@ struct Commit {
 #[derive(Debug, Default)]
 pub struct Safety {
     nodes: BTreeMap<u64, Known>,
-    leaders: BTreeMap<u64, u64>,
+    leaders: Leaders,
     /// For each index and term: the term of the entry before, and the node that had them first.
     predecessors: BTreeMap<(u64, u64), (u64, u64)>,
     commits: BTreeMap<u64, Commit>,
@@ -141,10 +138,8 @@ impl Safety {
 
     fn check_leader(&mut self, node: &Node<'_>) -> Verdict {
         let Node { id, term, .. } = *node;
-        if let Some(other) = self.leaders.insert(term, id) {
-            return ONE_LEADER.require(other == id, || {
-                format!("The nodes {other} and {id} both lead term {term}.")
-            });
+        if !self.leaders.add(id, term)? {
+            return Ok(());
         }
         let latest = self.commits.iter().rfind(|(_, commit)| commit.in_term < term);
         let Some((&index, commit)) = latest else { return Ok(()) };
@@ -251,7 +246,7 @@ mod tests {
         let leader = (1, 2, true, 1, &[1, 2][..]);
         assert_eq!(violated(&[leader, (2, 3, true, 1, &[1, 3]), (1, 3, false, 2, &[1, 3])]), None);
         assert_eq!(violated(&[leader, (1, 1, false, 1, &[1, 2])]), Some(&TERMS));
-        assert_eq!(violated(&[leader, (2, 2, true, 0, &[1])]), Some(&ONE_LEADER));
+        assert_eq!(violated(&[leader, (2, 2, true, 0, &[1])]), Some(&crate::terms::ONE_LEADER));
         assert_eq!(violated(&[leader, (2, 2, false, 0, &[2, 2])]), Some(&MATCHING));
         assert_eq!(violated(&[leader, (2, 3, false, 1, &[3])]), Some(&COMMITTED));
         assert_eq!(violated(&[leader, (1, 3, false, 1, &[3])]), Some(&COMMITTED));

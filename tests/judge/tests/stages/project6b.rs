@@ -81,6 +81,74 @@ fn a_stale_node_does_not_win() {
     });
 }
 
+/// A follower commits only as far as it has compared its log with the leader's, because the rest may be stale.
+#[test]
+fn a_stale_tail_is_not_committed() {
+    run(3, |cluster| {
+        let old = cluster.leader_of(&cluster.ids());
+        let others = cluster.except(&[old]);
+        // The others get these entries, but the old leader never learns that they are committed.
+        for id in &others {
+            cluster.delay(*id, old);
+        }
+        cluster.propose_many(old, 50);
+        cluster.run_for(5);
+        cluster.isolate(&[old]);
+        cluster.propose_many(old, 20);
+        for _ in 0..25 {
+            cluster.commit_on(&others);
+        }
+        // A third leader has to search for the end of the common entries.
+        let second = cluster.leader_of(&others);
+        cluster.isolate(&[second]);
+        cluster.run_for(30);
+        cluster.isolate(&others);
+        cluster.commit_on(&others);
+        cluster.heal();
+        cluster.commit_on(&cluster.ids());
+    });
+}
+
+/// A node that leads for a second time counts no acknowledgement from its first term, however late that arrives.
+#[test]
+fn an_old_acknowledgement_commits_nothing() {
+    run(5, |cluster| {
+        let first = cluster.leader_of(&cluster.ids());
+        let witness = cluster.except(&[first])[0];
+        cluster.isolate(&[first, witness]);
+        cluster.propose_many(first, 30);
+        cluster.run_for(10);
+        cluster.delay(witness, first);
+        cluster.propose_many(first, 30);
+        cluster.run_for(10);
+        cluster.commit_on(&cluster.except(&[first, witness]));
+
+        // The first leader loses these entries, and the leadership changes until it has it again.
+        let rest = cluster.except(&[witness]);
+        cluster.isolate(&rest);
+        cluster.commit_on(&rest);
+        let mut leader = cluster.leader_of(&rest);
+        for _ in 0..50 {
+            if leader != first {
+                cluster.isolate(&[leader]);
+                leader = cluster.leader_of(&cluster.except(&[witness, leader]));
+                cluster.isolate(&rest);
+                cluster.run_for(5);
+            }
+        }
+
+        cluster.isolate(&[leader, cluster.except(&[leader, witness])[0]]);
+        let commands = cluster.propose_many(leader, 60);
+        cluster.release(witness, first);
+        let early =
+            cluster.wait(50, |it| commands.iter().find(|new| it.has_applied(leader, **new)));
+        assert_eq!(
+            early, None,
+            "A commit needs a majority in the leader's term, but node {leader} has reached only one of four followers."
+        );
+    });
+}
+
 /// All nodes apply the same commands under faults, among them the schedule of Figure 8.
 #[test]
 fn replication_under_faults() {

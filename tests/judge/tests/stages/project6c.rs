@@ -38,6 +38,30 @@ fn the_only_follower_restarts() {
     });
 }
 
+/// A follower saves an entry that replaces another one, although the length of its log stays the same.
+#[test]
+fn a_replaced_entry_is_saved() {
+    // The new leader may or may not append an empty entry.
+    for stale_entries in [1, 2] {
+        run(3, |cluster| {
+            cluster.commit_on(&cluster.ids());
+            let old = cluster.leader_of(&cluster.ids());
+            cluster.isolate(&[old]);
+            cluster.propose_many(old, stale_entries);
+            let new = cluster.leader_of(&cluster.except(&[old]));
+            let absent = cluster.except(&[old, new])[0];
+            cluster.crash(absent);
+            cluster.heal();
+            cluster.commit_on(&[old, new]);
+            cluster.crash(new);
+            cluster.crash(old);
+            cluster.start(old);
+            cluster.start(absent);
+            cluster.commit_on(&[old, absent]);
+        });
+    }
+}
+
 /// A term has at most one leader, also if voters restart in the middle of an election.
 #[test]
 fn elections_with_crashes() {

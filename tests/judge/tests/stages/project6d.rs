@@ -56,6 +56,30 @@ fn nodes_restart_from_snapshots() {
     });
 }
 
+/// A follower keeps the entries after a snapshot if its log matches, because the leader may count them for a commit.
+#[test]
+fn a_snapshot_keeps_acknowledged_entries() {
+    run(3, |cluster| {
+        cluster.commit_on(&cluster.ids());
+        cluster.compacts_every = Some(4);
+        let leader = cluster.leader_of(&cluster.ids());
+        let [slow, absent] = cluster.except(&[leader])[..] else { unreachable!("there are three") };
+        cluster.delay(slow, leader);
+        cluster.delay(absent, leader);
+        cluster.propose_many(leader, 3);
+        cluster.run_for(5);
+        cluster.isolate(&[absent]);
+        cluster.propose_many(leader, 3);
+        cluster.run_for(5);
+        // The leader commits and compacts three entries. It believes that the slow follower, which has six, lacks them.
+        cluster.release(absent, leader);
+        cluster.run_for(5);
+        cluster.isolate(&[slow, absent]);
+        cluster.release(slow, leader);
+        cluster.commit_on(&[slow, absent]);
+    });
+}
+
 /// No state machine goes back or skips a command, although snapshots are delayed, duplicated and interrupted by crashes.
 #[test]
 fn snapshots_under_faults() {
