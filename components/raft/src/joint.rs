@@ -27,7 +27,6 @@ use crate::NodeId;
 use crate::candidate::Candidate;
 use crate::core::{Core, Transition};
 use crate::error::Result;
-use crate::leader::Leader;
 use crate::quorum;
 use crate::raft::{Raft, Role};
 use crate::storage::Storage;
@@ -83,21 +82,6 @@ impl Candidate {
             Transition::Stay
         } else {
             Transition::Follow { term: core.term, leader: None }
-        }
-    }
-}
-
-impl Leader {
-    /// Commits the entries replicated on a quorum, in any configuration. [`Leader::maybe_commit`] explains the rule.
-    pub(crate) fn advance_commit(&mut self, core: &mut Core<impl Storage>) {
-        if core.joint.is_none() {
-            return self.maybe_commit(core);
-        }
-        let copies = self.progress.iter().map(|it| (it.id, it.match_index));
-        let index = core.quorum_value(copies);
-        if index >= self.term_start && index > core.log.committed {
-            core.log.commit_to(index);
-            self.is_dirty = true;
         }
     }
 }

@@ -227,12 +227,17 @@ impl Leader {
         }
     }
 
-    /// Commits the entries that a majority has, if they include an entry of this term.
-    ///
-    /// Replication on a majority is not sufficient for an entry of an earlier term: a leader that is
-    /// elected later may still overwrite the entry (paper, Figure 8). When an entry of this term is
-    /// on a majority, all entries before it are safe as well.
-    pub(crate) fn maybe_commit(&mut self, core: &mut Core<impl Storage>) {
+    /// Commits the entries that are replicated on a quorum, as far as that is safe.
+    fn advance_commit(&mut self, core: &mut Core<impl Storage>) {
+        let index = match core.joint {
+            None => self.majority_index(),
+            Some(_) => core.quorum_value(self.progress.iter().map(|it| (it.id, it.match_index))),
+        };
+        self.maybe_commit(core, index);
+    }
+
+    /// Returns the highest index that a majority of the members has.
+    fn majority_index(&self) -> Index {
         let mut few = [0; 8];
         let mut many = Vec::new();
         let matches = if let Some(matches) = few.get_mut(..self.progress.len()) {
@@ -244,7 +249,12 @@ impl Leader {
         for (slot, progress) in matches.iter_mut().zip(&self.progress) {
             *slot = progress.match_index;
         }
-        let index = quorum::quorum_value(matches);
+        quorum::quorum_value(matches)
+    }
+
+    /// Commits the entries up to `index`, which a quorum has, unless a later leader could still overwrite them (paper,
+    /// Figure 8). The followers must learn of a new commit index.
+    fn maybe_commit(&mut self, core: &mut Core<impl Storage>, index: Index) {
         if index > core.log.committed && index >= self.term_start {
             core.log.commit_to(index);
             self.is_dirty = true;
@@ -338,10 +348,10 @@ impl Leader {
     /// far as its follower is known to have the leader's log. The *round* gets a sequence number if the leader
     /// needs the responses.
     fn broadcast_heartbeat(&mut self, core: &mut Core<impl Storage>) {
-        self.heartbeat_elapsed = 0;
         let is_numbered =
             core.config.check_quorum || self.reads.are_waiting() || self.reads.want_round();
         let round = if is_numbered { self.start_round(core) } else { 0 };
+        self.heartbeat_elapsed = 0;
         for progress in self.followers(core.id) {
             let commit = progress.match_index.min(core.log.committed);
             core.send(progress.id, Body::Heartbeat { commit, round });

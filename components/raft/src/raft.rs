@@ -165,8 +165,9 @@ impl<S: Storage> Raft<S> {
 
     /// Becomes a follower in `term`, of `leader` if it is known, with a new random timeout.
     ///
-    /// A follower that learns of no leader keeps its running timer instead. Otherwise a candidate that cannot win
-    /// could campaign again and again, and so prevent the campaign of a node that can win.
+    /// The role is always a new [`Follower`]. If a follower learns of no leader, the new role takes over its running
+    /// `timer`, and nothing else. Otherwise a candidate that cannot win could campaign again and again, and so prevent
+    /// the campaign of a node that can win.
     pub fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         if !matches!(self.role, Role::Follower(_)) || term > self.core.term {
             debug!(self.core.logger, "following"; "term" => term, "leader" => leader);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::{Result, read, root};
 
 /// What the lessons need. The last step of the course, the playground, needs the rest of the servers and two tools.
-const COPIED: [&str; 29] = [
+const COPIED: [&str; 30] = [
     ".cargo",
     ".gitignore",
     "ARCHITECTURE.md",
@@ -29,6 +29,7 @@ const COPIED: [&str; 29] = [
     "scripts/lesson",
     "scripts/progress",
     "scripts/system-packages",
+    "scripts/unwritten",
     "tests/course",
     "tests/judge/Cargo.toml",
     "tests/judge/src",

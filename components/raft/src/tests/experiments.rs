@@ -2,6 +2,19 @@
 //!
 //! Most of them assert little. Without the rule, the [observer](super::observer) finds the violation.
 
+use super::network::Network;
+use super::{Body, entry_with, message};
+
+/// Returns a group whose leader has committed x and y with node 2. Node 2 does not know that yet.
+fn committed_unknown_to_the_follower() -> Network {
+    let mut network = Network::led_by_one(3);
+    network.isolate(3);
+    network.ignore(|body| matches!(body, Body::Append { commit: 2.., .. }));
+    let both = vec![entry_with(0, 0, "x"), entry_with(0, 0, "y")];
+    network.send([message(1, 1, 0, Body::Propose { entries: both })]);
+    network
+}
+
 mod project2aa {
     use crate::tests::network::Network;
     use crate::tests::*;
@@ -23,16 +36,10 @@ mod project2ab {
     use crate::tests::network::Network;
     use crate::tests::*;
 
-    fn led_by_one(size: usize) -> Network {
-        let mut network = Network::of(size);
-        network.send([campaign(1)]);
-        network
-    }
-
     /// A voter rejects a candidate whose log is behind its own, because that candidate may lack a committed entry.
     #[test]
     fn a_candidate_has_missed_a_write() {
-        let mut network = led_by_one(3);
+        let mut network = Network::led_by_one(3);
         network.isolate(3);
         network.send([propose(1, "x")]);
         network.observer.note("x is committed, and its client has the response");
@@ -47,7 +54,7 @@ mod project2ab {
     /// A leader does not commit an entry of an earlier term by counting replicas, because it can still be overwritten.
     #[test]
     fn figure_8() {
-        let mut network = led_by_one(5);
+        let mut network = Network::led_by_one(5);
         for (one, other) in [(1, 3), (1, 4), (1, 5), (2, 5)] {
             network.cut(one, other);
         }
@@ -77,11 +84,7 @@ mod project2ab {
     /// Only a conflict truncates a log, because a delayed append would otherwise remove acknowledged entries.
     #[test]
     fn an_old_append_arrives_late() {
-        let mut network = led_by_one(3);
-        network.isolate(3);
-        network.ignore(|body| matches!(body, Body::Append { commit: 2.., .. }));
-        let both = vec![entry_with(0, 0, "x"), entry_with(0, 0, "y")];
-        network.send([message(1, 1, 0, Body::Propose { entries: both })]);
+        let mut network = super::committed_unknown_to_the_follower();
         network
             .observer
             .note("the leader has committed x and y; now an earlier append with only x arrives");
@@ -92,7 +95,7 @@ mod project2ab {
     /// A follower commits only entries that an append has confirmed, because later ones may be from an old leader.
     #[test]
     fn an_old_leader_learns_the_commit_index() {
-        let mut network = led_by_one(3);
+        let mut network = Network::led_by_one(3);
         network.isolate(1);
         network.send([propose(1, "x")]);
         network.send([campaign(2)]);
@@ -162,18 +165,12 @@ mod project2ac {
 }
 
 mod project2c {
-    use crate::tests::network::Network;
     use crate::tests::*;
 
     /// A snapshot whose last entry the log already has must not replace the log, because later entries would be lost.
     #[test]
     fn a_snapshot_arrives_late() {
-        let mut network = Network::of(3);
-        network.send([campaign(1)]);
-        network.isolate(3);
-        network.ignore(|body| matches!(body, Body::Append { commit: 2.., .. }));
-        let both = vec![entry_with(0, 0, "x"), entry_with(0, 0, "y")];
-        network.send([message(1, 1, 0, Body::Propose { entries: both })]);
+        let mut network = super::committed_unknown_to_the_follower();
         network
             .observer
             .note("the leader has committed x and y; now a snapshot with only x arrives");

@@ -242,16 +242,10 @@ mod project3a {
     use crate::tests::network::Network;
     use crate::tests::*;
 
-    fn led_by_one() -> Network {
-        let mut network = Network::of(3);
-        network.send([campaign(1)]);
-        network
-    }
-
     /// A second change is rejected before the first is applied, because two changes allow majorities that share no node.
     #[test]
     fn a_change_waits_for_the_previous_one() {
-        let mut network = led_by_one();
+        let mut network = Network::led_by_one(3);
         let mut propose = |id| {
             network.at(1).propose(EntryType::EntryConfChange, conf_change_entry(&add_node(id)).data)
         };
@@ -280,7 +274,7 @@ mod project3a {
     /// The leader keeps what it knows of the members that stay, also if a change names one of them.
     #[test]
     fn a_change_keeps_the_progress() {
-        let mut network = led_by_one();
+        let mut network = Network::led_by_one(3);
         network.at(1).apply_conf_change(&add_node(2)).unwrap();
         assert_eq!(
             [2, 3].map(|id| network.at(1).progress(id).match_index),
@@ -292,7 +286,7 @@ mod project3a {
     /// A repeated request does not prolong a transfer, because a dead transferee would block proposals forever.
     #[test]
     fn a_repeated_request_does_not_prolong_a_transfer() {
-        let mut network = led_by_one();
+        let mut network = Network::led_by_one(3);
         network.isolate(3);
         for _ in 0..10 {
             network.send([transfer(3, 1)]);

@@ -45,6 +45,14 @@ impl Network {
         Network::new((0..size).map(|_| FRESH).collect())
     }
 
+    /// Creates a network of `size` new nodes, which has elected node 1.
+    pub(super) fn led_by_one(size: usize) -> Self {
+        let mut network = Network::of(size);
+        network.send([super::campaign(1)]);
+        assert!(network.at(1).is_leader(), "node 1 must win the first election");
+        network
+    }
+
     pub(super) fn new(peers: Vec<Peer>) -> Self {
         Network::with_config(peers, |_| {})
     }

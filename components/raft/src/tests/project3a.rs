@@ -53,14 +53,6 @@ fn commit_after_remove_node() {
     assert_eq!(committed, [entry_with(3, 1, "hello")]);
 }
 
-/// Returns a network of three nodes whose leader is node 1.
-fn led_by_one() -> Network {
-    let mut network = Network::of(3);
-    network.send([campaign(1)]);
-    check_leader_transfer_state(&mut network, StateRole::Leader, 1);
-    network
-}
-
 /// Returns the role of node 1, and the leader that it knows.
 #[track_caller]
 fn check_leader_transfer_state(network: &mut Network, role: StateRole, leader: NodeId) {
@@ -70,7 +62,7 @@ fn check_leader_transfer_state(network: &mut Network, role: StateRole, leader: N
 /// A transferee that has the whole log campaigns at once, and wins.
 #[test]
 fn leader_transfer_to_up_to_date_node() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.send([transfer(2, 1)]);
     check_leader_transfer_state(&mut network, StateRole::Follower, 2);
     network.send([propose(1, "")]);
@@ -81,7 +73,7 @@ fn leader_transfer_to_up_to_date_node() {
 /// A follower forwards a request for a transfer to its leader.
 #[test]
 fn leader_transfer_to_up_to_date_node_from_follower() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.send([transfer(2, 2)]);
     check_leader_transfer_state(&mut network, StateRole::Follower, 2);
     network.send([propose(1, "")]);
@@ -92,7 +84,7 @@ fn leader_transfer_to_up_to_date_node_from_follower() {
 /// The leader first sends the transferee the entries that it lacks, because it could not win otherwise.
 #[test]
 fn leader_transfer_to_slow_follower() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.isolate(3);
     network.send([propose(1, "")]);
     network.recover();
@@ -104,7 +96,7 @@ fn leader_transfer_to_slow_follower() {
 /// A transferee that needs a snapshot campaigns when it has installed it.
 #[test]
 fn leader_transfer_after_snapshot() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.isolate(3);
     network.send([propose(1, "")]);
     let lead = network.at(1);
@@ -134,7 +126,7 @@ fn leader_transfer_after_snapshot() {
 /// A transfer to the leader itself changes nothing.
 #[test]
 fn leader_transfer_to_self() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.send([transfer(1, 1)]);
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
@@ -142,7 +134,7 @@ fn leader_transfer_to_self() {
 /// A transfer to a node that is no member is ignored.
 #[test]
 fn leader_transfer_to_non_existing_node() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.send([transfer(4, 1)]);
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
@@ -150,7 +142,7 @@ fn leader_transfer_to_non_existing_node() {
 /// During a transfer, another node can still win an election.
 #[test]
 fn leader_transfer_receive_higher_term_vote() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.isolate(3);
     network.send([transfer(3, 1)]);
     // Another node campaigns in the meantime. The request has no term, so the term in this message
@@ -162,7 +154,7 @@ fn leader_transfer_receive_higher_term_vote() {
 /// A transfer to a node that is no member is ignored.
 #[test]
 fn leader_transfer_remove_node() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.at(1).apply_conf_change(&super::remove_node(3)).unwrap();
     network.send([transfer(3, 1)]);
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
@@ -171,7 +163,7 @@ fn leader_transfer_remove_node() {
 /// A transfer to the leader itself cancels the transfer in progress.
 #[test]
 fn leader_transfer_back() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.isolate(3);
     network.send([transfer(3, 1)]);
     network.send([transfer(1, 1)]);
@@ -181,7 +173,7 @@ fn leader_transfer_back() {
 /// A transfer to another node replaces the one in progress.
 #[test]
 fn leader_transfer_second_transfer_to_another_node() {
-    let mut network = led_by_one();
+    let mut network = Network::led_by_one(3);
     network.isolate(3);
     network.send([transfer(3, 1)]);
     network.send([transfer(2, 1)]);
