@@ -126,8 +126,8 @@ impl Hibernation {
 
     /// Runs the periodic tasks of hibernated leaders that are due.
     pub(super) fn sweep(&mut self, peers: &mut Peers, context: &Context, out: &mut Outgoing) {
-        let is_urgent = self.sweeps.check_urgent(&self.leaders, context);
-        for (task, due) in self.sweeps.tick(&self.leaders, context) {
+        let (is_urgent, tasks) = self.sweeps.tick(&self.leaders, context);
+        for (task, due) in tasks {
             // A leader that is awake has its own timers, but lost heartbeats cannot wait for them.
             let includes_awake = is_urgent && task == PeerTick::Heartbeat;
             for id in due {

@@ -56,23 +56,19 @@ impl Cursor {
 }
 
 impl Sweeps {
-    /// Returns whether the heartbeats of the next tick replace lost ones.
-    pub(super) fn check_urgent(&mut self, leaders: &BTreeSet<RegionId>, context: &Context) -> bool {
-        if context.router.take_resend_request() {
-            // During the first lap, other stores may still deliver the queued heartbeats of former leaders.
-            self.urgent = 2 * leaders.len();
-        }
-        self.urgent > 0
-    }
-
-    /// Counts a tick, and returns the tasks that are due, each with its regions.
+    /// Counts a tick. Returns whether its heartbeats replace lost ones, and the tasks that are due with their regions.
     pub(super) fn tick(
         &mut self,
         leaders: &BTreeSet<RegionId>,
         context: &Context,
-    ) -> [(PeerTick, Vec<RegionId>); 3] {
+    ) -> (bool, [(PeerTick, Vec<RegionId>); 3]) {
+        if context.router.take_resend_request() {
+            // During the first lap, other stores may still deliver the queued heartbeats of former leaders.
+            self.urgent = 2 * leaders.len();
+        }
+        let is_urgent = self.urgent > 0;
         let ticks = context.ticks;
-        let reports = if self.urgent > 0 {
+        let reports = if is_urgent {
             let lap = (leaders.len() as u64).div_ceil(URGENT_HEARTBEATS_MIN);
             self.reports.advance(
                 leaders,
@@ -85,6 +81,11 @@ impl Sweeps {
         self.urgent = self.urgent.saturating_sub(reports.len());
         let logs = self.logs.advance(leaders, ticks.log_gc, CHECKS_MAX);
         let sizes = self.sizes.advance(leaders, ticks.split_check, CHECKS_MAX);
-        [(PeerTick::Heartbeat, reports), (PeerTick::CompactLog, logs), (PeerTick::CheckSize, sizes)]
+        let tasks = [
+            (PeerTick::Heartbeat, reports),
+            (PeerTick::CompactLog, logs),
+            (PeerTick::CheckSize, sizes),
+        ];
+        (is_urgent, tasks)
     }
 }
