@@ -16,7 +16,7 @@ jobs:
   # In the repository's settings, the source of Pages must be "GitHub Actions".
   publish:
     runs-on: ubuntu-latest
-    timeout-minutes: 20
+    timeout-minutes: 40
     environment:
       name: github-pages
       url: ${{ steps.deploy.outputs.page_url }}

@@ -38,7 +38,8 @@ pub struct Config {
     /// cluster, and chooses an id for a new one.
     pub cluster_id: u64,
     /// The schedulers of a new cluster, each as `NAME=PEER-URL`. This setting, `join` and `peer-urls` each make the
-    /// scheduler run etcd. Without them and `etcd-endpoints`, it is the only scheduler, and needs no etcd.
+    /// scheduler run etcd. Without them and `etcd-endpoints`, it is the only scheduler, and needs no etcd. The first
+    /// start waits until all of these schedulers run.
     pub initial_cluster: Vec<String>,
     /// Client URLs of schedulers whose cluster this one joins at its first start. If `initial-cluster` names only this
     /// scheduler, it forms a new cluster unless one of these runs.
