@@ -7,6 +7,7 @@ use prost::Message as _;
 use proto::RegionId;
 use proto::eraftpb::Entry;
 use proto::raft_serverpb::{RaftLocalState, RaftMessage};
+use raft::Position;
 use raftstore::{keys, state};
 use test_support::property::{Property, Verdict, Violation};
 use test_support::safety::{Node, Safety, check_durable};
@@ -23,17 +24,38 @@ pub(crate) struct Observer {
     regions: BTreeMap<RegionId, Safety>,
     /// For each store, the id of its peer in each region.
     peers: BTreeMap<u64, BTreeMap<RegionId, u64>>,
+    /// For each store, its peers at their last check, in the order of their regions.
+    checked: BTreeMap<u64, Vec<Summary>>,
 }
+
+/// The region, the id, the term, whether it leads, the commit index and the end of the log of a peer.
+type Summary = (RegionId, u64, u64, bool, u64, Option<Position>);
 
 impl Observer {
     /// Checks the peers of a store.
     pub(crate) fn check_peers(&mut self, cluster: &SimulatedCluster, store: u64) -> Verdict {
         let Some(worker) = cluster.peers(store) else { return Ok(()) };
         let peers = self.peers.entry(store).or_default();
+        let checked = self.checked.entry(store).or_default();
         let mut present = 0;
         for (region, node) in worker.nodes() {
             let raft = node.raft();
             let log = raft.log();
+            let summary = (
+                region,
+                raft.id(),
+                raft.term(),
+                raft.is_leader(),
+                log.committed(),
+                log.last().ok(),
+            );
+            present += 1;
+            // A store has hundreds of regions, of which a step changes few.
+            match checked.get_mut(present - 1) {
+                Some(before) if *before == summary => continue,
+                Some(before) => *before = summary,
+                None => checked.push(summary),
+            }
             let node = Node {
                 id: raft.id(),
                 term: raft.term(),
@@ -44,9 +66,9 @@ impl Observer {
                 term_at: &|index| log.term(index).ok().filter(|term| *term > 0),
             };
             peers.insert(region, node.id);
-            present += 1;
             self.regions.entry(region).or_default().observe(&node).map_err(of(region))?;
         }
+        checked.truncate(present);
         if peers.len() > present {
             // The id of a removed peer may be added again, with an empty disk.
             let is_gone = |region: &RegionId, _: &mut u64| worker.nodes().all(|it| it.0 != *region);
@@ -84,6 +106,7 @@ impl Observer {
 
     /// Records that a store has lost its memory.
     pub(crate) fn crashed(&mut self, store: u64) {
+        self.checked.remove(&store);
         for (region, id) in self.peers.get(&store).into_iter().flatten() {
             self.regions.entry(*region).or_default().crashed(*id);
         }
