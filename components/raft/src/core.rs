@@ -252,7 +252,8 @@ impl<S: Storage> Core<S> {
         Ok(None)
     }
 
-    /// Returns whether there is a committed membership change that is not applied.
+    /// Returns whether there is a committed membership change that is not applied. One read of the log may return only
+    /// a part of these entries. If they are compacted already, they count as a change.
     fn has_unapplied_change(&self) -> Result<bool, StorageError> {
         let mut low = self.log.first_unapplied();
         while low <= self.log.committed {

@@ -177,8 +177,8 @@ fn heartbeat(core: &mut Core<impl Storage>, leader: NodeId, commit: Index, round
 }
 
 /// Replaces the log and the members by those of the leader's snapshot, unless that would lose something, or the
-/// snapshot is from before this node was added (paper, section 7). In every case, the node accepts up to its commit
-/// index afterwards.
+/// snapshot lists this node neither as a member nor as a learner (paper, section 7). In every case, the node accepts up
+/// to its commit index afterwards.
 pub(crate) fn restore(
     core: &mut Core<impl Storage>,
     leader: NodeId,

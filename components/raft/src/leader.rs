@@ -173,8 +173,8 @@ impl Leader {
 
     /// Appends a proposal to the log, and returns its position.
     ///
-    /// During a transfer it fails with [`Error::Transferring`]. A membership change fails with
-    /// [`Error::ConfChangePending`] until the previous one, at `pending_change`, is applied.
+    /// During a transfer it fails first of all, with [`Error::Transferring`]. A membership change that passes the limit
+    /// on bytes fails with [`Error::ConfChangePending`] until the previous one, at `pending_change`, is applied.
     pub(crate) fn propose(
         &mut self,
         core: &mut Core<impl Storage>,
@@ -436,9 +436,9 @@ impl Leader {
         shortest.unwrap_or_default()
     }
 
-    /// Starts a leader transfer to `transferee` (thesis, section 3.10). From now on the leader rejects proposals,
-    /// and sends the transferee what it lacks. If the transferee does not become leader within an election timeout,
-    /// `tick` cancels the transfer.
+    /// Starts a leader transfer to `transferee` (thesis, section 3.10). From now on the leader rejects proposals, and
+    /// sends the transferee what it lacks. One that has the whole log gets no append, only `TimeoutNow`. If the
+    /// transferee does not become leader within an election timeout, `tick` cancels the transfer.
     ///
     /// A repeated request changes nothing, and one for the leader itself cancels the transfer. A request for a node
     /// that is no follower, or cannot lead, is ignored.

@@ -365,9 +365,6 @@ impl<S: Storage> RaftLog<S> {
         self.committed = Position::of_snapshot(&snapshot).index;
         self.restoring = self.committed;
         self.unstable.restore(snapshot);
-        // The state machine never applies entries from before the snapshot, because the snapshot
-        // contains them.
-        self.applying = self.applying.min(self.committed);
     }
 
     /// Panics if an invariant does not hold.

@@ -308,8 +308,9 @@ impl<S: Storage> Raft<S> {
         Ok(self.core.conf_state())
     }
 
-    /// Adds or removes a member, and tells the role of a leader. A learner is no member. A leader that is removed
-    /// sends its last appends, so that the followers learn of the commit, and then becomes a follower.
+    /// Adds or removes a member, and tells the role of a leader. `AddLearnerNode` leaves the members as they are. A
+    /// leader that is removed sends its last appends, so that the followers learn of the commit, and then becomes a
+    /// follower.
     pub(crate) fn change_members(&mut self, change: &ConfChange) -> Result<()> {
         let mut members = self.core.members.clone();
         match change.change_type() {
@@ -330,9 +331,9 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    /// Handles the report that entries are on disk, and with them the node's own vote in `vote_term`. A leader
-    /// counts its own entries. With `async_persist`, a candidate of this term counts its own vote, and may win by
-    /// it.
+    /// Handles the report that entries are on disk, and with them the node's own vote in `vote_term`. A leader counts
+    /// its own entries. With `async_persist`, a candidate or pre-candidate of this term counts its own vote, and may
+    /// win by it.
     pub(crate) fn on_persisted(&mut self, vote_term: Option<Term>) -> Result<()> {
         match &mut self.role {
             Role::Candidate(candidate)

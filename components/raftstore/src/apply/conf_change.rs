@@ -44,7 +44,8 @@ impl Applier {
         Ok(Executed::Admin(AdminResponse::ChangePeer(region)))
     }
 
-    /// Writes the tombstone, deletes the apply state and the data, and reports that this applier is destroyed.
+    /// Writes the tombstone, deletes the apply state and the data, and reports that this applier is destroyed. The
+    /// tombstone has the region and the epoch `after` the removal, and names this peer.
     fn destroy(&mut self, after: &Region, context: &mut ApplyContext) {
         let tombstone = state::tombstone_region(after, self.peer, after.epoch());
         state::put_tombstone(&mut context.batch, &tombstone);

@@ -130,8 +130,8 @@ impl Applier {
         (std::mem::take(&mut self.effects), std::mem::take(&mut self.bytes_written))
     }
 
-    /// Applies the next entry, which counts as applied even if it is rejected. `kv` has the tombstones of the
-    /// store; without it, a split always creates its right part.
+    /// Executes the next entry. Afterwards its index and its term are the applied ones, even if it was rejected. `kv`
+    /// has the tombstones of the store; without it, a split always creates its right part.
     pub(crate) fn apply(
         &mut self,
         entry: &Entry,

@@ -75,8 +75,9 @@ fn was_removed(kv: &dyn Engine, right: &Region) -> Result<bool> {
     }
 }
 
-/// Returns both parts of a region, or the reason to reject the split. The peers of the right part have the same
-/// stores and roles as those of the region.
+/// Returns both parts of a region, or the reason to reject the split. A split key that is not strictly inside is "not
+/// in the region". Both parts get the next version. The left one keeps everything else. The right one is a new region,
+/// whose peers have the same stores and roles.
 fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), RegionError> {
     if !region.contains_inside(&request.split_key) {
         return Err(RegionError::key_not_in_region(&request.split_key, region));

@@ -25,9 +25,11 @@ impl Peer {
         Peer::new(context, own, storage, Stage::Installing, true)
     }
 
-    /// Replaces the log by the waiting snapshot (step 3), and requests the install of the data for the time when
-    /// that write is on disk. The apply worker has written the applying state, and applies no more entries of the
-    /// region. The messages of the waiting Ready are handled like those of any other.
+    /// Replaces the log by the waiting snapshot (step 3), and requests the install of the data for the time when that
+    /// write is on disk. The peer is then `Installing`. The apply worker has written the applying state, and applies no
+    /// more entries of the region.
+    ///
+    /// The messages of the waiting Ready are handled like those of any other. Nothing else in it needs work.
     pub(crate) fn on_applier_stopped(
         &mut self,
         applying: Box<ApplyingState>,

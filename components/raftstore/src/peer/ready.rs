@@ -84,8 +84,9 @@ impl Peer {
         Ok(())
     }
 
-    /// Sends the votes and acknowledgements of a Ready, and tells Raft, as soon as the region's log is on disk.
-    /// That is now, unless a write of `out.unpersisted` changes this log.
+    /// Sends the votes and acknowledgements of a Ready, and tells Raft, as soon as the region's log is on disk. That is
+    /// now, unless a write of `out.unpersisted` changes this log. Then the last such write gets the messages, and the
+    /// number of the Ready for its `readies`.
     pub(super) fn confirm_when_persisted(
         &mut self,
         ready: &mut Ready,

@@ -47,8 +47,8 @@ pub(crate) enum Verdict {
 /// Classifies a message to a region of this store. `region` is the region as this store knows it, and `own` is the
 /// store's peer.
 ///
-/// A stale vote request comes first. Peer ids grow, so a message for a higher id shows that `own` was removed, but
-/// only if its epoch is newer too.
+/// A stale vote request comes first. Peer ids grow, so a lower id is that of a removed peer. A higher id shows that
+/// `own` was removed, but only if the message's `conf_ver` is higher too; otherwise the message is ignored.
 pub(crate) fn check_message(
     message: &RaftMessage,
     region: &Region,
@@ -99,12 +99,11 @@ pub(crate) fn check_tombstone(
     }
 }
 
-/// Whether `peer` is newer than the removed peer of a tombstone. `epoch` is the epoch of the message that
-/// names `peer`.
+/// Whether `peer` is newer than the removed peer of a tombstone. `epoch` is the epoch of the message that names `peer`.
 ///
-/// In a newer epoch, every peer is newer, also one with the id of the removed peer, which may have been added
-/// again. In the epoch of the tombstone, the id decides: the sender of the removal may have known the next
-/// peer already, which then has a greater id.
+/// With a higher `conf_ver`, every peer is newer, also one with the id of the removed peer, which may have been added
+/// again. With a lower one, none is. With the same, the id decides: the sender of the removal may have known the next
+/// peer already, which then has a greater id. If the tombstone has no peer on that store, every id is greater.
 pub(crate) fn is_newer_peer(peer: Peer, epoch: RegionEpoch, tombstone: &Region) -> bool {
     let gone = tombstone.peer_on_store(StoreId::new(peer.store_id)).copied().unwrap_or_default();
     let ended = tombstone.epoch().conf_ver;

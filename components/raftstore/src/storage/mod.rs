@@ -243,8 +243,8 @@ impl Storage for PeerStorage {
         Ok(self.entry(index)?.term)
     }
 
-    /// Returns the entries from `low` up to, but without, `high`: as many as fit into `bytes_max`, but at least
-    /// one. The errors for indexes outside the log are those of `term`.
+    /// Returns the entries from `low` up to, but without, `high`: as many as fit into `bytes_max`, but at least one. An
+    /// entry counts with its encoded length. The errors for indexes outside the log are those of `term`.
     fn entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<Entry>, StorageError> {
         if low <= self.truncated().index {
             return Err(StorageError::Compacted);

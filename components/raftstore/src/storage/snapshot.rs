@@ -7,11 +7,11 @@
 //!
 //! ```text
 //! 1. sync the files and their directory                by the receiver of the files
-//! 2. write the applying state                                  kv engine, synced, by the apply worker
+//! 2. write the applying state                          kv engine, synced, by the apply worker
 //! 3. replace the log                                   raft engine, synced, in one batch
 //! 4. Raft may acknowledge the snapshot
 //! 5. clear the old data, ingest the files              kv engine, one column family after the other
-//! 6. write the states, remove the applying state               kv engine, synced, in one batch
+//! 6. write the states, remove the applying state       kv engine, synced, in one batch
 //! 7. delete the files
 //! ```
 //!
@@ -44,7 +44,8 @@ pub(crate) struct SnapshotRequest {
 }
 
 impl SnapshotRequest {
-    /// Returns the built snapshot if it contains the entry `at_least`. Otherwise requests a new one.
+    /// Returns the built snapshot if it contains the entry `at_least`. Otherwise drops it and requests a new one, also
+    /// during a build, whose result may be too old as well.
     pub(super) fn ask(&mut self, at_least: u64) -> Result<Snapshot, StorageError> {
         match &self.built {
             Some((snapshot, _)) if snapshot.index() >= at_least => {

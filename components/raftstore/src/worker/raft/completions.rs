@@ -115,11 +115,12 @@ impl RaftWorker {
         self.merges().on_step(region);
     }
 
-    /// Creates the active peer of the right part of a split, and adds it to the apply worker, the index and the
-    /// peers. It then gets the vote requests that have waited for it.
+    /// Creates the active peer of the right part of a split, and adds it to the apply worker, the index and the peers.
+    /// It starts an election if `campaigns` is set, and inherits the `written` bytes of the old region. It then gets
+    /// the vote requests that have waited for it.
     ///
-    /// A message may have created this peer before, without data. The new one then inherits its raft state, and
-    /// waits before it votes.
+    /// A message may have created this peer before, without data. If that has left a raft state, in memory or on disk,
+    /// the new peer inherits it, and waits before it votes, as a restarted one does.
     fn create_split_peer(&mut self, right: &Region, campaigns: bool, written: u64) -> Result<()> {
         let id = right.region_id();
         let Some(own) = right.peer_on_store(self.context.store).copied() else { return Ok(()) };

@@ -268,14 +268,12 @@ impl RaftWorker {
         self.on_raft_message(envelope)
     }
 
-    /// Creates and inserts the receiver of a message. The peer is uninitialized: it has no data yet, but may vote.
-    /// It and its storage record the region as the message announces it. If the disk has a hard state from before a
-    /// restart, the peer waits before it votes.
+    /// Creates and inserts the receiver of a message. The peer is uninitialized: it has no data yet, but may vote. So
+    /// the region of its storage has only an id. What the message announces is recorded beside it, as the storage's
+    /// owner and as the peer's `created_at`. If the disk has a hard state from before a restart, the peer waits before
+    /// it votes.
     fn create(&mut self, envelope: &RaftMessage) -> Result<()> {
         let Some(own) = envelope.to_peer else { return Ok(()) };
-        let region = Region { id: envelope.region_id, ..Region::default() };
-        assert!(self.peers.get(region.region_id()).is_none(), "one peer per region and store");
-        let mut storage = PeerStorage::load(self.context.engines.clone(), region)?;
         let announced = Region {
             id: envelope.region_id,
             start_key: envelope.start_key.clone(),
@@ -283,6 +281,9 @@ impl RaftWorker {
             peers: vec![own],
             ..Region::default()
         };
+        let region = Region { id: envelope.region_id, ..Region::default() };
+        assert!(self.peers.get(region.region_id()).is_none(), "one peer per region and store");
+        let mut storage = PeerStorage::load(self.context.engines.clone(), region)?;
         storage.set_owner(announced.clone());
         let has_history = !storage.hard_state().is_empty();
         let mut peer = Peer::new(&self.context, own, storage, Stage::Uninitialized, has_history)?;
