@@ -24,7 +24,8 @@ pub(crate) fn encode_read(version: u64, keys: &[Bytes]) -> Bytes {
 }
 
 impl Applier {
-    /// Checks a read. The worker serves it from a snapshot, once all earlier entries are in the kv engine.
+    /// Checks a read, and rejects it for the same reasons as a write. The worker serves it from a snapshot, once all
+    /// earlier entries are in the kv engine.
     pub(super) fn read(&self, data: &[u8]) -> Result<Executed, RegionError> {
         let (version, mut keys) = entry::split_version(data).ok_or_else(malformed)?;
         self.check_version(version)?;

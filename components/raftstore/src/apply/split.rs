@@ -63,7 +63,8 @@ impl Applier {
     }
 }
 
-/// Whether this store has already had a peer of the right part, and has removed it.
+/// Whether this store has already had a peer of the right part, and has removed it. If it has one now, the data
+/// is corrupt.
 fn was_removed(kv: &dyn Engine, right: &Region) -> Result<bool> {
     match state::region_state(kv, right.region_id())? {
         None => Ok(false),
