@@ -20,6 +20,15 @@ pub enum Durability {
     Synced,
 }
 
+/// How urgently the disk needs free space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskSpace {
+    /// An engine may keep garbage, in order to write less.
+    Enough,
+    /// The disk is almost full.
+    Low,
+}
+
 /// An ordered, durable key space for each column family. The documentation of the crate describes
 /// the contract.
 ///
@@ -52,16 +61,26 @@ pub trait Engine: Send + Sync {
     /// the files, so they no longer exist at their old paths. If it fails, nothing has changed.
     fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()>;
 
+    /// Like [`Engine::ingest`] for a file with these pairs, whose keys ascend strictly. There must be at least one. The
+    /// pairs bypass the write-ahead log, so earlier unsynced writes do not become durable with them.
+    fn ingest_sorted(&self, cf: Cf, pairs: &[(Bytes, Bytes)]) -> Result<()>;
+
     /// Writes a copy of the engine into `dir`, which must not exist.
     fn checkpoint(&self, dir: &Path) -> Result<()>;
 
     /// Returns approximately how many bytes the keys and values of `range` take on disk. Data in
-    /// memtables may be missing.
+    /// memtables and in [blob files](Statistics::blob_bytes) may be missing.
     fn approximate_size(&self, cf: Cf, range: KeyRange<'_>) -> Result<u64>;
 
     /// Frees the disk space of deleted keys, where that is worth a compaction. The content does not change. The owner
     /// of the engine calls this periodically; a call may take seconds.
     fn reclaim(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Starts or stops the background work that frees the space of deleted large values. The owner of the engine calls
+    /// this every second, because only a later call stops the work.
+    fn steer_blob_gc(&self, _space: DiskSpace) -> Result<()> {
         Ok(())
     }
 
@@ -154,8 +173,18 @@ pub struct SstInfo {
 /// Statistics of an engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Bytes of all SST files.
+    /// Bytes of all SST files and blob files.
     pub files_bytes: u64,
+    /// Bytes of the blob files, which contain the large values.
+    pub blob_bytes: u64,
+    /// Bytes that were written to the write-ahead log since the engine was opened.
+    pub wal_written: u64,
+    /// Bytes that flushes have written since then.
+    pub flush_written: u64,
+    /// Bytes that compactions have written since then.
+    pub compaction_written: u64,
+    /// Bytes of the files that were ingested since then.
+    pub ingest_written: u64,
     /// Bytes of the memtables.
     pub buffers_bytes: u64,
     /// Bytes of the block cache.

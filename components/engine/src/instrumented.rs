@@ -8,7 +8,8 @@ use util::clock::{Clock, Instant};
 use util::metrics::{Counter, Latency, Registry, Unit};
 
 use crate::{
-    Cf, Durability, Engine, KeyRange, Layout, Result, Snapshot, SstWriter, Statistics, WriteBatch,
+    Cf, DiskSpace, Durability, Engine, KeyRange, Layout, Result, Snapshot, SstWriter, Statistics,
+    WriteBatch,
 };
 
 /// Measures the writes of another engine.
@@ -83,6 +84,10 @@ impl Engine for Instrumented {
         self.engine.ingest(cf, files)
     }
 
+    fn ingest_sorted(&self, cf: Cf, pairs: &[(Bytes, Bytes)]) -> Result<()> {
+        self.engine.ingest_sorted(cf, pairs)
+    }
+
     fn checkpoint(&self, dir: &Path) -> Result<()> {
         self.engine.checkpoint(dir)
     }
@@ -93,6 +98,10 @@ impl Engine for Instrumented {
 
     fn reclaim(&self) -> Result<()> {
         self.engine.reclaim()
+    }
+
+    fn steer_blob_gc(&self, space: DiskSpace) -> Result<()> {
+        self.engine.steer_blob_gc(space)
     }
 
     fn statistics(&self) -> Option<Statistics> {

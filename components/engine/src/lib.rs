@@ -27,7 +27,8 @@
 //!   *every write before it* survive a power failure. Of the writes that were not synced, a crash
 //!   may lose the newest ones, but never one from the middle.
 //! - **A snapshot does not change.** It shows the newest state at the time when it was taken, until
-//!   it is dropped. Later writes, ingested files and deletions do not affect it.
+//!   it is dropped. Later writes, ingested files and deletions do not affect it. Only the keys of an
+//!   ingestion that runs while it is taken may appear in it later, and only if no other snapshot is open.
 //! - **Failures are final.** A failed write or sync *poisons* the engine: every later call returns
 //!   [`Error::Poisoned`] with the first reason. Retrying a failed sync is not safe, because the
 //!   operating system may have dropped the pages that it could not write, and reports them as
@@ -63,7 +64,7 @@ pub use batch::{MAX_KEY_BYTES, Op, WriteBatch};
 pub use cache_only::cache_only;
 pub use cf::{Cf, Layout};
 pub use config::{Compression, Config, RocksConfig};
-pub use engine::{Cursor, Durability, Engine, Snapshot, SstInfo, SstWriter, Statistics};
+pub use engine::{Cursor, DiskSpace, Durability, Engine, Snapshot, SstInfo, SstWriter, Statistics};
 pub use engines::Engines;
 pub use error::{Error, Result};
 pub use instrumented::Instrumented;

@@ -51,8 +51,10 @@ pub fn check(
     for cf in Cf::DATA {
         estimate += kv.approximate_size(cf, range)?;
     }
+    // The engine does not know to which range a blob file belongs, so all of them may be in this one.
+    let blobs = kv.statistics().map_or(0, |found| found.blob_bytes);
     // Files may be compressed, so an estimate of half the limit counts as near.
-    if (limits.max / 8..limits.max / 2).contains(&estimate) {
+    if estimate >= limits.max / 8 && estimate + blobs < limits.max / 2 {
         return Ok(SplitCheckResult { size: estimate, split_key: None });
     }
     let snapshot = kv.snapshot()?;

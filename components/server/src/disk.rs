@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use engine::Engine;
+use engine::{DiskSpace, Engine};
 use parking_lot::{Mutex, MutexGuard};
 use proto::StoreId;
 use proto::eraftpb::Message;
@@ -207,11 +207,15 @@ impl Disk {
     ) {
         for second in (1..=period.as_secs()).cycle() {
             sleep(Duration::from_secs(1)).await;
-            if second == period.as_secs() || self.is_almost_full() {
-                let engine = Arc::clone(&engine);
-                if let Ok(Err(error)) = spawn_blocking(move || engine.reclaim()).await {
-                    warn!(log, "the space of deleted keys cannot be freed"; "error" => %error);
-                }
+            let space = if self.is_almost_full() { DiskSpace::Low } else { DiskSpace::Enough };
+            let is_due = second == period.as_secs() || space == DiskSpace::Low;
+            let engine = Arc::clone(&engine);
+            let work = move || {
+                engine.steer_blob_gc(space)?;
+                if is_due { engine.reclaim() } else { Ok(()) }
+            };
+            if let Ok(Err(error)) = spawn_blocking(work).await {
+                warn!(log, "the space of deleted keys cannot be freed"; "error" => %error);
             }
         }
     }

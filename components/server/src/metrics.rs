@@ -1,5 +1,7 @@
 //! The metrics of the transport and of the engines.
 
+use std::sync::atomic::Ordering;
+
 use engine::Engine;
 use util::metrics::{Counter, Gauge, Registry, Unit};
 
@@ -49,8 +51,13 @@ impl StreamMetrics {
 
 /// The statistics of an engine.
 #[derive(Clone, Debug)]
-pub(crate) struct EngineGauges {
+pub(crate) struct EngineMetrics {
     files: Gauge,
+    blobs: Gauge,
+    wal_written: Counter,
+    flush_written: Counter,
+    compaction_written: Counter,
+    ingest_written: Counter,
     buffers: Gauge,
     cache: Gauge,
     pending_compactions: Gauge,
@@ -59,14 +66,21 @@ pub(crate) struct EngineGauges {
     stalled: Gauge,
 }
 
-impl EngineGauges {
+impl EngineMetrics {
     /// Registers the metrics of an engine.
     pub(crate) fn new(registry: &Registry, name: &str) -> Self {
         let registry = registry.within("engine").within(name);
         let bytes = |name: &str, help: &str| registry.gauge(name, Unit::Bytes, help);
         let count = |name: &str, help: &str| registry.gauge(name, Unit::Count, help);
-        EngineGauges {
-            files: bytes("files", "SST files"),
+        let written =
+            registry.counter_by("disk_written", Unit::Bytes, "Bytes written to files", "by");
+        EngineMetrics {
+            files: bytes("files", "SST files and blob files"),
+            blobs: bytes("blobs", "Blob files"),
+            wal_written: written.of("wal"),
+            flush_written: written.of("flush"),
+            compaction_written: written.of("compaction"),
+            ingest_written: written.of("ingest"),
             buffers: bytes("buffers", "Memtables"),
             cache: bytes("cache", "Block cache"),
             pending_compactions: bytes(
@@ -85,7 +99,14 @@ impl EngineGauges {
         let set = |gauge: &Gauge, number: u64| {
             gauge.set(i64::try_from(number).unwrap_or(i64::MAX));
         };
+        let raise =
+            |counter: &Counter, total: u64| counter.inner().fetch_max(total, Ordering::Relaxed);
+        raise(&self.wal_written, found.wal_written);
+        raise(&self.flush_written, found.flush_written);
+        raise(&self.compaction_written, found.compaction_written);
+        raise(&self.ingest_written, found.ingest_written);
         set(&self.files, found.files_bytes);
+        set(&self.blobs, found.blob_bytes);
         set(&self.buffers, found.buffers_bytes);
         set(&self.cache, found.cache_bytes);
         set(&self.pending_compactions, found.pending_compaction_bytes);

@@ -17,7 +17,7 @@ use util::metrics::{Gauge, Registry, Unit};
 use util::progress::ProgressTracker;
 use util::shutdown::Stopping;
 
-use crate::metrics::EngineGauges;
+use crate::metrics::EngineMetrics;
 
 /// How often the health status is updated.
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
@@ -49,7 +49,7 @@ pub(crate) struct NodeStatus {
     calls: Gauge,
     bytes: Gauge,
     limits: LimitMetrics,
-    backend: OnceLock<(BackendStatus, Vec<EngineGauges>)>,
+    backend: OnceLock<(BackendStatus, Vec<EngineMetrics>)>,
 }
 
 impl NodeStatus {
@@ -84,7 +84,7 @@ impl NodeStatus {
     /// Adds the backend.
     pub(crate) fn set_backend(&self, backend: BackendStatus) {
         let gauges =
-            backend.engines.iter().map(|(name, _)| EngineGauges::new(&self.registry, name));
+            backend.engines.iter().map(|(name, _)| EngineMetrics::new(&self.registry, name));
         let gauges = gauges.collect();
         assert!(self.backend.set((backend, gauges)).is_ok(), "the backend is set only once");
     }

@@ -28,7 +28,8 @@ pub(super) fn holds_engine(path: &Path) -> bool {
 
 /// Returns whether there is data. RocksDB writes `CURRENT` before any data.
 fn holds_data(path: &Path) -> bool {
-    let is_data = |name: &Path| name.extension().is_some_and(|e| e == "sst" || e == "log");
+    let is_data =
+        |name: &Path| name.extension().is_some_and(|e| e == "sst" || e == "blob" || e == "log");
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     entries.into_iter().any(|entry| is_data(Path::new(&entry.file_name())))
         || synced::read(path).is_ok_and(|position| position > 0)

@@ -80,7 +80,7 @@ fn corrupt(path: &Path, message: &str) -> Error {
 fn file_named_in(message: &str) -> Option<PathBuf> {
     let is_file = |word: &&str| {
         word.starts_with('/')
-            && [".sst", ".log"].iter().any(|ending| word.ends_with(ending))
+            && [".sst", ".blob", ".log"].iter().any(|ending| word.ends_with(ending))
             && word.len() > ".sst".len()
     };
     let trim = |word: &'_ str| word.trim_end_matches([':', ',', ';', '.']).to_owned();

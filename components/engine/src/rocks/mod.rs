@@ -3,6 +3,7 @@
 //! [`open`](Rocks::open) contains the policy: what a directory must contain, and what happens if
 //! the WAL tail is corrupt. The other files are thin wrappers.
 
+mod blobs;
 mod cursor;
 mod directory;
 mod failure;
@@ -15,32 +16,39 @@ mod snapshot;
 mod sst;
 mod synced;
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
+use rocksdb::statistics::Ticker;
 use rocksdb::{
-    ColumnFamily, DB, FlushOptions, IngestExternalFileOptions, WriteOptions, properties,
+    CStrLike, ColumnFamily, DB, FlushOptions, IngestExternalFileOptions, Options, WriteOptions,
+    properties,
 };
 
 use crate::batch::MAX_KEY_BYTES;
 use crate::poison::Poison;
 use crate::{
-    Cf, Durability, Engine, Error, KeyRange, Layout, Op, Result, Snapshot, SstWriter, Statistics,
-    WriteBatch,
+    Cf, DiskSpace, Durability, Engine, Error, KeyRange, Layout, Op, Result, Snapshot, SstWriter,
+    Statistics, WriteBatch,
 };
 
 pub use open::{OpenMode, Recovery};
 
+use blobs::BlobGc;
 use failure::{on_ingest, on_read, on_write};
 use snapshot::RocksSnapshot;
 use synced::SyncedPosition;
 
 /// A key that is greater than all keys, because all keys are shorter.
 static AFTER_ALL_KEYS: [u8; MAX_KEY_BYTES + 1] = [0xff; MAX_KEY_BYTES + 1];
+
+/// The file that [`Engine::ingest_sorted`] writes, in the directory of the engine.
+const SORTED_FILE: &str = "ingest.tmp";
 
 /// An engine on RocksDB.
 pub struct Rocks {
@@ -49,11 +57,19 @@ pub struct Rocks {
     synced: Option<SyncedPosition>,
     poison: Poison,
     deleted: Mutex<reclaim::DeletedRanges>,
+    /// The number of calls of [`Engine::reclaim`].
+    reclaims: AtomicU64,
+    blob_gc: BlobGc,
+    /// Guards [`SORTED_FILE`].
+    sorted_file: Mutex<()>,
+    ingested_bytes: AtomicU64,
 }
 
 /// An open database. Snapshots share it, so that it stays open as long as they need it.
 struct Opened {
     db: DB,
+    /// The options of `db`, which own its counters.
+    options: Options,
     path: PathBuf,
     layout: Layout,
     /// The lock of a process that only reads. RocksDB itself holds the lock of a writer.
@@ -69,6 +85,19 @@ impl Opened {
 }
 
 impl Rocks {
+    fn new(opened: Opened, synced: Option<SyncedPosition>) -> Self {
+        Rocks {
+            opened: Arc::new(opened),
+            synced,
+            poison: Poison::default(),
+            deleted: Mutex::default(),
+            reclaims: AtomicU64::default(),
+            blob_gc: BlobGc::default(),
+            sorted_file: Mutex::default(),
+            ingested_bytes: AtomicU64::default(),
+        }
+    }
+
     /// Returns the database itself, for benchmarks that compare this engine with RocksDB.
     #[doc(hidden)]
     pub fn db(&self) -> &DB {
@@ -77,6 +106,11 @@ impl Rocks {
 
     fn path(&self) -> &Path {
         &self.opened.path
+    }
+
+    /// Returns a property of a column family. A missing one counts as zero, because properties are only estimates.
+    fn property(&self, cf: Cf, name: impl CStrLike) -> u64 {
+        self.db().property_int_value_cf(self.opened.handle(cf), name).ok().flatten().unwrap_or(0)
     }
 
     /// Writes with a sync, and records the synced position of the WAL. If other threads wrote
@@ -203,6 +237,7 @@ impl Engine for Rocks {
             return Ok(());
         }
         crate::ingest::check_exist(files)?;
+        let bytes = files.iter().flat_map(fs::metadata).map(|about| about.len()).sum();
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         let taken = self
@@ -215,10 +250,24 @@ impl Engine for Rocks {
             return self.poison.watch(taken);
         }
         taken?;
+        self.ingested_bytes.fetch_add(bytes, Ordering::Relaxed);
         // If RocksDB could not create hard links, it has copied the files, and the originals still
         // exist.
         crate::ingest::remove_ingested(files);
         Ok(())
+    }
+
+    fn ingest_sorted(&self, cf: Cf, pairs: &[(Bytes, Bytes)]) -> Result<()> {
+        let _guard = self.sorted_file.lock();
+        let files = [self.path().join(SORTED_FILE)];
+        // After a crash this may be a hard link to a live file, so it must not be overwritten.
+        crate::ingest::remove_ingested(&files);
+        let mut writer = self.sst_writer(cf, &files[0])?;
+        for (key, value) in pairs {
+            writer.put(key, value)?;
+        }
+        writer.finish()?;
+        self.ingest(cf, &files)
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<()> {
@@ -246,18 +295,27 @@ impl Engine for Rocks {
         self.compact_deleted()
     }
 
+    fn steer_blob_gc(&self, space: DiskSpace) -> Result<()> {
+        self.poison.check()?;
+        self.blob_gc.steer(self, space)
+    }
+
     fn statistics(&self) -> Option<Statistics> {
         let db = self.db();
         // A missing property counts as zero, because statistics are only informational.
         let number = |name| db.property_int_value(name).ok().flatten().unwrap_or(0);
         // The sum over all column families, because RocksDB has no such property.
-        let sum = |name| {
-            let cfs = self.opened.layout.cfs().iter();
-            let values = cfs.map(|&cf| db.property_int_value_cf(self.opened.handle(cf), name));
-            values.map(|value| value.ok().flatten().unwrap_or(0)).sum()
-        };
+        let cfs = self.layout().cfs().iter();
+        let sum = |name| cfs.clone().map(|&cf| self.property(cf, name)).sum::<u64>();
+        let blob_bytes = cfs.clone().map(|&cf| self.blob_bytes(cf)).sum();
+        let count = |ticker| self.opened.options.get_ticker_count(ticker);
         Some(Statistics {
-            files_bytes: sum(properties::TOTAL_SST_FILES_SIZE),
+            files_bytes: sum(properties::TOTAL_SST_FILES_SIZE) + blob_bytes,
+            blob_bytes,
+            wal_written: count(Ticker::WalFileBytes),
+            flush_written: count(Ticker::FlushWriteBytes),
+            compaction_written: count(Ticker::CompactWriteBytes),
+            ingest_written: self.ingested_bytes.load(Ordering::Relaxed),
             buffers_bytes: sum(properties::CUR_SIZE_ALL_MEM_TABLES),
             // All column families share one cache.
             cache_bytes: number(properties::BLOCK_CACHE_USAGE),

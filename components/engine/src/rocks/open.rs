@@ -18,13 +18,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rocksdb::{Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, Options, WriteBufferManager};
 
 use super::failure::on_open;
 use super::synced::{self, SyncedPosition};
 use super::{Opened, Rocks, directory, options, physical_name};
-use crate::poison::Poison;
 use crate::{Config, Engines, Error, Layout, Result};
 
 /// The behavior if the directory contains no engine.
@@ -110,13 +108,14 @@ impl<'a> Opener<'a> {
         if exists && recovery == Recovery::Strict {
             attempt.check_synced_position()?;
         }
-        let db = attempt.open().map_err(|error| on_open(path, &error))?;
+        let options = attempt.options();
+        let db = DB::open_cf_descriptors(&options, path, attempt.descriptors())
+            .map_err(|error| on_open(path, &error))?;
         let synced = match recovery {
             Recovery::PointInTime => None,
             Recovery::Strict => Some(SyncedPosition::open(path)?),
         };
-        let opened = Arc::new(Opened { db, path: path.to_owned(), layout, _lock: None });
-        Ok(Rocks { opened, synced, poison: Poison::default(), deleted: Mutex::default() })
+        Ok(Rocks::new(Opened { db, options, path: path.to_owned(), layout, _lock: None }, synced))
     }
 }
 
@@ -129,10 +128,6 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    fn open(&self) -> std::result::Result<DB, rocksdb::Error> {
-        DB::open_cf_descriptors(&self.options(), self.path, self.descriptors())
-    }
-
     /// Determines how far the WAL is readable, without changing anything. Fails if synced
     /// writes are missing.
     fn check_synced_position(&self) -> Result<()> {

@@ -2,11 +2,13 @@
 
 use std::thread::available_parallelism;
 
+use rocksdb::statistics::StatsLevel;
 use rocksdb::{
     BlockBasedOptions, Cache, DBCompressionType, DataBlockIndexType, LogLevel, Options,
     WriteBufferManager,
 };
 
+use super::blobs;
 use crate::{Cf, Compression, Config, Layout, RocksConfig};
 
 /// Bloom filter bits per key, for a false positive rate of 1 %.
@@ -40,6 +42,10 @@ const TOMBSTONE_WINDOW: usize = 8192;
 /// A memtable with this number of range tombstones is flushed (`range_tombstones.rs`).
 const RANGE_TOMBSTONES_MAX: usize = 128;
 
+/// The same for the raft engine. Its tombstones belong to many logs, so few of them overlap. An early flush would write
+/// entries that are about to be truncated.
+const LOG_TOMBSTONES_MAX: usize = 1024;
+
 /// Creates the block cache that both engines of a store share. This type of cache has lock-free reads, and
 /// estimates the size of its entries itself.
 pub(super) fn block_cache(config: &Config) -> Cache {
@@ -66,6 +72,9 @@ pub(super) fn database(config: &Config, layout: Layout) -> Options {
     // An administrator reads the log of RocksDB to find the cause of an error, so it is short.
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(4);
+    // Only counters: timers and histograms would read the clock several times in each operation.
+    options.enable_statistics();
+    options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options
@@ -86,8 +95,12 @@ pub(super) fn without_preallocation(mut options: Options) -> Options {
 /// Returns the options of a column family.
 pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: Cf) -> Options {
     let engine = engine_config(config, layout);
+    let tombstones_max = match layout {
+        Layout::Kv => RANGE_TOMBSTONES_MAX,
+        Layout::Raft => LOG_TOMBSTONES_MAX,
+    };
     // The bindings have no setter for this option.
-    let tombstone_limit = format!("memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}");
+    let tombstone_limit = format!("memtable_max_range_deletions={tombstones_max}");
     let mut options = Options::default()
         .get_options_from_string(tombstone_limit)
         .expect("RocksDB has this option");
@@ -121,6 +134,7 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
             options.set_level_zero_file_num_compaction_trigger(16);
             options.set_level_zero_slowdown_writes_trigger(64);
             options.set_level_zero_stop_writes_trigger(96);
+            blobs::enable(&mut options, cache, compression(engine.compression));
         }
         Cf::Write | Cf::Local => {}
     }

@@ -9,7 +9,6 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rocksdb::DB;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
@@ -17,7 +16,6 @@ use rustix::io::Errno;
 use super::failure::on_open;
 use super::open::{Attempt, Opener};
 use super::{Opened, Recovery, Rocks, directory};
-use crate::poison::Poison;
 use crate::{Config, Engines, Error, Layout, Result};
 
 /// The file that RocksDB locks for a writer.
@@ -45,13 +43,7 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
     let descriptors = attempt.descriptors();
     let db = DB::open_cf_descriptors_read_only(&options, path, descriptors, false)
         .map_err(|error| on_open(path, &error))?;
-    let seen = Opened { db, path: path.to_owned(), layout, _lock: lock };
-    Ok(Rocks {
-        opened: Arc::new(seen),
-        synced: None,
-        poison: Poison::default(),
-        deleted: Mutex::default(),
-    })
+    Ok(Rocks::new(Opened { db, options, path: path.to_owned(), layout, _lock: lock }, None))
 }
 
 /// Takes the lock for writers. Closing the file releases it.

@@ -9,11 +9,13 @@
 //! | thousands of consecutive keys | RocksDB itself, which marks such files (`options.rs`) |
 //! | half of a small column family | a compaction of the whole column family |
 //! | a large range | a compaction of the range |
+//! | large values | a compaction of the tree from time to time, if it is small, and then the GC of `blobs.rs` |
 //!
 //! Scattered deletes among much live data wait for the usual compactions, and so do ranges that were deleted just before
 //! a restart. No file is dropped without a compaction, because a snapshot may still read it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, properties};
@@ -33,6 +35,9 @@ const COMPACTIONS_MAX: usize = 16;
 
 /// Maximum number of ranges that are remembered. Further ranges wait for the usual compactions.
 const RANGES_MAX: usize = 8192;
+
+/// A tree with many blobs is compacted at this rate, in bytes for each call.
+const TREE_BYTES_PER_CALL: u64 = 16 << 20;
 
 /// The ranges that are deleted and not compacted yet. RocksDB does not tell where they are.
 #[derive(Default)]
@@ -71,6 +76,7 @@ impl Rocks {
 
     pub(super) fn compact_deleted(&self) -> Result<()> {
         let deleted = std::mem::take(&mut *self.deleted());
+        let call = self.reclaims.fetch_add(1, Ordering::Relaxed);
         let cfs = self.layout().cfs();
         if deleted.needs_flush || cfs.iter().any(|&cf| self.has_tombstones_in_memory(cf)) {
             self.flush()?;
@@ -78,7 +84,10 @@ impl Rocks {
         for &cf in cfs {
             let ends = deleted.ends.iter().filter(|((of, _), _)| *of == cf);
             let ranges: Vec<_> = ends.map(|((_, start), end)| KeyRange::new(start, end)).collect();
-            if self.is_small_and_half_deleted(cf, &ranges)? {
+            let files = self.files(cf)?;
+            if self.is_small_and_half_deleted(cf, &files, &ranges)?
+                || self.may_hide_garbage(cf, &files, call)
+            {
                 self.compact(cf, KeyRange::ALL, BottommostLevelCompaction::ForceOptimized);
             } else {
                 self.compact_large(cf, &ranges)?;
@@ -90,15 +99,37 @@ impl Rocks {
     fn has_tombstones_in_memory(&self, cf: Cf) -> bool {
         let counts =
             [properties::NUM_DELETES_ACTIVE_MEM_TABLE, properties::NUM_DELETES_IMM_MEM_TABLES];
-        let handle = self.opened.handle(cf);
-        counts
-            .into_iter()
-            .any(|name| matches!(self.db().property_int_value_cf(handle, name), Ok(Some(1..))))
+        counts.into_iter().any(|name| self.property(cf, name) > 0)
     }
 
-    fn is_small_and_half_deleted(&self, cf: Cf, ranges: &[KeyRange<'_>]) -> Result<bool> {
+    fn files(&self, cf: Cf) -> Result<Vec<LiveFile>> {
         let mut files = self.db().live_files().map_err(|error| on_read(self.path(), &error))?;
         files.retain(|file| file.column_family_name == physical_name(self.layout(), cf));
+        Ok(files)
+    }
+
+    /// Whether blob files are much of the data. A few bytes of the tree may then stand for any amount of it.
+    fn has_many_blobs(&self, cf: Cf) -> bool {
+        let tree = self.property(cf, properties::LIVE_SST_FILES_SIZE);
+        self.blob_bytes(cf) >= LARGE_RANGE_BYTES.max(tree / 4)
+    }
+
+    /// A blob counts as garbage only when a compaction has brought its reference together with a newer entry.
+    fn may_hide_garbage(&self, cf: Cf, files: &[LiveFile], call: u64) -> bool {
+        let tree: u64 = files.iter().map(|file| file.size as u64).sum();
+        let is_one_run = files.iter().all(|file| file.level > 0 && file.level == files[0].level);
+        !is_one_run
+            && tree <= SMALL_CF_BYTES
+            && call.is_multiple_of(tree / TREE_BYTES_PER_CALL + 1)
+            && self.has_many_blobs(cf)
+    }
+
+    fn is_small_and_half_deleted(
+        &self,
+        cf: Cf,
+        files: &[LiveFile],
+        ranges: &[KeyRange<'_>],
+    ) -> Result<bool> {
         let sum = |of: fn(&LiveFile) -> u64| files.iter().map(of).sum::<u64>();
         let bytes = sum(|file| file.size as u64);
         if bytes > SMALL_CF_BYTES {
@@ -112,13 +143,14 @@ impl Rocks {
     }
 
     fn compact_large(&self, cf: Cf, ranges: &[KeyRange<'_>]) -> Result<()> {
+        let has_many_blobs = self.has_many_blobs(cf);
         let mut compactions = 0;
         for &range in ranges {
             let bytes = self.approximate_size(cf, range)?;
-            if bytes >= LARGE_RANGE_BYTES && compactions < COMPACTIONS_MAX {
+            if (bytes >= LARGE_RANGE_BYTES || has_many_blobs) && compactions < COMPACTIONS_MAX {
                 compactions += 1;
                 self.compact(cf, range, BottommostLevelCompaction::Skip);
-            } else if bytes > 0 {
+            } else if bytes > 0 || has_many_blobs {
                 // Small ranges add up, but they must leave room for new ones.
                 self.deleted().add(cf, range, RANGES_MAX / 2);
             }

@@ -95,6 +95,17 @@ impl Faulty {
         self.disk.lock()
     }
 
+    fn add_file(&self, cf: Cf, entries: Vec<(Bytes, Bytes)>) -> Result<()> {
+        self.faults.observed(|| {
+            let mut disk = self.disk();
+            self.poison.check()?;
+            self.poison.watch(self.faults.before_write())?;
+            self.live.put_all(cf, entries.clone());
+            disk.pending.push(Pending::Files(cf, entries));
+            Ok(())
+        })
+    }
+
     fn sync_disk(&self, disk: &mut Disk) -> Result<()> {
         self.faults.before_sync()?;
         for change in disk.pending.drain(..) {
@@ -182,16 +193,22 @@ impl Engine for Faulty {
 
     fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
         self.poison.check()?;
-        let entries = sst::read_all(files)?;
-        self.faults.observed(|| {
-            let mut disk = self.disk();
-            self.poison.check()?;
-            self.poison.watch(self.faults.before_write())?;
-            self.live.put_all(cf, entries.clone());
-            disk.pending.push(Pending::Files(cf, entries));
-            crate::ingest::remove_ingested(files);
-            Ok(())
-        })
+        self.add_file(cf, sst::read_all(files)?)?;
+        crate::ingest::remove_ingested(files);
+        Ok(())
+    }
+
+    fn ingest_sorted(&self, cf: Cf, pairs: &[(Bytes, Bytes)]) -> Result<()> {
+        assert!(pairs.is_sorted_by(|left, right| left.0 < right.0), "the keys must ascend");
+        self.add_file(cf, pairs.to_vec())?;
+        if let Some(recorded) = &mut self.faults.settings().recorded {
+            let mut batch = WriteBatch::new();
+            for (key, value) in pairs {
+                batch.put(cf, key.clone(), value.clone());
+            }
+            recorded.push(batch);
+        }
+        Ok(())
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<()> {
@@ -330,7 +347,7 @@ impl Faults {
         Arc::default()
     }
 
-    /// Returns the batches that were written since the last call. The first call starts the recording.
+    /// Returns the batches that were written or ingested since the last call. The first call starts the recording.
     pub fn take_batches(&self) -> Vec<WriteBatch> {
         self.settings().recorded.replace(Vec::new()).unwrap_or_default()
     }

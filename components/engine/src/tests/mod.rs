@@ -1,6 +1,8 @@
 //! Tests of the contract on all engines, and of the features of single engines.
 
 #[cfg(feature = "rocksdb")]
+mod blobs;
+#[cfg(feature = "rocksdb")]
 mod cache;
 mod conformance;
 mod faults;

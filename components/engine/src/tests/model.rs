@@ -110,11 +110,13 @@ pub(super) enum Step {
     Write(Vec<Change>, Durability),
     Sync,
     Flush,
+    Reclaim,
     TakeSnapshot,
     DropSnapshot(prop::sample::Index),
     /// Moves a cursor on a snapshot.
     Walk(prop::sample::Index, Cf, Key, Key, Vec<Move>),
     Ingest(Cf, BTreeMap<Key, Value>),
+    IngestSorted(Cf, BTreeMap<Key, Value>),
     /// Closes the engine and opens it again, if it keeps its content.
     Reopen,
 }
@@ -135,7 +137,13 @@ pub(super) fn key() -> impl Strategy<Value = Key> {
 }
 
 fn value() -> impl Strategy<Value = Value> {
-    prop_oneof![1 => Just(Vec::new()), 8 => vec(any::<u8>(), 1..6), 1 => vec(any::<u8>(), 300..301)]
+    prop_oneof![
+        1 => Just(Vec::new()),
+        8 => vec(any::<u8>(), 1..6),
+        1 => vec(any::<u8>(), 300..301),
+        // RocksDB keeps these in blob files.
+        2 => vec(any::<u8>(), 2..3).prop_map(|pattern| pattern.repeat(4096)),
+    ]
 }
 
 fn cf(layout: Layout) -> impl Strategy<Value = Cf> {
@@ -167,11 +175,14 @@ fn step(layout: Layout) -> impl Strategy<Value = Step> {
         12 => (vec(change(layout), 0..6), durability()).prop_map(|(c, d)| Step::Write(c, d)),
         1 => Just(Step::Sync),
         1 => Just(Step::Flush),
+        1 => Just(Step::Reclaim),
         3 => Just(Step::TakeSnapshot),
         2 => any::<prop::sample::Index>().prop_map(Step::DropSnapshot),
         6 => (any::<prop::sample::Index>(), cf(layout), key(), key(), vec(moves, 1..12))
             .prop_map(|(index, cf, start, end, moves)| Step::Walk(index, cf, start, end, moves)),
         1 => (cf(layout), btree_map(key(), value(), 1..8)).prop_map(|(cf, e)| Step::Ingest(cf, e)),
+        1 => (cf(layout), btree_map(key(), value(), 1..8))
+            .prop_map(|(cf, entries)| Step::IngestSorted(cf, entries)),
         1 => Just(Step::Reopen),
     ]
 }
@@ -227,6 +238,7 @@ impl Run<'_> {
             }
             Step::Sync => self.engine.sync().unwrap(),
             Step::Flush => self.engine.flush().unwrap(),
+            Step::Reclaim => self.engine.reclaim().unwrap(),
             Step::TakeSnapshot => self.take_snapshot(),
             Step::DropSnapshot(index) => {
                 if !self.snapshots.is_empty() {
@@ -241,6 +253,12 @@ impl Run<'_> {
                 walk(&**snapshot, model, *cf, KeyRange::new(start, end), moves);
             }
             Step::Ingest(cf, entries) => self.ingest(*cf, entries),
+            Step::IngestSorted(cf, entries) => {
+                let pairs = entries.clone().into_iter();
+                let pairs: Vec<_> = pairs.map(|(key, value)| (key.into(), value.into())).collect();
+                self.engine.ingest_sorted(*cf, &pairs).unwrap();
+                self.model.0[cf.index()].extend(entries.clone());
+            }
             Step::Reopen => self.reopen(),
         }
     }

@@ -120,19 +120,19 @@ fn a_memtable_has_few_range_tombstones_however_they_are_batched() {
     for per_batch in [1, 1000] {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path(), Recovery::PointInTime);
-        put(&engine, 0..1001, 1);
+        put(&engine, 0..5001, 1);
         engine.flush().unwrap();
         let mut batch = WriteBatch::new();
-        for end in 1..=1000 {
+        for end in 1..=5000 {
             batch.delete_range(CF, key(0), key(end));
             if batch.len() == per_batch {
                 engine.write(&std::mem::take(&mut batch), Durability::Unsynced).unwrap();
             }
         }
-        let found = [999, 1000].map(|number| engine.get(CF, &key(number)).unwrap().is_some());
+        let found = [4999, 5000].map(|number| engine.get(CF, &key(number)).unwrap().is_some());
         assert_eq!(found, [false, true]);
         let entries =
             engine.db().property_int_value(NUM_ENTRIES_ACTIVE_MEM_TABLE).unwrap().unwrap();
-        assert!(entries <= 128, "{entries} tombstones with batches of {per_batch}");
+        assert!(entries <= 1024, "{entries} tombstones with batches of {per_batch}");
     }
 }

@@ -134,6 +134,12 @@ impl Engine for Memory {
         Ok(())
     }
 
+    fn ingest_sorted(&self, cf: Cf, pairs: &[(Bytes, Bytes)]) -> Result<()> {
+        assert!(pairs.is_sorted_by(|left, right| left.0 < right.0), "the keys must ascend");
+        self.put_all(cf, pairs.to_vec());
+        Ok(())
+    }
+
     fn checkpoint(&self, dir: &Path) -> Result<()> {
         create_new_dir(dir)?;
         let state = self.shared.read();
