@@ -33,6 +33,15 @@ const CHUNK_BYTES: u64 = 64 << 10;
 /// Maximum size of a log that is kept after a snapshot, as a multiple of `log-gc-size`.
 const LOG_KEPT_FACTOR: u64 = 8;
 
+/// How far a compaction may go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Over the entries that all peers have.
+    Replicated,
+    /// Also over those that a peer needs, if they exceed the limits.
+    Limits,
+}
+
 /// The log GC state of a peer.
 #[derive(Debug, Default)]
 pub(crate) struct LogGc {
@@ -119,7 +128,12 @@ impl LogGc {
     }
 
     /// Returns the command that compacts the log, if enough entries can be removed.
-    pub(super) fn compaction(&self, node: &RawNode<PeerStorage>, config: &Config) -> Option<Admin> {
+    pub(super) fn compaction(
+        &self,
+        node: &RawNode<PeerStorage>,
+        config: &Config,
+        reach: Reach,
+    ) -> Option<Admin> {
         let storage = node.storage();
         let applied = storage.applied_index();
         let truncated = storage.truncated().index;
@@ -131,7 +145,7 @@ impl LogGc {
         let is_too_long = applied - replicated >= config.log_gc_count
             || needed >= size_max
             || self.share.is_some_and(|share| needed > share);
-        let index = if is_too_long {
+        let index = if is_too_long && reach == Reach::Limits {
             // A follower that waits for a snapshot needs the entries after it.
             let log_kept = self.log_kept.filter(|_| needed / LOG_KEPT_FACTOR < size_max);
             log_kept.map_or(applied, |(index, _)| index.clamp(replicated, applied))

@@ -10,6 +10,7 @@ use util::reply::Reply;
 use util::ticker::Schedule;
 
 use super::Peer;
+use super::log_gc::Reach;
 use crate::config::Ticks;
 use crate::context::{Context, Outgoing};
 use crate::message::{Admin, Command, CommandResult, Header};
@@ -170,13 +171,16 @@ impl Peer {
             return;
         }
         match task {
-            PeerTick::CompactLog => {
-                if let Some(compaction) = self.log_gc.compaction(&self.node, &context.config) {
-                    self.propose_own(context, compaction);
-                }
-            }
+            PeerTick::CompactLog => self.compact_log(context, Reach::Limits),
             PeerTick::CheckSize => self.check_size(context, out),
             PeerTick::Heartbeat => self.send_heartbeat(context, out),
+        }
+    }
+
+    /// Proposes to compact the log, if that is worth an entry. This peer must be the leader.
+    pub(crate) fn compact_log(&mut self, context: &Context, reach: Reach) {
+        if let Some(compaction) = self.log_gc.compaction(&self.node, &context.config, reach) {
+            self.propose_own(context, compaction);
         }
     }
 

@@ -145,6 +145,31 @@ fn idle_region_compacts_fully_replicated_log() {
 }
 
 #[test]
+fn busy_store_compacts_before_the_period_ends() {
+    for (log_gc_size, is_compacted) in [(ByteSize::mib(2), true), (ByteSize::mib(72), false)] {
+        let config = Config { log_gc_period: Period::secs(3600), log_gc_size, ..quiet() };
+        let mut cluster = Cluster::new(3, &[1, 2, 3], config);
+        cluster.lead(FIRST, 1);
+        (0..3).for_each(|_| cluster.put("k", &"v".repeat(70_000)));
+        cluster.tick(5);
+        let lengths = [1, 2, 3].map(|store| entries_on_disk(&cluster, store));
+        assert_eq!(lengths.map(|length| length == 1), [is_compacted; 3], "{lengths:?}");
+    }
+}
+
+#[test]
+fn early_compaction_spares_a_lagging_follower() {
+    let config =
+        Config { log_gc_period: Period::secs(3600), log_gc_size: ByteSize::kib(100), ..quiet() };
+    let mut cluster = Cluster::new(3, &[1, 2, 3], config);
+    cluster.lead(FIRST, 1);
+    cluster.isolate(3);
+    (0..3).for_each(|_| cluster.put("k", &"v".repeat(70_000)));
+    cluster.tick(3);
+    assert!(log_length(&cluster, 1) >= 3, "store 3 needs the entries");
+}
+
+#[test]
 fn log_gc_resumes_after_restart() {
     let mut cluster = Cluster::new(1, &[1], with_default_limits());
     cluster.put("k", &"v".repeat(70_000));

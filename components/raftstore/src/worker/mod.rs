@@ -24,6 +24,7 @@
 
 pub mod apply;
 mod dispatch;
+mod early_log_gc;
 mod entry_memory;
 pub(crate) mod hibernate;
 pub(crate) mod log_write;

@@ -32,6 +32,7 @@ use util::worker::Queue;
 
 use super::dispatch::Dispatcher;
 pub use super::dispatch::Workers;
+use super::early_log_gc::EarlyLogGc;
 use super::entry_memory;
 use super::hibernate::Hibernation;
 use super::log_write::LogWrite;
@@ -87,6 +88,7 @@ pub struct RaftWorker {
     phase: Phase,
     hibernation: Hibernation,
     pub(crate) snapshots: SnapshotReservations,
+    early_log_gc: EarlyLogGc,
     slow_disk: SlowDisk,
     probes: Probes,
     pending_votes: PendingVotes,
@@ -165,6 +167,7 @@ impl RaftWorker {
         self.probes.tick(&mut self.out);
         Merges::new(&mut self.peers, &self.context, &mut self.out).tick(&self.hibernation);
         self.hibernation.sweep(&mut self.peers, &self.context, &mut self.out);
+        self.early_log_gc.tick(&mut self.peers, &self.hibernation, &self.context);
         entry_memory::share(&mut self.peers, &self.hibernation, &self.context.config);
         self.restart_wait.tick(&mut self.context, &mut self.out);
         for task in self.periodic.tick() {
@@ -268,6 +271,7 @@ impl RaftWorker {
             return None;
         }
         self.metrics.on_write_begun();
+        self.early_log_gc.on_write(self.out.batch.size_bytes());
         self.context.disk_progress.log.advance();
         self.out.unpersisted.running = Some(std::mem::take(&mut self.out.unpersisted.next));
         Some(LogWrite::new(&self.context, std::mem::take(&mut self.out.batch)))

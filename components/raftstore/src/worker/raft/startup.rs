@@ -21,6 +21,7 @@ use crate::snapshot::SnapKey;
 use crate::state::{self, ApplyingState};
 use crate::storage::PeerStorage;
 use crate::worker::dispatch::{Dispatcher, Workers};
+use crate::worker::early_log_gc::EarlyLogGc;
 use crate::worker::hibernate::Hibernation;
 use crate::worker::peers::Peers;
 use crate::worker::pending_votes::PendingVotes;
@@ -57,6 +58,7 @@ impl RaftWorker {
             phase: Phase::Serving,
             hibernation: Hibernation::default(),
             snapshots: SnapshotReservations::default(),
+            early_log_gc: EarlyLogGc::default(),
             slow_disk: SlowDisk::default(),
             probes: Probes::default(),
             pending_votes: PendingVotes::default(),
