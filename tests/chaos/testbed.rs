@@ -56,7 +56,9 @@ const STORE: [&str; 14] = [
 ];
 
 /// A seed takes one setting of each row. Frequent flushes provoke races, and rare ones let memtables grow.
-const VARIANTS: [&[&str]; 3] = [
+const VARIANTS: [&[&str]; 5] = [
+    &["raftstore.ingest-size-min=4KiB", "raftstore.ingest-size-min=2MiB"],
+    &["raftstore.log-gc-size=4MiB", "raftstore.log-gc-size=72MiB"],
     &["reclaim-period=1s", "reclaim-period=1s", "reclaim-period=5m"],
     &["engine.kv.write-buffer=2MiB", "engine.kv.write-buffer=64MiB"],
     &["engine.raft.write-buffer=2MiB", "engine.raft.write-buffer=16MiB"],

@@ -25,7 +25,7 @@ pub struct Config {
     /// read after that waits for a majority. Zero means that regions never hibernate.
     pub hibernate_after: Period,
 
-    /// How often a leader checks whether its Raft log can be truncated.
+    /// How often a leader checks whether its Raft log can be truncated. A busy store checks more often.
     pub log_gc_period: Period,
     /// Number of applied entries in the Raft log at which the leader truncates it, even if a follower still needs them.
     /// That follower receives a snapshot instead.
@@ -38,6 +38,9 @@ pub struct Config {
     /// Maximum size of a command. Larger commands are rejected. At most 9MiB, because a command must fit into one
     /// message between stores.
     pub entry_size_max: ByteSize,
+    /// Size from which a write of new, ascending keys is ingested as an SST file, and bypasses the write-ahead log of
+    /// the kv engine. Restores and imports consist of such writes.
+    pub ingest_size_min: ByteSize,
 
     /// How often a leader checks whether its region must be split.
     pub split_check_period: Period,
@@ -105,6 +108,7 @@ impl Default for Config {
             log_gc_size: ByteSize::mib(72),
             log_gc_total: ByteSize::gib(1),
             entry_size_max: ByteSize::mib(8),
+            ingest_size_min: ByteSize::mib(2),
             split_check_period: Period::secs(10),
             region_size_max: ByteSize::mib(144),
             region_size_split: ByteSize::mib(96),

@@ -139,7 +139,8 @@ impl Setup {
             apply_metrics,
             disk_progress.apply.clone(),
             log.clone(),
-        );
+        )
+        .with_ingestion_from(config.ingest_size_min.as_usize());
         let scheduler = SchedulerWorker::new(scheduler, Tasks::clone(&reports), log.clone());
         let ticks = config.ticks();
         let context = Context {

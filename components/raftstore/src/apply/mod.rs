@@ -9,7 +9,8 @@
 //! Invariants:
 //!
 //! - **In order:** entries come one by one, without a gap.
-//! - **Atomic apply:** the applied index is written in the same batch as the changes that it covers.
+//! - **Atomic apply:** the applied index is written in the same batch as the changes that it covers. The one exception
+//!   is [bulk data](ingest).
 //! - **Region state is synced:** a batch that changes the state of a region is synced.
 //! - **Write, then respond:** each client of an entry gets its response after the batch is written.
 //! - **Fail-stop:** after a failure, the worker applies and writes nothing.
@@ -17,6 +18,7 @@
 mod compact_log;
 mod conf_change;
 mod entry;
+mod ingest;
 mod merge;
 mod read;
 mod replacement;
@@ -34,6 +36,7 @@ use proto::{RegionId, StoreId};
 
 pub(crate) use conf_change::changed;
 pub(crate) use entry::{HEAD_BYTES_MAX, changes_region, encode_admin, encode_change_peer};
+pub(crate) use ingest::ingest_bulk;
 pub(crate) use merge::{MERGING, after_merge_step};
 pub(crate) use read::encode_read;
 pub(crate) use write::{encode_write, last_written};

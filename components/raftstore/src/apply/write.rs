@@ -110,7 +110,8 @@ struct Write<'a> {
     data: &'a Bytes,
     /// The version of the region when the write was proposed.
     version: u64,
-    changes: &'a [u8],
+    /// The changes of the region's data.
+    changes: Vec<Change<'a>>,
     /// The highest [safe point](crate::safe_point) in the entry, or zero.
     safe_point: u64,
     /// The timestamp of the [range delete](range_deletes) in the entry, or zero.
@@ -119,12 +120,13 @@ struct Write<'a> {
 
 impl<'a> Write<'a> {
     fn decode(data: &'a Bytes) -> Option<Self> {
-        let (version, changes) = entry::split_version(data)?;
-        let mut rest = changes;
+        let (version, mut rest) = entry::split_version(data)?;
+        let mut changes = Vec::new();
         let mut safe_point = 0;
         let mut range_deleted_at = 0;
         while let Some(change) = Change::take(&mut rest) {
             if change.cf != Cf::Local {
+                changes.push(change);
                 continue;
             }
             match range_deletes::parse_ts(change.key, change.value?) {
@@ -133,12 +135,6 @@ impl<'a> Write<'a> {
             }
         }
         rest.is_empty().then_some(Write { data, version, changes, safe_point, range_deleted_at })
-    }
-
-    /// Returns the changes of the region's data.
-    fn changes(&self) -> impl Iterator<Item = Change<'a>> {
-        let mut rest = self.changes;
-        std::iter::from_fn(move || Change::take(&mut rest)).filter(|change| change.cf != Cf::Local)
     }
 }
 
@@ -175,7 +171,7 @@ impl Applier {
     ) -> Result<Executed, RegionError> {
         let write = Write::decode(data).ok_or_else(malformed)?;
         self.check_version(write.version)?;
-        for change in write.changes() {
+        for change in &write.changes {
             check_key(&self.region, change.key)?;
         }
         self.add_to_batch(&write, context);
@@ -190,7 +186,7 @@ impl Applier {
         let before = batch.size_bytes();
         let mut has_range = false;
         let mut has_txn_range = false;
-        for Change { cf, key, value, end } in write.changes() {
+        for &Change { cf, key, value, end } in &write.changes {
             self.records_written += u64::from(cf == Cf::Write && value.is_some());
             self.estimate_deleted(cf, value);
             let key = data.slice_ref(key);

@@ -68,7 +68,8 @@ impl Fixture {
             unexported_metrics(),
             util::progress::ProgressTracker::default(),
             log,
-        );
+        )
+        .with_ingestion_from(1024);
         let (tasks, worker) = Inline::new(100, worker);
         let region = Region::new(REGION, "", "").with_peers([peer(1), peer(2)]);
         let fixture = Fixture { kv, tasks, worker, completions, region, next: 6, term: 6 };
@@ -102,7 +103,11 @@ impl Fixture {
 
     /// Returns an entry that puts keys into the default column family.
     pub(crate) fn write(&mut self, pairs: &[(&str, &str)]) -> Entry {
-        let data = encode_write(self.region.epoch().version, &batch(pairs));
+        self.write_batch(&batch(pairs))
+    }
+
+    pub(crate) fn write_batch(&mut self, batch: &engine::WriteBatch) -> Entry {
+        let data = encode_write(self.region.epoch().version, batch);
         self.entry(EntryType::EntryNormal, data)
     }
 

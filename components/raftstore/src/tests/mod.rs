@@ -15,6 +15,7 @@ mod crash;
 mod hashes;
 mod hibernate;
 mod idle;
+mod ingest;
 mod inspect;
 mod late_syncs;
 mod learners;

@@ -23,7 +23,7 @@ use util::progress::ProgressTracker;
 use util::reply::Reply;
 use util::worker::{Runner, Tasks};
 
-use crate::apply::{Applier, ApplyContext, Executed, changes_region};
+use crate::apply::{Applier, ApplyContext, Executed, changes_region, ingest_bulk};
 use crate::error::{Error, Result};
 use crate::keys;
 use crate::message::{
@@ -48,6 +48,7 @@ pub struct ApplyWorker {
     metrics: ApplyMetrics,
     tracker: ProgressTracker,
     log: Logger,
+    ingest_bytes_min: usize,
     appliers: BTreeMap<RegionId, Applier>,
     context: ApplyContext,
     /// Regions with changes in the batch.
@@ -91,6 +92,7 @@ impl ApplyWorker {
             metrics,
             tracker,
             log,
+            ingest_bytes_min: usize::MAX,
             appliers: BTreeMap::new(),
             context: ApplyContext::default(),
             touched: Vec::new(),
@@ -100,6 +102,12 @@ impl ApplyWorker {
             panic: None,
             unfinished: Vec::new(),
         }
+    }
+
+    /// Ingests sorted writes of at least `bytes` as files. See [`crate::Config::ingest_size_min`].
+    pub(crate) fn with_ingestion_from(mut self, bytes: usize) -> Self {
+        self.ingest_bytes_min = bytes;
+        self
     }
 
     /// Sends all further results to `completions`. Returns the previous receiver, so that a test can stand between
@@ -156,11 +164,18 @@ impl ApplyWorker {
                     self.write()?;
                 }
             }
+            let is_large = entry.data.len() >= self.ingest_bytes_min;
+            if is_large {
+                self.write()?;
+            }
             let Some(applier) = self.appliers.get_mut(&region) else { return Ok(()) };
             if applier.is_destroyed() {
                 return Ok(());
             }
             let executed = applier.apply(entry, Some(&*self.kv), &mut self.context)?;
+            if is_large {
+                ingest_bulk(&*self.kv, &mut self.context.batch, self.ingest_bytes_min)?;
+            }
             let absorbed = applier.absorbed_by(&executed);
             let is_hashed = matches!(executed, Executed::Admin(AdminResponse::ComputeHash { .. }));
             if self.touched.last() != Some(&region) && !self.touched.contains(&region) {

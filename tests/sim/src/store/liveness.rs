@@ -10,6 +10,7 @@ use raftstore::worker::raft::RaftWorker;
 
 use super::Verdict;
 use super::check::liveness::PROPERTY;
+use super::check::replicas::Replicas;
 use super::check::{STORES, cover, region_states};
 use super::simulation::Simulation;
 
@@ -168,12 +169,19 @@ impl Simulation {
         if let Some(missing) = self.unfinished()? {
             return Ok(Some(missing));
         }
+        if self.params.ingests() {
+            self.checks.replicas = Replicas::default();
+        }
         for region in self.newest()?.values() {
             let leader = self.cluster.scheduler().leader(region.region_id());
             let mut applied = BTreeMap::new();
             for peer in &region.peers {
                 let kv = self.cluster.engines(peer.store_id).kv;
-                let seen = self.checks.replicas.observe(peer.store_id, &*kv, region)?;
+                let seen = match self.checks.replicas.observe(peer.store_id, &*kv, region) {
+                    // The difference must disappear when the ingested entry is applied.
+                    Err(differs) if self.params.ingests() => return Ok(Some(differs.to_string())),
+                    seen => seen?,
+                };
                 let Some(seen) = seen else {
                     return Ok(Some(format!("{peer:?} of {region:?} has no data")));
                 };

@@ -58,6 +58,11 @@ fn weights<const N: usize>(rng: &mut Rng, most: [u64; N]) -> [u64; N] {
 }
 
 impl Params {
+    /// Whether stores ingest entries. The data of a replica may then be one entry ahead of its applied index.
+    pub(crate) fn ingests(&self) -> bool {
+        self.settings.config.ingest_size_min <= self.settings.config.entry_size_max
+    }
+
     /// Draws the parameters of a seed.
     pub(crate) fn draw(rng: &mut Rng) -> Self {
         let stores = pick(rng, &[1, 2, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]);
@@ -89,7 +94,10 @@ impl Params {
 
 fn settings(rng: &mut Rng) -> Settings {
     let millis = pick(rng, &[10, 20, 50]);
-    let StoreSettings { config, snapshots, queues } = store_settings(rng, millis);
+    let StoreSettings { mut config, snapshots, queues } = store_settings(rng, millis);
+    if rng.fork("ingest").chance(1, 4) {
+        config.ingest_size_min = ByteSize::new(16);
+    }
     let tick = config.tick.get();
     let max = tick.as_micros();
     let split = tick.as_micros() / 2;
@@ -143,6 +151,7 @@ fn config(rng: &mut Rng, millis: u64) -> Config {
         hibernate_after: period(pick(&mut rng.fork("sleep"), &[0, 1, 1, 1, 3, 20])),
         log_gc_period: period(pick(rng, &[5, 10, 20])),
         log_gc_count: pick(rng, &[5, 10, 20, 50, 100_000]),
+        log_gc_size: ByteSize::new(pick(&mut rng.fork("log size"), &[4 * entry, 72 << 20])),
         log_gc_total: ByteSize::new(pick(&mut rng.fork("logs"), &[entry, 1 << 30])),
         entry_size_max: ByteSize::new(entry),
         split_check_period: period(pick(rng, &[2, 10, 50])),

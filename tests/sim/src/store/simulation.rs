@@ -264,7 +264,9 @@ impl Simulation {
         self.checks.region_states.observe(store, &*kv, &mut self.cluster.counts)?;
         let regions = region_states::live_regions(&*kv)
             .map_err(|error| STORES.violated(error.to_string()))?;
-        if let Some(region) = self.rng.pick(&regions) {
+        if let Some(region) = self.rng.pick(&regions)
+            && !self.params.ingests()
+        {
             self.checks.replicas.observe(store, &*kv, region)?;
         }
         for region in &regions {

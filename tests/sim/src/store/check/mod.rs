@@ -9,7 +9,7 @@
 //! | the regions of a store do not overlap, epochs never go back, tombstones remain | `region_states` | after each change of the disk |
 //! | a sealed merge is never rolled back, and its source never returns | `merges` | after each change of the disk |
 //! | the newest regions cover all keys | `cover` | periodically, and at the end |
-//! | replicas with the same applied index have the same data | `replicas` | after each change of the disk, and at the end |
+//! | replicas with the same applied index have the same data | `replicas` | after each change of the disk unless stores ingest, and at the end |
 //! | a snapshot is sent only in the epoch that it contains | `test_support::stores` | when its files arrive |
 //! | a command gets one response, in the epoch of its request | `responses` | at each response, and at the end |
 //! | each key is a linearizable register | `test_support::registers` | at the end |
