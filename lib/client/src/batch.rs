@@ -47,8 +47,10 @@ const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of requests in a message.
 const REQUESTS_MAX: usize = 256;
 
-/// Soft limit on the size of a message. The last request may exceed it: the largest request is 8 MiB, and a store
-/// accepts 10 MiB.
+/// A larger request is a unary RPC. In the stream it would gain nothing, and delay the small requests behind it.
+pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 10;
+
+/// Soft limit on the size of a message. The last request may exceed it.
 const BYTES_MAX: usize = 1 << 20;
 
 /// Why a request has no response.

@@ -21,7 +21,7 @@ pub struct Config {
     /// Timeout of all attempts of a request to the scheduler, including the search for the leader.
     pub scheduler_total: Duration,
     /// Timeout of one attempt of a request to a store. It has to be longer than an election, because a store
-    /// responds to some requests only after the election.
+    /// responds to some requests only after the election. A request of several MiB gets a multiple of it.
     pub store_timeout: Duration,
     /// Timeout of all attempts of a read, a raw write, a lock or a prewrite, including the wait for locks.
     pub operation_total: Duration,

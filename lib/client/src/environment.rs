@@ -140,11 +140,11 @@ impl Environment for Network {
         request: &R,
         mut context: Context,
     ) -> Result<R::Response, Failure> {
-        context.max_execution_duration_ms =
-            u64::try_from(self.store_timeout.as_millis()).unwrap_or(u64::MAX);
+        let limit = request.timeout(self.store_timeout);
+        context.max_execution_duration_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
         let stub = self.stores.get(StoreId::new(context.peer.unwrap_or_default().store_id)).await?;
-        let exchanged = timeout(self.store_timeout, exchange(&stub, request, &context)).await;
-        exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(self.store_timeout)))
+        let exchanged = timeout(limit, exchange(&stub, request, &context)).await;
+        exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(limit)))
     }
 
     fn forget_store(&self, store: StoreId) {

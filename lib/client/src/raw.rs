@@ -88,10 +88,11 @@ impl Raw {
                 check_value(value)?;
             }
             let mut rest = pairs;
+            let mut count_max = usize::MAX;
             while let Some((first, _)) = rest.first() {
                 let route = self.requests.locate(operation, first).await?;
                 let mut request = RawBatchPutRequest::default();
-                for (key, value) in rest[..batch_len(rest)].iter().cloned() {
+                for (key, value) in rest[..batch_len(rest).min(count_max)].iter().cloned() {
                     if !route.region.contains(&key) {
                         break;
                     }
@@ -101,10 +102,14 @@ impl Raw {
                 let attempt = self.requests.attempt(&route, &request).await;
                 operation.set_in_flight(false);
                 match attempt {
-                    Ok(response) => {
-                        check_write(operation, response.error)?;
-                        rest = &rest[request.pairs.len()..];
-                    }
+                    Ok(response) => match check_write(operation, response.error) {
+                        Ok(()) => rest = &rest[request.pairs.len()..],
+                        // The store may have a lower limit for one command.
+                        Err(Cause::Rejected(_)) if request.pairs.len() > 1 => {
+                            count_max = request.pairs.len() / 2;
+                        }
+                        Err(cause) => return Err(cause),
+                    },
                     Err(failure) => {
                         self.requests
                             .recover::<RawBatchPutRequest>(operation, &route, &failure)

@@ -1,5 +1,8 @@
 //! The requests that a client sends to regions, in a batch or as unary RPCs.
 
+use std::time::Duration;
+
+use prost::Message as _;
 use proto::calls::Effect;
 use proto::eraftpb::ConfChangeType;
 use proto::errorpb;
@@ -14,9 +17,12 @@ use proto::tinykvext::{
 };
 use tonic::{Response, Status};
 
-use crate::batch::BatchError;
+use crate::batch::{BatchError, REQUEST_BYTES_MAX};
 use crate::failure::Failure;
 use crate::stores::Stub;
+
+/// A large request gets one more timeout for this many bytes, because its upload takes long on a slow link.
+const BYTES_PER_TIMEOUT: usize = 3 << 19;
 
 /// A request to a region.
 pub trait Rpc: Clone + Send + Sync + 'static {
@@ -27,6 +33,11 @@ pub trait Rpc: Clone + Send + Sync + 'static {
 
     /// Addresses the request to a region.
     fn set_context(&mut self, context: Context);
+
+    /// Returns how long an attempt may take, if that of a small request may take `usual`.
+    fn timeout(&self, usual: Duration) -> Duration {
+        usual
+    }
 
     /// Sends the request as a unary RPC.
     fn send(
@@ -58,6 +69,10 @@ macro_rules! rpc {
 
             fn set_context(&mut self, context: Context) {
                 self.context = Some(context);
+            }
+
+            fn timeout(&self, usual: Duration) -> Duration {
+                usual * (1 + u32::try_from(self.encoded_len() / BYTES_PER_TIMEOUT).unwrap_or(0))
             }
 
             async fn send(self, stub: &Stub) -> Result<Response<$response>, Status> {
@@ -136,6 +151,7 @@ pub(crate) async fn exchange<R: Rpc>(
     };
     if let Some(batches) = stub.batches()
         && let Some(request) = with_context().into_batch()
+        && request.encoded_len() <= REQUEST_BYTES_MAX
     {
         match batches.send(request).await {
             Ok(response) => {

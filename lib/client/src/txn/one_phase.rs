@@ -16,7 +16,7 @@ use proto::tikvpb::{CheckTxnStatusRequest, Mutation, PrewriteRequest};
 
 use super::commit::{Committer, Progress};
 use super::encode;
-use super::phase::{BATCH_BYTES, Phase};
+use super::phase::{BATCH_BYTES, BULK_BYTES, Phase};
 use crate::environment::Environment;
 use crate::error::{Cause, Result};
 use crate::failure::{Outcome, locks_of};
@@ -26,9 +26,8 @@ use crate::timestamp::Timestamp;
 impl<E: Environment> Committer<E> {
     /// Commits sorted writes with one request, if that is possible.
     pub(super) async fn one_phase(&self, mutations: &[Mutation]) -> Result<Progress> {
-        if mutations.len() > 1
-            && mutations.iter().map(|it| self.prewrite.size(it)).sum::<usize>() > BATCH_BYTES
-        {
+        let bytes: usize = mutations.iter().map(|it| self.prewrite.size(it)).sum();
+        if mutations.len() > 1 && bytes > BULK_BYTES {
             return Ok(Progress::Nothing);
         }
         let requests = &self.requests;
@@ -36,6 +35,12 @@ impl<E: Environment> Committer<E> {
         let mut operation = requests.operation("commit", total);
         let result =
             requests.within(total, pin!(self.try_one_phase(&mut operation, mutations))).await;
+        let is_rejected =
+            matches!(result, Some(Err(Cause::Rejected(_)))) && !operation.is_unknown();
+        if is_rejected && bytes > BATCH_BYTES {
+            // The store may have a lower limit for one command. The prewrites of two phases are smaller.
+            return Ok(Progress::Nothing);
+        }
         self.settle(operation, result).await
     }
 

@@ -44,6 +44,9 @@ use crate::rpc::Rpc;
 /// Maximum size of the data in a request. A larger pair has its own request.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
+/// The same for a request that commits in one phase, or that puts raw keys. Stores ingest such large writes.
+pub(super) const BULK_BYTES: usize = 4 << 20;
+
 /// The approximate overhead of a key. Without it, a request with very short keys could exceed the limit of
 /// the stores.
 const KEY_BYTES: usize = 64;
@@ -58,7 +61,7 @@ pub fn batch_len(pairs: &[(Bytes, Bytes)]) -> usize {
     let mut bytes = 0;
     let fitting = pairs.iter().take_while(|(key, value)| {
         bytes += key.len() + value.len() + primary.len() + KEY_BYTES;
-        bytes <= BATCH_BYTES
+        bytes <= BULK_BYTES
     });
     fitting.count().max(1)
 }
