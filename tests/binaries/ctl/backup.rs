@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use test_support::cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings, eventually, status_page};
 
 const LINES: &str = "{\"key\":\"a\",\"value\":\"1\"}
 {\"key\":\"b\",\"value\":\"two\\nlines\"}
@@ -167,6 +167,46 @@ fn keys_are_exported_as_text_and_imported() {
     fs::write(dir.join("in"), plain).unwrap();
     assert_eq!(run("ctl import --raw in").0, 0);
     assert_eq!(run("ctl export --raw").1, raw.replace('4', "3"));
+}
+
+/// Returns whether the store has ingested a file.
+fn has_ingested(cluster: &Cluster) -> Option<()> {
+    let metrics = status_page(cluster.status_addresses().last()?, "/metrics").ok()?;
+    let series = "tinykv_engine_kv_disk_written_bytes_total{by=\"ingest\"} ";
+    let bytes = metrics.lines().find_map(|line| line.strip_prefix(series))?;
+    (bytes != "0").then_some(())
+}
+
+#[tokio::test]
+async fn imports_and_restores_are_ingested_unless_commands_must_be_small() {
+    let home = tempfile::tempdir().unwrap();
+    let succeeds = |cluster: &Cluster, line: &str| {
+        let (status, output, error) = run(cluster.address(), home.path(), line);
+        assert_eq!(status, 0, "{line}: {error}");
+        output
+    };
+    let value = "x".repeat(10_000);
+    let line = |key, more| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"{more}}}\n");
+    let lines = |more| (1000..1500).map(|key| line(key, more)).collect::<String>();
+    let lines = [lines(""), lines(",\"raw\":true")].concat();
+    fs::write(home.path().join("in"), &lines).unwrap();
+
+    let old = Cluster::start(1, &Settings::default());
+    succeeds(&old, "ctl import in");
+    eventually("an ingestion by the import", async || has_ingested(&old)).await;
+    succeeds(&old, "ctl backup all");
+    drop(old);
+
+    let new = Cluster::start(1, &Settings::default());
+    succeeds(&new, "ctl restore all");
+    eventually("an ingestion by the restore", async || has_ingested(&new)).await;
+    assert!(succeeds(&new, "ctl export") == lines, "the restored data differs");
+    drop(new);
+
+    let store = vec!["raftstore.entry-size-max=1MiB"];
+    let limited = Cluster::start(1, &Settings { store, ..Settings::default() });
+    succeeds(&limited, "ctl restore all");
+    assert!(succeeds(&limited, "ctl export") == lines, "the restored data differs");
 }
 
 #[cfg(not(feature = "s3"))]

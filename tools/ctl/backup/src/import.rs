@@ -3,7 +3,7 @@
 //! Lines are written in batches, one after the other. If a line is malformed, all lines before it are written:
 //!
 //! ```text
-//!   lines 1 to 900 ── transaction      lines 901 to 950 ── transaction      line 951: malformed
+//!   lines 1 to 900 ── sort, write      lines 901 to 950 ── sort, write      line 951: malformed
 //! ```
 //!
 //! An import can be repeated, because writing the same value again changes nothing. If a key occurs several times, its
@@ -15,17 +15,14 @@ use std::io::{BufRead, Read as _};
 use bytes::Bytes;
 use tinykv_client::Client;
 
-use crate::target::Target;
-use crate::{Error, Kind, Progress, Report, Result, line, mark};
+use crate::target::{Change, Target};
+use crate::{Error, Progress, Report, Result, line, mark};
 
 /// Soft limit on the size of a batch. The last line may exceed it.
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 16 << 20;
 
 /// Maximum length of a line. The largest value has 6 MiB, and JSON may need six characters for a byte.
 const LINE_BYTES_MAX: u64 = 64 << 20;
-
-/// Progress is reported after this many batches.
-const PROGRESS_EVERY: u64 = 16;
 
 /// Writes the keys of all lines, with `is_raw` all as raw keys. Returns the number of lines.
 pub async fn import(
@@ -38,14 +35,13 @@ pub async fn import(
     let target = Target { client: client.clone(), mark: None };
     let mut lines = Lines { input, is_raw, number: 0 };
     let mut written = 0;
-    let mut batches = 0;
     loop {
         let first = lines.number + 1;
         let (batch, end) = lines.next_batch();
         written += batch.lines;
         let write = async {
-            target.write(Kind::Transactional, batch.pairs.into_iter().collect()).await?;
-            target.write(Kind::Raw, batch.raw.into_iter().collect()).await
+            target.write(Change::Put, batch.pairs.into_iter().collect()).await?;
+            target.write(Change::RawPut, batch.raw.into_iter().collect()).await
         };
         write.await.map_err(|error| match error {
             Error::Cluster(error) => {
@@ -53,12 +49,8 @@ pub async fn import(
             }
             Error::Lines { .. } | Error::Corrupt(_) | Error::Rejected { .. } => error,
         })?;
-        batches += 1;
-        if batches % PROGRESS_EVERY == 0 {
-            progress(Report::Status(format!("{written} lines")));
-        }
         match end {
-            End::Full => {}
+            End::Full => progress(Report::Status(format!("{written} lines"))),
             End::Input => return Ok(written),
             End::Malformed(reason) => {
                 let what = format!("line {}: {reason}", lines.number);

@@ -2,14 +2,13 @@
 //!
 //! All files are verified first, so a corrupt backup leaves the cluster as it is.
 //!
-//! Several tasks each restore one file at a time: they read it, verify it, and write it into a region of its own. Each
-//! batch is a transaction that commits in one phase, so stores write committed records and no locks. The files of an
-//! incremental backup follow when all files of the backup before are written.
+//! Several tasks each restore one file at a time: they read it, verify it, and write it into a region of its own, whose
+//! stores ingest it. The files of an incremental backup follow when all files of the backup before are written.
 
 use std::collections::BTreeSet;
 
 use proto::RegionId;
-use tinykv_client::{Client, batch_len};
+use tinykv_client::Client;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::chain::{self, Link, Restored};
@@ -17,14 +16,11 @@ use crate::location::Location;
 use crate::mark::{self, Mark};
 use crate::save::finished;
 use crate::scatter::{scatter, split};
-use crate::target::Target;
-use crate::{Corrupt, DataFile, Error, Kind, Progress, Report, Result, directory};
+use crate::target::{Change, Target};
+use crate::{Corrupt, DataFile, Error, Progress, Report, Result, directory};
 
 /// The number of files that are restored concurrently. Each of them is in memory.
 const WRITERS: usize = 4;
-
-/// The number of batches of a file that are written concurrently.
-const BATCHES: usize = 8;
 
 /// Progress is reported after this many files.
 const PROGRESS_EVERY: usize = 16;
@@ -156,27 +152,12 @@ impl Files {
 
 /// Restores a file, after it has been verified.
 async fn restore_file(target: Target, location: Location, file: DataFile) -> Result<()> {
-    let is_deleted = file.is_deleted;
-    let kind = if file.is_raw { Kind::Raw } else { Kind::Transactional };
+    let change = match (file.is_raw, file.is_deleted) {
+        (true, _) => Change::RawPut,
+        (false, false) => Change::Put,
+        (false, true) => Change::Delete,
+    };
     let read = spawn_blocking(move || directory::read(&location, &file));
-    let pairs: Vec<_> = finished(read.await)?.into_iter().flatten().collect();
-    let mut pairs = pairs.into_iter();
-    let mut running = JoinSet::new();
-    loop {
-        while running.len() < BATCHES
-            && let count @ 1.. = batch_len(pairs.as_slice())
-        {
-            let batch: Vec<_> = pairs.by_ref().take(count).collect();
-            let target = target.clone();
-            running.spawn(async move {
-                if is_deleted {
-                    target.delete(&batch).await
-                } else {
-                    target.write(kind, batch).await
-                }
-            });
-        }
-        let Some(written) = running.join_next().await else { return Ok(()) };
-        finished(written)?;
-    }
+    let pairs = finished(read.await)?.into_iter().flatten().collect();
+    target.write(change, pairs).await
 }

@@ -1,13 +1,29 @@
-//! Writes pairs into a cluster.
+//! Writes pairs into a cluster, in the form that stores ingest: large batches of ascending keys.
+//!
+//! A batch of transactional keys is one transaction. Within a region it commits in one phase, so it writes no locks.
 
-use tinykv_client::Client;
+use tinykv_client::{Client, batch_len};
+use tokio::task::JoinSet;
 
+use crate::Result;
 use crate::data_file::Pair;
 use crate::mark::{self, Mark};
-use crate::{Kind, Result};
+use crate::save::finished;
+
+/// The number of batches that are written concurrently. Stores receive one while they ingest the other.
+const BATCHES: usize = 2;
 
 /// Maximum number of attempts for a write that conflicts, or whose outcome is unknown.
 const ATTEMPTS: usize = 10;
+
+/// What happens to the keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Change {
+    Put,
+    /// The values are ignored.
+    Delete,
+    RawPut,
+}
 
 /// The cluster that gets the data.
 #[derive(Clone)]
@@ -18,20 +34,31 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Writes pairs with different keys. Transactional ones are written in one transaction.
-    pub(crate) async fn write(&self, kind: Kind, pairs: Vec<Pair>) -> Result<()> {
-        match kind {
-            Kind::Transactional => self.write_transaction(&pairs, false).await,
-            Kind::Raw => self.write_raw(&pairs).await,
+    /// Writes pairs whose keys ascend.
+    pub(crate) async fn write(&self, change: Change, pairs: Vec<Pair>) -> Result<()> {
+        let mut pairs = pairs.into_iter();
+        let mut running = JoinSet::new();
+        loop {
+            while running.len() < BATCHES
+                && let count @ 1.. = batch_len(pairs.as_slice())
+            {
+                let batch: Vec<_> = pairs.by_ref().take(count).collect();
+                let target = self.clone();
+                running.spawn(async move {
+                    match change {
+                        Change::Put | Change::Delete => {
+                            target.write_transaction(change, &batch).await
+                        }
+                        Change::RawPut => target.write_raw(&batch).await,
+                    }
+                });
+            }
+            let Some(written) = running.join_next().await else { return Ok(()) };
+            finished(written)?;
         }
     }
 
-    /// Deletes transactional keys, in one transaction.
-    pub(crate) async fn delete(&self, keys: &[Pair]) -> Result<()> {
-        self.write_transaction(keys, true).await
-    }
-
-    async fn write_transaction(&self, pairs: &[Pair], is_deleted: bool) -> Result<()> {
+    async fn write_transaction(&self, change: Change, pairs: &[Pair]) -> Result<()> {
         let mut attempts = 0;
         loop {
             let mut txn = self.client.begin().await?;
@@ -39,7 +66,7 @@ impl Target {
                 mark.check(txn.get(mark::KEY).await?.as_ref())?;
             }
             for (key, value) in pairs {
-                if is_deleted {
+                if change == Change::Delete {
                     txn.delete(key.clone())?;
                 } else {
                     txn.put(key.clone(), value.clone())?;
