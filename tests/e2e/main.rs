@@ -9,6 +9,7 @@
 //! | `stores` | a store is added, another one is removed |
 //! | `load` | all servers are replaced by another version |
 //! | `disk` | the disk of a store is full |
+//! | `power` | all stores lose their power, and with it what they have not synced |
 //! | `recover` | two of three stores are lost permanently |
 //! | `monitoring` | servers are killed while Prometheus watches |
 //! | `clocks` | wall clocks jump by days |
@@ -29,6 +30,7 @@ mod encryption;
 mod fixture;
 mod load;
 mod monitoring;
+mod power;
 mod proxy;
 mod recover;
 mod s3;

@@ -90,6 +90,7 @@ impl Aging<'_> {
         for (name, figure, most) in [
             ("first key, divided by the young one", old.first_key / young.first_key, 3.0),
             ("disk minus the young one, MiB", old.disk - young.disk, 300.0),
+            ("memory, divided by the young one", old.memory / young.memory, 2.0),
             ("regions", old.regions, 2.0),
         ] {
             self.figures.push((format!("queue at rest: {name}"), figure, Target::AtMost(most)));

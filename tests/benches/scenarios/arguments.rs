@@ -13,6 +13,8 @@ pub(super) enum Scenario {
     Memory,
     /// Number of disk syncs for each put.
     Syncs,
+    /// Bytes that a store writes for each byte that clients put.
+    Bytes,
     /// Throughput while a store receives a snapshot.
     Snapshot,
     /// Many regions, leader crashes, a slow disk, a memory limit, a restore, and the loss of a zone.
@@ -110,6 +112,11 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(super) puts: u64,
+
+    /// Scenario `bytes`: amount of data for each size of values, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 768,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(super) load_mib: u64,
 
     /// Scenario `snapshot`: size of the region, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 96,

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`memory`] | a million puts | memory of each store |
 //! | [`syncs`] | puts of many clients | synced writes to the disk for each put |
+//! | [`bytes`] | puts of large values | bytes written to the disk for each byte |
 //! | [`snapshot`] | puts, while a store gets its first replica of a large region | puts/s during the snapshot and before it |
 //! | [`half_load`] | puts at half of the maximum rate, compared with etcd | p99 latency |
 //! | [`read_index`] | `ReadIndex` reads, compared with lease reads | gets/s |
@@ -24,6 +25,7 @@
 
 mod aging;
 mod arguments;
+mod bytes;
 mod churn;
 mod cluster;
 mod comparison;
@@ -111,6 +113,7 @@ async fn run_one(scenario: Scenario, context: &Context<'_>) -> Result<Report> {
     match scenario {
         Scenario::Memory => memory::run(context).await,
         Scenario::Syncs => syncs::run(context).await,
+        Scenario::Bytes => Box::pin(bytes::run(context)).await,
         Scenario::Snapshot => snapshot::run(context).await,
         Scenario::HalfLoad => half_load::run(context).await,
         Scenario::ReadIndex => read_index::run(context).await,

@@ -46,3 +46,23 @@ async fn transactions_runs_contending_processes() {
     }
     assert!(text.contains("| counters: slowest process / fastest |"), "{text}");
 }
+
+#[tokio::test]
+async fn watches_receive_events_beside_etcd() {
+    let line = "watches --clients=2 --puts=2000 --rounds=1 --seconds=0.2 --warm-up=0 --watch=0.2";
+    let etcd = test_support::etcd::binary("etcd");
+    // The scenario needs `DIR/usr/bin/etcd`. Systems other than Debian have their etcd on the `PATH`.
+    let Some(debian) = etcd.ancestors().nth(3) else { return };
+    let text = report_of(&format!("{line} --debian={}", debian.display())).await;
+    assert!(text.contains("| latency / etcd's"), "{text}");
+}
+
+#[tokio::test]
+async fn bytes_counts_the_writes_of_both_engines() {
+    let text = report_of("bytes --clients=2 --load-mib=1").await;
+    let row = text.lines().find(|row| row.starts_with("| 16384 |")).expect("a row");
+    let cells: Vec<f64> = row.split('|').filter_map(|cell| cell.trim().parse().ok()).collect();
+    let [_, _, raft_wal, _, _, kv_wal, ..] = cells[..] else { panic!("{text}") };
+    // A follower may still be behind.
+    assert!((0.6..1.5).contains(&raft_wal) && (0.6..1.5).contains(&kv_wal), "{text}");
+}

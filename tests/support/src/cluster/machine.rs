@@ -1,6 +1,7 @@
-//! Fault injection for a server's machine: a small disk, and intercepted libc calls.
+//! Fault injection for a server's machine: a small disk, a power cut, and intercepted libc calls.
 
 use std::fs::File;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -49,9 +50,66 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A lazy unmount also works while a store still runs.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+        unmount_lazily(&self.0);
     }
+}
+
+/// An ext4 file system on a loop device, whose power can be cut. It is unmounted when this value is dropped.
+pub struct VolatileDisk {
+    image: PathBuf,
+    path: PathBuf,
+}
+
+impl VolatileDisk {
+    /// Mounts a new disk. Returns `None` if this user or this machine has no loop devices.
+    pub fn mount(path: PathBuf, bytes: u64) -> Option<Self> {
+        std::fs::create_dir_all(&path).expect("the mount point can be created");
+        let image = path.with_extension("image");
+        File::create(&image)
+            .and_then(|file| file.set_len(bytes))
+            .expect("the image can be created");
+        let formatted = Command::new("mkfs.ext4").arg("-q").arg(&image).status();
+        let disk = VolatileDisk { image, path };
+        (formatted.is_ok_and(|status| status.success()) && disk.attach()).then_some(disk)
+    }
+
+    fn attach(&self) -> bool {
+        mount(&["-o", "loop", self.image.to_str().expect("the path is text")], &self.path)
+    }
+
+    /// Returns the mount point.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Loses all data and all journal entries that are only in memory, and mounts the disk again. No process may use it.
+    #[expect(unsafe_code, reason = "no library wraps this request")]
+    pub fn cut_power(&self) {
+        const EXT4_IOC_SHUTDOWN: libc::Ioctl = 0x8004_587d;
+        const WITHOUT_FLUSH: u32 = 2;
+        let canary = self.path.join("canary");
+        std::fs::write(&canary, "not synced").expect("the disk has space");
+        let root = File::open(&self.path).expect("the disk is mounted");
+        // SAFETY: the request reads one `u32` from the pointer.
+        let result = unsafe { libc::ioctl(root.as_raw_fd(), EXT4_IOC_SHUTDOWN, &WITHOUT_FLUSH) };
+        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+        drop(root);
+        assert!(Command::new("umount").arg(&self.path).status().is_ok_and(|it| it.success()));
+        assert!(self.attach(), "the file system recovers");
+        assert!(std::fs::read(&canary).unwrap_or_default() != b"not synced", "the cut loses data");
+        let _ = std::fs::remove_file(canary);
+    }
+}
+
+impl Drop for VolatileDisk {
+    fn drop(&mut self) {
+        unmount_lazily(&self.path);
+    }
+}
+
+/// A lazy unmount also works while a store still runs.
+fn unmount_lazily(path: &Path) {
+    let _ = Command::new("umount").arg("-l").arg(path).stderr(Stdio::null()).status();
 }
 
 fn mount(arguments: &[&str], path: &Path) -> bool {

@@ -26,7 +26,7 @@ use rustix::fs::{StatVfs, statvfs};
 use tempfile::TempDir;
 use util::clock::{Clock, SystemClock};
 
-pub use machine::{DiskFault, SmallDisk, preload_library};
+pub use machine::{DiskFault, SmallDisk, VolatileDisk, preload_library};
 pub use process::{Process, binary, status_page};
 use process::{at_default_level, wait_for};
 
