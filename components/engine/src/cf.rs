@@ -16,6 +16,8 @@ pub enum Cf {
     Write,
     /// The raw keys of a cluster. Clients call this column family `default`.
     Raw,
+    /// When raw keys expire. It is only an index for removing them: the value in `Raw` decides.
+    Expiry,
     /// The store's own records: region and apply states in the kv engine, the Raft log in the raft
     /// engine.
     Local,
@@ -23,13 +25,13 @@ pub enum Cf {
 
 impl Cf {
     /// The column families with the data of clients, in the order in which snapshots contain them.
-    pub const DATA: [Cf; 4] = [Cf::Default, Cf::Lock, Cf::Write, Cf::Raw];
+    pub const DATA: [Cf; 5] = [Cf::Default, Cf::Lock, Cf::Write, Cf::Raw, Cf::Expiry];
 
     /// The column families of transactions.
     pub const TXN: [Cf; 3] = [Cf::Default, Cf::Lock, Cf::Write];
 
     /// All column families.
-    pub const ALL: [Cf; 5] = [Cf::Default, Cf::Lock, Cf::Write, Cf::Raw, Cf::Local];
+    pub const ALL: [Cf; 6] = [Cf::Default, Cf::Lock, Cf::Write, Cf::Raw, Cf::Expiry, Cf::Local];
 
     /// Returns the name on the wire and in file names.
     pub const fn name(self) -> &'static str {
@@ -38,6 +40,7 @@ impl Cf {
             Cf::Lock => "lock",
             Cf::Write => "write",
             Cf::Raw => "raw",
+            Cf::Expiry => "expiry",
             Cf::Local => "local",
         }
     }
@@ -45,6 +48,11 @@ impl Cf {
     /// Returns the column family with this name. Clients cannot name `Local`.
     pub fn from_name(name: &str) -> Option<Cf> {
         Cf::DATA.into_iter().find(|cf| cf.name() == name)
+    }
+
+    /// Whether the keys are the raw keys of a cluster, which are not encoded.
+    pub const fn has_raw_keys(self) -> bool {
+        matches!(self, Cf::Raw | Cf::Expiry)
     }
 
     /// Returns an index for arrays with one element for each column family.

@@ -83,7 +83,7 @@ pub use testing::memory::Memory;
 /// that cannot do so skips a number.
 ///
 /// Version 0.1.0 has the number 2, and 0.2.0 has 10. Builds from before this number report 0.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 16;
 
 /// The oldest format whose data this version reads. Opening a directory for writing upgrades it to [`FORMAT`].
 pub const OLDEST_FORMAT: u32 = 10;

@@ -87,13 +87,13 @@ fn count(
             found.split_key = Some(cut.into());
         }
         found.size += (key.len() + value.len()) as u64;
-        if *cf != Cf::Raw {
+        if !cf.has_raw_keys() {
             key.clone_into(&mut last_transactional);
         }
         if found.size > limits.split && found.split_key.is_none() {
             let cut = boundary::shorten(key);
             let mut cuts = vec![cut.to_vec()];
-            if *cf == Cf::Raw && boundary::user_key(cut).is_none() {
+            if cf.has_raw_keys() && boundary::user_key(cut).is_none() {
                 let [lower, upper] = fences(key, &last_transactional);
                 preferred = Some(upper.clone());
                 cuts = vec![lower, upper];

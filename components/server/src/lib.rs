@@ -25,6 +25,7 @@ mod address;
 pub mod config;
 mod disk;
 pub mod error;
+mod expiry;
 mod gc_worker;
 mod hot;
 mod identity;

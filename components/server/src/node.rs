@@ -146,6 +146,15 @@ fn run_until(
     runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
     let reporter = Arc::clone(failure);
     let store = backend.store();
+    if let Some(store) = &store {
+        let period = config.reclaim_period.get();
+        runtime.spawn(crate::expiry::run(
+            Arc::clone(&kv),
+            store.router.clone(),
+            period,
+            logger.clone(),
+        ));
+    }
     let service =
         Service::new(kv, reporter, store, Arc::clone(&limiter), &registry, logger.clone());
     let service = service.with_disk(disk);

@@ -63,6 +63,7 @@
 mod boundary;
 mod budget;
 mod error;
+pub mod expiry;
 mod gc_worker;
 #[cfg(any(test, feature = "testing"))]
 pub mod hostile;

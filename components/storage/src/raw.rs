@@ -4,17 +4,22 @@
 //! see nor change the records of transactions. On a single engine, raw requests use the three column families of
 //! transactions, because the tests of the first project require it.
 //!
+//! Values are in their [stored form](codec::expiry) here, and reads also return expired ones. [`expiry`]
+//! hides those.
+//!
 //! No write may come between the read and the write of a compare-and-swap. Latches exclude the writes of this store,
 //! and the write's stamp (the term and the epoch of its snapshot) excludes those of other leaders and of other regions.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use codec::expiry::has_expired;
 use engine::{Cf, KeyRange, WriteBatch};
 use proto::kvrpcpb::Context;
 
 use crate::budget::{RequestContext, Unlimited};
 use crate::error::{Error, Result};
+use crate::expiry;
 use crate::kv::Kv;
 use crate::limits::ResponseSize;
 use crate::mvcc::scanner::RECORDS_PER_YIELD;
@@ -37,6 +42,8 @@ pub struct RawScan {
     pub reverse: bool,
     /// Whether the values are left empty.
     pub key_only: bool,
+    /// Keys that have expired at this time are skipped.
+    pub now_ms: u64,
 }
 
 impl Kv {
@@ -119,7 +126,7 @@ impl Kv {
             keys.push(key.clone());
             if let Some(value) = value {
                 self.limits().check_value(&value)?;
-                batch.put(cf, key, value);
+                expiry::put(&mut batch, cf, key, value);
             } else {
                 batch.delete(cf, key);
             }
@@ -145,10 +152,10 @@ impl Kv {
         let guard = self.raw_latches.acquire([key.clone()])?.await;
         guard.await_blind_writes(&key).await;
         let reader = self.storage().snapshot(context).await?;
-        let previous = self.raw_read(&reader, cf, key.clone()).await?;
+        let previous = self.live_value(self.raw_read(&reader, cf, key.clone()).await?).await?;
         if previous.as_deref() == expected {
             let mut batch = WriteBatch::new();
-            batch.put(cf, key, value);
+            expiry::put(&mut batch, cf, key, value);
             self.write(context, reader, batch, guard).await?;
         }
         Ok(previous)
@@ -168,7 +175,10 @@ impl Kv {
         let end = crate::kv::earlier_end(end, self.storage().snapshot(context).await?.end());
         let guard = self.raw_latches.acquire_range(&start, &end).await;
         let mut batch = WriteBatch::new();
-        batch.delete_range(cf, start, end);
+        batch.delete_range(cf, start.clone(), end.clone());
+        if cf == Cf::Raw {
+            batch.delete_range(Cf::Expiry, start, end);
+        }
         self.storage().write(context, blind(batch, guard)).await
     }
 
@@ -274,8 +284,10 @@ impl ReadPhase for Scan {
                 YieldNow::default().await;
             }
             let mut cursor = view.reader.cursor(*cf, KeyRange::new(lower, upper))?;
-            for row in 0..scan.limit {
-                let is_valid = match (row, scan.reverse) {
+            let full_at = pairs.len() + scan.limit as usize;
+            let mut visited = 0_u64;
+            while pairs.len() < full_at {
+                let is_valid = match (visited, scan.reverse) {
                     (0, false) => cursor.seek_to_first()?,
                     (0, true) => cursor.seek_to_last()?,
                     (_, false) => cursor.next()?,
@@ -284,11 +296,14 @@ impl ReadPhase for Scan {
                 if !is_valid {
                     break;
                 }
-                let (key, value) = cursor.entry();
-                let value = if scan.key_only { &[][..] } else { value };
-                size.add(key, value)?;
-                pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-                if size.should_yield() || (pairs.len() as u64).is_multiple_of(RECORDS_PER_YIELD) {
+                visited += 1;
+                let (key, stored) = cursor.entry();
+                if !has_expired(stored, scan.now_ms) {
+                    let value = if scan.key_only { expiry::header(stored) } else { stored };
+                    size.add(key, value)?;
+                    pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                }
+                if size.should_yield() || visited.is_multiple_of(RECORDS_PER_YIELD) {
                     YieldNow::default().await;
                 }
             }

@@ -52,6 +52,11 @@ impl Oracle {
         self.0.as_ref().ok_or_else(|| Error::invalid(why))?.next().await
     }
 
+    /// Estimates the time without a request. A standalone node has none.
+    pub(crate) fn estimate_ms(&self) -> u64 {
+        self.0.as_ref().map_or(0, |timestamps| timestamps.now_ms())
+    }
+
     /// Fails if the scheduler cannot have issued `ts`.
     pub(crate) async fn check_issued(&self, ts: u64) -> Result<()> {
         let Some(timestamps) = &self.0 else { return Ok(()) };

@@ -12,6 +12,7 @@
 //! leader.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{KvPair, RawDeleteRequest, RawGetRequest, RawPutRequest};
@@ -43,22 +44,49 @@ pub enum Swap {
 #[derive(Clone)]
 pub struct Raw {
     pub(crate) requests: Arc<Requests>,
+    /// The time to live of the values that this handle writes, in seconds, or zero.
+    ttl: u64,
+    stored_form: bool,
 }
 
 impl Raw {
     pub(crate) fn new(requests: Arc<Requests>) -> Self {
-        Raw { requests }
+        Raw { requests, ttl: 0, stored_form: false }
+    }
+
+    /// Returns a handle whose puts and swaps write keys that expire after `ttl`, rounded up to seconds. Zero means
+    /// never. Each write replaces the time to live of its key.
+    #[must_use]
+    pub fn with_ttl(&self, ttl: Duration) -> Self {
+        let ttl = ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0));
+        Raw { ttl, ..self.clone() }
+    }
+
+    /// Returns a handle whose scans and batch puts have values in their [stored form](codec::expiry), with the expiry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_stored_form(&self) -> Self {
+        Raw { stored_form: true, ..self.clone() }
     }
 
     /// Returns the value of a key, which may be empty.
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>> {
+        Ok(self.get_with_ttl(key).await?.map(|(value, _)| value))
+    }
+
+    /// Returns the value of a key, and the time until it expires, if it does.
+    pub async fn get_with_ttl(
+        &self,
+        key: impl IntoBytes,
+    ) -> Result<Option<(Bytes, Option<Duration>)>> {
         let key = key.into_bytes();
         let get = async |operation: &mut Operation| {
             check_key(&key)?;
             let request = RawGetRequest { key: key.clone(), ..RawGetRequest::default() };
             let (response, _) = self.requests.send(operation, &key, &request).await?;
             check_error(response.error)?;
-            Ok((!response.not_found).then_some(response.value))
+            let ttl = (response.ttl > 0).then(|| Duration::from_secs(response.ttl));
+            Ok((!response.not_found).then_some((response.value, ttl)))
         };
         self.requests.run("get", get).await
     }
@@ -72,7 +100,7 @@ impl Raw {
             check_value(&value)?;
             let key = key.clone();
             let value = value.clone();
-            let request = RawPutRequest { key, value, ..RawPutRequest::default() };
+            let request = RawPutRequest { key, value, ttl: self.ttl, ..RawPutRequest::default() };
             let (response, _) = self.requests.send(operation, &request.key, &request).await?;
             check_write(operation, response.error)
         };
@@ -91,7 +119,11 @@ impl Raw {
             let mut count_max = usize::MAX;
             while let Some((first, _)) = rest.first() {
                 let route = self.requests.locate(operation, first).await?;
-                let mut request = RawBatchPutRequest::default();
+                let mut request = RawBatchPutRequest {
+                    ttl: self.ttl,
+                    stored_form: self.stored_form,
+                    ..RawBatchPutRequest::default()
+                };
                 for (key, value) in rest[..batch_len(rest).min(count_max)].iter().cloned() {
                     if !route.region.contains(&key) {
                         break;
@@ -134,6 +166,7 @@ impl Raw {
             value: value.into_bytes(),
             previous_not_exist: expected.is_none(),
             previous_value: expected.unwrap_or_default(),
+            ttl: self.ttl,
             ..RawCasRequest::default()
         };
         let swap = async |operation: &mut Operation| {
@@ -244,8 +277,14 @@ impl Raw {
         };
         let (start_key, end_key) = scan.request_keys();
         let reverse = scan.is_reverse;
-        let request =
-            RawScanRequest { start_key, end_key, reverse, limit: page, ..Default::default() };
+        let request = RawScanRequest {
+            start_key,
+            end_key,
+            reverse,
+            limit: page,
+            stored_form: self.stored_form,
+            ..Default::default()
+        };
         let pairs = match self.requests.try_read(operation, &route, &request).await {
             Ok(Some(response)) => response.kvs,
             Ok(None) => return Ok(Vec::new()),

@@ -64,6 +64,7 @@ mod error;
 
 pub mod boundary;
 pub mod bytes;
+pub mod expiry;
 pub mod number;
 pub mod text;
 pub mod varint;

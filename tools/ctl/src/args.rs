@@ -319,6 +319,9 @@ pub enum Data {
         key: String,
         /// Value; it may be empty.
         value: String,
+        /// Let the key expire after this time, such as 30s or 2h; only for `raw`.
+        #[arg(long, value_name = "PERIOD")]
+        ttl: Option<Period>,
     },
     /// Compare and swap: write a key only if it has the expected value.
     Cas {
@@ -329,6 +332,9 @@ pub enum Data {
         /// Value that the key must have; without it, the key must not exist.
         #[arg(long, value_name = "VALUE")]
         expect: Option<String>,
+        /// Let the key expire after this time, such as 30s or 2h; only for `raw`.
+        #[arg(long, value_name = "PERIOD")]
+        ttl: Option<Period>,
     },
     /// Delete a key.
     Delete {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tinykv_client::{Direction, Snapshot, Swap, Timestamp};
+use util::units::Period;
 
 use crate::args::Data;
 use crate::error::CtlError;
@@ -11,6 +12,7 @@ use crate::{Form, Result, Session};
 /// Runs a command on raw keys, without a transaction.
 pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
     let raw = session.client.raw();
+    let with_ttl = |ttl: &Option<Period>| raw.with_ttl(ttl.map(Period::get).unwrap_or_default());
     let form = session.form;
     match args {
         Data::Get { at: Some(_), .. }
@@ -20,20 +22,25 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
         }
         Data::Get { key, at: None } => {
             let key = form.read(key)?;
-            let value = raw.get(key.clone()).await?;
-            one(form, &key, value)
+            let (value, ttl) = raw.get_with_ttl(key.clone()).await?.unzip();
+            let mut fields = one(form, &key, value)?;
+            fields.extend(ttl.flatten().map(|ttl| ("ttl_seconds", Cell::Number(ttl.as_secs()))));
+            Ok(Output::Record(fields))
         }
-        Data::Put { key, value } => {
-            raw.put(form.read(key)?, form.read(value)?).await?;
+        Data::Put { key, value, ttl } => {
+            with_ttl(ttl).put(form.read(key)?, form.read(value)?).await?;
             Ok(Output::Record(vec![("written", Cell::Key(key.clone()))]))
         }
         Data::BatchGet { keys, at: None } => {
             Ok(many(form, raw.batch_get(read_all(form, keys)?).await?))
         }
-        Data::Cas { key, value, expect } => {
+        Data::Cas { key, value, expect, ttl } => {
             let expected =
                 expect.as_ref().map(|text| form.read(text).map(Bytes::from)).transpose()?;
-            match raw.compare_and_swap(form.read(key)?, expected, form.read(value)?).await? {
+            match with_ttl(ttl)
+                .compare_and_swap(form.read(key)?, expected, form.read(value)?)
+                .await?
+            {
                 Swap::Done => Ok(Output::Record(vec![("written", Cell::Key(key.clone()))])),
                 Swap::Found(found) => Err(unexpected(form, key, found)),
             }
@@ -59,12 +66,15 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
 pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
     let form = session.form;
     match args {
+        Data::Put { ttl: Some(_), .. } | Data::Cas { ttl: Some(_), .. } => {
+            Err(CtlError::usage("transactional keys do not expire; --ttl is for `raw`"))
+        }
         Data::Get { key, at } => {
             let key = form.read(key)?;
             let value = snapshot(session, *at).await?.get(key.clone()).await?;
-            one(form, &key, value)
+            one(form, &key, value).map(Output::Record)
         }
-        Data::Put { key, value } => {
+        Data::Put { key, value, ttl: None } => {
             let mut txn = session.client.begin().await?;
             txn.put(form.read(key)?, form.read(value)?)?;
             let done = vec![("written", Cell::Key(key.clone()))];
@@ -74,7 +84,7 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             let keys = read_all(form, keys)?;
             Ok(many(form, snapshot(session, *at).await?.batch_get(keys).await?))
         }
-        Data::Cas { key, value, expect } => {
+        Data::Cas { key, value, expect, ttl: None } => {
             let expected =
                 expect.as_ref().map(|text| form.read(text).map(Bytes::from)).transpose()?;
             let mut txn = session.client.begin().await?;
@@ -146,12 +156,12 @@ fn deleted(start: &str, end: &str) -> Output {
     ])
 }
 
-fn one(form: Form, key: &[u8], value: Option<Bytes>) -> Result<Output> {
+fn one(form: Form, key: &[u8], value: Option<Bytes>) -> Result<Vec<(&'static str, Cell)>> {
     let shown = form.write(key);
     let Some(value) = value else {
         return Err(CtlError::not_found(format!("there is no key {shown}")));
     };
-    Ok(Output::Record(vec![("key", Cell::Key(shown)), ("value", Cell::Key(form.write(&value)))]))
+    Ok(vec![("key", Cell::Key(shown)), ("value", Cell::Key(form.write(&value)))])
 }
 
 fn many(form: Form, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> Output {

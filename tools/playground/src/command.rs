@@ -74,7 +74,7 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
         (comment, _) if comment.starts_with('#') => Input::Nothing,
         ("put", [key, ..]) => {
             let value = rest[key.len()..].trim_start().to_owned();
-            data(Data::Put { key: (*key).to_owned(), value })
+            data(Data::Put { key: (*key).to_owned(), value, ttl: None })
         }
         ("get", [key]) => data(Data::Get { key: (*key).to_owned(), at: None }),
         ("delete", [key]) => data(Data::Delete { key: (*key).to_owned() }),
@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn lines_are_parsed() {
-        let put = |key: &str, value: &str| Data::Put { key: key.into(), value: value.into() };
+        let put =
+            |key: &str, value: &str| Data::Put { key: key.into(), value: value.into(), ttl: None };
         let cases = [
             ("", Input::Nothing),
             ("  # a comment", Input::Nothing),

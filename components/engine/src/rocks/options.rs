@@ -136,7 +136,7 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
             options.set_level_zero_stop_writes_trigger(96);
             blobs::enable(&mut options, cache, compression(engine.compression));
         }
-        Cf::Write | Cf::Local => {}
+        Cf::Write | Cf::Expiry | Cf::Local => {}
     }
     let mut tables = tables(has_point_reads(cf));
     tables.set_block_cache(cache);
@@ -151,7 +151,7 @@ fn memtables_per_write_buffer(cf: Cf) -> u16 {
         // deleted lock. In a small memtable a cursor has to skip fewer of them.
         Cf::Lock => 128,
         // A put searches for its position in one memtable, and a small one fits into the CPU cache.
-        Cf::Default | Cf::Raw => 8,
+        Cf::Default | Cf::Raw | Cf::Expiry => 8,
         // Cursors read the commit records, and must merge all memtables and all L0 files.
         Cf::Write | Cf::Local => 1,
     }
@@ -170,7 +170,7 @@ pub(super) fn sorted_file(cf: Cf) -> Options {
 fn has_point_reads(cf: Cf) -> bool {
     match cf {
         Cf::Default | Cf::Lock | Cf::Write | Cf::Raw => true,
-        Cf::Local => false,
+        Cf::Expiry | Cf::Local => false,
     }
 }
 

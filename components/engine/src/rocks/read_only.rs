@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::failure::on_open;
 use super::open::{Attempt, Opener};
 use super::{Opened, Recovery, Rocks, directory};
-use crate::{Config, Engines, Error, Layout, Result};
+use crate::{Config, Engines, Error, FORMAT, Layout, Result};
 
 /// The file that RocksDB locks for a writer.
 const LOCK: &str = "LOCK";
@@ -36,7 +36,11 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
         let reason = "it holds no engine; name the directory that a store was started with";
         return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
     }
-    directory::check_label(path, layout)?;
+    if directory::check_label(path, layout)? < FORMAT {
+        // It lacks a column family, which only a writer can create.
+        let reason = "an older version has written it; start the store once, or use the tinykv-ctl of that version";
+        return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
+    }
     let lock = lock(path)?;
     let attempt = Attempt { opener, path, layout, recovery: Recovery::PointInTime };
     let options = attempt.options();

@@ -19,7 +19,7 @@ use engine::{Cf, Engine, KeyRange, Op, WriteBatch};
 use crate::error::Result;
 
 /// The column families in the order of their ingestion.
-const ORDER: [Cf; 3] = [Cf::Default, Cf::Raw, Cf::Write];
+const ORDER: [Cf; 4] = [Cf::Default, Cf::Expiry, Cf::Raw, Cf::Write];
 
 /// The puts of an entry into one column family.
 struct Part {

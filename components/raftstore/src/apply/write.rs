@@ -74,6 +74,7 @@ fn number(cf: Cf) -> u8 {
         Cf::Write => 2,
         Cf::Raw => 3,
         Cf::Local => 4,
+        Cf::Expiry => 5,
     }
 }
 
@@ -88,6 +89,7 @@ impl<'a> Change<'a> {
             2 => Cf::Write,
             3 => Cf::Raw,
             4 => Cf::Local,
+            5 => Cf::Expiry,
             _ => return None,
         };
         let key = varint::decode_compact(&mut rest).ok()?;
@@ -158,7 +160,7 @@ impl Applier {
             (Cf::Default | Cf::Raw | Cf::Write, None) => {
                 self.bytes_deleted += self.last_value_bytes.max(DELETED_BYTES_MIN) as u64;
             }
-            (Cf::Write, Some(_)) | (Cf::Lock | Cf::Local, _) => {}
+            (Cf::Write, Some(_)) | (Cf::Lock | Cf::Expiry | Cf::Local, _) => {}
         }
     }
 
@@ -195,7 +197,7 @@ impl Applier {
                 let end = if is_inside { data.slice_ref(end) } else { self.region.end_key.clone() };
                 batch.delete_range(cf, key, end);
                 has_range = true;
-                has_txn_range |= cf != Cf::Raw;
+                has_txn_range |= !cf.has_raw_keys();
                 continue;
             }
             match value {

@@ -88,12 +88,13 @@ pub(super) enum Part {
 
 impl Part {
     /// The list comes first. A snapshot without its list is incomplete, so the list is deleted first.
-    pub(super) const ALL: [Part; 5] = [
+    pub(super) const ALL: [Part; 6] = [
         Part::Meta,
         Part::Data(Cf::Default),
         Part::Data(Cf::Lock),
         Part::Data(Cf::Write),
         Part::Data(Cf::Raw),
+        Part::Data(Cf::Expiry),
     ];
 }
 
@@ -185,7 +186,7 @@ mod tests {
         };
         let names: Vec<_> =
             Side::ALL.into_iter().flat_map(|side| FileName::all_of(id(side))).collect();
-        assert_eq!(names.len(), 30);
+        assert_eq!(names.len(), 36);
         for name in &names {
             assert_eq!(FileName::parse(&name.to_string()), Some(*name));
         }

@@ -335,6 +335,8 @@ call!(course_raw_scan as raw_scan, Read: kvrpcpb::RawScanRequest => kvrpcpb::Raw
 // A batch cannot contain these RPCs.
 call!(split_region as split_region, Idempotent:
     tikvpb::SplitRegionRequest => tikvpb::SplitRegionResponse);
+call!(raw_get_key_ttl as raw_get, Read:
+    tikvpb::RawGetKeyTtlRequest => tikvpb::RawGetKeyTtlResponse);
 call!(unsafe_destroy_range as kv_delete_range, Idempotent:
     tikvpb::UnsafeDestroyRangeRequest => tikvpb::UnsafeDestroyRangeResponse);
 
@@ -371,9 +373,9 @@ macro_rules! serve_tikv {
 
             async fn raw_get_key_ttl(
                 &self,
-                _: Request<tikvpb::RawGetKeyTtlRequest>,
+                request: Request<tikvpb::RawGetKeyTtlRequest>,
             ) -> RpcResult<tikvpb::RawGetKeyTtlResponse> {
-                self.reject(unsupported::TTL).map(Response::new)
+                self.unary(Protocol::Tikv, request).await
             }
         }
     };

@@ -9,9 +9,11 @@ use proto::tikvpb::{
     KeyRange, RawBatchDeleteRequest, RawBatchDeleteResponse, RawBatchGetRequest,
     RawBatchGetResponse, RawBatchPutRequest, RawBatchPutResponse, RawBatchScanRequest,
     RawBatchScanResponse, RawCasRequest, RawCasResponse, RawDeleteRangeRequest,
-    RawDeleteRangeResponse, RawScanRequest, RawScanResponse,
+    RawDeleteRangeResponse, RawGetKeyTtlRequest, RawGetKeyTtlResponse, RawScanRequest,
+    RawScanResponse,
 };
 use server_common::limiter::Permit;
+use storage::expiry::{plain, stored_form};
 use storage::{RawPair, RawScan, RegionError, RequestContext};
 
 use super::read_pool::ResponseMemory;
@@ -24,10 +26,21 @@ impl Service {
         request: RawGetRequest,
         _: &Permit,
     ) -> Result<RawGetResponse, RequestError> {
-        let value = self.kv.raw_get(&context(request.context), &request.cf, request.key).await?;
-        let not_found = value.is_none();
-        let value = value.unwrap_or_default();
-        Ok(RawGetResponse { value, not_found, ..RawGetResponse::default() })
+        let found = self.kv.live_get(&context(request.context), &request.cf, request.key).await?;
+        let not_found = found.is_none();
+        let (value, ttl) = found.unwrap_or_default();
+        Ok(RawGetResponse { value, not_found, ttl, ..RawGetResponse::default() })
+    }
+
+    pub(super) async fn raw_get_key_ttl(
+        &self,
+        request: RawGetKeyTtlRequest,
+        permit: &Permit,
+    ) -> Result<RawGetKeyTtlResponse, RequestError> {
+        let RawGetKeyTtlRequest { context, key, cf } = request;
+        let RawGetResponse { ttl, not_found, .. } =
+            self.raw_get(RawGetRequest { context, key, cf }, permit).await?;
+        Ok(RawGetKeyTtlResponse { ttl, not_found, ..RawGetKeyTtlResponse::default() })
     }
 
     pub(super) async fn raw_batch_get(
@@ -39,8 +52,8 @@ impl Service {
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
-        let pairs = self.kv.raw_batch_get(context, &request.cf, request.keys).await?;
-        Ok(RawBatchGetResponse { region_error: None, pairs: kv_pairs(permit, pairs)? })
+        let pairs = self.kv.live_batch_get(context, &request.cf, request.keys).await?;
+        Ok(RawBatchGetResponse { region_error: None, pairs: kv_pairs(permit, pairs, plain)? })
     }
 
     pub(super) async fn raw_put(
@@ -50,7 +63,13 @@ impl Service {
     ) -> Result<RawPutResponse, RequestError> {
         let context = context(request.context);
         self.check_space(&context)?;
-        self.kv.raw_put(&context, &request.cf, request.key, request.value).await?;
+        let value = stored_form(request.value, request.ttl, self.time_for(&[request.ttl]).await?);
+        if request.ttl == 0 {
+            self.kv.raw_put(&context, &request.cf, request.key, value).await?;
+        } else {
+            let puts = vec![(request.key, Some(value))];
+            Box::pin(self.kv.raw_batch_write(&context, &request.cf, puts)).await?;
+        }
         Ok(RawPutResponse::default())
     }
 
@@ -61,7 +80,21 @@ impl Service {
     ) -> Result<RawBatchPutResponse, RequestError> {
         let context = context(request.context);
         self.check_space(&context)?;
-        let puts = request.pairs.into_iter().map(|pair| (pair.key, Some(pair.value))).collect();
+        let ttls = if request.ttls.is_empty() { vec![request.ttl] } else { request.ttls };
+        if ttls.len() != 1 && ttls.len() != request.pairs.len() {
+            let why = "a batch needs one time to live, or one for each pair";
+            return Err(RequestError::Rejected(why.to_owned()));
+        }
+        let expires = |pair: &KvPair| codec::expiry::decode(&pair.value).1.is_some();
+        if request.stored_form && request.pairs.iter().any(expires) {
+            // A node without a clock could never read these values.
+            self.kv.expiry_time().await?;
+        }
+        let now_ms = self.time_for(&ttls).await?;
+        let put = |(KvPair { key, value, .. }, &ttl)| {
+            (key, Some(if request.stored_form { value } else { stored_form(value, ttl, now_ms) }))
+        };
+        let puts = request.pairs.into_iter().zip(ttls.iter().cycle()).map(put).collect();
         self.kv.raw_batch_write(&context, &request.cf, puts).await?;
         Ok(RawBatchPutResponse::default())
     }
@@ -105,8 +138,9 @@ impl Service {
         permit: &Permit,
     ) -> Result<RawCasResponse, RequestError> {
         let context = context(request.context);
-        let pair = (request.key, request.value);
         self.check_space(&context)?;
+        let value = stored_form(request.value, request.ttl, self.time_for(&[request.ttl]).await?);
+        let pair = (request.key, value);
         let expected = (!request.previous_not_exist).then_some(&request.previous_value[..]);
         let previous = self.kv.raw_compare_and_swap(&context, &request.cf, pair, expected).await?;
         let succeed = previous.as_deref() == expected;
@@ -131,9 +165,11 @@ impl Service {
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
-        let pairs =
-            self.kv.raw_scan(context, &request.cf, request.start_key, request.limit).await?;
-        Ok(kvrpcpb::RawScanResponse { kvs: kv_pairs(permit, pairs)?, ..Default::default() })
+        let kvrpcpb::RawScanRequest { cf, start_key, limit, .. } = request;
+        let rows = self.kv.raw_scan(context, &cf, start_key.clone(), limit).await?;
+        let scan = RawScan { ranges: vec![(start_key, Bytes::new())], limit, ..RawScan::default() };
+        let pairs = self.kv.live_rows(context, &cf, scan, rows).await?;
+        Ok(kvrpcpb::RawScanResponse { kvs: kv_pairs(permit, pairs, plain)?, ..Default::default() })
     }
 
     pub(super) async fn raw_scan(
@@ -141,11 +177,13 @@ impl Service {
         request: RawScanRequest,
         permit: &Permit,
     ) -> Result<RawScanResponse, RequestError> {
-        let RawScanRequest { context, start_key, limit, key_only, cf, reverse, end_key } = request;
+        let form = if request.stored_form { std::convert::identity } else { plain };
+        let RawScanRequest { context, start_key, limit, key_only, cf, reverse, end_key, .. } =
+            request;
         let ranges = vec![KeyRange { start_key, end_key }];
         let each_limit = limit;
         let batch = RawBatchScanRequest { context, ranges, each_limit, key_only, cf, reverse };
-        let kvs = self.raw_batch_scan(batch, permit).await?.kvs;
+        let kvs = kv_pairs(permit, self.scan_ranges(batch, permit).await?, form)?;
         Ok(RawScanResponse { region_error: None, kvs })
     }
 
@@ -154,6 +192,15 @@ impl Service {
         request: RawBatchScanRequest,
         permit: &Permit,
     ) -> Result<RawBatchScanResponse, RequestError> {
+        let kvs = kv_pairs(permit, self.scan_ranges(request, permit).await?, plain)?;
+        Ok(RawBatchScanResponse { region_error: None, kvs })
+    }
+
+    async fn scan_ranges(
+        &self,
+        request: RawBatchScanRequest,
+        permit: &Permit,
+    ) -> storage::Result<Vec<RawPair>> {
         let limit = request.each_limit;
         let reverse = request.reverse;
         let key_only = request.key_only;
@@ -165,16 +212,24 @@ impl Service {
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
-        let scan = RawScan { ranges, limit, reverse, key_only };
-        let pairs = self.kv.raw_batch_scan(context, &request.cf, scan).await?;
-        Ok(RawBatchScanResponse { region_error: None, kvs: kv_pairs(permit, pairs)? })
+        let scan = RawScan { ranges, limit, reverse, key_only, now_ms: 0 };
+        let rows = self.kv.raw_batch_scan(context, &request.cf, scan.clone()).await?;
+        self.kv.live_rows(context, &request.cf, scan, rows).await
+    }
+
+    /// Returns the time from which times to live count. A write without one does not ask the scheduler.
+    async fn time_for(&self, ttls: &[u64]) -> storage::Result<u64> {
+        if ttls.iter().all(|ttl| *ttl == 0) { Ok(0) } else { self.kv.expiry_time().await }
     }
 }
 
-fn kv_pairs(permit: &Permit, pairs: Vec<RawPair>) -> storage::Result<Vec<KvPair>> {
+/// Returns the pairs of a response. `form` converts the stored form of each value.
+fn kv_pairs(
+    permit: &Permit,
+    pairs: Vec<RawPair>,
+    form: fn(Bytes) -> Bytes,
+) -> storage::Result<Vec<KvPair>> {
     check_pairs(permit, pairs.len())?;
-    Ok(pairs
-        .into_iter()
-        .map(|(key, value)| KvPair { error: None, key, value, ..Default::default() })
-        .collect())
+    let pair = |(key, stored)| KvPair { key, value: form(stored), ..KvPair::default() };
+    Ok(pairs.into_iter().map(pair).collect())
 }

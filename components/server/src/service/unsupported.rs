@@ -13,18 +13,17 @@ use server_common::limiter::Permit;
 use super::Service;
 use crate::respond::{Protocol, RequestError};
 
-pub(super) const TTL: &str = "TTL is not supported; write raw keys without a time to live";
-
 const PIPELINING: &str = "pipelined transactions are not supported; use an ordinary transaction";
+
+/// TiKV needs this variant of API V1 for a time to live. Here both are the same.
+const API_V1_TTL: i32 = 1;
 
 /// The isolation level at which reads ignore locks.
 pub(super) const READ_COMMITTED: i32 = 1;
 
 /// Returns why a request with this context is rejected.
 pub(super) fn in_context(context: &Context) -> Option<&'static str> {
-    if context.api_version == 1 {
-        Some("API V1 with TTL is not supported; use API V1")
-    } else if context.api_version != 0 {
+    if !matches!(context.api_version, 0 | API_V1_TTL) {
         Some("API V2 is not supported; use API V1, without a keyspace")
     } else if context.stale_read {
         Some("stale reads are not supported; read from the leader")
@@ -100,24 +99,6 @@ impl Features for kvrpcpb::ScanRequest {
     }
 }
 
-impl Features for kvrpcpb::RawPutRequest {
-    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
-        (self.ttl != 0).then_some(TTL)
-    }
-}
-
-impl Features for tikvpb::RawCasRequest {
-    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
-        (self.ttl != 0).then_some(TTL)
-    }
-}
-
-impl Features for tikvpb::RawBatchPutRequest {
-    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
-        (self.ttl != 0 || self.ttls.iter().any(|&ttl| ttl != 0)).then_some(TTL)
-    }
-}
-
 impl Features for kvrpcpb::GetRequest {}
 impl Features for kvrpcpb::PrewriteRequest {}
 impl Features for kvrpcpb::CommitRequest {}
@@ -125,6 +106,7 @@ impl Features for kvrpcpb::CheckTxnStatusRequest {}
 impl Features for kvrpcpb::BatchRollbackRequest {}
 impl Features for kvrpcpb::ResolveLockRequest {}
 impl Features for kvrpcpb::RawGetRequest {}
+impl Features for kvrpcpb::RawPutRequest {}
 impl Features for kvrpcpb::RawDeleteRequest {}
 impl Features for kvrpcpb::RawScanRequest {}
 impl Features for tikvpb::BatchGetRequest {}
@@ -139,6 +121,9 @@ impl Features for tikvpb::PessimisticRollbackRequest {}
 impl Features for tikvpb::TxnHeartBeatRequest {}
 impl Features for tikvpb::SplitRegionRequest {}
 impl Features for tikvpb::RawBatchGetRequest {}
+impl Features for tikvpb::RawBatchPutRequest {}
+impl Features for tikvpb::RawCasRequest {}
+impl Features for tikvpb::RawGetKeyTtlRequest {}
 impl Features for tikvpb::RawBatchDeleteRequest {}
 impl Features for tikvpb::RawScanRequest {}
 impl Features for tikvpb::RawBatchScanRequest {}

@@ -77,7 +77,7 @@ impl Recorder {
             if let Some(latches) = changes.latches.as_ref().filter(|held| !held.covers(key)) {
                 let user_key = match cf {
                     Cf::Default | Cf::Write => decode_user_key(key).unwrap(),
-                    Cf::Lock | Cf::Raw | Cf::Local => key.to_vec(),
+                    Cf::Lock | Cf::Raw | Cf::Expiry | Cf::Local => key.to_vec(),
                 };
                 assert!(latches.covers(&user_key), "{user_key:?} was written without its latch");
             }

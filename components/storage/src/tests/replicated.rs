@@ -232,5 +232,8 @@ fn an_unknown_region_and_an_old_epoch_have_their_own_errors() {
         panic!("expected an epoch mismatch")
     };
     assert!(matches!(*error, RegionError::EpochNotMatch { ref regions } if regions.len() == 1));
-    assert_eq!(Cf::DATA.map(|cf| subject.storage.raw_cf(cf)), [Some(Cf::Raw), None, None, None]);
+    assert_eq!(
+        Cf::DATA.map(|cf| subject.storage.raw_cf(cf)),
+        [Some(Cf::Raw), None, None, None, None]
+    );
 }

@@ -4,6 +4,8 @@
 //! condition of the request, so no other write comes between the check and the write. A raw write with a
 //! condition is a compare-and-swap.
 
+use std::time::Duration;
+
 use axum::body::{Body, Bytes};
 use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{StatusCode, Uri};
@@ -27,6 +29,9 @@ pub(crate) const OCTETS: &str = "application/octet-stream";
 
 /// The header with the timestamp at which a key was read.
 const AT: HeaderName = HeaderName::from_static("tinykv-at");
+
+/// The header with the seconds until a raw key expires.
+const TTL: HeaderName = HeaderName::from_static("tinykv-ttl");
 
 /// The kinds of keys.
 #[derive(Clone, Copy)]
@@ -95,22 +100,22 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
         };
         return list::get(&api, &request, origin, parameters).await;
     };
-    let (value, at) = match kind {
+    let (value, header) = match kind {
         Keys::Raw => {
             parameters.finish()?;
-            (api.client.raw().get(key).await?, None)
+            let (value, ttl) = api.client.raw().get_with_ttl(key).await?.unzip();
+            (value, ttl.flatten().map(|ttl| (TTL, ttl.as_secs().to_string())))
         }
         Keys::Transactional => {
             let at = parameters.take_number("at")?;
             parameters.finish()?;
             let at = api.timestamp(at).await?;
-            (api.client.snapshot(at).get(key).await?, Some(at))
+            (api.client.snapshot(at).get(key).await?, Some((AT, at.to_string())))
         }
     };
     let value = request.charge(value.ok_or_else(missing)?)?;
     let tag = etag(&value);
-    let at = at.map(|at| (AT, at.to_string()));
-    let tags = AppendHeaders(at.into_iter().chain([(ETAG, tag.clone())]));
+    let tags = AppendHeaders(header.into_iter().chain([(ETAG, tag.clone())]));
     if is_known(&headers, &tag) {
         return Ok((StatusCode::NOT_MODIFIED, tags).into_response());
     }
@@ -124,13 +129,15 @@ pub(crate) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let Target { kind, key, parameters } = Target::read(&uri)?;
+    let Target { kind, key, mut parameters } = Target::read(&uri)?;
+    let ttl = if matches!(kind, Keys::Raw) { parameters.take_number("ttl")? } else { None };
+    let raw = api.client.raw().with_ttl(Duration::from_secs(ttl.unwrap_or(0)));
     let key = written(key, parameters)?;
     let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     let condition = Condition::of_write(&headers)?;
     match kind {
-        Keys::Raw if condition == Condition::None => api.client.raw().put(key, &value).await?,
-        Keys::Raw => swap(&api.client.raw(), &key, &value, &condition).await?,
+        Keys::Raw if condition == Condition::None => raw.put(key, &value).await?,
+        Keys::Raw => swap(&raw, &key, &value, &condition).await?,
         Keys::Transactional => write(&api, &key, Some(&value), &condition).await?,
     }
     Ok((StatusCode::NO_CONTENT, [(ETAG, etag(&value))]).into_response())

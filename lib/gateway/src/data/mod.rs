@@ -123,7 +123,7 @@ fn transactional_routes() -> Vec<Route> {
 
 /// Returns the routes of raw keys.
 fn raw_routes() -> Vec<Route> {
-    use Input::{Condition, Key, Known, Range};
+    use Input::{Condition, Key, Known, Range, Ttl};
     let list = "List raw keys with their values, or read the key of the parameter `key`";
     let put = "Write a raw key";
     let delete = "Delete a raw key, which need not exist";
@@ -131,10 +131,10 @@ fn raw_routes() -> Vec<Route> {
     let one = "/v1/raw/{*key}";
     vec![
         route(all, keys::get, Doc::list("listRawKeys", list, &[Key, Range, Known])),
-        route(all, keys::put, Doc::put("putRawKeyOfQuery", put, &[Key, Condition])),
+        route(all, keys::put, Doc::put("putRawKeyOfQuery", put, &[Key, Ttl, Condition])),
         route(all, keys::delete, Doc::delete("deleteRawKeyOfQuery", delete, &[Key])),
         route(one, keys::get, Doc::get("getRawKey", "Read a raw key", &[Known])),
-        route(one, keys::put, Doc::put("putRawKey", put, &[Condition])),
+        route(one, keys::put, Doc::put("putRawKey", put, &[Ttl, Condition])),
         route(one, keys::delete, Doc::delete("deleteRawKey", delete, &[])),
     ]
 }

@@ -47,6 +47,8 @@ pub(super) enum Input {
     Range,
     /// A timestamp for reads.
     At,
+    /// The time to live of a raw key.
+    Ttl,
     /// A condition on the value that is overwritten.
     Condition,
     /// The entity tags of the values that the client has cached.
@@ -208,7 +210,8 @@ fn operation(path: &str, doc: &Doc) -> Operation {
         };
         success = success
             .header("ETag", header("The tag of the value, for If-Match and If-None-Match."))
-            .header("TinyKV-At", header("The timestamp of a transactional read, for `at`."));
+            .header("TinyKV-At", header("The timestamp of a transactional read, for `at`."))
+            .header("TinyKV-TTL", header("The seconds until a raw key expires, if it does."));
         let same = "The ETag of the value matches If-None-Match.";
         operation = operation.response("304", ResponseBuilder::new().description(same));
     }
@@ -266,6 +269,11 @@ impl Input {
                 let about =
                     "Read the state at this timestamp, which an earlier response contained.";
                 vec![query("at", about)]
+            }
+            Input::Ttl => {
+                let seconds = ObjectBuilder::new().schema_type(SchemaType::new(Type::Integer));
+                let about = "The key expires after this many seconds. Zero means never.";
+                vec![parameter(ParameterIn::Query, "ttl", about, seconds.minimum(Some(0)))]
             }
             Input::Condition => vec![
                 header(

@@ -56,6 +56,7 @@ pub(crate) enum Source {
     Transactional(Snapshot),
     /// Only the changes after this timestamp.
     Changes(Snapshot, Timestamp),
+    /// The values are in their stored form, which contains the expiry.
     Raw(Raw),
 }
 
@@ -64,7 +65,7 @@ impl Source {
     pub(crate) fn new(client: &Client, kind: Kind, timestamp: Timestamp) -> Self {
         match kind {
             Kind::Transactional => Source::Transactional(client.snapshot(timestamp)),
-            Kind::Raw => Source::Raw(client.raw()),
+            Kind::Raw => Source::Raw(client.raw().in_stored_form()),
         }
     }
 

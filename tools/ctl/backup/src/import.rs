@@ -98,14 +98,13 @@ impl Lines<'_> {
             let pair = match self.next_line() {
                 Ok(None) => return (batch, End::Input),
                 Ok(Some(line)) if line.trim_ascii().is_empty() => continue,
-                Ok(Some(line)) => line::read(&line),
+                Ok(Some(line)) => line::read(&line, self.is_raw),
                 Err(reason) => Err(reason),
             };
             match pair {
                 Ok(((key, value), is_raw)) => {
                     bytes += key.len() + value.len();
-                    let pairs =
-                        if is_raw || self.is_raw { &mut batch.raw } else { &mut batch.pairs };
+                    let pairs = if is_raw { &mut batch.raw } else { &mut batch.pairs };
                     pairs.insert(key, value);
                     batch.lines += 1;
                 }
@@ -170,13 +169,13 @@ mod tests {
 
     #[test]
     fn batches_have_a_limited_size() {
-        let value = "x".repeat(BATCH_BYTES / 2);
+        let value = "x".repeat(BATCH_BYTES / 4);
         let line = |key: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
-        let text = [line("a"), line("b"), line("c")].concat();
+        let text = ["a", "b", "c", "d", "e"].map(line).concat();
         let found = batches(text.trim_end().as_bytes());
         let sizes: Vec<_> =
             found.iter().map(|(batch, end, number)| (batch.lines, end, *number)).collect();
-        assert_eq!(sizes, [(2, &End::Full, 2), (1, &End::Input, 3)]);
+        assert_eq!(sizes, [(4, &End::Full, 4), (1, &End::Input, 5)]);
     }
 
     #[test]

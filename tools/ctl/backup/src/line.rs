@@ -6,12 +6,14 @@
 //!   {"key":"apple","value":"red"}
 //!   {"key_base64":"_w==","value":"red"}
 //!   {"key":"visits","value":"7","raw":true}
+//!   {"key":"session","value":"ada","raw":true,"expires_ms":1798329600000}
 //! ```
 
 use std::borrow::Cow;
 use std::ops::Not;
 
 use bytes::Bytes;
+use codec::expiry;
 use codec::text::{self, Text};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +33,8 @@ struct Fields<'a> {
     value_base64: Option<String>,
     #[serde(skip_serializing_if = "Not::not")]
     raw: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_ms: Option<u64>,
 }
 
 /// Returns bytes as text or as base64. The other one is `None`.
@@ -41,11 +45,12 @@ fn forms(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
     }
 }
 
-/// Adds a line with a key and its value.
+/// Adds a line with a key and its value. A raw value is in its stored form.
 pub(crate) fn write(out: &mut Vec<u8>, (key, value): &Pair, is_raw: bool) {
     let (key, key_base64) = forms(key);
+    let (value, expires_ms) = if is_raw { expiry::decode(value) } else { (&value[..], None) };
     let (value, value_base64) = forms(value);
-    let fields = Fields { key, key_base64, value, value_base64, raw: is_raw };
+    let fields = Fields { key, key_base64, value, value_base64, raw: is_raw, expires_ms };
     serde_json::to_writer(&mut *out, &fields).expect("serializing strings into a Vec cannot fail");
     out.push(b'\n');
 }
@@ -69,13 +74,19 @@ pub(crate) enum LineError {
     Invalid(Box<dyn std::error::Error>),
 }
 
-/// Reads a line. Returns the pair, and whether it is raw.
-pub(crate) fn read(line: &[u8]) -> Result<(Pair, bool), LineError> {
+/// Reads a line, which is raw if it says so, or with `is_raw`. Returns the pair, and whether it is raw.
+pub(crate) fn read(line: &[u8], is_raw: bool) -> Result<(Pair, bool), LineError> {
     let fields: Fields<'_> = serde_json::from_slice(line)?;
     let key = bytes("key", fields.key, fields.key_base64)?;
-    let value = bytes("value", fields.value, fields.value_base64)?;
+    let mut value = bytes("value", fields.value, fields.value_base64)?;
+    let is_raw = is_raw || fields.raw;
+    if is_raw {
+        value = expiry::encode(&value, fields.expires_ms).map_or(value, Bytes::from);
+    } else if fields.expires_ms.is_some() {
+        return Err(LineError::Invalid("only raw keys expire".into()));
+    }
     tinykv_client::check_pair(&key, &value).map_err(|cause| LineError::Invalid(cause.into()))?;
-    Ok(((key, value), fields.raw))
+    Ok(((key, value), is_raw))
 }
 
 /// Returns the bytes of a field that is given as text or as base64.
@@ -124,16 +135,17 @@ mod tests {
             ("{\"key\":\"a\",\"value\":7}", "expected a string at column 20"),
             ("{\"key\":\"a\",\"values\":\"\"}", "unknown field `values`"),
             ("{\"key\":\"a\"}", "neither value nor value_base64"),
+            ("{\"key\":\"a\",\"value\":\"\",\"expires_ms\":1}", "only raw keys expire"),
             ("{\"value\":\"a\"}", "neither key nor key_base64"),
             ("{\"key\":\"\",\"value\":\"a\"}", "the key is empty"),
             ("{\"key\":\"a\",\"key_base64\":\"YQ\",\"value\":\"\"}", "both key and key_base64"),
             ("{\"key\":\"a\",\"value_base64\":\"+\"}", "value_base64 is not URL-safe"),
         ];
         for (line, reason) in cases {
-            let error = read(line.as_bytes()).unwrap_err().to_string();
+            let error = read(line.as_bytes(), false).unwrap_err().to_string();
             assert!(error.contains(reason), "{line}: {error}");
         }
-        let error = read(written(&[b'k'; 9000], b"").as_bytes()).unwrap_err().to_string();
+        let error = read(written(&[b'k'; 9000], b"").as_bytes(), false).unwrap_err().to_string();
         assert!(error.contains("the key has 9000 bytes"), "{error}");
     }
 
@@ -145,7 +157,7 @@ mod tests {
         ) {
             let line = written(&key, &value);
             prop_assert_eq!(line.matches('\n').count(), 1);
-            prop_assert_eq!(read(line.as_bytes()).unwrap(), ((key.into(), value.into()), false));
+            prop_assert_eq!(read(line.as_bytes(), false).unwrap(), ((key.into(), value.into()), false));
         }
     }
 }

@@ -22,6 +22,7 @@ pub(crate) enum Change {
     Put,
     /// The values are ignored.
     Delete,
+    /// The values are in their stored form.
     RawPut,
 }
 
@@ -85,7 +86,7 @@ impl Target {
     }
 
     async fn write_raw(&self, pairs: &[Pair]) -> Result<()> {
-        let raw = self.client.raw();
+        let raw = self.client.raw().in_stored_form();
         if let Some(mark) = &self.mark {
             mark.check(self.client.begin().await?.get(mark::KEY).await?.as_ref())?;
         }

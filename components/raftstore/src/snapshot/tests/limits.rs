@@ -93,7 +93,7 @@ impl Snapshot for FirstCf {
     fn cursor<'a>(&'a self, cf: Cf, range: KeyRange<'_>) -> engine::Result<Box<dyn Cursor + 'a>> {
         match cf {
             Cf::Default => self.0.cursor(cf, range),
-            Cf::Lock | Cf::Write | Cf::Raw | Cf::Local => {
+            Cf::Lock | Cf::Write | Cf::Raw | Cf::Expiry | Cf::Local => {
                 Err(engine::Error::Invalid { reason: "not in this test".to_owned() })
             }
         }

@@ -12,8 +12,13 @@ use super::{KEY, Pair, content, files, lay_out, manager, names, pairs};
 use crate::snapshot::{Incoming, Side, Stage, ingest, transfer, verify};
 
 fn full() -> Pair {
-    let all =
-        [(Cf::Default, "a", "1"), (Cf::Lock, "b", "2"), (Cf::Write, "c", "3"), (Cf::Raw, "d", "4")];
+    let all = [
+        (Cf::Default, "a", "1"),
+        (Cf::Lock, "b", "2"),
+        (Cf::Write, "c", "3"),
+        (Cf::Raw, "d", "4"),
+        (Cf::Expiry, "d", "5"),
+    ];
     Pair::with(pairs(&all))
 }
 
@@ -39,7 +44,7 @@ fn crash_during_rename_is_atomic() {
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     let dir = pair.receiver.dir().to_owned();
     let whole = files(&dir);
-    assert_eq!(whole.len(), 5);
+    assert_eq!(whole.len(), 6);
     for named in 0..1_u32 << whole.len() {
         let name = |(place, (name, content)): (usize, (&String, &Vec<u8>))| {
             let ending = if named & (1 << place) == 0 { ".tmp" } else { "" };
@@ -132,7 +137,7 @@ fn write_replaces_leftovers_of_failed_delete() {
         std::fs::write(pair.receiver.dir().join(name), b"litter").unwrap();
     }
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
-    assert_eq!(names(pair.receiver.dir()).len(), 5);
+    assert_eq!(names(pair.receiver.dir()).len(), 6);
     let target = Memory::new(Layout::Kv);
     ingest(&target, &pair.receiver, KEY, &pair.data).unwrap();
     assert_eq!(content(&target), pair.pairs);
