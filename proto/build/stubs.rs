@@ -9,14 +9,13 @@ use prost_build::{Method, Service, ServiceGenerator};
 
 pub(crate) struct Stubs;
 
-/// Returns the kind of an RPC, as `src/rpc` names it. No service has an RPC with a single request and a
-/// stream of responses.
+/// Returns the kind of an RPC, as `src/rpc` names it.
 fn kind(method: &Method) -> &'static str {
     match (method.client_streaming, method.server_streaming) {
         (false, false) => "unary",
         (true, false) => "client_streaming",
         (true, true) => "streaming",
-        (false, true) => panic!("{}: write this kind of call first", method.proto_name),
+        (false, true) => "server_streaming",
     }
 }
 

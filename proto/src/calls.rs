@@ -7,11 +7,18 @@
 //! 2. a row in the table below;
 //! 3. a handler: a method of `server::service::Service` that has the name of the RPC.
 
+use std::time::Duration;
+
+/// Maximum duration of an RPC with [`Effect::Wait`].
+pub const WAIT_MAX: Duration = Duration::from_mins(1);
+
 /// What an RPC does to the data, and so whether a client may retry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// The RPC changes nothing.
     Read,
+    /// The RPC changes nothing, and waits for an event for up to [`WAIT_MAX`].
+    Wait,
     /// A retried RPC changes nothing more.
     Idempotent,
     /// A retried RPC changes nothing more. The outcome of the RPC is the outcome of the transaction.
@@ -24,7 +31,7 @@ impl Effect {
     /// Returns whether the outcome of an operation is unknown if the outcome of this RPC is unknown.
     pub fn decides_outcome(self) -> bool {
         match self {
-            Effect::Read | Effect::Idempotent => false,
+            Effect::Read | Effect::Wait | Effect::Idempotent => false,
             Effect::Commit | Effect::NonIdempotent => true,
         }
     }
@@ -92,6 +99,10 @@ macro_rules! for_each_rpc {
                 $crate::tikvpb::BufferBatchGetRequest => $crate::tikvpb::BufferBatchGetResponse;
             raw_compare_and_swap as RawCompareAndSwap, NonIdempotent:
                 $crate::tikvpb::RawCasRequest => $crate::tikvpb::RawCasResponse;
+            kv_scan_changes as ScanChanges, Read:
+                $crate::tinykvext::ScanChangesRequest => $crate::tinykvext::ScanChangesResponse;
+            kv_await_changes as AwaitChanges, Wait:
+                $crate::tinykvext::AwaitChangesRequest => $crate::tinykvext::AwaitChangesResponse;
         }
     };
 }

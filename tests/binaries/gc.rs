@@ -35,7 +35,7 @@ pub(crate) async fn collect_garbage(client: &Client) -> Timestamp {
     .await
 }
 
-async fn channel(address: &str) -> Channel {
+pub(crate) async fn channel(address: &str) -> Channel {
     Endpoint::try_from(format!("http://{address}")).unwrap().connect().await.unwrap()
 }
 

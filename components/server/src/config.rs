@@ -49,6 +49,7 @@ pub struct Config {
     /// of the disk. `0` disables both.
     pub reserve: ByteSize,
     /// How often the engines free the disk space of deleted keys. On an almost full disk they do so every second.
+    /// Expired raw keys are deleted as often, but at least once a minute.
     pub reclaim_period: Period,
     /// Memory from which the sizes of caches and buffers are derived. `0` means the memory of the machine, or the limit
     /// of the cgroup if that is lower. Set it if the store shares the machine.

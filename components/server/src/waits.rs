@@ -1,4 +1,4 @@
-//! Drives the requests that wait for locks: expires their timeouts, and detects deadlocks.
+//! Drives the requests that wait for locks or changes: expires their timeouts, and detects deadlocks.
 
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ pub(crate) fn limits(config: &Config) -> Limits {
     let limits = Limits::default();
     Limits {
         lock_waiters: limits.lock_waiters.min(config.limits.requests.div_ceil(4) as usize),
+        change_waiters: config.limits.requests.div_ceil(2) as usize,
         ..limits
     }
 }

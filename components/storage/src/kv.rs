@@ -32,6 +32,7 @@ use crate::txn::{
     Query, ResolveLock, Rollback, ScanLocks, View,
 };
 use crate::waits::LockWaits;
+use crate::watch::Watched;
 use crate::yield_now::YieldNow;
 
 /// Executes raw and transactional requests on a storage.
@@ -40,6 +41,7 @@ pub struct Kv {
     pub(crate) oracle: Oracle,
     pub(crate) recovery: Option<Arc<dyn Recovery>>,
     pub(crate) waits: LockWaits,
+    pub(crate) watched: Watched,
     pub(crate) latches: Arc<Latches>,
     /// Raw keys have their own latches, because they are independent of transactional keys with the same bytes.
     pub(crate) raw_latches: Arc<Latches>,
@@ -57,6 +59,7 @@ impl Kv {
             oracle: Oracle::default(),
             recovery: None,
             waits: LockWaits::new(limits.lock_waiters),
+            watched: Watched::new(limits.change_waiters),
             latches: Latches::new(limits.waiting_commands),
             raw_latches: Latches::new(limits.waiting_commands),
             reads: ReadExecutor::new(Arc::clone(&locks), limits),
@@ -103,7 +106,7 @@ impl Kv {
     }
 
     /// Waits for the published commits that a read may have to see. The read takes its snapshot afterwards.
-    async fn await_commits(
+    pub(crate) async fn await_commits(
         &self,
         context: &Context,
         (keys, version): (Keys<'_>, u64),
@@ -118,7 +121,11 @@ impl Kv {
         Ok(())
     }
 
-    async fn snapshot_at(&self, context: &Context, version: u64) -> Result<Arc<dyn Reader>> {
+    pub(crate) async fn snapshot_at(
+        &self,
+        context: &Context,
+        version: u64,
+    ) -> Result<Arc<dyn Reader>> {
         let reader = self.storage.snapshot(context).await?;
         // The safe point is read after the snapshot was taken. If it is raised later, GC deletes
         // versions only after that, so the snapshot still contains everything that `version` sees.
@@ -263,6 +270,7 @@ impl Kv {
         }
         let stamp = reader.stamp();
         drop(reader);
+        let _wakes = self.watched.before_write(RegionId::new(context.region_id), &batch);
         self.storage.write(context, Changes::new(stamp, batch, Some(latches))).await
     }
 }
@@ -299,18 +307,23 @@ impl Kv {
         self.oracle.check_issued(range.version).await?;
         let region_end = self.storage.snapshot(context).await?.end();
         range.end = earlier_end(range.end, codec::boundary::first_key(&region_end).into());
-        // The version may be much older than this request.
-        let now = self.oracle.next_or(range.version).await?;
+        let region = RegionId::new(context.region_id);
         let mut has_remainder = false;
         loop {
             let latches = self.latches.acquire_range(&range.start, &range.end).await;
             let reader = self.storage.snapshot(context).await?;
             let (_, outcome) = self.read_phase(range.clone(), &reader, &Unlimited).await?;
-            let changes = Changes::new(reader.stamp(), outcome.writes, Some(latches));
+            let stamp = reader.stamp();
             drop(reader);
-            if !changes.batch.is_empty() {
-                let changes = Changes { range_deleted_at: Some(now), ..changes };
-                self.storage.write(context, changes).await?;
+            if !outcome.writes.is_empty() {
+                // As for a one-phase commit, a reader with a later timestamp waits. So no watch passes the delete.
+                latches.publish(region, 0);
+                let now = self.oracle.next_or(range.version).await?;
+                let _wakes = self.watched.before_range_delete(region, &range, now);
+                let changes = Changes::new(stamp, outcome.writes, Some(latches));
+                self.storage
+                    .write(context, Changes { range_deleted_at: Some(now), ..changes })
+                    .await?;
             }
             has_remainder |= outcome.response.has_remainder;
             let Some(next) = outcome.response.next else { return Ok(has_remainder) };

@@ -86,6 +86,7 @@ mod timestamps;
 pub mod txn;
 mod txn_types;
 mod waits;
+pub mod watch;
 mod wrapper;
 mod yield_now;
 

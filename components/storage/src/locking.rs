@@ -116,6 +116,7 @@ impl Kv {
     /// Advances the time of the waiters by [`WAIT_TICK`](crate::WAIT_TICK). Returns the wait-for edges that may be
     /// part of a deadlock.
     pub fn tick_waits(&self) -> Vec<WaitFor> {
+        self.watched.tick(&**self.storage());
         self.waits.tick()
     }
 

@@ -145,6 +145,13 @@ impl Storage for Replicated {
         })
     }
 
+    fn still_leads(&self, region: RegionId, stamp: Stamp) -> bool {
+        self.router.delegate(region).is_some_and(|now| {
+            let current = Stamp { term: now.term, epoch: now.region.epoch() };
+            now.leader == Some(now.peer) && stamp.has_same_writer(current)
+        })
+    }
+
     /// Raw keys and keys of transactions share the regions. Only transactions may use the other column families.
     fn raw_cf(&self, named: Cf) -> Option<Cf> {
         (named == Cf::Default).then_some(Cf::Raw)

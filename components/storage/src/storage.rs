@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, Op, WriteBatch};
+use proto::RegionId;
 use proto::kvrpcpb::Context;
 use proto::metapb::RegionEpoch;
 use raftstore::range_deletes::RangeDeletes;
@@ -48,6 +49,11 @@ pub trait Storage: Send + Sync {
     /// Writes `changes` atomically. They are not empty, and contain only puts and deletes in data
     /// column families.
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()>;
+
+    /// Returns whether this store still leads a region as it did for a snapshot with this stamp. It wakes no region.
+    fn still_leads(&self, _region: RegionId, _stamp: Stamp) -> bool {
+        true
+    }
 
     /// Returns the column family for a raw request that names `named`, or `None` if the call has no access.
     fn raw_cf(&self, named: Cf) -> Option<Cf>;
@@ -106,6 +112,11 @@ pub struct Stamp {
 impl Stamp {
     /// The stamp of changes that do not depend on a snapshot.
     pub const NONE: Stamp = Stamp { term: 0, epoch: RegionEpoch { conf_ver: 0, version: 0 } };
+
+    /// Whether both have the same leader and the same range. The peers may differ.
+    pub(crate) fn has_same_writer(self, other: Stamp) -> bool {
+        self.term == other.term && self.epoch.version == other.epoch.version
+    }
 }
 
 /// The changes that a command writes.

@@ -16,7 +16,7 @@ use crate::mvcc::physical_ms;
 use crate::storage::Pending;
 
 /// How far a timestamp may be ahead of the scheduler's clock. Within this margin, the estimate suffices.
-const AHEAD_MAX_MS: u64 = 1000;
+pub(crate) const AHEAD_MAX_MS: u64 = 1000;
 
 /// The margin while the scheduler is unreachable. A store that is cut off from it must still commit in two phases.
 const AHEAD_UNVERIFIED_MAX_MS: u64 = 10 * 60 * 1000;

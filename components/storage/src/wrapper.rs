@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use engine::Cf;
+use proto::RegionId;
 use proto::kvrpcpb::Context;
 
-use crate::storage::{Changes, Pending, Reader, Storage};
+use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 
 /// A storage that changes some calls to an inner storage. Every method calls the inner storage
 /// unless the implementation replaces it; [`Storage`] describes the methods.
@@ -45,6 +46,10 @@ impl<W: Wrapper> Storage for W {
 
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()> {
         Wrapper::write(self, context, changes)
+    }
+
+    fn still_leads(&self, region: RegionId, stamp: Stamp) -> bool {
+        self.inner().still_leads(region, stamp)
     }
 
     fn raw_cf(&self, named: Cf) -> Option<Cf> {

@@ -31,6 +31,8 @@ pub struct Config {
     /// After this time, [`transact`](crate::Client::transact) does not run the function again. A run in
     /// progress continues.
     pub transact_total: Duration,
+    /// How often a watch without changes reports its progress. It must be shorter than `gc.life-time`.
+    pub watch_progress: Duration,
     /// Maximum number of attempts of an operation.
     pub attempts_max: u32,
     /// Whether concurrent requests to one store share messages on a stream, if the store supports it. `false`
@@ -87,6 +89,7 @@ impl Default for Config {
             operation_total: Duration::from_secs(20),
             commit_total: Duration::from_secs(40),
             transact_total: Duration::from_mins(1),
+            watch_progress: Duration::from_secs(10),
             attempts_max: 1000,
             batched: true,
             holds_safe_point: true,

@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use proto::StoreId;
+use proto::calls::{Effect, WAIT_MAX};
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region};
 use tokio::runtime::Handle;
@@ -67,13 +68,16 @@ pub trait Environment: Send + Sync + 'static {
 pub struct Network {
     pub(crate) scheduler: SchedulerClient,
     stores: Stores,
+    /// Waits have connections of their own, because a connection carries a limited number of requests.
+    waits: Stores,
     store_timeout: Duration,
 }
 
 impl Network {
     pub(crate) fn new(scheduler: SchedulerClient, config: &Config) -> Self {
         let stores = Stores::new(scheduler.clone(), config.clone());
-        Network { scheduler, stores, store_timeout: config.store_timeout }
+        let waits = Stores::new(scheduler.clone(), Config { batched: false, ..config.clone() });
+        Network { scheduler, stores, waits, store_timeout: config.store_timeout }
     }
 
     /// Sends a store-level request (one without a region) once.
@@ -140,14 +144,19 @@ impl Environment for Network {
         request: &R,
         mut context: Context,
     ) -> Result<R::Response, Failure> {
-        let limit = request.timeout(self.store_timeout);
+        let (stores, limit) = if R::EFFECT == Effect::Wait {
+            (&self.waits, self.store_timeout + WAIT_MAX)
+        } else {
+            (&self.stores, request.timeout(self.store_timeout))
+        };
         context.max_execution_duration_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
-        let stub = self.stores.get(StoreId::new(context.peer.unwrap_or_default().store_id)).await?;
+        let stub = stores.get(StoreId::new(context.peer.unwrap_or_default().store_id)).await?;
         let exchanged = timeout(limit, exchange(&stub, request, &context)).await;
         exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(limit)))
     }
 
     fn forget_store(&self, store: StoreId) {
         self.stores.forget(store);
+        self.waits.forget(store);
     }
 }

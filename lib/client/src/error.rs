@@ -74,6 +74,10 @@ pub enum Cause {
     #[error("{0}")]
     Aborted(String),
 
+    /// A watch cannot continue, because changes that it has not delivered are gone.
+    #[error("{0}; scan the range again, and watch from the timestamp of that scan")]
+    HistoryLost(String),
+
     /// The cluster has no store yet.
     #[error("the cluster is not bootstrapped")]
     NotBootstrapped,
@@ -165,6 +169,7 @@ impl Error {
             | Cause::NotBootstrapped => true,
             Cause::Undetermined
             | Cause::Aborted(_)
+            | Cause::HistoryLost(_)
             | Cause::AlreadyBootstrapped
             | Cause::Tombstone(_)
             | Cause::Outdated(_)
@@ -279,6 +284,7 @@ mod tests {
             (Cause::Conflict(Box::new(conflict)), (true, false)),
             (Cause::RolledBack(text()), (true, false)),
             (Cause::Aborted(text()), (false, false)),
+            (Cause::HistoryLost(text()), (false, false)),
             (Cause::NotBootstrapped, (true, false)),
             (Cause::AlreadyBootstrapped, (false, false)),
             (Cause::Tombstone(text()), (false, false)),

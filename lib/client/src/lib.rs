@@ -85,6 +85,7 @@ pub mod scheduler;
 mod stores;
 pub mod timestamp;
 pub mod txn;
+mod watch;
 
 use std::sync::Arc;
 
@@ -105,6 +106,7 @@ pub use rpc::Rpc;
 pub use scheduler::SchedulerClient;
 pub use timestamp::Timestamp;
 pub use txn::{ChangesPage, Committed, Options, Snapshot, Transaction, batch_len};
+pub use watch::{Event, Watch};
 
 use crate::request::Requests;
 

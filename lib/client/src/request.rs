@@ -393,7 +393,8 @@ impl<E: Environment> Requests<E> {
         }
     }
 
-    fn update_caches(&self, route: &Route, failure: &Failure) {
+    /// Updates the caches after a failed attempt.
+    pub(crate) fn update_caches(&self, route: &Route, failure: &Failure) {
         match failure.cache_update() {
             CacheUpdate::Nothing => {}
             CacheUpdate::Leader(leader) => self.regions.set_leader(route, &leader),

@@ -12,8 +12,8 @@ use proto::tikvpb::batched_response::Response as AnyResponse;
 use proto::tikvpb::{SplitRegionRequest, SplitRegionResponse};
 use proto::tinykvext::{
     ChangePeerRequest, ChangePeerResponse, ComputeHashRequest, ComputeHashResponse,
-    CountRangeDeletesRequest, CountRangeDeletesResponse, ScanChangesRequest, ScanChangesResponse,
-    TransferLeaderRequest, TransferLeaderResponse,
+    CountRangeDeletesRequest, CountRangeDeletesResponse, TransferLeaderRequest,
+    TransferLeaderResponse,
 };
 use tonic::{Response, Status};
 
@@ -106,7 +106,6 @@ rpc!(tikv.split_region, NonIdempotent: SplitRegionRequest => SplitRegionResponse
 rpc!(ext.count_range_deletes, Read: CountRangeDeletesRequest => CountRangeDeletesResponse);
 rpc!(ext.transfer_leader, Idempotent: TransferLeaderRequest => TransferLeaderResponse);
 rpc!(ext.compute_hash, Idempotent: ComputeHashRequest => ComputeHashResponse);
-rpc!(ext.scan_changes, Read: ScanChangesRequest => ScanChangesResponse);
 
 /// A request to add or to remove a peer. Both have the same message.
 #[derive(Clone)]

@@ -42,8 +42,8 @@ pub(crate) struct Guard {
     logger: Logger,
 }
 
-/// The path of the events of the console, which continue for as long as the page is open.
-const EVENTS: &str = "/console/events";
+/// The paths of server-sent events, which continue for as long as their client reads them.
+const EVENTS: [&str; 2] = ["/console/events", "/v1/watch"];
 
 impl Guard {
     /// Returns the guard of a port.
@@ -119,8 +119,11 @@ impl Guard {
         Err(Problem::new(StatusCode::FORBIDDEN, "not-permitted", why))
     }
 
-    /// Ends the events for a page when its token or its session ends, or when the gateway stops.
+    /// Ends a stream of events when its token or its session ends, or when the gateway stops.
     fn limit(&self, token: Option<Credential>, events: Response) -> Response {
+        if !events.status().is_success() {
+            return events;
+        }
         let tokens = self.tokens.clone();
         let stopping = self.stopping.clone();
         events.map(|body| {
@@ -170,7 +173,7 @@ pub(crate) async fn guard(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let is_events = request.uri().path() == EVENTS;
+    let is_events = EVENTS.contains(&request.uri().path());
     let is_page = !is_data(request.uri().path()) && login::is_browser_navigation(request.headers());
     let mut response = match guard.check(&peer, &mut request) {
         Ok(token) if is_events => guard.limit(token, next.run(request).await),

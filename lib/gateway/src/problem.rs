@@ -86,6 +86,9 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
         | Cause::Locked { .. }
         | Cause::Deadlock { .. }
         | Cause::RolledBack(_) => (StatusCode::CONFLICT, "conflict", "try again"),
+        Cause::HistoryLost(_) => {
+            (StatusCode::GONE, "history-lost", "a list has that timestamp in `at`")
+        }
         Cause::Corrupt => (StatusCode::BAD_GATEWAY, "cluster-error", "run `tinykv-ctl check`"),
         Cause::Invalid(_) | Cause::Rejected(_) => {
             (StatusCode::BAD_REQUEST, "invalid", "change the request")
@@ -125,19 +128,26 @@ pub(crate) struct Body<'a> {
     outcome: Outcome,
 }
 
-impl IntoResponse for Problem {
-    fn into_response(self) -> Response {
-        let Problem { status, code, detail, outcome } = &self;
+impl Problem {
+    /// Returns the error as JSON.
+    pub(crate) fn to_json(&self) -> String {
+        let Problem { status, code, detail, outcome } = self;
         let title = status.canonical_reason().unwrap_or_default();
         let body = Body { title, status: status.as_u16(), code, detail, outcome: *outcome };
-        let body = serde_json::to_vec(&body).expect("it has only strings and numbers");
-        let mut response = (*status, body).into_response();
+        serde_json::to_string(&body).expect("it has only strings and numbers")
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let status = self.status;
+        let mut response = (status, self.to_json()).into_response();
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-        if *status == StatusCode::UNAUTHORIZED {
+        if status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if *status == StatusCode::SERVICE_UNAVAILABLE {
+        if status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
         response

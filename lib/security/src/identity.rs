@@ -1,11 +1,11 @@
 //! Roles, and what each may do.
 //!
-//! | role | status | data | administration | registration | raft | ids | splits | locks |
-//! |---|---|---|---|---|---|---|---|---|
-//! | store | yes | | | yes | yes | yes | yes | yes |
-//! | admin | yes | yes | yes | | | yes | yes | yes |
-//! | client | yes | yes | | | | | | yes |
-//! | viewer | yes | | | | | | | |
+//! | role | status | data | administration | registration | raft | ids | splits | locks | changes |
+//! |---|---|---|---|---|---|---|---|---|---|
+//! | store | yes | | | yes | yes | yes | yes | yes | yes |
+//! | admin | yes | yes | yes | | | yes | yes | yes | yes |
+//! | client | yes | yes | | | | | | yes | yes |
+//! | viewer | yes | | | | | | | | |
 //!
 //! An administrator may read and write data, because restoring and repairing a cluster need it. No user has the role
 //! of a store: a forged Raft message can lose data of all clients.
@@ -44,6 +44,7 @@ impl Role {
         match class {
             Class::Status => true,
             Class::Data => matches!(self, Role::Admin | Role::Client),
+            Class::Changes => matches!(self, Role::Admin | Role::Client | Role::Store),
             Class::Administration => self == Role::Admin,
             Class::Registration | Class::Raft => self == Role::Store,
             Class::Ids | Class::Splits => matches!(self, Role::Store | Role::Admin),
@@ -77,11 +78,13 @@ pub enum Class {
     Splits,
     /// Gets timestamps, lists and resolves locks, and deletes ranges, as servers do. This shows keys, but no values.
     Locks,
+    /// Reads the changes of a region. A store does so for the watches that it serves.
+    Changes,
 }
 
 impl Class {
     /// All classes.
-    pub const ALL: [Class; 8] = [
+    pub const ALL: [Class; 9] = [
         Class::Status,
         Class::Data,
         Class::Administration,
@@ -90,6 +93,7 @@ impl Class {
         Class::Ids,
         Class::Splits,
         Class::Locks,
+        Class::Changes,
     ];
 }
 
@@ -105,6 +109,7 @@ impl fmt::Display for Class {
             Class::Ids => "taking ids and adding schedulers",
             Class::Splits => "splitting regions",
             Class::Locks => "taking timestamps and resolving locks",
+            Class::Changes => "reading changes of data",
         })
     }
 }
@@ -175,8 +180,18 @@ mod tests {
             }
         }
         assert_eq!(
-            table[0][2..10],
-            ["status", "data", "administration", "registration", "raft", "ids", "splits", "locks"]
+            table[0][2..11],
+            [
+                "status",
+                "data",
+                "administration",
+                "registration",
+                "raft",
+                "ids",
+                "splits",
+                "locks",
+                "changes"
+            ]
         );
     }
 

@@ -66,6 +66,7 @@ fn tikv(method: &str) -> Option<Class> {
         | "RawCompareAndSwap"
         | "RawGetKeyTTL"
         | "Coprocessor" => Class::Data,
+        "KvScanChanges" | "KvAwaitChanges" => Class::Changes,
         // The scheduler sends it for PD's SplitRegions.
         "SplitRegion" => Class::Splits,
         _ => return None,
@@ -74,7 +75,7 @@ fn tikv(method: &str) -> Option<Class> {
 
 fn store_extension(method: &str) -> Option<Class> {
     Some(match method {
-        "ScanChanges" | "CountRangeDeletes" => Class::Data,
+        "Watch" | "ScanChanges" | "CountRangeDeletes" => Class::Data,
         "RegionState" | "RaftState" | "StoreLoad" | "Probe" | "ListReplicas" => Class::Status,
         "BatchRaft" => Class::Raft,
         "ListLockFree" => Class::Locks,

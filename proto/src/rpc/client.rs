@@ -8,7 +8,7 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use tonic::body::Body;
 use tonic::client::Grpc;
-use tonic::codegen::tokio_stream::{Stream, StreamExt};
+use tonic::codegen::tokio_stream::{Stream, StreamExt, once};
 use tonic::codegen::{Service, StdError};
 use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt;
@@ -106,6 +106,19 @@ impl Client {
         A: Message + Default + 'static,
     {
         decoded(self.send(path, request.map(outgoing)))
+    }
+
+    /// Makes an RPC with one request and a stream of responses.
+    pub fn server_streaming<Q, A>(
+        &mut self,
+        path: &'static str,
+        request: Request<Q>,
+    ) -> Call<'_, Streaming<A>>
+    where
+        Q: Message + 'static,
+        A: Message + Default + 'static,
+    {
+        self.streaming(path, request.map(|message| -> Messages<Q> { Box::pin(once(message)) }))
     }
 
     /// Makes an RPC with a stream in both directions.

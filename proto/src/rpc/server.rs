@@ -138,6 +138,27 @@ where
     )
 }
 
+/// Serves an RPC with one request and a stream of responses.
+pub fn server_streaming<Q, A, S>(
+    limits: Limits,
+    request: http::Request<Body>,
+    method: impl FnOnce(Request<Q>) -> MethodFuture<S> + Send + 'static,
+) -> ResponseFuture
+where
+    Q: Message + Default + 'static,
+    A: Message + 'static,
+    S: Stream<Item = Result<A, Status>> + Send + 'static,
+{
+    streaming(limits, request, |request: Request<Streaming<Q>>| {
+        Box::pin(async move {
+            let (metadata, extensions, mut messages) = request.into_parts();
+            let message = messages.message().await?;
+            let message = message.ok_or_else(|| Status::internal("the request has no message"))?;
+            method(Request::from_parts(metadata, extensions, message)).await
+        })
+    })
+}
+
 /// Serves an RPC with a stream in both directions.
 pub fn streaming<Q, A, S>(
     limits: Limits,

@@ -16,6 +16,9 @@ fn raw_keys_are_written_read_and_listed() {
     let cursor = page["next"].as_str().expect("there is more");
     let page = fixture.get(&format!("/v1/raw?cursor={cursor}")).json();
     assert_eq!(page, json!({"pairs": [{"key": "b\u{0}", "value": "2"}], "next": null}));
+    fixture.put("/v1/raw/a?ttl=3600", "1");
+    assert_eq!(fixture.get("/v1/raw/a").header("tinykv-ttl").map(str::len), Some(4));
+    fixture.send("PUT", "/v1/keys/a?ttl=1", &[], b"").expect_problem(400, "invalid");
     assert_eq!(fixture.send("DELETE", "/v1/raw/a", &[], b"").status, 204);
     fixture.get("/v1/raw/a").expect_problem(404, "not-found");
 

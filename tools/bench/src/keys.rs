@@ -41,7 +41,9 @@ pub(crate) struct Chooser {
 impl Chooser {
     /// Creates a chooser for a key space that begins with this number of keys; at least one.
     pub(crate) fn new(distribution: Distribution, keys: u64) -> Self {
-        Chooser { distribution, zipf: Zipf::new(keys) }
+        // The sum over all ranks takes minutes for a billion keys.
+        let ranks = if distribution == Distribution::Uniform { 1 } else { keys };
+        Chooser { distribution, zipf: Zipf::new(ranks) }
     }
 
     /// Returns one of the first `existing` keys.

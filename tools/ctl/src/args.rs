@@ -28,6 +28,7 @@ use crate::settings::ConfigCommand;
 use crate::setup::{SCHEDULERS, Setup};
 use crate::store::StoreCommand;
 use crate::token::TokenCommand;
+use crate::watch::Watch;
 
 /// Inspect and manage a TinyKV cluster: keys, regions, stores, and garbage collection.
 ///
@@ -159,6 +160,10 @@ pub enum Command {
     /// Read and write transactional keys. Each command is a transaction.
     #[command(subcommand)]
     Txn(Data),
+    /// Print the changes of transactional keys as they are committed, until ctrl-c.
+    ///
+    /// Each line has the commit timestamp. With `--output json`, a line is a transaction or a progress mark.
+    Watch(Watch),
     /// List regions in key order.
     Regions(Regions),
     /// Show one region: its key range, its peers, and their Raft state.
@@ -471,7 +476,10 @@ mod tests {
         let text = str::to_owned;
         let cases = [
             ("raw get k", Command::Raw(Data::Get { key: text("k"), at: None })),
-            ("txn put k v", Command::Txn(Data::Put { key: text("k"), value: text("v") })),
+            (
+                "txn put k v",
+                Command::Txn(Data::Put { key: text("k"), value: text("v"), ttl: None }),
+            ),
             ("txn delete k", Command::Txn(Data::Delete { key: text("k") })),
             ("txn get k --at 7", Command::Txn(Data::Get { key: text("k"), at: Some(7) })),
             (

@@ -100,6 +100,7 @@ impl From<tinykv_client::Error> for CtlError {
                 (Exit::Failed, "check that tinykv-ctl and the servers have the same version")
             }
             Cause::Aborted(_)
+            | Cause::HistoryLost(_)
             | Cause::AlreadyBootstrapped
             | Cause::Tombstone(_)
             | Cause::Outdated(_)

@@ -47,6 +47,7 @@ pub mod setup;
 mod show;
 pub mod store;
 pub mod token;
+pub mod watch;
 
 pub use ::backup::{Progress, Report};
 

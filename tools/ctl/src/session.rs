@@ -16,7 +16,7 @@ use crate::output::{Output, Style};
 use crate::{
     Progress, Result, backup, certificates, change, check, data, export, garbage, inventory, locks,
     members, offline, proxy, recover, rolling_restart, safe_point, settings, setup, show, store,
-    token,
+    token, watch,
 };
 
 /// The timeout for connecting to a scheduler. A running scheduler responds immediately.
@@ -78,6 +78,7 @@ impl Session {
         match command {
             Command::Raw(args) => data::raw(self, args).await,
             Command::Txn(args) => data::txn(self, args).await,
+            Command::Watch(args) => watch::run(self, args).await,
             Command::Regions(regions) => show::regions(self, regions).await,
             Command::Region(region) => show::region(self, region).await,
             Command::Stores { all } => show::stores(self, *all).await,
@@ -173,6 +174,7 @@ impl Session {
             Command::Completion { shell } => Some(Ok(Output::Text(completion(*shell)))),
             Command::Raw(_)
             | Command::Txn(_)
+            | Command::Watch(_)
             | Command::Regions(_)
             | Command::Region(_)
             | Command::Stores { .. }

@@ -15,6 +15,8 @@ put KEY VALUE             write a key; the value is the rest of the line
 get KEY                   read a key
 delete KEY                delete a key
 scan [START [END]]        list keys and values
+watch [PREFIX]            show the changes of keys from now on
+unwatch                   stop showing them
 regions                   list the regions
 region REGION             show a region and the state of its peers
 leaders                   list the leader of each region
@@ -37,6 +39,8 @@ quit                      stop the cluster and exit";
 pub(crate) enum Input {
     /// A command of `tinykv-ctl`.
     Ctl(Command),
+    /// Show the changes of the keys with a prefix, or stop that.
+    Watch(Option<String>),
     /// List the leader of each region.
     Leaders,
     /// Kill the process of a store.
@@ -82,6 +86,9 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
             let word = |at: usize| words.get(at).copied().unwrap_or_default().to_owned();
             data(Data::Scan { start: word(0), end: word(1), limit: 100, reverse: false, at: None })
         }
+        ("watch", _) if is_raw => return Err(UsageError("raw keys cannot be watched".to_owned())),
+        ("watch", [] | [_]) => Input::Watch(Some(rest.to_owned())),
+        ("unwatch", []) => Input::Watch(None),
         ("regions", []) => {
             let start = String::new();
             let limit = 1000;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser as _};
-use ctl::Session;
+use ctl::{Session, watch};
 use server_common::Signals;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::Mutex;
@@ -133,6 +133,8 @@ async fn use_cluster(
 enum Event {
     /// The next line, or the end of the input.
     Line(Option<String>),
+    /// The next changes of the watched keys.
+    Changes(ctl::Result<String>),
     /// A server exited unexpectedly.
     Ended(Ended),
     /// SIGINT or SIGTERM.
@@ -153,14 +155,20 @@ async fn run_commands(
     let is_terminal = lines.is_terminal();
     let is_ctrl_c = |signal| is_terminal && signal == SignalKind::interrupt();
     let mut failed = 0;
+    let mut watch = None;
     loop {
         let event = tokio::select! {
             line = lines.next() => Event::Line(line),
+            changes = next_changes(&mut watch) => Event::Changes(changes),
             ended = wait(cluster) => Event::Ended(ended),
             signal = signals.next() => Event::Signal(signal),
         };
         let line = match event {
             Event::Line(Some(line)) => line,
+            Event::Changes(changes) => {
+                lines.notify(changes.unwrap_or_else(|error| error.to_string()).trim_end());
+                continue;
+            }
             Event::Signal(signal) if is_ctrl_c(signal) => continue,
             Event::Line(None) | Event::Signal(_) => break,
             Event::Ended(ended) => match ended.store.filter(|_| is_terminal) {
@@ -181,7 +189,7 @@ async fn run_commands(
             }
         };
         let result = tokio::select! {
-            result = execute(cluster, session, input) => result,
+            result = execute(cluster, session, &mut watch, input) => result,
             signal = signals.next() => {
                 if !is_ctrl_c(signal) {
                     break;
@@ -201,6 +209,12 @@ async fn run_commands(
     Ok(())
 }
 
+/// Waits for changes of the watched keys, if there are any. An error ends the watch.
+async fn next_changes(watch: &mut Option<watch::Lines>) -> ctl::Result<String> {
+    let Some(lines) = watch else { return std::future::pending().await };
+    lines.next().await.inspect_err(|_| *watch = None)
+}
+
 /// Waits until a server exits unexpectedly.
 async fn wait(cluster: &Mutex<Cluster>) -> Ended {
     loop {
@@ -214,10 +228,19 @@ async fn wait(cluster: &Mutex<Cluster>) -> Ended {
 async fn execute(
     cluster: &Mutex<Cluster>,
     session: &Session,
+    watch: &mut Option<watch::Lines>,
     input: Input,
 ) -> Result<(), PlaygroundError> {
     let text = match input {
         Input::Ctl(command) => command::run(session, &command).await?,
+        Input::Watch(Some(prefix)) => {
+            *watch = Some(watch::Watch::of_prefix(&prefix).open(session).await?);
+            "watching; `unwatch` stops it".to_owned()
+        }
+        Input::Watch(None) => {
+            *watch = None;
+            return Ok(());
+        }
         Input::Leaders => command::leaders(session).await?,
         Input::Kill(store) => {
             cluster.lock().await.kill(store)?;

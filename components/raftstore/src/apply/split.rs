@@ -13,6 +13,7 @@ use engine::Engine;
 use proto::RegionId;
 use proto::metapb::{Peer, Region, RegionEpoch, Replacement};
 use proto::raft_cmdpb::SplitRequest;
+use proto::raft_serverpb::RaftApplyState;
 
 use super::{Applier, ApplyContext, Executed, KEY_TOO_LONG};
 use crate::error::{Error, RegionError, Result};
@@ -50,8 +51,11 @@ impl Applier {
         state::put_region(&mut context.batch, &left);
         if is_right_here {
             state::put_region(&mut context.batch, &right);
-            let begin = state::initial_apply_state();
-            state::put_apply_state(&mut context.batch, right.region_id(), &begin);
+            state::put_apply_state(
+                &mut context.batch,
+                right.region_id(),
+                &self.right_apply_state(),
+            );
         } else {
             util::mark!("a split whose right part was removed already");
             state::clear_data(&mut context.batch, &right.start_key, &right.end_key);
@@ -60,6 +64,12 @@ impl Applier {
         let regions = vec![left.clone(), right.clone()];
         self.effects.push(Effect::Split { left, right, is_right_here });
         Ok(Executed::Admin(AdminResponse::Split(regions)))
+    }
+
+    /// Returns the initial apply state of the right part. A watch must still notice the last range delete there.
+    fn right_apply_state(&self) -> RaftApplyState {
+        let range_deleted_at = self.state.range_deleted_at;
+        RaftApplyState { range_deleted_at, ..state::initial_apply_state() }
     }
 }
 

@@ -52,11 +52,12 @@ fn snapshots_restarts_and_splits_keep_the_number_of_range_deletes() {
     cluster.converge(FIRST);
     cluster.restart(2, 0);
     cluster.split(FIRST, "m", 2);
+    cluster.put("z", "the right part saves its apply state again");
     cluster.converge(FIRST);
     for store in 1..=3 {
         assert_eq!(
             [FIRST, RegionId::new(2)].map(|region| count(&cluster, store, region)),
-            [(1, 7), (0, 0)]
+            [(1, 7), (0, 7)]
         );
     }
 }

@@ -9,7 +9,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use proto::RegionId;
 use proto::calls::Effect;
 use proto::eraftpb::{ConfChangeType, HardState};
@@ -20,12 +19,11 @@ use proto::raft_serverpb::{Done, PeerState, RaftApplyState};
 use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{
     BatchRaftMessage, ChangePeerRequest, ChangePeerResponse, ComputeHashRequest,
-    ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, KeyChange,
-    ListLockFreeRequest, ListLockFreeResponse, ListReplicasRequest, ListReplicasResponse,
-    ProbeRequest, ProbeResponse, Progress, ProgressState, RaftStateRequest, RaftStateResponse,
-    RegionLoad, RegionStateRequest, RegionStateResponse, Role, ScanChangesRequest,
-    ScanChangesResponse, StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
-    TransferLeaderResponse,
+    ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, ListLockFreeRequest,
+    ListLockFreeResponse, ListReplicasRequest, ListReplicasResponse, ProbeRequest, ProbeResponse,
+    Progress, ProgressState, RaftStateRequest, RaftStateResponse, RegionLoad, RegionStateRequest,
+    RegionStateResponse, Role, ScanChangesRequest, ScanChangesResponse, StoreLoadRequest,
+    StoreLoadResponse, TransferLeaderRequest, TransferLeaderResponse, WatchRequest,
 };
 use raft::StateRole;
 use raft::progress::ProgressState as FollowerState;
@@ -33,20 +31,16 @@ use raftstore::{
     Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, PeerStatus,
     PeerStatusResult, Probed, RegionError, RegionTraffic, ReplicaPage, StateHash,
 };
-use server_common::limiter::{Bounded, Permit};
-use storage::RequestContext;
-use storage::txn::ScanChanges;
+use server_common::limiter::Bounded;
 use tonic::{Request, Response, Status, Streaming};
 use util::metrics::Counts;
 use util::reply::Reply;
 
 use super::limiter::bounded;
-use super::read_pool::ResponseMemory;
-use super::{RpcResult, Service, TOO_MANY_REQUESTS, context};
+use super::watch::WatchResponses;
+use super::{RpcResult, Service, context};
 use crate::config::MESSAGE_BYTES_MAX;
-use crate::respond::{
-    ErrorResponse, Protocol, RequestError, busy, data_loss, lock_info, overloaded, region_error,
-};
+use crate::respond::{ErrorResponse, Protocol, RequestError, data_loss, overloaded, region_error};
 
 /// Maximum number of region loads in a response.
 const LOADS_MAX: usize = 1024;
@@ -307,6 +301,7 @@ impl TinyKvExt for Service {
         for (effect, latency) in self.metrics.all() {
             match effect {
                 Effect::Read => reads += latency.counts(),
+                Effect::Wait => {}
                 Effect::Idempotent | Effect::Commit | Effect::NonIdempotent => {
                     writes += latency.counts();
                 }
@@ -329,36 +324,14 @@ impl TinyKvExt for Service {
 
     async fn scan_changes(
         &self,
-        mut request: Request<ScanChangesRequest>,
+        request: Request<ScanChangesRequest>,
     ) -> RpcResult<ScanChangesResponse> {
-        let mut response = ScanChangesResponse::default();
-        // This RPC reads data, so it has the limits of a scan.
-        let permit = request.extensions_mut().remove::<Arc<Permit>>();
-        let Some(permit) = permit.filter(|permit| permit.acquire_slot()) else {
-            response.region_error = Some(busy(TOO_MANY_REQUESTS));
-            return Ok(Response::new(response));
-        };
-        let budget = ResponseMemory::new(&permit);
-        let request = request.into_inner();
-        let mut context = context(request.context);
-        let resolved = std::mem::take(&mut context.resolved_locks);
-        let start = request.start_key;
-        let since = request.since;
-        let until = request.version;
-        let _scans = permit.begin_scan().await;
-        let scan = ScanChanges { start, since, until, resolved };
-        match self.kv.read(RequestContext::new(&context, &budget), scan).await {
-            Ok(found) => {
-                let change = |(key, value): (Bytes, Option<Bytes>)| {
-                    let is_deleted = value.is_none();
-                    KeyChange { key, value: value.unwrap_or_default(), is_deleted }
-                };
-                response.locks = found.locks.iter().map(lock_info).collect();
-                response.changes = found.changes.into_iter().map(change).collect();
-                response.next_key = found.next.unwrap_or_default();
-            }
-            Err(error) => return self.finish(Err(error.into())),
-        }
-        Ok(Response::new(response))
+        self.unary(Protocol::Tikv, request).await
+    }
+
+    type WatchStream = WatchResponses;
+
+    async fn watch(&self, request: Request<WatchRequest>) -> RpcResult<WatchResponses> {
+        self.serve_watch(request).await.map(Response::new)
     }
 }

@@ -293,6 +293,8 @@ fn list_length(request: &AnyRequest) -> usize {
         | AnyRequest::RawDeleteRange(_)
         | AnyRequest::RawCompareAndSwap(_)
         | AnyRequest::Scan(_)
+        | AnyRequest::ScanChanges(_)
+        | AnyRequest::AwaitChanges(_)
         | AnyRequest::CheckTxnStatus(_)
         | AnyRequest::TxnHeartBeat(_)
         | AnyRequest::RawGet(_)

@@ -4,6 +4,7 @@
 //! | module | RPCs |
 //! |---|---|
 //! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the RPC table in [`proto::calls`] |
+//! | `watch` | the changes of a region, and whole watches for clients without our library |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
 //! | `compat` | workarounds for particular clients of TiKV |
 //! | `batch` | the same RPCs, many in each message of one stream |
@@ -27,6 +28,7 @@ mod store;
 mod tikv;
 mod txn;
 mod unsupported;
+mod watch;
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use std::future::{Ready, ready};
 
 use proto::kvrpcpb::Context;
 use proto::tikvpb::Op;
-use proto::{kvrpcpb, tikvpb};
+use proto::{kvrpcpb, tikvpb, tinykvext};
 use server_common::limiter::Permit;
 
 use super::Service;
@@ -127,6 +127,8 @@ impl Features for tikvpb::RawGetKeyTtlRequest {}
 impl Features for tikvpb::RawBatchDeleteRequest {}
 impl Features for tikvpb::RawScanRequest {}
 impl Features for tikvpb::RawBatchScanRequest {}
+impl Features for tinykvext::ScanChangesRequest {}
+impl Features for tinykvext::AwaitChangesRequest {}
 
 impl Features for tikvpb::DeleteRangeRequest {
     const LOGS_CALLER: bool = true;

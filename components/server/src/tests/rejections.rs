@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use engine::{Layout, Memory};
-use proto::kvrpcpb::{self, Context, KvPair, RawGetRequest, RawPutRequest, ScanRequest};
+use proto::kvrpcpb::{self, Context, RawGetRequest, RawPutRequest, ScanRequest};
 use proto::tikvpb::batched_request::Request;
 use proto::tikvpb::batched_response::Response;
-use proto::tikvpb::{CommitRequest, PrewriteRequest, RawBatchPutRequest, RawCasRequest};
+use proto::tikvpb::{CommitRequest, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_server::TinyKv;
 use server_common::limiter::Limiter;
 use storage::{Changes, Kv, Limits, Pending, RegionError, Standalone, Storage, Wrapper};
@@ -45,18 +45,11 @@ fn raw_put(context: Option<Context>) -> RawPutRequest {
 async fn a_missing_feature_is_rejected_by_name_and_nothing_is_written() {
     let service = service();
     let with = |context| Request::RawPut(raw_put(Some(context)).into());
-    let pairs = vec![KvPair { key: "k".into(), ..Default::default() }];
-    let batch = RawBatchPutRequest { pairs, ttls: vec![1], ..Default::default() };
-    let swap = RawCasRequest { key: "k".into(), ttl: 1, ..Default::default() };
     for (name, request) in [
         ("API V2", with(Context { api_version: 2, ..Context::default() })),
-        ("TTL", with(Context { api_version: 1, ..Context::default() })),
         ("stale reads", with(Context { stale_read: true, ..Context::default() })),
         ("follower reads", with(Context { replica_read: true, ..Context::default() })),
         ("isolation level", with(Context { isolation_level: 2, ..Context::default() })),
-        ("TTL", Request::RawPut(RawPutRequest { ttl: 1, ..raw_put(None) }.into())),
-        ("TTL", Request::RawBatchPut(batch.into())),
-        ("TTL", Request::RawCompareAndSwap(swap.into())),
         ("sampling", Request::Scan(ScanRequest { sample_step: 2, ..Default::default() }.into())),
         ("TiDB", Request::Coprocessor(Box::default())),
     ] {

@@ -1,7 +1,7 @@
 //! The in-memory locks of a [one-phase commit](crate::txn::one_phase), or of a prewrite with async commit.
 //!
 //! Such a lock must stay until the outcome of the write is known, and so do latches. Therefore the commit only
-//! *publishes* its latches: from then on, readers wait for them too.
+//! *publishes* its latches: from then on, readers wait for them too. A range delete does the same with its range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -9,8 +9,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use engine::KeyRange;
 use parking_lot::MutexGuard;
 use proto::RegionId;
+use proto::region::is_before_end;
 
 use super::{LatchGuard, Latches, Queues};
 
@@ -26,6 +28,19 @@ pub enum Keys<'a> {
     Many(&'a [Bytes]),
     /// The half-open range `[start, end)`. An empty end is unbounded.
     Range(&'a [u8], &'a [u8]),
+}
+
+impl Keys<'_> {
+    /// Whether one of the keys is in a range.
+    pub(crate) fn overlap(self, range: KeyRange<'_>) -> bool {
+        match self {
+            Keys::One(key) => range.contains(key),
+            Keys::Many(keys) => keys.iter().any(|key| range.contains(key)),
+            Keys::Range(start, end) => {
+                is_before_end(start, range.end) && is_before_end(range.start, end)
+            }
+        }
+    }
 }
 
 /// A one-phase commit in progress.
@@ -67,6 +82,12 @@ impl Latches {
         let mut queues = self.lock();
         let matters = |commit: &Published| commit.region == region && commit.start_ts <= version;
         let mut commands = Vec::new();
+        for (command, (start, end)) in &queues.ranges {
+            let is_published = queues.published.get(command).is_some_and(matters);
+            if is_published && keys.overlap(KeyRange::new(start, end)) {
+                commands.push(*command);
+            }
+        }
         let commit_of = |queues: &Queues, key: &[u8]| {
             let holder = queues.by_key.get(key)?[0];
             matters(queues.published.get(&holder)?).then_some(holder)

@@ -7,10 +7,12 @@
 
 mod async_commit;
 mod budget;
+mod clocked;
 mod contract;
 mod delete_range;
 mod directed;
 mod experiments;
+mod expiry;
 mod fixture;
 mod gc_worker;
 mod known_bugs;
@@ -31,3 +33,4 @@ mod script;
 mod si_model;
 mod unlabelled;
 mod waits;
+mod watch;

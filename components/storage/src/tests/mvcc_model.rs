@@ -19,7 +19,7 @@ use crate::mvcc::{
     split_key,
 };
 use crate::storage::{Reader, Storage};
-use crate::txn::{BatchGet, Get, Mutation, Prewrite, ReadOptions, Scan, ScanChanges};
+use crate::txn::{BatchGet, Change, Get, Mutation, Prewrite, ReadOptions, Scan, ScanChanges};
 
 /// Keys with common prefixes, with zero bytes, and with lengths around the groups of eight bytes.
 const KEYS: [&[u8]; 7] =
@@ -185,7 +185,7 @@ impl Model {
             keys.sort_unstable();
             let newest = |key: &&'static [u8]| {
                 let (ts, value) = self.versions.get(*key)?.range(..=version).next_back()?;
-                (*ts > since).then(|| (Bytes::from_static(key), value.clone()))
+                (*ts > since).then(|| change(key, *ts, value.clone()))
             };
             let query =
                 ScanChanges { start: Bytes::new(), since, until: version, ..Default::default() };
@@ -195,8 +195,24 @@ impl Model {
             let expected: Vec<_> = keys.iter().filter_map(newest).collect();
             assert_eq!(found.changes, if locks == 0 { expected } else { Vec::new() });
             assert_eq!(found.next, None);
+
+            let all_of = |key: &&'static [u8]| {
+                let key = *key;
+                let versions = self.versions.get(key).into_iter().flatten();
+                let inside = versions.filter(move |(ts, _)| (since + 1..=version).contains(*ts));
+                inside.map(move |(ts, value)| change(key, *ts, value.clone()))
+            };
+            let query =
+                ScanChanges { since, until: version, all_versions: true, ..Default::default() };
+            let found = wait(builder.kv.read(&Context::default(), query)).unwrap();
+            let expected: Vec<_> = keys.iter().flat_map(all_of).collect();
+            assert_eq!(found.changes, if locks == 0 { expected } else { Vec::new() });
         }
     }
+}
+
+fn change(key: &'static [u8], commit_ts: u64, value: Option<Bytes>) -> Change {
+    Change { key: Bytes::from_static(key), commit_ts, value }
 }
 
 /// Prewrites a transaction for each key, and returns what a reader knows about them, and the rows that it must find.

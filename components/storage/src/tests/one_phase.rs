@@ -14,8 +14,8 @@ use util::mark;
 use super::fixture::{Builder, Recorder, keys, put, short_put, wait};
 use crate::mvcc::{Direction, TS_MAX};
 use crate::txn::{
-    Commit, DeleteRange, Get, Mutation, Prewrite, PrewriteOptions, Prewritten, Rollback, Scan,
-    ScanChanges,
+    Change, Commit, DeleteRange, Get, Mutation, Prewrite, PrewriteOptions, Prewritten, Rollback,
+    Scan, ScanChanges,
 };
 use crate::{
     Changes, KeyError, Kv, Limits, Pending, RegionError, Result, Storage, Timestamps, Wrapper,
@@ -124,7 +124,7 @@ async fn get(builder: &Builder, key: &'static str, version: u64) -> Result<Optio
 }
 
 /// Starts a request that must not finish yet.
-fn waiting<F: Future>(future: F) -> Pin<Box<F>> {
+pub(super) fn waiting<F: Future>(future: F) -> Pin<Box<F>> {
     let mut future = Box::pin(future);
     assert!(future.as_mut().poll(&mut task::Context::from_waker(Waker::noop())).is_pending());
     future
@@ -184,7 +184,10 @@ fn readers_wait_for_abandoned_one_phase_commit() {
     wait(fixture.inner().write(&region, changes)).unwrap();
     assert_eq!(gets.map(|get| wait(get).unwrap().unwrap()), ["v", "v"]);
     assert_eq!(scans.map(|scan| wait(scan).unwrap().len()), [1, 1, 1]);
-    assert_eq!(wait(backup).unwrap().changes, [("k".into(), Some("v".into()))]);
+    assert_eq!(
+        wait(backup).unwrap().changes,
+        [Change { key: "k".into(), commit_ts: 20, value: Some("v".into()) }]
+    );
     let reader = wait(plan).unwrap();
     assert!(crate::mvcc::MvccReader::new(&*reader).value(b"k", 25).unwrap().is_some());
 }

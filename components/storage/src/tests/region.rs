@@ -52,7 +52,7 @@ impl Wrapper for RegionStorage {
         let reader = self.reader();
         let is_raw = matches!(
             changes.batch.ops(),
-            [Op::Put { cf: Cf::Raw, .. } | Op::DeleteRange { cf: Cf::Raw, .. }]
+            [Op::Put { cf: Cf::Raw, .. } | Op::DeleteRange { cf: Cf::Raw, .. }, ..]
         );
         let expected = if is_raw { Stamp::NONE } else { reader.stamp() };
         assert_eq!(changes.stamp, expected, "a write has the stamp of its snapshot");
@@ -194,7 +194,7 @@ fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
     for (kv, key) in parts {
         for reverse in [false, true] {
             let ranges = vec![("a".into(), "z".into()), ("c".into(), "d".into())];
-            let scan = crate::RawScan { ranges, limit: 9, reverse, key_only: false };
+            let scan = crate::RawScan { ranges, limit: 9, reverse, ..Default::default() };
             let found = wait(kv.raw_batch_scan(&region, "", scan)).unwrap();
             assert_eq!(found, [(Bytes::from(key), Bytes::new())]);
         }

@@ -1,11 +1,11 @@
-//! Finds the keys that were written or deleted between two timestamps, for incremental backups.
+//! Finds the keys that were written or deleted between two timestamps, for incremental backups and watches.
 //!
 //! ```text
 //!   since 20, read at 30
 //!   key   records, newest first                  result
 //!    a    31 put        18 put                   unchanged: 31 is too new, and 18 too old
 //!    b    25 delete     18 put                   deleted
-//!    c    25 put        22 delete     18 put     written: only the newest change counts
+//!    c    25 put        22 delete     18 put     written: a backup gets only the newest change
 //!    d    27 rollback   26 lock       18 put     unchanged: neither changes the value
 //! ```
 //!
@@ -13,6 +13,8 @@
 //! rejects the request if the safe point is after `since`. All later records still exist.
 //!
 //! The search reads a limited number of keys. Its result says where the next request continues.
+
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
@@ -31,6 +33,12 @@ pub const CHANGES_PAGE_KEYS: usize = 65_536;
 /// The size of keys and values at which a response ends. The last value may exceed it.
 pub const CHANGES_PAGE_BYTES: usize = 4 << 20;
 
+/// The same for a watch, which reads many regions at a time.
+const VERSIONS_PAGE_BYTES: usize = 256 << 10;
+
+/// The maximum number of changes of one key in a response.
+const VERSIONS_MAX: usize = 1024;
+
 /// The maximum number of locks in a response.
 const LOCKS_MAX: usize = 256;
 
@@ -45,12 +53,27 @@ const STEPS_BEFORE_SEEK: usize = 6;
 pub struct ScanChanges {
     /// The first user key. Empty means the start of the region.
     pub start: Bytes,
+    /// The user key before which the search ends. Empty means the end of the region.
+    pub end: Bytes,
     /// Changes at or before this timestamp are left out.
     pub since: u64,
     /// The timestamp to read at. Later changes are left out.
     pub until: u64,
     /// The start timestamps of transactions that commit after `until`. Their locks are ignored.
     pub resolved: Vec<u64>,
+    /// Whether every change of a key is returned, and not only the newest one.
+    pub all_versions: bool,
+}
+
+/// A committed put or delete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The user key.
+    pub key: Bytes,
+    /// The commit timestamp.
+    pub commit_ts: u64,
+    /// The new value, or `None` for a delete.
+    pub value: Option<Bytes>,
 }
 
 /// A page of changes.
@@ -58,8 +81,10 @@ pub struct ScanChanges {
 pub struct ChangesFound {
     /// Locks that the client must resolve first. Then there are no changes, and the client retries the request.
     pub locks: Vec<Locked>,
-    /// The changed keys in order, each with its value, or `None` if it is deleted.
-    pub changes: Vec<(Bytes, Option<Bytes>)>,
+    /// The changes in key order, and for each key the oldest first.
+    pub changes: Vec<Change>,
+    /// The changes are complete up to this timestamp. If a key has too many, it is lower than requested.
+    pub until: u64,
     /// The key at which the next request continues, or `None` at the end of the region.
     pub next: Option<Bytes>,
 }
@@ -72,7 +97,8 @@ impl Query for ScanChanges {
             return Err(Error::invalid("the end timestamp is before the start timestamp"));
         }
         limits.check_count(self.resolved.len())?;
-        limits.check_start(&self.start)
+        limits.check_start(&self.start)?;
+        limits.check_start(&self.end)
     }
 
     /// Returns `since`, which must not be below the safe point.
@@ -81,72 +107,136 @@ impl Query for ScanChanges {
     }
 
     fn reads(&self) -> (Keys<'_>, u64) {
-        (Keys::Range(&self.start, b""), self.until)
+        (Keys::Range(&self.start, &self.end), self.until)
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<ChangesFound> {
-        let first = encode_user_key(&self.start);
-        view.reader.check(&first)?;
-        // An old lock may belong to a transaction that is committed already.
-        let is_blocking = |lock: &crate::mvcc::Lock| {
-            lock.blocks_read_at(self.until) && !self.resolved.contains(&lock.ts)
-        };
-        let locked = find_locks(view, KeyRange::new(&self.start, b""), LOCKS_MAX, is_blocking)?;
-        if !locked.locks.is_empty() {
-            let locks = locked.locks.into_iter().map(|(key, lock)| Locked { key, lock }).collect();
-            return Ok(ChangesFound { locks, ..ChangesFound::default() });
-        }
-        // The search for locks may have ended before the region does.
-        let end = locked.next.as_deref().map(encode_user_key).unwrap_or_default();
-        let mut cursor = view.reader.cursor(Cf::Write, KeyRange::new(&first, &end))?;
-        let mut size = ResponseSize::new(&view.limits, view.budget);
-        let mut changes = Vec::new();
-        let mut user = Vec::new();
-        let mut keys = 0;
-        let mut is_valid = cursor.seek_to_first()?;
-        while is_valid {
-            user.clear();
-            user.extend_from_slice(split_key(cursor.key())?.0);
-            if keys == CHANGES_PAGE_KEYS || size.bytes() >= CHANGES_PAGE_BYTES {
-                let next = Some(decode_user_key(&user)?.into());
-                return Ok(ChangesFound { locks: Vec::new(), changes, next });
-            }
-            keys += 1;
-            if keys.is_multiple_of(SEARCH_KEYS_PER_YIELD) {
-                YieldNow::default().await;
-            }
-            if self.seek_change(cursor.as_mut(), &user)? {
-                let key = Bytes::from(decode_user_key(&user)?);
-                let value = read_value(view, &key, cursor.value())?;
-                size.add(&key, value.as_deref().unwrap_or_default())?;
-                changes.push((key, value));
-            }
-            is_valid = leave(cursor.as_mut(), &user)?;
-        }
-        Ok(ChangesFound { locks: Vec::new(), changes, next: locked.next })
+        self.search(view, None).await
     }
 }
 
 impl ScanChanges {
-    /// Moves from the first record of a key to its newest put or delete between the timestamps. Returns false if there
-    /// is none.
-    fn seek_change(&self, cursor: &mut dyn Cursor, user: &[u8]) -> Result<bool> {
-        if split_key(cursor.key())?.1 > self.until {
-            cursor.seek(&[user, &(!self.until).to_be_bytes()].concat())?;
+    /// Searches the range, or only the `candidates`, if no other key can have changed.
+    pub(crate) async fn search(
+        &self,
+        view: &View<'_>,
+        candidates: Option<&BTreeSet<Bytes>>,
+    ) -> Result<ChangesFound> {
+        let first = encode_user_key(&self.start);
+        view.reader.check(&first)?;
+        let mut found = ChangesFound { until: self.until, ..ChangesFound::default() };
+        // An old lock may belong to a transaction that is committed already.
+        let is_blocking = |lock: &crate::mvcc::Lock| {
+            lock.blocks_read_at(self.until) && !self.resolved.contains(&lock.ts)
+        };
+        let locked =
+            find_locks(view, KeyRange::new(&self.start, &self.end), LOCKS_MAX, is_blocking)?;
+        found.locks = locked.locks.into_iter().map(|(key, lock)| Locked { key, lock }).collect();
+        if !found.locks.is_empty() {
+            return Ok(found);
         }
+        // The search for locks may have ended before the range does.
+        found.next = locked.next;
+        if candidates.is_some_and(BTreeSet::is_empty) {
+            return Ok(found);
+        }
+        let end = found.next.as_ref().unwrap_or(&self.end);
+        let end = if end.is_empty() { Vec::new() } else { encode_user_key(end) };
+        let mut cursor = view.reader.cursor(Cf::Write, KeyRange::new(&first, &end))?;
+        let mut candidates = candidates.map(BTreeSet::iter);
+        let mut size = ResponseSize::new(&view.limits, view.budget);
+        let mut user = Vec::new();
+        for count in 0.. {
+            let is_valid = match &mut candidates {
+                Some(keys) => seek_candidate(cursor.as_mut(), keys)?,
+                None if count == 0 => cursor.seek_to_first()?,
+                None => leave(cursor.as_mut(), &user)?,
+            };
+            if !is_valid {
+                break;
+            }
+            user.clear();
+            user.extend_from_slice(split_key(cursor.key())?.0);
+            if count == CHANGES_PAGE_KEYS || size.bytes() >= self.page_bytes() {
+                found.next = Some(decode_user_key(&user)?.into());
+                break;
+            }
+            if (count + 1).is_multiple_of(SEARCH_KEYS_PER_YIELD) {
+                YieldNow::default().await;
+            }
+            let records = self.records(cursor.as_mut(), &user, &mut found.until).await?;
+            for (position, (commit_ts, record)) in records.into_iter().enumerate() {
+                if position > 0 && size.bytes() >= self.page_bytes() {
+                    found.until = commit_ts - 1;
+                    break;
+                }
+                let key = Bytes::from(decode_user_key(&user)?);
+                let value = read_value(view, &key, &record)?;
+                size.add(&key, value.as_deref().unwrap_or_default())?;
+                found.changes.push(Change { key, commit_ts, value });
+            }
+        }
+        Ok(found)
+    }
+
+    fn page_bytes(&self) -> usize {
+        if self.all_versions { VERSIONS_PAGE_BYTES } else { CHANGES_PAGE_BYTES }
+    }
+
+    /// Returns the puts and deletes of a key up to `until`, the oldest first, each with its commit timestamp. The cursor
+    /// is at the first record of the key. If there are too many, this lowers `until`.
+    async fn records(
+        &self,
+        cursor: &mut dyn Cursor,
+        user: &[u8],
+        until: &mut u64,
+    ) -> Result<VecDeque<(u64, Vec<u8>)>> {
+        if split_key(cursor.key())?.1 > *until {
+            cursor.seek(&[user, &(!*until).to_be_bytes()].concat())?;
+        }
+        let mut records = VecDeque::new();
+        let mut visited = 0_usize;
         while cursor.is_valid() {
             let (key, ts) = split_key(cursor.key())?;
             if key != user || ts <= self.since {
-                return Ok(false);
+                break;
             }
-            let write = Write::parse(cursor.value())?;
-            match write.kind {
-                WriteKind::Put | WriteKind::Delete => return Ok(true),
-                WriteKind::Rollback | WriteKind::Lock => cursor.next()?,
-            };
+            if matches!(Write::parse(cursor.value())?.kind, WriteKind::Put | WriteKind::Delete) {
+                records.push_front((ts, cursor.value().to_vec()));
+                if !self.all_versions {
+                    break;
+                }
+            }
+            if records.len() > VERSIONS_MAX
+                && let Some((newest_ts, _)) = records.pop_back()
+            {
+                *until = newest_ts - 1;
+            }
+            visited += 1;
+            if visited.is_multiple_of(SEARCH_KEYS_PER_YIELD) {
+                YieldNow::default().await;
+            }
+            cursor.next()?;
         }
-        Ok(false)
+        Ok(records)
     }
+}
+
+/// Moves to the first record of the next candidate that has one.
+fn seek_candidate<'a>(
+    cursor: &mut dyn Cursor,
+    keys: impl Iterator<Item = &'a Bytes>,
+) -> Result<bool> {
+    for key in keys {
+        let user = encode_user_key(key);
+        if !cursor.seek(&user)? {
+            break;
+        }
+        if split_key(cursor.key())?.0 == user {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the value of a put, or `None` for a delete.

@@ -1,12 +1,16 @@
-//! Reads the keys that were changed between two timestamps, for incremental backups.
+//! Reads the keys that were changed between two timestamps, for incremental backups and watches.
+
+use std::pin::pin;
 
 use bytes::Bytes;
-use proto::tinykvext::{KeyChange, ScanChangesRequest};
+use proto::region::is_before_end;
+use proto::tinykvext::{KeyChange, ScanChangesRequest, ScanChangesResponse};
 
 use super::{Snapshot, encode, first_key};
+use crate::environment::Environment;
 use crate::error::{Cause, Result};
 use crate::into_bytes::IntoBytes;
-use crate::request::{Operation, check_error};
+use crate::request::{Operation, Requests, check_error};
 use crate::timestamp::Timestamp;
 
 /// A part of the changes, and where the next page begins.
@@ -29,48 +33,61 @@ impl Snapshot {
         start: impl IntoBytes,
         end: impl IntoBytes,
     ) -> Result<ChangesPage> {
-        let start = start.into_bytes();
-        let end = end.into_bytes();
-        let read = async |operation: &mut Operation| {
-            self.read_changes(operation, since, &start, &end).await
-        };
-        self.requests.run("read changes", read).await
-    }
-
-    async fn read_changes(
-        &self,
-        operation: &mut Operation,
-        since: Timestamp,
-        start: &Bytes,
-        end: &Bytes,
-    ) -> Result<ChangesPage, Cause> {
-        let region_key = encode(start);
         let request = ScanChangesRequest {
-            context: None,
-            start_key: start.clone(),
+            start_key: start.into_bytes(),
+            end_key: end.into_bytes(),
             since: since.get(),
             version: self.version().get(),
+            ..ScanChangesRequest::default()
         };
+        let (response, next) = self.requests.scan_changes(request).await?;
+        let changes = response.changes.into_iter().map(into_pair).collect();
+        Ok(ChangesPage { changes, next })
+    }
+}
+
+/// Returns the key of a change with its value, or `None` if it is deleted.
+pub(crate) fn into_pair(change: KeyChange) -> (Bytes, Option<Bytes>) {
+    (change.key, (!change.is_deleted).then_some(change.value))
+}
+
+impl<E: Environment> Requests<E> {
+    /// Reads one page, after resolving its locks. Returns it with the start of the next page in the range.
+    pub(crate) async fn scan_changes(
+        &self,
+        request: ScanChangesRequest,
+    ) -> Result<(ScanChangesResponse, Option<Bytes>)> {
+        let mut operation = self.operation("read changes", self.config.operation_total);
+        let total = operation.total();
+        let result =
+            self.within(total, pin!(self.try_scan_changes(&mut operation, &request))).await;
+        operation.finish(result)
+    }
+
+    async fn try_scan_changes(
+        &self,
+        operation: &mut Operation,
+        request: &ScanChangesRequest,
+    ) -> Result<(ScanChangesResponse, Option<Bytes>), Cause> {
+        let region_key = encode(&request.start_key);
         loop {
-            let (response, region) = self.requests.send(operation, &region_key, &request).await?;
-            check_error(response.error)?;
+            let (mut response, region) = self.send(operation, &region_key, request).await?;
+            if response.is_history_lost {
+                return Err(Cause::HistoryLost(response.error));
+            }
+            check_error(std::mem::take(&mut response.error))?;
             if !response.locks.is_empty() {
-                self.requests.resolve_for_read(operation, response.locks, self.version).await?;
+                let version = Timestamp::new(request.version);
+                Box::pin(self.resolve_for_read(operation, response.locks, version)).await?;
                 continue;
             }
             let next = if response.next_key.is_empty() {
                 first_key(&region.end_key)
             } else {
-                response.next_key
+                response.next_key.clone()
             };
-            let is_inside = |key: &Bytes| proto::region::is_before_end(key, end);
-            let change =
-                |change: KeyChange| (change.key, (!change.is_deleted).then_some(change.value));
-            let changes = response.changes.into_iter().map(change);
-            return Ok(ChangesPage {
-                changes: changes.take_while(|(key, _)| is_inside(key)).collect(),
-                next: Some(next).filter(|next| !next.is_empty() && is_inside(next)),
-            });
+            let is_inside = !next.is_empty() && is_before_end(&next, &request.end_key);
+            return Ok((response, is_inside.then_some(next)));
         }
     }
 }

@@ -60,6 +60,7 @@ use tokio::sync::oneshot;
 
 use self::buffer::{Buffer, Write};
 pub use self::changes::ChangesPage;
+pub(crate) use self::changes::into_pair;
 pub use self::commit::Committed;
 pub use self::lease::LEASE_PREFIX;
 use self::lease::Lease;

@@ -147,6 +147,8 @@ arms! {
     unsafe_destroy_range(tikvpb::UnsafeDestroyRangeRequest) -> tikvpb::UnsafeDestroyRangeResponse;
     split_region(tikvpb::SplitRegionRequest) -> tikvpb::SplitRegionResponse;
     raw_get_key_ttl(tikvpb::RawGetKeyTtlRequest) -> tikvpb::RawGetKeyTtlResponse;
+    kv_scan_changes(proto::tinykvext::ScanChangesRequest) -> proto::tinykvext::ScanChangesResponse;
+    kv_await_changes(proto::tinykvext::AwaitChangesRequest) -> proto::tinykvext::AwaitChangesResponse;
     coprocessor(coprocessor::Request) -> coprocessor::Response;
 }
 

@@ -73,6 +73,15 @@ impl Rest {
     }
 }
 
+/// Takes the parameters `prefix`, `start` and `end`, and returns the range that all of them allow.
+pub(super) fn take_range(parameters: &mut Parameters) -> Result<(Bytes, Bytes), Problem> {
+    let mut take = |name| parameters.take_key(name).map(Option::unwrap_or_default);
+    let prefix = take("prefix")?;
+    let start = take("start")?;
+    let end = first_end(take("end")?, prefix_end(&prefix));
+    Ok((start.max(prefix), end))
+}
+
 /// Returns the smaller end of two ranges.
 fn first_end(one: Bytes, other: Bytes) -> Bytes {
     match (one.is_empty(), other.is_empty()) {
@@ -153,18 +162,14 @@ pub(crate) async fn get(
         }
         rest
     } else {
-        let mut take = |name| parameters.take_key(name).map(Option::unwrap_or_default);
-        let prefix = take("prefix")?;
-        let start = take("start")?;
-        let end = take("end")?;
-        let end = first_end(end, prefix_end(&prefix));
+        let (start, end) = take_range(&mut parameters)?;
         let direction = match parameters.take_text("reverse").as_deref() {
             None | Some(b"false") => Direction::Forward,
             Some(b"true") => Direction::Reverse,
             Some(_) => return Err(Problem::invalid("reverse must be true or false")),
         };
         let at = origin.timestamp(api, parameters).await?.unwrap_or_default();
-        Rest { at, start: start.max(prefix), end, direction }
+        Rest { at, start, end, direction }
     };
     let at = has_timestamp.then(|| rest.at.to_string());
     let source = origin.source(api, rest.at);

@@ -6,6 +6,7 @@
 //!               text      keys and values in URLs and JSON
 //!               keys      a single key        condition: ETag and If-Match
 //!               list      pages of keys
+//!               watch     changes of keys, as server-sent events
 //!               txn       conditions and several writes, atomically
 //!               session   transactions over several requests
 //!                 └─────► client ──► the response, or a problem
@@ -20,6 +21,7 @@ mod request;
 mod session;
 mod text;
 mod txn;
+mod watch;
 
 use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
@@ -118,6 +120,7 @@ fn transactional_routes() -> Vec<Route> {
         route(one, keys::get, Doc::get("getKey", get, &[At, Known])),
         route(one, keys::put, Doc::put("putKey", put, &[Condition])),
         route(one, keys::delete, Doc::delete("deleteKey", delete, &[Condition])),
+        route("/v1/watch", watch::get, Doc::watch()),
     ]
 }
 

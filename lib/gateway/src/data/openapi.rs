@@ -45,6 +45,8 @@ pub(super) enum Input {
     Key,
     /// A part of a list.
     Range,
+    /// The range and the first timestamp of a watch.
+    Watched,
     /// A timestamp for reads.
     At,
     /// The time to live of a raw key.
@@ -64,6 +66,7 @@ enum Payload {
     Done,
     Begun,
     Committed,
+    Events,
     Description,
 }
 
@@ -98,6 +101,12 @@ impl Doc {
         let done =
             (204, "The key is deleted, or the deletion is a part of the transaction.", &[][..]);
         Doc { takes, ..Doc::new(Method::DELETE, id, summary, done) }
+    }
+
+    pub(super) fn watch() -> Self {
+        let summary = "Follow the changes of transactional keys, in the order of their commits";
+        let events = (200, "An endless stream of server-sent events.", &[Payload::Events][..]);
+        Doc { takes: &[Input::Watched], ..Doc::new(Method::GET, "watch", summary, events) }
     }
 
     pub(super) fn run_transaction() -> Self {
@@ -241,7 +250,20 @@ impl Input {
     fn parameters(self) -> Vec<Parameter> {
         let query = |name, about| parameter(ParameterIn::Query, name, about, text());
         let header = |name, about| parameter(ParameterIn::Header, name, about, text());
+        let prefix = || query("prefix", "Only keys with this prefix; or prefix_base64.");
+        let start = || query("start", "The first key; or start_base64.");
+        let end = || query("end", "The end key, exclusive; or end_base64.");
         match self {
+            Input::Watched => vec![
+                prefix(),
+                start(),
+                end(),
+                query(
+                    "since",
+                    "The changes after this timestamp, such as `at` of a list. The default is now.",
+                ),
+                header("Last-Event-ID", "The id of the last event. It replaces `since`."),
+            ],
             Input::Key => {
                 vec![query("key", "The key."), query("key_base64", "The key as URL-safe base64.")]
             }
@@ -253,9 +275,9 @@ impl Input {
                 let keys = Vec::<String>::schema();
                 let named = "Exactly these keys, at most 1000; or keys_base64. Can be combined only with `at`.";
                 vec![
-                    query("prefix", "Only keys with this prefix; or prefix_base64."),
-                    query("start", "The first key; or start_base64."),
-                    query("end", "The end key, exclusive; or end_base64."),
+                    prefix(),
+                    start(),
+                    end(),
                     parameter(ParameterIn::Query, "limit", about, limit),
                     parameter(ParameterIn::Query, "reverse", "The last key comes first.", flag),
                     parameter(ParameterIn::Query, "keys", named, keys),
@@ -303,6 +325,7 @@ impl Payload {
             Payload::Done => of("Done"),
             Payload::Begun => of("Begun"),
             Payload::Committed => of("Committed"),
+            Payload::Events => ("text/event-stream", Content::new(Some(text()))),
             Payload::Description => (JSON, Content::new(None::<Schema>)),
         }
     }

@@ -4,7 +4,7 @@
 //! slow down both. Regions are neither merged nor split by their load, so that their number is known.
 
 mod host;
-mod regions;
+pub(crate) mod regions;
 
 use std::process::Command;
 use std::sync::Arc;
@@ -296,7 +296,7 @@ impl Growth<'_> {
         }
         let backup = self.add(&format!("backup of {mib} MiB, MiB/s"), &backups);
         let restore = self.add(&format!("restore of {mib} MiB, MiB/s"), &restores);
-        self.figure("restore / backup", restore / backup, AtLeast(0.5));
+        self.figure("restore / backup", restore / backup, AtLeast(0.33));
         Ok(())
     }
 

@@ -35,7 +35,7 @@ pub(super) fn idle_start(number: u64) -> Bytes {
 
 /// Splits regions at each of these sorted keys. A new region has its leader on the store of its parent's leader, so
 /// each store first gets the leader of one part.
-pub(super) async fn divide(
+pub(crate) async fn divide(
     context: &Context<'_>,
     cluster: &Cluster<'_>,
     starts: &[Bytes],

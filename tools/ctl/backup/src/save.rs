@@ -14,7 +14,7 @@ use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio::time::Instant;
 
 use crate::chain::{self, check_same_parent};
-use crate::cluster::{Source, ranges, transactional};
+use crate::cluster::{Kind, Source, ranges, transactional};
 use crate::data_file::{FILE_BYTES, Pair, Writer};
 use crate::directory::{self, NewDirectory, State};
 use crate::location::Location;
@@ -192,7 +192,7 @@ async fn read_all(
         while running.len() < throttle.readers()
             && let Some(range) = ranges.next()
         {
-            let sources = [plan.source(), Source::Raw(plan.client.raw())];
+            let sources = [plan.source(), Source::new(&plan.client, Kind::Raw, plan.timestamp)];
             let directory = Arc::clone(directory);
             let throttle = Arc::clone(throttle);
             running.spawn(async move {

@@ -1,0 +1,121 @@
+//! The store's part of a watch. `docs/watch.md` describes the protocol.
+//!
+//! A client reads the changes of its range at a new timestamp, which is an ordinary read ([`ScanChanges`]). This module
+//! tells the client when to read ([`AwaitChanges`]), and makes the read cheap (`recent`). Waiters are only hints: a
+//! lost wake-up delays a change until the client's next progress mark.
+
+mod recent;
+mod watched;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::{Cf, KeyRange};
+use proto::RegionId;
+use proto::kvrpcpb::Context;
+
+use self::recent::Candidates;
+pub(crate) use self::watched::Watched;
+use crate::budget::{RequestContext, Unlimited};
+use crate::error::{Abort, KeyError, Result};
+use crate::kv::Kv;
+use crate::read_phase::{ReadPhase, Short};
+use crate::txn::{ChangesFound, Query as _, ScanChanges, View};
+
+/// Waits until a range of one region may have changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AwaitChanges {
+    /// The first user key.
+    pub start: Bytes,
+    /// The user key before which the range ends. Empty means the end of the region.
+    pub end: Bytes,
+    /// Changes at or before this timestamp are known.
+    pub since: u64,
+    /// How long to wait.
+    pub timeout: Duration,
+}
+
+/// Why a watch cannot continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HistoryLost {
+    /// GC may have removed changes.
+    #[error("its timestamp is below the safe point {0}")]
+    SafePoint(u64),
+    /// A range delete leaves no record for each key.
+    #[error("a range of keys was deleted at {0}")]
+    RangeDelete(u64),
+}
+
+/// The changes, unless some of them are gone.
+pub type WatchPage = std::result::Result<ChangesFound, HistoryLost>;
+
+impl Kv {
+    /// Returns a page of the changes that a watch needs.
+    pub async fn watch_changes<'a>(
+        &self,
+        context: impl Into<RequestContext<'a>>,
+        scan: ScanChanges,
+    ) -> Result<WatchPage> {
+        let context = context.into();
+        scan.check(self.limits())?;
+        self.await_commits(context.region, scan.reads()).await?;
+        let reader = match self.snapshot_at(context.region, scan.since).await {
+            Ok(reader) => reader,
+            Err(error) => {
+                let Some(KeyError::Abort(Abort::BelowSafePoint { safe_point, .. })) =
+                    error.as_key_error()
+                else {
+                    return Err(error);
+                };
+                return Ok(Err(HistoryLost::SafePoint(*safe_point)));
+            }
+        };
+        let region = RegionId::new(context.region.region_id);
+        let candidates = self.watched.candidates(region, reader.stamp(), &scan);
+        Ok(self.read_phase(WatchRead { scan, candidates }, &reader, context.budget).await?.1)
+    }
+
+    /// Returns whether the range may have changed, or false after the timeout.
+    pub async fn await_changes(&self, context: &Context, request: AwaitChanges) -> Result<bool> {
+        self.limits().check_start(&request.start)?;
+        self.limits().check_start(&request.end)?;
+        let stamp = self.storage().snapshot(context).await?.stamp();
+        let mut wait = self.watched.register(RegionId::new(context.region_id), stamp, &request)?;
+        let opened_at = if wait.is_open { None } else { Some(self.oracle.next().await?) };
+        // A lock that this snapshot misses finds the waiter.
+        let reader = self.storage().snapshot(context).await?;
+        let AwaitChanges { start, end, since, .. } = request;
+        let find_lock = Short(move |view: &View<'_>| {
+            Ok(view.reader.cursor(Cf::Lock, KeyRange::new(&start, &end))?.seek_to_first()?)
+        });
+        let (_, has_lock) = self.read_phase(find_lock, &reader, &Unlimited).await?;
+        drop(reader);
+        wait.catch_up(since, opened_at, has_lock);
+        Ok((&mut wait.response).await.0)
+    }
+}
+
+/// The read phase of a watch.
+struct WatchRead {
+    scan: ScanChanges,
+    candidates: Option<Candidates>,
+}
+
+impl ReadPhase for WatchRead {
+    type Output = WatchPage;
+
+    async fn read(&self, view: &View<'_>) -> Result<Self::Output> {
+        let candidates = self.candidates.as_ref();
+        // The region knows when its last range delete was. Only the index knows where.
+        if candidates.is_none_or(|it| it.has_range_delete) {
+            let deleted_at = view.reader.range_deletes()?.last_ts;
+            if deleted_at > self.scan.since {
+                return Ok(Err(HistoryLost::RangeDelete(deleted_at)));
+            }
+        }
+        if candidates.is_some_and(|it| !it.keys.is_empty()) {
+            util::mark!("a watch reads only the keys of recent commits");
+        }
+        self.scan.search(view, candidates.map(|it| &it.keys)).await.map(Ok)
+    }
+}

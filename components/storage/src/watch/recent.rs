@@ -1,0 +1,120 @@
+//! An index of the recent commits of one region, so that a watch need not scan its whole range.
+//!
+//! Within one term and one range, only this store proposes writes to the region. Each is added before it is proposed.
+//! So the index may have commits that never happened, but lacks none after its *floor*. The engine has the truth.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use engine::KeyRange;
+
+use crate::latches::Keys;
+use crate::mvcc::LOGICAL_BITS;
+use crate::timestamps::AHEAD_MAX_MS;
+
+/// Maximum number of records. A search reads them under a mutex for which writers wait.
+const RECORDS_MAX: usize = 16_384;
+
+/// The memory of a record in addition to its keys.
+const RECORD_BYTES: usize = 128;
+
+/// The commit of a key, or the delete of a range.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Record {
+    pub(super) ts: u64,
+    pub(super) key: Bytes,
+    /// The end of a deleted range, which starts at `key`.
+    pub(super) end: Option<Bytes>,
+}
+
+impl Record {
+    pub(super) fn touches(&self, range: KeyRange<'_>) -> bool {
+        self.end
+            .as_ref()
+            .map_or(Keys::One(&self.key), |end| Keys::Range(&self.key, end))
+            .overlap(range)
+    }
+
+    fn bytes(&self) -> usize {
+        RECORD_BYTES + self.key.len() + self.end.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+/// What may have changed in a range.
+#[derive(Debug, Default)]
+pub(super) struct Candidates {
+    pub(super) keys: BTreeSet<Bytes>,
+    pub(super) has_range_delete: bool,
+}
+
+/// The index.
+#[derive(Debug, Default)]
+pub(super) struct RecentCommits {
+    records: BTreeSet<Record>,
+    bytes: usize,
+    /// A timestamp that was issued after the index was created, once the store has got one.
+    opened_at: Option<u64>,
+    /// The highest timestamp of a record that was evicted.
+    evicted: u64,
+}
+
+impl RecentCommits {
+    pub(super) fn is_open(&self) -> bool {
+        self.opened_at.is_some()
+    }
+
+    pub(super) fn open(&mut self, now: u64) {
+        self.opened_at.get_or_insert(now);
+    }
+
+    pub(super) fn add(&mut self, record: Record) {
+        let bytes = record.bytes();
+        if self.records.insert(record) {
+            self.bytes += bytes;
+        }
+    }
+
+    /// Evicts the oldest records beyond the limits.
+    pub(super) fn shrink(&mut self, bytes_max: usize) {
+        while (self.bytes > bytes_max || self.records.len() > RECORDS_MAX)
+            && let Some(oldest) = self.records.pop_first()
+        {
+            self.bytes -= oldest.bytes();
+            self.evicted = self.evicted.max(oldest.ts);
+        }
+    }
+
+    /// Returns the records of a range with timestamps after `since`.
+    fn after<'a>(&'a self, since: u64, range: KeyRange<'a>) -> impl Iterator<Item = &'a Record> {
+        let first = Record { ts: since.saturating_add(1), key: Bytes::new(), end: None };
+        self.records.range(first..).filter(move |record| record.touches(range))
+    }
+
+    /// Whether a range may have changed after `since`.
+    pub(super) fn may_have_changed(&self, since: u64, range: KeyRange<'_>) -> bool {
+        self.opened_at.is_none_or(|opened_at| since < opened_at.max(self.evicted))
+            || self.after(since, range).next().is_some()
+    }
+
+    /// Returns what may have changed in a range, or `None` if `since` is below the floor.
+    pub(super) fn candidates(
+        &self,
+        since: u64,
+        until: u64,
+        range: KeyRange<'_>,
+    ) -> Option<Candidates> {
+        // Stores accept commit timestamps that are slightly ahead of the scheduler.
+        let floor = (self.opened_at? + (AHEAD_MAX_MS << LOGICAL_BITS)).max(self.evicted);
+        if since < floor {
+            return None;
+        }
+        let mut found = Candidates::default();
+        for record in self.after(since, range) {
+            found.has_range_delete |= record.end.is_some();
+            if record.end.is_none() && record.ts <= until {
+                found.keys.insert(record.key.clone());
+            }
+        }
+        Some(found)
+    }
+}

@@ -1,0 +1,274 @@
+//! The regions that have watches: their recent commits, and the requests that wait for changes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use engine::{Cf, KeyRange, Op, WriteBatch};
+use parking_lot::Mutex;
+use proto::RegionId;
+use util::reply::{Abandoned, Reply, ResponseFuture};
+
+use super::AwaitChanges;
+use super::recent::{Candidates, RecentCommits, Record};
+use crate::error::{RegionError, Result};
+use crate::mvcc::{Write, WriteKind, decode_user_key, split_key};
+use crate::storage::{Stamp, Storage};
+use crate::txn::{DeleteRange, ScanChanges};
+use crate::waits::WAIT_TICK;
+
+/// The memory of all indexes. Each region gets an equal share.
+const INDEX_BYTES_TOTAL: usize = 32 << 20;
+
+/// A region without waiters stays watched for this many ticks.
+const IDLE_TICKS: u64 = 600;
+
+/// A waiter is woken this many ticks after a lock in its range. The transaction may have committed in another region,
+/// and its client may have died. Then only a read resolves the lock.
+const LOCK_TICKS: u64 = 10;
+
+/// Whether the range of a waiter may have changed.
+pub(super) struct MayHaveChanged(pub(super) bool);
+
+impl Abandoned for MayHaveChanged {
+    fn abandoned() -> Self {
+        MayHaveChanged(true)
+    }
+}
+
+/// Dropping a waiter wakes it.
+struct Waiter {
+    start: Bytes,
+    end: Bytes,
+    /// The tick at which it gets a response.
+    deadline: u64,
+    has_lock: bool,
+    reply: Reply<MayHaveChanged>,
+}
+
+impl Waiter {
+    fn range(&self) -> KeyRange<'_> {
+        KeyRange::new(&self.start, &self.end)
+    }
+
+    fn found_lock(&mut self, now: u64) {
+        self.has_lock = true;
+        self.deadline = self.deadline.min(now + LOCK_TICKS);
+    }
+}
+
+/// One region, for one term and one range.
+struct WatchedRegion {
+    stamp: Stamp,
+    recent: RecentCommits,
+    waiters: BTreeMap<u64, Waiter>,
+    /// The last tick at which it had a waiter.
+    used_at: u64,
+}
+
+#[derive(Default)]
+struct State {
+    regions: BTreeMap<RegionId, WatchedRegion>,
+    /// The number of [`Wait`]s.
+    waits: usize,
+    last_id: u64,
+    now: u64,
+}
+
+impl State {
+    fn index_bytes_max(&self) -> usize {
+        INDEX_BYTES_TOTAL / self.regions.len().max(1)
+    }
+}
+
+/// The watched regions of a store.
+pub(crate) struct Watched {
+    state: Mutex<State>,
+    waits_max: usize,
+}
+
+impl Watched {
+    pub(crate) fn new(waits_max: usize) -> Self {
+        Watched { state: Mutex::default(), waits_max }
+    }
+
+    /// Adds a waiter. `stamp` is that of a snapshot of the region.
+    pub(super) fn register(
+        &self,
+        region: RegionId,
+        stamp: Stamp,
+        request: &AwaitChanges,
+    ) -> Result<Wait<'_>> {
+        let mut state = self.state.lock();
+        if state.waits >= self.waits_max {
+            return Err(RegionError::Busy("too many watches wait for changes").into());
+        }
+        state.waits += 1;
+        state.last_id += 1;
+        let State { last_id: id, now, .. } = *state;
+        let new = || WatchedRegion {
+            stamp,
+            recent: RecentCommits::default(),
+            waiters: BTreeMap::new(),
+            used_at: now,
+        };
+        let watched = state.regions.entry(region).or_insert_with(new);
+        if !watched.stamp.has_same_writer(stamp) {
+            *watched = new();
+        }
+        let ticks = request.timeout.as_millis() / WAIT_TICK.as_millis();
+        let deadline = now.saturating_add(u64::try_from(ticks).unwrap_or(u64::MAX));
+        let (reply, response) = Reply::new();
+        let start = request.start.clone();
+        let end = request.end.clone();
+        watched.waiters.insert(id, Waiter { start, end, deadline, has_lock: false, reply });
+        watched.used_at = now;
+        Ok(Wait { watched: self, region, id, is_open: watched.recent.is_open(), response })
+    }
+
+    /// Returns what a scan has to read, if the index knows. `stamp` is that of its snapshot, which was taken before.
+    pub(super) fn candidates(
+        &self,
+        region: RegionId,
+        stamp: Stamp,
+        scan: &ScanChanges,
+    ) -> Option<Candidates> {
+        let state = self.state.lock();
+        let watched = state.regions.get(&region).filter(|it| it.stamp.has_same_writer(stamp))?;
+        watched.recent.candidates(scan.since, scan.until, KeyRange::new(&scan.start, &scan.end))
+    }
+
+    /// Adds the commits of a batch to the index. Drop the result after the write.
+    pub(crate) fn before_write(&self, region: RegionId, batch: &WriteBatch) -> Option<Wakes<'_>> {
+        if !self.state.lock().regions.contains_key(&region) {
+            return None;
+        }
+        let mut wakes = Wakes { watched: self, region, records: Vec::new(), locks: Vec::new() };
+        for op in batch.ops() {
+            if let Op::Put { cf: Cf::Write, key, value } = op {
+                wakes.records.extend(commit_of(key, value));
+            } else if let Op::Put { cf: Cf::Lock, key, .. } = op {
+                wakes.locks.push(key.clone());
+            }
+        }
+        Some(wakes.indexed())
+    }
+
+    /// Like [`Watched::before_write`], for a range delete with this timestamp.
+    pub(crate) fn before_range_delete(
+        &self,
+        region: RegionId,
+        range: &DeleteRange,
+        ts: u64,
+    ) -> Wakes<'_> {
+        let key = Bytes::copy_from_slice(&range.start);
+        let records = vec![Record { ts, key, end: Some(Bytes::copy_from_slice(&range.end)) }];
+        Wakes { watched: self, region, records, locks: Vec::new() }.indexed()
+    }
+
+    /// Ends the waits that are due, and those in regions that have a new leader or range.
+    pub(crate) fn tick(&self, storage: &dyn Storage) {
+        let mut state = self.state.lock();
+        state.now += 1;
+        let now = state.now;
+        let bytes_max = state.index_bytes_max();
+        state.regions.retain(|region, watched| {
+            if !watched.waiters.is_empty() {
+                watched.used_at = now;
+            }
+            for (_, due) in watched.waiters.extract_if(.., |_, waiter| waiter.deadline <= now) {
+                due.reply.respond(MayHaveChanged(due.has_lock));
+            }
+            watched.recent.shrink(bytes_max);
+            now - watched.used_at < IDLE_TICKS && storage.still_leads(*region, watched.stamp)
+        });
+    }
+}
+
+/// Returns the record for a put into the column family `write`, unless it changes no value.
+fn commit_of(key: &[u8], value: &[u8]) -> Option<Record> {
+    let (user, ts) = split_key(key).ok()?;
+    let is_change = matches!(Write::parse(value).ok()?.kind, WriteKind::Put | WriteKind::Delete);
+    is_change.then_some(Record { ts, key: decode_user_key(user).ok()?.into(), end: None })
+}
+
+/// A write in flight. Dropping it wakes the waiters that it concerns.
+pub(crate) struct Wakes<'a> {
+    watched: &'a Watched,
+    region: RegionId,
+    records: Vec<Record>,
+    locks: Vec<Bytes>,
+}
+
+impl Wakes<'_> {
+    fn indexed(self) -> Self {
+        let mut state = self.watched.state.lock();
+        let bytes_max = state.index_bytes_max();
+        if let Some(watched) = state.regions.get_mut(&self.region) {
+            for record in &self.records {
+                watched.recent.add(record.clone());
+            }
+            watched.recent.shrink(bytes_max);
+        }
+        drop(state);
+        self
+    }
+}
+
+impl Drop for Wakes<'_> {
+    fn drop(&mut self) {
+        let mut state = self.watched.state.lock();
+        let now = state.now;
+        let Some(watched) = state.regions.get_mut(&self.region) else { return };
+        self.records.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+        self.locks.sort_unstable();
+        watched.waiters.retain(|_, waiter| {
+            let lock = self.locks.get(self.locks.partition_point(|key| *key < waiter.start));
+            if lock.is_some_and(|key| waiter.range().contains(key)) {
+                waiter.found_lock(now);
+            }
+            // The record before the range may be a range delete.
+            let first = self.records.partition_point(|record| record.key < waiter.start);
+            let mut nearest = self.records.iter().skip(first.saturating_sub(1)).take(2);
+            !nearest.any(|record| record.touches(waiter.range()))
+        });
+    }
+}
+
+/// A registered waiter. Dropping it removes the waiter.
+pub(super) struct Wait<'a> {
+    watched: &'a Watched,
+    region: RegionId,
+    id: u64,
+    /// Whether the index has its first timestamp.
+    pub(super) is_open: bool,
+    pub(super) response: ResponseFuture<MayHaveChanged>,
+}
+
+impl Wait<'_> {
+    /// Wakes the waiter if it has missed a change. `opened_at` and `has_lock` were determined after its registration.
+    pub(super) fn catch_up(&self, since: u64, opened_at: Option<u64>, has_lock: bool) {
+        let mut state = self.watched.state.lock();
+        let now = state.now;
+        let Some(watched) = state.regions.get_mut(&self.region) else { return };
+        // Without its waiter, the index may be a later one.
+        let Some(waiter) = watched.waiters.get_mut(&self.id) else { return };
+        if let Some(ts) = opened_at {
+            watched.recent.open(ts);
+        }
+        if watched.recent.may_have_changed(since, waiter.range()) {
+            watched.waiters.remove(&self.id);
+        } else if has_lock {
+            waiter.found_lock(now);
+        }
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        let mut state = self.watched.state.lock();
+        state.waits -= 1;
+        if let Some(watched) = state.regions.get_mut(&self.region) {
+            watched.waiters.remove(&self.id);
+        }
+    }
+}
