@@ -5,6 +5,7 @@
 mod backup;
 mod bench;
 mod ctl;
+mod expiry;
 mod gateway;
 mod gc;
 mod playground;
@@ -12,3 +13,4 @@ mod scheduler;
 mod server;
 mod settings;
 mod waits;
+mod watch;

@@ -84,6 +84,8 @@ impl Load {
         for number in 0..2 {
             load.spawn(source, format!("bank{number}"), workloads::bank);
         }
+        load.spawn(source, "mirror".to_owned(), workloads::mirror);
+        load.spawn(source, "expiring".to_owned(), workloads::expiring);
         for queue in Queue::ALL {
             load.spawn(source, queue.name.to_owned(), |task| queue.run(task));
         }

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use test_support::registers::{Moment, Registers};
-use tinykv_client::{Client, Result, Transaction};
+use tinykv_client::error::Cause;
+use tinykv_client::{Client, Result, Timestamp, Transaction};
+use tokio::time::{Instant, timeout_at};
 use util::Rng;
 
 use crate::load::Task;
@@ -140,6 +143,80 @@ async fn transfer(mut txn: Transaction, from: usize, to: usize) -> Result<()> {
     txn.put(account(from), value(balances[from] - amount, 8))?;
     txn.put(account(to), value(balances[to] + amount, 8))?;
     txn.commit().await.map(drop)
+}
+
+/// Keeps a mirror of all accounts and rows with a watch, which it sometimes cuts and resumes. It scans again if the
+/// watch has lost its history, for example after a long outage.
+pub(crate) async fn mirror(mut task: Task) {
+    // The transactional queue, which deletes ranges, follows this range.
+    const END: &str = "t0";
+    let client = task.client.clone();
+    let scan = async |at| {
+        let pairs = client.snapshot(at).scan(PREFIXES[0], END, usize::MAX).await?;
+        Result::<BTreeMap<Bytes, Bytes>>::Ok(pairs.into_iter().filter(is_mirrored).collect())
+    };
+    'scan: while task.pace(100).await {
+        let Ok(mut at) = client.scheduler().timestamp().await else { continue };
+        let Ok(mut mirror) = scan(at).await else { continue };
+        while task.pace(0).await {
+            let mut watch = client.watch(PREFIXES[0], END, at);
+            let cut = Instant::now() + Duration::from_millis(task.rng.range(100..3000));
+            while let Ok(event) = timeout_at(cut, watch.next()).await {
+                let event = match event {
+                    Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => continue 'scan,
+                    event => event.unwrap(),
+                };
+                assert!(
+                    event.at > at || (event.at == at && event.changes.is_empty()),
+                    "{event:?} after {at}"
+                );
+                at = event.at;
+                for (key, value) in event.changes {
+                    match value {
+                        Some(value) => mirror.insert(key, value),
+                        None => mirror.remove(&key),
+                    };
+                }
+                let balances =
+                    (0..ACCOUNTS).map(|index| number_of(mirror.get(account(index).as_bytes())));
+                assert_eq!(balances.sum::<u64>(), BALANCE * ACCOUNTS as u64, "the mirror at {at}");
+            }
+            let Ok(scanned) = scan(at).await else { continue };
+            mirror.retain(|key, value| is_mirrored(&(key.clone(), value.clone())));
+            assert!(mirror == scanned, "the mirror differs from a scan at {at}");
+            task.count_success();
+        }
+    }
+}
+
+/// Whether a key belongs to the bank or to the rows. The abandoned locks of a fault break the rules of transactions.
+fn is_mirrored((key, _): &(Bytes, Bytes)) -> bool {
+    key[1..].starts_with(b"/account/") || key[1..].starts_with(b"/row/")
+}
+
+/// Writes raw keys that expire after two seconds. Each must exist before that, and never afterwards.
+pub(crate) async fn expiring(mut task: Task) {
+    const TTL_MS: u64 = 2000;
+    let client = task.client.clone();
+    let raw = client.raw().with_ttl(Duration::from_millis(TTL_MS));
+    let now_ms = async || client.scheduler().timestamp().await.map(Timestamp::physical_ms);
+    // The keys, with the earliest and the latest time at which they may expire.
+    let mut written = Vec::new();
+    while task.pace(50).await {
+        let Ok(before) = now_ms().await else { continue };
+        let key = format!("{}/expiring/{before}", task.rng.pick(&PREFIXES).unwrap());
+        let Ok(()) = raw.put(key.clone(), "v").await else { continue };
+        let Ok(after) = now_ms().await else { continue };
+        written.retain(|(other, _, _)| *other != key);
+        written.push((key, before + TTL_MS, after + TTL_MS));
+        let (key, earliest, latest) =
+            task.rng.pick(&written[written.len().saturating_sub(60)..]).unwrap();
+        let Ok(found) = raw.get(key.clone()).await else { continue };
+        let Ok(ended) = now_ms().await else { continue };
+        assert!(found.is_some() || ended >= *earliest, "{key} is gone at {ended}");
+        assert!(found.is_none() || after < *latest, "{key} still exists at {after}");
+        task.count_success();
+    }
 }
 
 /// Appends items at one end, and deletes the range at the other. Regions of large items split and merge all the time.

@@ -47,6 +47,18 @@ fn the_tutorial_runs_as_it_is_written() {
     let [_start, program, events] = blocks(&text, "5. ");
     newcomer.write(&main, program);
     kill_during_events(&newcomer, &bank, &mut playground, [leaders, events]);
+    drop(playground);
+
+    let mut playground = Playground::start(&[]);
+    playground.address().clone_into(&mut newcomer.scheduler);
+    let [first, program, changes, caches] = blocks(&text, "6. ");
+    playground.follow(first);
+    newcomer.write(&main, program);
+    let mut program = newcomer.start(&bank, RUN);
+    let mut printed = vec![program.line()];
+    playground.follow(changes);
+    printed.extend([program.line(), program.line()]);
+    assert_eq!(printed, caches.lines().collect::<Vec<_>>());
 }
 
 /// Kills the leader while the program pays, and waits until the program has continued. Returns the store.

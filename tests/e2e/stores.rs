@@ -36,7 +36,12 @@ async fn a_new_store_gets_its_share_and_a_removed_store_loses_no_data() {
     })
     .await;
     let leaving = fixture.store_id(0).await;
-    let rejected = store(&fixture, "remove", leaving).unwrap_err();
+    // The last split may not be reported yet.
+    let rejected = eventually("the scheduler to know all regions", async || {
+        let rejected = store(&fixture, "remove", leaving).unwrap_err();
+        (!rejected.contains("does not know all regions")).then_some(rejected)
+    })
+    .await;
     assert!(rejected.contains("have no store to move to"), "{rejected}");
     let index = fixture.cluster.add_store();
     let new = fixture.store_id(index).await;

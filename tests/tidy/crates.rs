@@ -106,6 +106,7 @@ const RESERVED: &[(&str, &[&str])] = &[
             "server-common",
             "scheduler",
             "server",
+            "tinykv-client",
             "course",
             "sim",
             "test-support",

@@ -29,6 +29,8 @@ pub(super) enum Scenario {
     Aging,
     /// Transactions, compared with raw puts; many processes on two keys, compared with one process and with etcd.
     Transactions,
+    /// Latency of watches, compared with etcd, and their cost.
+    Watches,
     /// All scenarios.
     All,
 }
@@ -108,7 +110,7 @@ pub(super) struct Arguments {
           value_parser = clap::value_parser!(u64).range(8..=1_000_000_000))]
     pub(super) keys: u64,
 
-    /// Scenarios `memory` and `aging`: number of keys to write.
+    /// Scenarios `memory`, `aging` and `watches`: number of keys to write.
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(super) puts: u64,

@@ -12,6 +12,7 @@
 //! | [`aging`] | a queue, and overwrites | first key, disk, regions, memory, p99, and the cost of garbage collection |
 //! | [`growth`] | many regions, leader crashes, a slow disk, a memory ceiling, a restore, the loss of a zone | cores, puts/s, downtime |
 //! | [`transactions`] | transactions, compared with raw puts; many processes on two keys | throughput, latency and fairness |
+//! | [`watches`] | watches of a few keys and of many regions, compared with etcd | latency, transactions/s, cores |
 //!
 //! `make bench-scenarios` runs them. Each one starts its own clusters from this build, and deletes their data. The
 //! clusters have the default settings, unless the scenario needs others. In most scenarios, stores send heartbeats
@@ -41,6 +42,7 @@ mod snapshot;
 mod syncs;
 mod transactions;
 mod watch;
+mod watches;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -120,6 +122,7 @@ async fn run_one(scenario: Scenario, context: &Context<'_>) -> Result<Report> {
         Scenario::Endurance => endurance::run(context).await,
         Scenario::Aging => Box::pin(aging::run(context)).await,
         Scenario::Transactions => Box::pin(transactions::run(context)).await,
+        Scenario::Watches => Box::pin(watches::run(context)).await,
         Scenario::Growth => Box::pin(growth::run(context)).await,
         Scenario::All => unreachable!("`selected` replaces it"),
     }

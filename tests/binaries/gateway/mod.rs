@@ -8,6 +8,7 @@ mod keys;
 mod raw;
 mod session;
 mod txn;
+mod watch;
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! What docs/compatibility.md says about the crate, and the reasons for which some of its own tests are left out.
+//! What docs/compatibility.md says about the crate.
 
 use std::fmt::Debug;
 
@@ -48,16 +48,6 @@ async fn one_phase_commit_is_not_declined() -> Result<()> {
     put("optimistic", TransactionOptions::new_optimistic().try_one_pc()).await?;
     put("pessimistic", TransactionOptions::new_pessimistic().try_one_pc()).await?;
     assert!(exists("optimistic").await? && exists("pessimistic").await?);
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_put_with_a_ttl_fails_and_writes_nothing() -> Result<()> {
-    let client = RawClient::new(scheduler()).await?;
-    assert_rejected(client.put_with_ttl("ttl".to_owned(), "value", 10).await, "ttl");
-    let pair = ("ttl".to_owned(), "value".to_owned());
-    assert_rejected(client.batch_put_with_ttl([pair], [10]).await, "ttl");
-    assert_eq!(client.get("ttl".to_owned()).await?, None);
     Ok(())
 }
 

@@ -30,9 +30,14 @@ func TestRawCallsAcrossRegions(t *testing.T) {
 	require.NoError(t, client.DeleteRange(ctx, []byte("b"), []byte("d")))
 	require.NoError(t, client.BatchDelete(ctx, words("a f")))
 	require.NoError(t, client.Delete(ctx, []byte("e")))
-	require.ErrorContains(t, client.PutWithTTL(ctx, []byte("h"), []byte("8"), 60), "TTL")
-	require.ErrorContains(t, client.BatchPutWithTTL(ctx, words("h"), words("8"), []uint64{60}), "TTL")
-	require.Equal(t, "[d g] 47", shown(client.Scan(ctx, nil, nil, 10)))
+	require.NoError(t, client.PutWithTTL(ctx, []byte("h"), []byte("8"), 600))
+	require.NoError(t, client.BatchPutWithTTL(ctx, words("i j"), words("9 0"), []uint64{600, 0}))
+	for key, expected := range map[string]uint64{"h": 600, "i": 600, "j": 0} {
+		ttl, err := client.GetKeyTTL(ctx, []byte(key))
+		require.NoError(t, err)
+		require.InDelta(t, expected, *ttl, 60)
+	}
+	require.Equal(t, "[d g h i j] 47890", shown(client.Scan(ctx, nil, nil, 10)))
 }
 
 func TestASwapTellsAnEmptyValueFromAMissingKey(t *testing.T) {

@@ -63,7 +63,6 @@ class Document(unittest.TestCase):
         prewrite = {"mutations": [put], "primary_lock": key, "start_version": 1}
         requests = {
             "API V2": ("RawPut", {"api_version": "V2"}, put),
-            "TTL": ("RawPut", {}, put | {"ttl": 1}),
             "stale read": ("KvGet", {"stale_read": True}, {"key": key}),
             "follower read": ("KvGet", {"replica_read": True}, {"key": key}),
             "isolation level": ("KvGet", {"isolation_level": "RCCheckTS"}, {"key": key}),

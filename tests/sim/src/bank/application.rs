@@ -17,7 +17,7 @@ use super::link::Link;
 use super::transfer::{INITIAL, Transfer, balance};
 use crate::store::Property;
 
-static SUM: Property = Property {
+pub(super) static SUM: Property = Property {
     name: "the sum of all accounts never changes",
     source: "snapshot isolation: a snapshot contains only whole transactions",
 };

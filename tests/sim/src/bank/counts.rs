@@ -41,6 +41,9 @@ counts! {
     rolled_back, 50, "rollbacks";
     unknown, 5, "unknown commits";
     audits, 50, "audits";
+    watched, 200, "watched transactions";
+    marks, 10, "progress marks";
+    resumed, 5, "resumed watches";
     deaths, 5, "crashed clients";
     cancelled, 5, "cancelled transactions";
     forced, 50, "locks after a newer commit";

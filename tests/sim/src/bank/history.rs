@@ -37,6 +37,14 @@ pub(super) struct Transaction {
     pub(super) reported: Option<Outcome>,
 }
 
+/// The transactions that a watch of all accounts has delivered for the timestamps after `since`.
+#[derive(Debug)]
+pub(super) struct Watched {
+    pub(super) since: u64,
+    pub(super) until: u64,
+    pub(super) events: Vec<tinykv_client::Event>,
+}
+
 /// The history of a run.
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -44,6 +52,7 @@ pub(super) struct History {
     pub(super) transactions: BTreeMap<u64, Transaction>,
     /// All reads, also those of transactions that have failed.
     pub(super) reads: Vec<Read>,
+    pub(super) watched: Vec<Watched>,
     pub(super) counts: Counts,
     /// The first violation that a client has observed.
     pub(super) violation: Option<Violation>,

@@ -31,6 +31,7 @@
 //! 5. Every snapshot of all accounts has the same sum.
 //! 6. Garbage collection and range deletes remove no record that is newer than their timestamps.
 //!    After a last round, only the newest value of each account remains.
+//! 7. A watch delivers exactly the committed transactions, in order. In half of the runs, a `watcher` follows the accounts.
 //!
 //! The limits of the [`store`](crate::store) simulation apply here too.
 
@@ -48,6 +49,7 @@ mod slow;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod watcher;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -62,6 +64,7 @@ use self::application::Application;
 use self::environment::{Environment, Owner};
 use self::history::History;
 use self::rules::{Archive, Records};
+use self::watcher::Watcher;
 use crate::outcome::{self, Failure, RunInfo};
 use crate::store::check::STORES;
 use crate::store::simulation::Simulation;
@@ -181,6 +184,9 @@ impl Bank {
             let attack = hostile::attack(Rc::clone(&self.environment), self.accounts.clone(), rng);
             self.environment.begin_request(attack);
         }
+        if self.rng.fork("watcher").chance(1, 2) {
+            self.start_watcher();
+        }
         let length = self.simulation.params.length / FAULT_PHASES;
         for _ in 0..FAULT_PHASES {
             self.simulation.begin_calm()?;
@@ -273,6 +279,21 @@ impl Bank {
         };
         let run = self.application(config).run(Rng::new(self.rng.next_u64()));
         self.environment.executor.spawn(Owner::Process(self.processes), run);
+    }
+
+    fn start_watcher(&mut self) {
+        let environment = Rc::clone(&self.environment);
+        let election = environment.election;
+        let config = Config {
+            watch_progress: election / 2,
+            operation_total: election * 4,
+            ..Config::default()
+        };
+        let link = environment.link(Owner::Request);
+        let clock = Arc::clone(&environment.time);
+        let client = Client::with_environment(link, config, clock, self.rng.fork("watch client"));
+        let watcher = Watcher { environment, client, accounts: self.accounts.clone() };
+        self.environment.begin_request(watcher.run());
     }
 
     /// Returns an application with a process of its own.

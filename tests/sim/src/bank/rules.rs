@@ -11,8 +11,9 @@ use storage::txn::Mutation;
 use test_support::stores::SimulatedCluster;
 
 use super::garbage::{Garbage, RECEIPTS};
-use super::history::{History, Outcome, Read, Transaction};
+use super::history::{History, Outcome, Read, Transaction, Watched};
 use super::hostile::is_hostile;
+use super::watcher::WATCHED;
 use crate::store::{Property, Violation};
 
 type Verdict<T = ()> = Result<T, Violation>;
@@ -202,6 +203,7 @@ impl Archive {
             format!("unknown transactions: {:?}", self.commits)
         })?;
         history.reads.iter().try_for_each(|read| versions.check_read(read))?;
+        history.watched.iter().try_for_each(|watched| versions.check_watch(watched))?;
         for (commit_ts, transaction) in &committed {
             transaction.reads.iter().try_for_each(|read| versions.check_until(read, *commit_ts))?;
         }
@@ -266,6 +268,27 @@ impl Versions {
         let later = self.up_to(key, *read.at.end()).map(|(ts, _)| ts).take_while(|ts| *ts > first);
         let is_seen = later.chain([first]).any(|ts| self.value(key, ts) == read.value.as_ref());
         SEEN.require(is_seen, || format!("{read:?}, but the value is {:?}", self.value(key, first)))
+    }
+
+    fn check_watch(&self, watched: &Watched) -> Verdict {
+        let mut commits = BTreeMap::<u64, Vec<_>>::new();
+        for ((key, ts), write) in &self.0 {
+            let is_inside = (watched.since + 1..=watched.until).contains(ts);
+            if is_inside
+                && !key.starts_with(RECEIPTS.as_bytes())
+                && !matches!(write, Mutation::Lock(_))
+            {
+                commits.entry(*ts).or_default().push((key.clone(), self.value(key, *ts).cloned()));
+            }
+        }
+        let mut expected = commits.into_iter();
+        for event in &watched.events {
+            let next = expected.next();
+            let is_next = next == Some((event.at.get(), event.changes.clone()));
+            WATCHED.require(is_next, || format!("{event:?} instead of {next:?}"))?;
+        }
+        let missing = expected.next();
+        WATCHED.require(missing.is_none(), || format!("{missing:?} is missing"))
     }
 
     fn check_until(&self, read: &Read, commit_ts: u64) -> Verdict {

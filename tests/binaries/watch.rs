@@ -1,0 +1,209 @@
+//! The promises of a watch, on real clusters.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
+use proto::tinykvext::WatchRequest;
+use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
+use proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use test_support::cluster::{Cluster, Settings, binary, eventually};
+use tinykv_client::error::Cause;
+use tinykv_client::{Client, Config, Event, Timestamp, Watch};
+use tonic::Code;
+
+use crate::gc::{channel, collect_garbage};
+
+/// Returns a client whose watches make no progress marks during a test. So only a wake-up delivers a change.
+async fn connect(cluster: &Cluster) -> (Client, Timestamp) {
+    let config = Config {
+        watch_progress: Duration::from_hours(1),
+        holds_safe_point: false,
+        ..Config::default()
+    };
+    let client = Client::connect_with(cluster.address(), config).await.unwrap();
+    let now = client.scheduler().timestamp().await.unwrap();
+    (client, now)
+}
+
+/// Commits a value for each key, and returns the event of this transaction.
+async fn commit(client: &Client, keys: &[&str], value: impl Into<Bytes>) -> Event {
+    let value = value.into();
+    let mut txn = client.begin().await.unwrap();
+    let mut changes = Vec::new();
+    for key in keys {
+        txn.put(key.to_string(), value.clone()).unwrap();
+        changes.push((Bytes::from(key.to_string()), Some(value.clone())));
+    }
+    Event { at: txn.commit().await.unwrap().at().unwrap(), changes }
+}
+
+async fn next_commit(watch: &mut Watch) -> tinykv_client::Result<Event> {
+    loop {
+        let event = tokio::time::timeout(Duration::from_mins(1), watch.next()).await.unwrap()?;
+        if !event.changes.is_empty() {
+            return Ok(event);
+        }
+    }
+}
+
+async fn split(client: &Client, key: &str) {
+    client.admin().split(codec::boundary::at(key.as_bytes())).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_watch_follows_splits_and_the_loss_of_stores_and_resumes() {
+    let store =
+        vec!["raftstore.region-heartbeat-period=200ms", "raftstore.store-heartbeat-period=200ms"];
+    let mut cluster = Cluster::start(3, &Settings { store, ..Settings::default() });
+    let (client, start) = connect(&cluster).await;
+    let has_replicas = async || {
+        client.scheduler().region(b"").await.ok()?.filter(|it| it.region.voters().count() == 3)
+    };
+    eventually("three replicas", has_replicas).await;
+    let mut watch = client.watch("b", "y", start);
+    let mut events = Vec::new();
+    for step in 0..5 {
+        let write = async {
+            match step {
+                0 => {}
+                1 => split(&client, "m").await,
+                _ => cluster.kill_store(step - 2),
+            }
+            commit(&client, &["a", "z"], "outside").await;
+            commit(&client, &["b", "x"], step.to_string()).await
+        };
+        let (delivered, written) = tokio::join!(next_commit(&mut watch), write);
+        assert_eq!(delivered.unwrap(), written);
+        events.push(written);
+        if step >= 2 {
+            cluster.start_store(step - 2);
+        }
+    }
+    let mut resumed = client.watch("b", "y", events[1].at);
+    for event in &events[2..] {
+        assert_eq!(next_commit(&mut resumed).await.unwrap(), *event);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_client_that_dies_after_its_primary_commit_is_delivered() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (client, start) = connect(&cluster).await;
+    let mut watch = client.watch_prefix("secondary", start);
+    let die = async {
+        let region = client.scheduler().region(b"").await.unwrap().unwrap().region;
+        let context = Some(Context {
+            region_id: region.id,
+            region_epoch: region.region_epoch,
+            ..Context::default()
+        });
+        let mut store = TinyKvClient::new(channel(cluster.store_address(0)).await);
+        let start_version = client.scheduler().timestamp().await.unwrap().get();
+        let put = |key: &'static str| Mutation {
+            key: key.into(),
+            value: "v".into(),
+            ..Mutation::default()
+        };
+        let mutations = vec![put("primary"), put("secondary")];
+        let primary_lock = Bytes::from("primary");
+        let keys = vec![primary_lock.clone()];
+        let prewrite = PrewriteRequest {
+            context: context.clone(),
+            mutations,
+            primary_lock,
+            start_version,
+            lock_ttl: 60_000,
+        };
+        assert_eq!(store.kv_prewrite(prewrite).await.unwrap().into_inner().errors, []);
+        let commit_version = client.scheduler().timestamp().await.unwrap().get();
+        store
+            .kv_commit(CommitRequest { context, start_version, keys, commit_version })
+            .await
+            .unwrap();
+        commit_version
+    };
+    let (delivered, commit_ts) = tokio::join!(next_commit(&mut watch), die);
+    assert_eq!(delivered.unwrap().at.get(), commit_ts);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_watch_never_skips_silently() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (client, start) = connect(&cluster).await;
+    let is_lost = |result: tinykv_client::Result<Event>, why: &str| {
+        let error = result.unwrap_err();
+        assert!(matches!(error.cause(), Cause::HistoryLost(text) if text.contains(why)), "{error}");
+    };
+    let mut inside = client.watch_prefix("x/", start);
+    let mut beside = client.watch_prefix("a/", start);
+    // The store knows where a range delete was once it has watched the region for a second.
+    loop {
+        let both = commit(&client, &["a/1", "x/1"], "v");
+        let (first, _, written) =
+            tokio::join!(next_commit(&mut inside), next_commit(&mut beside), both);
+        assert_eq!(first.unwrap().at, written.at);
+        if written.at.physical_ms() > start.physical_ms() + 3000 {
+            break;
+        }
+    }
+    let (lost, deleted) = tokio::join!(next_commit(&mut inside), client.delete_range("x/", "x0"));
+    deleted.unwrap();
+    is_lost(lost, "range of keys was deleted");
+    let written = commit(&client, &["a/2"], "v").await;
+    assert_eq!(next_commit(&mut beside).await.unwrap(), written);
+
+    split(&client, "m").await;
+    is_lost(next_commit(&mut client.watch_prefix("x/", start)).await, "range of keys was deleted");
+    collect_garbage(&client).await;
+    is_lost(next_commit(&mut client.watch_prefix("a/", written.at)).await, "safe point");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_watch_that_is_far_behind_catches_up_in_bounded_memory() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (client, start) = connect(&cluster).await;
+    split(&client, "m").await;
+    let mut written = Vec::new();
+    for number in 0..60_u8 {
+        let keys = [format!("a{}", 255 - number), "z".to_owned()];
+        written.push(commit(&client, &[&keys[0], &keys[1]], vec![number; 100 << 10]).await);
+    }
+    let mut watch = client.watch_prefix("", start);
+    for event in written {
+        assert!(next_commit(&mut watch).await.unwrap() == event, "the event at {}", event.at);
+        assert!(watch.buffered_bytes() <= 4 << 20);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn grpc_and_the_command_line_deliver_the_same_changes() {
+    let mut cluster = Cluster::start(1, &Settings::default());
+    let (client, start) = connect(&cluster).await;
+    let first = commit(&client, &["fruit/apple"], "red").await.at;
+
+    let mut command = Command::new(binary("tinykv-ctl"));
+    command.args([
+        "--scheduler",
+        cluster.address(),
+        "watch",
+        "fruit/",
+        "--since",
+        &start.to_string(),
+    ]);
+    let mut ctl = command.stdout(Stdio::piped()).spawn().unwrap();
+    let line = BufReader::new(ctl.stdout.take().unwrap()).lines().next();
+    ctl.kill().unwrap();
+    ctl.wait().unwrap();
+    assert_eq!(line.unwrap().unwrap(), format!("{first}  put     fruit/apple  red"));
+
+    let mut store = TinyKvExtClient::new(channel(cluster.store_address(0)).await);
+    let request = WatchRequest { since: start.get(), ..WatchRequest::default() };
+    let mut stream = store.watch(request).await.unwrap().into_inner();
+    let response = stream.message().await.unwrap().unwrap();
+    assert_eq!((response.timestamp, &response.changes[0].value[..]), (first.get(), &b"red"[..]));
+    cluster.store(0).terminate();
+    assert_eq!(stream.message().await.unwrap_err().code(), Code::Unavailable);
+}
