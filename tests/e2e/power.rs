@@ -129,7 +129,8 @@ async fn power_cuts_lose_no_acknowledged_write() {
     for round in 1..=number("ROUNDS").unwrap_or(3) {
         let (stop, stopped) = oneshot::channel();
         let address = fixture.cluster.address().to_owned();
-        let (shared, seed) = (Arc::clone(&history), rng.next_u64());
+        let shared = Arc::clone(&history);
+        let seed = rng.next_u64();
         let writers = spawn_blocking(move || run_writers(&address, &shared, seed, stopped));
         let enough = history.acknowledged.load(SeqCst) + rng.range(1..1000);
         eventually("writes", async || (history.acknowledged.load(SeqCst) >= enough).then_some(()))
