@@ -64,7 +64,8 @@ pub(crate) fn declare(registry: &Registry, clock: &Arc<dyn Clock>) -> (RaftMetri
     let help = "Time that commands spend in a stage";
     let stages = registry.latency_by("stage", help, "stage");
     let gauge = |name: &str, help: &str| registry.gauge(name, Unit::Count, help);
-    let waiting = registry.gauge_by("waiting", Unit::Count, "Tasks that wait in a queue", "queue");
+    let waiting =
+        registry.family::<Gauge>("waiting", Unit::Count, "Tasks that wait in a queue", "queue");
     let raft = RaftMetrics {
         clock: Arc::clone(clock),
         busy: Busy::new(registry, "raft_loop", clock.now()),

@@ -32,8 +32,8 @@ impl StreamMetrics {
     /// Registers the metrics.
     pub fn new(registry: &Registry) -> Self {
         let registry = registry.within("stores");
-        let messages = registry.counter_by("messages", Unit::Count, "Raft messages", "fate");
-        let snapshots = registry.counter_by("snapshots", Unit::Count, "Snapshots", "fate");
+        let messages = registry.family::<Counter>("messages", Unit::Count, "Raft messages", "fate");
+        let snapshots = registry.family::<Counter>("snapshots", Unit::Count, "Snapshots", "fate");
         let help = "Bytes of snapshots sent";
         StreamMetrics {
             messages_sent: messages.of("sent"),
@@ -73,7 +73,7 @@ impl EngineMetrics {
         let bytes = |name: &str, help: &str| registry.gauge(name, Unit::Bytes, help);
         let count = |name: &str, help: &str| registry.gauge(name, Unit::Count, help);
         let written =
-            registry.counter_by("disk_written", Unit::Bytes, "Bytes written to files", "by");
+            registry.family::<Counter>("disk_written", Unit::Bytes, "Bytes written to files", "by");
         EngineMetrics {
             files: bytes("files", "SST files and blob files"),
             blobs: bytes("blobs", "Blob files"),

@@ -68,9 +68,9 @@ impl Busy {
     pub fn new(registry: &Registry, name: &str, now: Instant) -> Self {
         let registry = registry.within(name);
         let help = "Time that the loop spent on each activity";
-        let totals = registry.float_counter_by("time", Unit::Seconds, help, "activity");
+        let totals = registry.family::<FloatCounter>("time", Unit::Seconds, help, "activity");
         let help = "Share of each activity in the last second";
-        let shares = registry.ratio_by("share", help, "activity");
+        let shares = registry.family::<FloatGauge>("share", Unit::Ratio, help, "activity");
         let metrics = Activity::ALL.map(|activity| ActivityMetrics {
             total: totals.of(activity.as_str()),
             share: shares.of(activity.as_str()),

@@ -5,10 +5,10 @@
 //! keeps the handles. [`Registry::text`] returns what `/metrics` serves.
 //!
 //! ```
-//! use util::metrics::{Registry, Unit};
+//! use util::metrics::{Counter, Registry, Unit};
 //!
 //! let registry = Registry::new("tinykv").within("raftstore");
-//! let proposals = registry.counter_by("proposals", Unit::Count, "Commands proposed", "type");
+//! let proposals = registry.family::<Counter>("proposals", Unit::Count, "Commands proposed", "type");
 //! let puts = proposals.of("put");
 //! puts.inc();
 //! assert!(registry.text().contains("tinykv_raftstore_proposals_total{type=\"put\"} 1"));
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -104,52 +104,14 @@ impl Registry {
         self.declare(name, unit, help, Counter::default())
     }
 
-    /// Declares a counter for each value of a label.
-    pub fn counter_by(
-        &self,
-        name: &str,
-        unit: Unit,
-        help: &str,
-        label: &'static str,
-    ) -> Labelled<Counter> {
-        self.declare_by(name, unit, help, label, Counter::default)
-    }
-
-    /// Declares a sum of fractions for each value of a label. Its name gets the suffix `_total`.
-    pub fn float_counter_by(
-        &self,
-        name: &str,
-        unit: Unit,
-        help: &str,
-        label: &'static str,
-    ) -> Labelled<FloatCounter> {
-        self.declare_by(name, unit, help, label, FloatCounter::default)
-    }
-
     /// Declares a gauge.
     pub fn gauge(&self, name: &str, unit: Unit, help: &str) -> Gauge {
         self.declare(name, unit, help, Gauge::default())
     }
 
-    /// Declares a gauge for each value of a label.
-    pub fn gauge_by(
-        &self,
-        name: &str,
-        unit: Unit,
-        help: &str,
-        label: &'static str,
-    ) -> Labelled<Gauge> {
-        self.declare_by(name, unit, help, label, Gauge::default)
-    }
-
     /// Declares a gauge for fractions.
     pub fn float_gauge(&self, name: &str, unit: Unit, help: &str) -> FloatGauge {
         self.declare(name, unit, help, FloatGauge::default())
-    }
-
-    /// Declares a ratio for each value of a label. Its name gets the suffix `_ratio`.
-    pub fn ratio_by(&self, name: &str, help: &str, label: &'static str) -> Labelled<FloatGauge> {
-        self.declare_by(name, Unit::Ratio, help, label, FloatGauge::default)
     }
 
     /// Declares a histogram of durations. Its name gets the suffix `_seconds`.
@@ -159,18 +121,28 @@ impl Registry {
 
     /// Declares a histogram of durations for each value of a label.
     pub fn latency_by(&self, name: &str, help: &str, label: &'static str) -> Labelled<Latency> {
-        self.declare_by(name, Unit::Seconds, help, label, Latency::default)
+        self.family(name, Unit::Seconds, help, label)
     }
 
     /// Declares a histogram of amounts.
     pub fn amount(&self, name: &str, unit: Unit, help: &str) -> Amount {
-        self.declare(name, unit, help, Amount::default())
+        let histogram = Histogram::new(exponential_buckets(1.0, 4.0, 16));
+        Amount(self.declare(name, unit, help, histogram))
+    }
+
+    /// Declares a metric family: one counter or gauge for each value of a label.
+    pub fn family<M>(&self, name: &str, unit: Unit, help: &str, label: &'static str) -> Labelled<M>
+    where
+        M: EncodeMetric + TypedMetric + Clone + Default + fmt::Debug + Send + Sync + 'static,
+    {
+        Labelled { label, family: self.declare(name, unit, help, Family::default()) }
     }
 
     /// Returns all declared metrics in the format of [`CONTENT_TYPE`].
     pub fn text(&self) -> String {
         let mut out = String::new();
-        text::encode(&mut out, &self.lock().exporter).expect("writing to memory cannot fail");
+        text::encode(&mut out, &self.declared.lock().exporter)
+            .expect("writing to memory cannot fail");
         out
     }
 
@@ -179,7 +151,7 @@ impl Registry {
         M: registry::Metric + Clone,
     {
         let name = self.name(name);
-        let mut declared = self.lock();
+        let mut declared = self.declared.lock();
         assert!(declared.names.insert(name.clone()), "the metric {name} is declared twice");
         let registry = &mut declared.exporter;
         let handle = metric.clone();
@@ -190,36 +162,17 @@ impl Registry {
         handle
     }
 
-    fn declare_by<M>(
-        &self,
-        name: &str,
-        unit: Unit,
-        help: &str,
-        label: &'static str,
-        new: fn() -> M,
-    ) -> Labelled<M>
-    where
-        M: EncodeMetric + TypedMetric + Clone + fmt::Debug + Send + Sync + 'static,
-    {
-        let family = Family::new_with_constructor(new);
-        Labelled { label, family: self.declare(name, unit, help, family) }
-    }
-
     /// Returns the full name of the metric `word`.
     fn name(&self, word: &str) -> String {
         let is_fit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
         assert!(word.bytes().all(is_fit), "{word:?} is not a valid metric name");
         format!("{}_{word}", self.prefix)
     }
-
-    fn lock(&self) -> MutexGuard<'_, Declared> {
-        self.declared.lock()
-    }
 }
 
 impl fmt::Debug for Registry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Metrics({}, {} declared)", self.prefix, self.lock().names.len())
+        write!(f, "Metrics({}, {} declared)", self.prefix, self.declared.lock().names.len())
     }
 }
 
@@ -230,7 +183,7 @@ type Label = [(&'static str, &'static str); 1];
 #[derive(Clone, Debug)]
 pub struct Labelled<M> {
     label: &'static str,
-    family: Family<Label, M, fn() -> M>,
+    family: Family<Label, M>,
 }
 
 impl<M: Clone> Labelled<M> {
@@ -288,17 +241,7 @@ impl Amount {
     }
 }
 
-impl Default for Amount {
-    fn default() -> Self {
-        Amount(Histogram::new(exponential_buckets(1.0, 4.0, 16)))
-    }
-}
-
 impl TypedMetric for Latency {
-    const TYPE: MetricType = MetricType::Histogram;
-}
-
-impl TypedMetric for Amount {
     const TYPE: MetricType = MetricType::Histogram;
 }
 
@@ -310,16 +253,6 @@ impl EncodeMetric for Latency {
         let buckets: Vec<(f64, u64)> = ends.zip(counts.0).collect();
         let seconds = Duration::from_nanos(self.0.nanos.load(Ordering::Relaxed)).as_secs_f64();
         encoder.encode_histogram::<NoLabelSet>(seconds, counts.total(), &buckets, None)
-    }
-
-    fn metric_type(&self) -> MetricType {
-        Self::TYPE
-    }
-}
-
-impl EncodeMetric for Amount {
-    fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.encode(encoder)
     }
 
     fn metric_type(&self) -> MetricType {
@@ -357,11 +290,11 @@ tinykv_regions -3
     #[test]
     fn each_value_of_a_label_is_a_series_of_its_own() {
         let registry = Registry::new("tinykv");
-        let messages = registry.counter_by("messages", Unit::Count, "Messages sent", "type");
+        let messages = registry.family::<Counter>("messages", Unit::Count, "Messages sent", "type");
         messages.of("append").inc();
         messages.of("append").inc();
         messages.of("vote").inc();
-        let queued = registry.gauge_by("queued", Unit::Count, "Tasks that wait", "worker");
+        let queued = registry.family::<Gauge>("queued", Unit::Count, "Tasks that wait", "worker");
         queued.of("apply").set(2);
         let text = registry.text();
         for line in [

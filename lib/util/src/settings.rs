@@ -297,14 +297,10 @@ fn variable(prefix: &str, name: &str) -> String {
 fn collect(table: &Table, prefix: &str, leaves: &mut Vec<(String, Value)>) {
     for (key, value) in table {
         let name = format!("{prefix}{key}");
-        match value {
-            Value::Table(table) => collect(table, &format!("{name}."), leaves),
-            Value::String(_)
-            | Value::Integer(_)
-            | Value::Float(_)
-            | Value::Boolean(_)
-            | Value::Datetime(_)
-            | Value::Array(_) => leaves.push((name, value.clone())),
+        if let Value::Table(table) = value {
+            collect(table, &format!("{name}."), leaves);
+        } else {
+            leaves.push((name, value.clone()));
         }
     }
 }

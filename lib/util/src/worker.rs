@@ -192,11 +192,13 @@ impl<T> fmt::Debug for Tasks<T> {
 }
 
 /// Why a task was rejected, with the task itself.
-#[derive(PartialEq, Eq)]
+#[derive(PartialEq, Eq, thiserror::Error)]
 pub enum Rejected<T> {
     /// The queue is full.
+    #[error("the queue is full")]
     Full(T),
     /// The worker has ended, because of a panic or of a shutdown.
+    #[error("the worker has ended")]
     Closed(T),
 }
 
@@ -214,22 +216,11 @@ impl<T> Rejected<T> {
     }
 }
 
-impl<T> fmt::Display for Rejected<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Rejected::Full(_) => "the queue is full",
-            Rejected::Closed(_) => "the worker has ended",
-        })
-    }
-}
-
 impl<T> fmt::Debug for Rejected<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_full() { "Full(..)" } else { "Closed(..)" })
     }
 }
-
-impl<T> std::error::Error for Rejected<T> {}
 
 /// A thread that executes the tasks of a runner.
 #[derive(Debug)]

@@ -14,12 +14,12 @@ pub struct LimitMetrics {
 impl LimitMetrics {
     /// Registers the metrics.
     pub fn new(registry: &Registry) -> Self {
-        let gauge = |name, help| registry.gauge_by(name, Unit::Count, help, "limit");
+        let gauge = |name, help| registry.family::<Gauge>(name, Unit::Count, help, "limit");
         let rejected = "Requests rejected because of a limit; connections ended because of one";
         LimitMetrics {
             used: gauge("limit_used", "What clients use of each limit, in bytes for memory"),
             max: gauge("limit_max", "Each limit, in bytes for memory"),
-            rejected: registry.counter_by("limit_rejected", Unit::Count, rejected, "limit"),
+            rejected: registry.family::<Counter>("limit_rejected", Unit::Count, rejected, "limit"),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Levels of log messages, and how to choose and change the level of a log.
+//! Levels of log messages, and how to change the level of a log.
 
 use std::fmt;
 use std::str::FromStr;
@@ -35,20 +35,6 @@ pub enum Level {
 pub struct UnknownLevel(String);
 
 impl Level {
-    /// The environment variable for the level.
-    pub const VARIABLE: &str = "LOG_LEVEL";
-
-    /// Returns the level of the flag, or else that of the environment variable, or else `default`.
-    /// An empty text counts as missing.
-    pub fn choose(
-        flag: Option<&str>,
-        variable: Option<&str>,
-        default: Level,
-    ) -> Result<Level, UnknownLevel> {
-        let given = [flag, variable].into_iter().flatten().find(|word| !word.is_empty());
-        given.map_or(Ok(default), str::parse)
-    }
-
     /// Returns the name of the level in logs and configurations.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -200,17 +186,6 @@ mod tests {
             "unknown log level \"loud\"; \
              the levels are fatal, error, warn, info, debug and trace"
         );
-    }
-
-    #[test]
-    fn the_flag_wins_over_the_variable_and_both_over_the_default() {
-        let choose = |flag, variable| Level::choose(flag, variable, Level::Info);
-        assert_eq!(choose(None, None), Ok(Level::Info));
-        assert_eq!(choose(None, Some("debug")), Ok(Level::Debug));
-        assert_eq!(choose(Some("warn"), Some("debug")), Ok(Level::Warn));
-        assert_eq!(choose(Some(""), Some("")), Ok(Level::Info));
-        assert_eq!(choose(Some("warn"), Some("loud")), Ok(Level::Warn), "the variable is ignored");
-        assert_eq!(choose(None, Some("loud")), Err(UnknownLevel("loud".to_owned())));
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl Log {
 impl Drop for Log {
     fn drop(&mut self) {
         let Ok(()) = self.repeats.report();
-        self.repeats.inner().report();
+        self.repeats.drain.report();
     }
 }
 

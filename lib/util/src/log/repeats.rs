@@ -46,7 +46,7 @@ impl Default for RepeatLimit {
 
 /// Limits the repetitions of each message.
 pub(crate) struct Repeats<D> {
-    drain: D,
+    pub(crate) drain: D,
     limit: RepeatLimit,
     clock: Arc<dyn Clock>,
     call_sites: AssertUnwindSafe<Mutex<CallSites>>,
@@ -74,11 +74,6 @@ struct Count {
 impl<D> Repeats<D> {
     pub(crate) fn new(limit: RepeatLimit, clock: Arc<dyn Clock>, drain: D) -> Self {
         Repeats { drain, limit, clock, call_sites: AssertUnwindSafe::default() }
-    }
-
-    /// Returns the inner drain.
-    pub(crate) fn inner(&self) -> &D {
-        &self.drain
     }
 
     /// Counts a message. Returns whether it is written, and the counters whose period has ended.
