@@ -24,7 +24,7 @@ use slog::{Logger, warn};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio_rustls::TlsAcceptor;
 
 use crate::Security;
 use crate::explain::{CLIENT, explain};
@@ -117,24 +117,21 @@ impl Acceptor {
     /// Performs the TLS handshake with a client that has sent its first bytes.
     async fn handshake(&self, stream: TcpStream, first: &[u8]) -> Result<Authenticated, Rejected> {
         let is_tls = first.first() == Some(&TLS_HANDSHAKE);
-        let Some(credentials) = self.security.credentials() else {
-            return if is_tls {
-                let reason = "the client encrypts its connections, and this port does not; set \
-                              security.ca, security.certificate and security.key here";
-                Err(Rejected { stream, response: rejection(first, reason), reason: reason.into() })
+        let credentials = self.security.credentials();
+        if !is_tls && self.security.accepts_plain() {
+            return Ok((Stream::Left(stream), Identity::unverified()));
+        }
+        let Some(credentials) = credentials.filter(|_| is_tls) else {
+            let reason = if is_tls {
+                "the client encrypts its connections, and this port does not; set \
+                 security.ca, security.certificate and security.key here"
             } else {
-                Ok((stream.into(), Identity::unverified()))
+                "the client does not encrypt its connections, and this port requires it; \
+                 set security.ca, security.certificate and security.key there"
             };
-        };
-        if !is_tls {
-            if self.security.accepts_plain() {
-                return Ok((stream.into(), Identity::unverified()));
-            }
-            let reason = "the client does not encrypt its connections, and this port requires it; \
-                          set security.ca, security.certificate and security.key there";
             let response = rejection(first, reason);
             return Err(Rejected { stream, response, reason: reason.into() });
-        }
+        };
         let Some(ports) = &credentials.ports else {
             let reason = "this process has no certificate".to_owned();
             return Err(Rejected { stream, response: Vec::new(), reason });
@@ -153,7 +150,7 @@ impl Acceptor {
                 let owner = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                 let identity = owner.map(|der| ports.rules.identify(der));
                 match identity.unwrap_or_else(|| Ok(Identity::anonymous())) {
-                    Ok(identity) => return Ok((TlsStream::from(stream).into(), identity)),
+                    Ok(identity) => return Ok((Stream::Right(Box::new(stream.into())), identity)),
                     Err(error) => (stream.into_inner().0, error.to_string()),
                 }
             }

@@ -2,8 +2,6 @@
 //!
 //! Whether a certificate can be trusted is decided by `rustls` before this module reads it.
 
-use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
 use x509_parser::extensions::GeneralName;
@@ -29,7 +27,12 @@ impl Field {
     const ALL: [Field; 5] =
         [Field::CommonName, Field::Organisation, Field::Unit, Field::Dns, Field::Uri];
 
-    fn as_str(self) -> &'static str {
+    /// Returns the field with this name in a rule.
+    pub(crate) fn named(name: &str) -> Option<Field> {
+        Field::ALL.into_iter().find(|field| field.as_str() == name)
+    }
+
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Field::CommonName => "CN",
             Field::Organisation => "O",
@@ -37,20 +40,6 @@ impl Field {
             Field::Dns => "DNS",
             Field::Uri => "URI",
         }
-    }
-}
-
-impl fmt::Display for Field {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for Field {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        Field::ALL.into_iter().find(|field| field.as_str() == text).ok_or(())
     }
 }
 

@@ -81,13 +81,13 @@ impl Connector {
                 ));
             }
         };
-        let Some(config) = config else { return Ok(dial(host, port).await?.into()) };
+        let Some(config) = config else { return Ok(Stream::Left(dial(host, port).await?)) };
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| invalid("the host is neither a name nor an address"))?;
         match encrypt(config, name, dial(host, port).await?).await {
             Ok(stream) => Ok(stream),
             Err(error) if is_plain(&error) && self.may_be_plain() => {
-                Ok(dial(host, port).await?.into())
+                Ok(Stream::Left(dial(host, port).await?))
             }
             Err(error) => {
                 let reason = match self.target {
@@ -120,7 +120,7 @@ async fn encrypt(
     if stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_3) {
         timeout(CONFIRMATION_TIMEOUT, accepted(&mut stream)).await.unwrap_or(Ok(()))?;
     }
-    Ok(tokio_rustls::TlsStream::from(stream).into())
+    Ok(Stream::Right(Box::new(stream.into())))
 }
 
 /// Waits until the server has accepted our certificate: it has sent a session ticket, or data.

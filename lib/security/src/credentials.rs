@@ -139,11 +139,14 @@ pub(crate) fn provider() -> CryptoProvider {
     provider
 }
 
+/// Returns the error for the file that a setting names.
+fn unusable_file(setting: &str, path: &Path, reason: impl fmt::Display) -> CredentialsError {
+    CredentialsError(format!("cannot use {} (security.{setting}): {reason}", path.display()))
+}
+
 /// Reads all objects of a kind from a PEM file.
 fn read<T: PemObject>(setting: &str, path: &Path, what: &str) -> Result<Vec<T>, CredentialsError> {
-    let unusable = |reason: String| {
-        CredentialsError(format!("cannot use {} (security.{setting}): {reason}", path.display()))
-    };
+    let unusable = |reason: String| unusable_file(setting, path, reason);
     let bytes = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
     let objects: Result<Vec<T>, pem::Error> = T::pem_slice_iter(&bytes).collect();
     let objects = objects.map_err(|error| unusable(format!("it is not a PEM file: {error}")))?;
@@ -158,11 +161,11 @@ impl Credentials {
     pub(crate) fn load(
         config: &Config,
         usage: Usage,
-        provider: &Arc<CryptoProvider>,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, CredentialsError> {
+        let provider = &Arc::new(provider());
         let files = Files::read(config, provider)?;
-        let own = Certificate::read(&files.chain()[0])
+        let own = Certificate::read(&files.own.cert[0])
             .ok_or_else(|| files.unusable("it is malformed"))?;
         let rules = Arc::new(Rules::new(&config.cluster, &config.roles, &own));
         files.check(usage, &rules, clock.wall())?;
@@ -210,7 +213,6 @@ impl Credentials {
     pub(crate) fn of_token(
         config: &Config,
         token: &Path,
-        provider: &Arc<CryptoProvider>,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, CredentialsError> {
         if !config.is_on() {
@@ -226,6 +228,7 @@ impl Credentials {
             return Err(unusable("it contains no token; `tinykv-ctl token create` prints one"));
         }
         value.set_sensitive(true);
+        let provider = &Arc::new(provider());
         let (roots, _) = trusted(&config.ca)?;
         let (_, trust) = verifiers(config, &roots, provider)?;
         let rules = Arc::new(Rules::of_any_cluster());
@@ -268,9 +271,7 @@ fn trusted(
     let cas: Vec<CertificateDer<'_>> = read("ca", path, "certificate")?;
     let mut roots = RootCertStore::empty();
     for ca in &cas {
-        roots.add(ca.clone()).map_err(|error| {
-            CredentialsError(format!("cannot use {} (security.ca): {error}", path.display()))
-        })?;
+        roots.add(ca.clone()).map_err(|error| unusable_file("ca", path, error))?;
     }
     Ok((Arc::new(roots), cas))
 }
@@ -286,12 +287,7 @@ fn verifiers(
     } else {
         read("revoked", &config.revoked, "revocation list")?
     };
-    let rejected = |error: rustls::client::VerifierBuilderError| {
-        CredentialsError(format!(
-            "cannot use {} (security.revoked): {error}",
-            config.revoked.display()
-        ))
-    };
+    let rejected = |error| unusable_file("revoked", &config.revoked, error);
     // A CA without a list revokes nothing. An old list is better than no connections.
     let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
         .with_crls(lists.clone())
@@ -330,7 +326,7 @@ impl<'a> Files<'a> {
             let key = config.key.display();
             let certificate = config.certificate.display();
             if error != rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
-                return CredentialsError(format!("cannot use {key} (security.key): {error}"));
+                return unusable_file("key", &config.key, error);
             }
             CredentialsError(format!(
                 "the key in {key} (security.key) does not belong to the certificate in \
@@ -341,19 +337,14 @@ impl<'a> Files<'a> {
         Ok(Files { config, provider, roots, cas, own, clients, servers })
     }
 
-    fn chain(&self) -> &[CertificateDer<'static>] {
-        &self.own.cert
-    }
-
     fn unusable(&self, reason: &str) -> CredentialsError {
-        let path = self.config.certificate.display();
-        CredentialsError(format!("cannot use {path} (security.certificate): {reason}"))
+        unusable_file("certificate", &self.config.certificate, reason)
     }
 
     /// Checks that others will accept our certificate.
     fn check(&self, usage: Usage, rules: &Rules, now: Duration) -> Result<(), CredentialsError> {
         let now = UnixTime::since_unix_epoch(now);
-        let (own, intermediates) = self.chain().split_first().expect("it was read from there");
+        let (own, intermediates) = self.own.cert.split_first().expect("it was read from there");
         let rejected = |error| {
             self.unusable(&explain(&std::io::Error::other::<rustls::Error>(error), OURSELVES))
         };
@@ -380,7 +371,7 @@ impl<'a> Files<'a> {
 
     /// When our certificate expires, or the last CA that may have signed it, whichever is earlier.
     fn ends(&self, own: &Certificate) -> Duration {
-        let last = self.chain().last().and_then(|last| Certificate::read(last));
+        let last = self.own.cert.last().and_then(|last| Certificate::read(last));
         let issuer = last.map(|last| last.issuer);
         let cas = self.cas.iter().filter_map(|der| Certificate::read(der));
         let signers = cas.filter(|ca| Some(&ca.subject) == issuer.as_ref());

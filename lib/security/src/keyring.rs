@@ -14,13 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-use rustls::crypto::CryptoProvider;
+use parking_lot::Mutex;
 use slog::{Logger, info, warn};
 use util::clock::{Clock, Instant};
 
 use crate::config::Config;
-use crate::credentials::{Credentials, CredentialsError, Usage, provider};
+use crate::credentials::{Credentials, CredentialsError, Usage};
 use crate::expiry::{Expiry, WARNING_PERIOD};
 use crate::identity::Identity;
 use crate::tokens::Tokens;
@@ -44,13 +43,12 @@ fn version(path: &Path) -> Version {
 }
 
 pub(crate) struct Keyring {
-    config: Config,
+    pub(crate) config: Config,
     /// The file with the token that the process presents instead of a certificate. Empty if it has a certificate.
     token: PathBuf,
     usage: Usage,
     /// The tokens that clients may present.
-    tokens: Tokens,
-    provider: Arc<CryptoProvider>,
+    pub(crate) tokens: Tokens,
     clock: Arc<dyn Clock>,
     log: Logger,
     state: Mutex<State>,
@@ -74,26 +72,20 @@ impl Keyring {
         clock: Arc<dyn Clock>,
         log: Logger,
     ) -> Result<Self, CredentialsError> {
-        let provider = Arc::new(provider());
         let versions = versions(&config, &token);
-        let credentials = Arc::new(load(&config, &token, usage, &provider, &clock)?);
+        let credentials = Arc::new(load(&config, &token, usage, &clock)?);
         let checked = clock.now();
         let state = State { credentials, versions, checked, warning: None, warned: None };
         let state = Mutex::new(state);
         let tokens = Tokens::default();
-        let keyring = Keyring { config, token, usage, tokens, provider, clock, log, state };
-        keyring.warn_of_expiry(&mut keyring.lock());
+        let keyring = Keyring { config, token, usage, tokens, clock, log, state };
+        keyring.warn_of_expiry(&mut keyring.state.lock());
         Ok(keyring)
     }
 
     /// Whether the process has a token instead of a certificate.
     pub(crate) fn has_token(&self) -> bool {
         !self.token.as_os_str().is_empty()
-    }
-
-    /// The tokens that clients may present.
-    pub(crate) fn tokens(&self) -> &Tokens {
-        &self.tokens
     }
 
     /// Returns the owner of the valid token with this hash.
@@ -106,13 +98,9 @@ impl Keyring {
         self.tokens.are_in_use(self.clock.wall().as_secs())
     }
 
-    pub(crate) fn config(&self) -> &Config {
-        &self.config
-    }
-
     /// The newest usable set.
     pub(crate) fn current(&self) -> Arc<Credentials> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let now = self.clock.now();
         if now.since(state.checked) >= CHECK_PERIOD {
             state.checked = now;
@@ -127,17 +115,13 @@ impl Keyring {
         Expiry::new(self.current().ends, self.clock.wall())
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn renew(&self, state: &mut State) {
         // Taken before the files are read, so that a file that changes meanwhile is read again.
         let versions = versions(&self.config, &self.token);
         if versions == state.versions {
             return;
         }
-        match load(&self.config, &self.token, self.usage, &self.provider, &self.clock) {
+        match load(&self.config, &self.token, self.usage, &self.clock) {
             Ok(credentials) => {
                 state.credentials = Arc::new(credentials);
                 state.versions = versions;
@@ -174,13 +158,12 @@ fn load(
     config: &Config,
     token: &Path,
     usage: Usage,
-    provider: &Arc<CryptoProvider>,
     clock: &Arc<dyn Clock>,
 ) -> Result<Credentials, CredentialsError> {
     if token.as_os_str().is_empty() {
-        Credentials::load(config, usage, provider, clock)
+        Credentials::load(config, usage, clock)
     } else {
-        Credentials::of_token(config, token, provider, clock)
+        Credentials::of_token(config, token, clock)
     }
 }
 

@@ -163,7 +163,7 @@ impl Security {
     /// Replaces the tokens that clients may present instead of a certificate.
     pub fn learn_tokens<'a>(&self, tokens: impl IntoIterator<Item = Token<'a>>) {
         if let Some(keyring) = &self.0 {
-            keyring.tokens().replace(tokens);
+            keyring.tokens.replace(tokens);
         }
     }
 
@@ -197,7 +197,7 @@ impl Security {
     }
 
     fn accepts_plain(&self) -> bool {
-        self.0.as_ref().is_none_or(|keyring| keyring.config().accept_plain)
+        self.0.as_ref().is_none_or(|keyring| keyring.config.accept_plain)
     }
 }
 

@@ -70,7 +70,7 @@ impl FromStr for Rule {
         let condition = |part: &str| {
             let (field, value) = part.split_once('=')?;
             let value = value.trim();
-            Some((field.trim().parse().ok()?, (!value.is_empty()).then(|| value.to_owned())?))
+            Some((Field::named(field.trim())?, (!value.is_empty()).then(|| value.to_owned())?))
         };
         let conditions: Option<Vec<_>> = text.split(AND).map(condition).collect();
         conditions.map(Rule).ok_or_else(|| RuleError(text.to_owned()))
@@ -87,11 +87,8 @@ impl TryFrom<String> for Rule {
 
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (field, value)) in self.0.iter().enumerate() {
-            let and = if index == 0 { "" } else { AND };
-            write!(f, "{and}{field}={value}")?;
-        }
-        Ok(())
+        let conditions = self.0.iter().map(|(field, value)| format!("{}={value}", field.as_str()));
+        f.write_str(&conditions.collect::<Vec<_>>().join(AND))
     }
 }
 

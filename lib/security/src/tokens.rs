@@ -32,9 +32,9 @@ struct Entry {
     ends: u64,
 }
 
-/// The valid tokens. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Tokens(Arc<RwLock<BTreeMap<Vec<u8>, Entry>>>);
+/// The valid tokens.
+#[derive(Debug, Default)]
+pub(crate) struct Tokens(RwLock<BTreeMap<Vec<u8>, Entry>>);
 
 impl Tokens {
     /// Replaces all known tokens.

@@ -76,7 +76,7 @@ async fn the_url_of_an_etcd_decides_about_encryption() {
     let scheduler = fixture.server_security(&fixture.store());
     for (scheme, is_encrypted) in [("http", false), ("https", true)] {
         let stream = scheduler.connector_to_etcd().connect(&url(scheme)).await.unwrap();
-        assert_eq!(stream.is_encrypted(), is_encrypted, "{scheme}");
+        assert_eq!(matches!(stream, crate::Stream::Right(_)), is_encrypted, "{scheme}");
     }
     let plain = Security::default().connector_to_etcd();
     let error = plain.connect(&url("https")).await.unwrap_err().to_string();
