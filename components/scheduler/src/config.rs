@@ -309,9 +309,32 @@ impl Config {
     pub fn client_addr(&self) -> SocketAddr {
         address(&self.client_urls).expect("the settings were validated")
     }
+}
 
-    /// Returns all problems, each with the name of the setting.
-    pub fn validate(&self) -> Vec<String> {
+/// Returns whether a URL has a scheme, a host and a port, as clients need it.
+pub(crate) fn has_host(url: &str) -> bool {
+    let Some(rest) = without_scheme(url) else { return false };
+    rest.rsplit_once(':')
+        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+}
+
+impl server_common::arguments::Config for Config {
+    const PROGRAM: &'static str = "tinyscheduler-server";
+    const ABOUT: &'static str = "The scheduler of a TinyKV cluster: assigns timestamps and ids, \
+         balances regions, and serves etcd's API.\n\n\
+         Without arguments, the scheduler listens on http://127.0.0.1:2379 and keeps its data in \
+         ./default.tinyscheduler. Long flags may also be written with one dash: -data-dir=sched.";
+    const VARIABLES: &'static str = "TINYSCHEDULER_";
+    const RETIRED: &'static [Retired] = &[
+        Retired::Renamed { from: "limits.calls", to: "limits.requests" },
+        Retired::Removed("meta.quota"),
+        Retired::Removed("meta.history"),
+        Retired::Removed("limits.watchers"),
+        Retired::Removed("limits.leases"),
+    ];
+    type Flags = Flags;
+
+    fn validate(&self) -> Vec<String> {
         let mut problems = Vec::new();
         let mut require = |holds: bool, problem: &str| {
             if !holds {
@@ -367,41 +390,11 @@ impl Config {
         let message = bytes.as_usize() >= MESSAGE_BYTES_MAX;
         require(message, "limits.bytes must be at least 10MiB, which is one message");
         require(*streams > 0, "limits.streams must not be zero");
+        problems.extend(self.security.validate().iter().map(|text| format!("security.{text}")));
+        problems.extend(self.schedule.validate().iter().map(|text| format!("schedule.{text}")));
+        problems.extend(to_etcd.validate().iter().map(|text| format!("etcd.{text}")));
+        problems.extend(self.engine.validate().iter().map(|text| format!("engine.{text}")));
         problems
-            .extend(self.security.validate().into_iter().map(|text| format!("security.{text}")));
-        problems
-            .extend(self.schedule.validate().into_iter().map(|text| format!("schedule.{text}")));
-        problems.extend(to_etcd.validate().into_iter().map(|text| format!("etcd.{text}")));
-        problems.extend(self.engine.validate().into_iter().map(|text| format!("engine.{text}")));
-        problems
-    }
-}
-
-/// Returns whether a URL has a scheme, a host and a port, as clients need it.
-pub(crate) fn has_host(url: &str) -> bool {
-    let Some(rest) = without_scheme(url) else { return false };
-    rest.rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
-}
-
-impl server_common::arguments::Config for Config {
-    const PROGRAM: &'static str = "tinyscheduler-server";
-    const ABOUT: &'static str = "The scheduler of a TinyKV cluster: assigns timestamps and ids, \
-         balances regions, and serves etcd's API.\n\n\
-         Without arguments, the scheduler listens on http://127.0.0.1:2379 and keeps its data in \
-         ./default.tinyscheduler. Long flags may also be written with one dash: -data-dir=sched.";
-    const VARIABLES: &'static str = "TINYSCHEDULER_";
-    const RETIRED: &'static [Retired] = &[
-        Retired::Renamed { from: "limits.calls", to: "limits.requests" },
-        Retired::Removed("meta.quota"),
-        Retired::Removed("meta.history"),
-        Retired::Removed("limits.watchers"),
-        Retired::Removed("limits.leases"),
-    ];
-    type Flags = Flags;
-
-    fn validate(&self) -> Vec<String> {
-        Config::validate(self)
     }
 
     fn log(&self) -> &util::log::Config {
@@ -475,7 +468,7 @@ pub struct Flags {
 impl server_common::arguments::Flags for Flags {
     fn values(&self) -> Vec<FlagValue> {
         let force = self.force_new_cluster.then(|| "true".to_owned());
-        let named = [
+        let own = FlagValue::given(&[
             ("name", "-name", &self.name),
             ("data-dir", "-data-dir", &self.data_dir),
             ("client-urls", "-client-urls", &self.client_urls),
@@ -490,11 +483,8 @@ impl server_common::arguments::Flags for Flags {
             ("etcd-endpoints", "--etcd-endpoints", &self.etcd_endpoints),
             ("rebuild", "--rebuild", &self.rebuild),
             ("lost", "--lost", &self.lost),
-        ];
-        let given = |(setting, flag, value): (_, _, &Option<String>)| {
-            FlagValue::from(setting, flag, value.as_ref())
-        };
-        named.into_iter().filter_map(given).chain(self.security.values()).collect()
+        ]);
+        [own, self.security.values()].concat()
     }
 }
 

@@ -261,18 +261,15 @@ pub struct Flags {
 impl server_common::arguments::Flags for Flags {
     fn values(&self) -> Vec<FlagValue> {
         let raft = self.standalone.then(|| "false".to_owned());
-        let named = [
+        let own = FlagValue::given(&[
             ("addr", "-addr", &self.addr),
             ("path", "-path", &self.path),
             ("status-addr", "-status-addr", &self.status_addr),
             ("scheduler", "-scheduler", &self.scheduler),
             ("labels", "--labels", &self.labels),
             ("raft", "--standalone", &raft),
-        ];
-        let value = |(setting, flag, value): (_, _, &Option<String>)| {
-            FlagValue::from(setting, flag, value.as_ref())
-        };
-        named.into_iter().filter_map(value).chain(self.security.values()).collect()
+        ]);
+        [own, self.security.values()].concat()
     }
 }
 

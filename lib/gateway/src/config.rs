@@ -111,11 +111,11 @@ pub struct Flags {
 
 impl server_common::arguments::Flags for Flags {
     fn values(&self) -> Vec<FlagValue> {
-        let named = [("addr", "-addr", &self.addr), ("scheduler", "-scheduler", &self.scheduler)];
-        let value = |(setting, flag, value): (_, _, &Option<String>)| {
-            FlagValue::from(setting, flag, value.as_ref())
-        };
-        named.into_iter().filter_map(value).chain(self.security.values()).collect()
+        let own = FlagValue::given(&[
+            ("addr", "-addr", &self.addr),
+            ("scheduler", "-scheduler", &self.scheduler),
+        ]);
+        [own, self.security.values()].concat()
     }
 }
 

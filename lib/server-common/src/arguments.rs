@@ -59,9 +59,12 @@ pub struct FlagValue {
 }
 
 impl FlagValue {
-    /// Returns the flag, or `None` if it is not set.
-    pub fn from(setting: &'static str, flag: &'static str, value: Option<&String>) -> Option<Self> {
-        value.map(|value| FlagValue { setting, flag, value: value.clone() })
+    /// Returns the flags that are set. Each row has a setting, its flag, and the value on the command line.
+    pub fn given(flags: &[(&'static str, &'static str, &Option<String>)]) -> Vec<Self> {
+        let given = flags.iter().filter_map(|&(setting, flag, value)| {
+            Some(FlagValue { setting, flag, value: value.clone()? })
+        });
+        given.collect()
     }
 }
 
@@ -88,16 +91,12 @@ pub struct SecurityFlags {
 impl Flags for SecurityFlags {
     fn values(&self) -> Vec<FlagValue> {
         let insecure = self.insecure.then(|| "true".to_owned());
-        let named = [
+        FlagValue::given(&[
             ("security.ca", "--ca", &self.ca),
             ("security.certificate", "--certificate", &self.certificate),
             ("security.key", "--key", &self.key),
             ("security.insecure", "--insecure", &insecure),
-        ];
-        let value = |(setting, flag, value): (_, _, &Option<String>)| {
-            FlagValue::from(setting, flag, value.as_ref())
-        };
-        named.into_iter().filter_map(value).collect()
+        ])
     }
 }
 
@@ -213,7 +212,7 @@ fn merge_flags(
     own: Vec<FlagValue>,
     common: &Common,
 ) -> Result<(), SettingsError> {
-    let level = FlagValue::from("log.level", "-loglevel", common.loglevel.as_ref());
+    let level = FlagValue::given(&[("log.level", "-loglevel", &common.loglevel)]);
     for FlagValue { setting, flag, value } in own.into_iter().chain(level) {
         settings.set(setting, &value, Origin::Flag(flag.to_owned()))?;
     }

@@ -66,7 +66,7 @@ pub fn entry<C: Config + 'static, E: Display>(
         // Clap also reports `--help` and `--version` as errors.
         Err(ArgumentsError::Flags(error)) => error.exit(),
         Err(error) => {
-            print_error(C::PROGRAM, &error);
+            print_error(C::PROGRAM, error);
             return ExitCode::from(USAGE_ERROR);
         }
     };
@@ -92,6 +92,6 @@ fn print(text: &str) {
 }
 
 #[expect(clippy::print_stderr, reason = "there is no log yet")]
-fn print_error(program: &str, error: &ArgumentsError) {
+pub(crate) fn print_error(program: &str, error: impl Display) {
     eprintln!("{program}: {error}");
 }

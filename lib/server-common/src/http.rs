@@ -19,7 +19,6 @@ use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -97,7 +96,7 @@ async fn serve_with(
         while tasks.try_join_next().is_some() {}
         let connection = Connection {
             stream,
-            activity: Arc::default(),
+            in_progress: Arc::default(),
             timeouts,
             header_bytes: 0,
             reading: Deadline(None),
@@ -115,10 +114,10 @@ async fn serve_with(
 async fn serve_connection(connection: Connection, routes: Router, stopping: Stopping) {
     let mode = connection.mode;
     let peer = connection.stream.peer().clone();
-    let activity = Arc::clone(&connection.activity);
+    let in_progress = Arc::downgrade(&connection.in_progress);
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
-        let in_progress = activity.begin();
+        let in_progress = in_progress.upgrade();
         let routes = routes.clone();
         async move {
             let response = routes.oneshot(request).await;
@@ -152,31 +151,6 @@ pub fn is_local(host: &str) -> bool {
     name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
 }
 
-/// The number of requests in progress on a connection.
-#[derive(Debug, Default)]
-struct Activity(AtomicUsize);
-
-impl Activity {
-    /// Counts a request until the result is dropped.
-    fn begin(self: &Arc<Self>) -> InProgress {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        InProgress(Arc::clone(self))
-    }
-
-    fn is_waiting(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == 0
-    }
-}
-
-/// A request in progress.
-struct InProgress(Arc<Activity>);
-
-impl Drop for InProgress {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 /// The deadline of the current wait, if there is one.
 struct Deadline(Option<Pin<Box<Sleep>>>);
 
@@ -192,7 +166,8 @@ impl Deadline {
 /// A connection, which counts against the limit until it is dropped.
 struct Connection {
     stream: Accepted,
-    activity: Arc<Activity>,
+    /// Each request in progress holds another strong reference.
+    in_progress: Arc<()>,
     timeouts: Timeouts,
     /// How much of the next header has arrived.
     header_bytes: usize,
@@ -203,6 +178,11 @@ struct Connection {
 }
 
 impl Connection {
+    /// Returns whether no request is in progress.
+    fn is_waiting(&self) -> bool {
+        Arc::strong_count(&self.in_progress) == 1
+    }
+
     fn check_permit(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let is_identified = self.mode == Mode::KeepAlive && self.stream.peer().is_identified();
         self.permit.check(context, is_identified)
@@ -221,7 +201,7 @@ impl Connection {
         self.writing.0 = None;
         self.reading.0 = None;
         self.header_bytes = 0;
-        if self.activity.is_waiting() {
+        if self.is_waiting() {
             // The transport reads again only when something has arrived, so the wait for it begins here.
             let idle = self.timeouts.idle;
             let _ = self.reading.poll(context, idle);
@@ -239,7 +219,7 @@ impl AsyncRead for Connection {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.check_permit(context)?;
-        if !self.activity.is_waiting() {
+        if !self.is_waiting() {
             self.reading.0 = None;
             return read;
         }
@@ -261,13 +241,11 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check_permit(context)?;
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.check_write(context, written)
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(

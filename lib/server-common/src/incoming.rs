@@ -122,14 +122,11 @@ impl Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check_permit(context)?;
-        let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.watchdog.note_written(&polled);
-        self.written(context, polled)
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(

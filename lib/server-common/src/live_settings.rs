@@ -6,8 +6,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
-use proto::tinykvext::settings_server::{Settings as Calls, SettingsServer};
+use parking_lot::Mutex;
+use proto::tinykvext::settings_server::{Settings as SettingsRpcs, SettingsServer};
 use proto::tinykvext::{
     ChangeSettingRequest, ChangeSettingResponse, ListSettingsRequest, ListSettingsResponse,
 };
@@ -71,12 +71,12 @@ impl LiveSettings {
         let apply = move |settings: &Settings| {
             apply(&settings.read().expect("the settings were validated"));
         };
-        self.live().appliers.push((names, Box::new(apply)));
+        self.0.lock().appliers.push((names, Box::new(apply)));
     }
 
     /// Changes a setting until the process ends.
     pub fn change(&self, name: &str, value: &str) -> Result<(), ChangeError> {
-        let mut live = self.live();
+        let mut live = self.0.lock();
         let mut settings = live.settings.clone();
         settings.set(name, value, Origin::Change).map_err(ArgumentsError::from)?;
         let appliers = live.appliers.iter().filter(|(names, _)| name.starts_with(names));
@@ -94,17 +94,12 @@ impl LiveSettings {
 
     /// Returns the settings as a configuration file, with the origin of each value.
     pub fn describe(&self) -> String {
-        self.live().settings.describe()
+        self.0.lock().settings.describe()
     }
 
     /// Returns the gRPC service, which logs each change.
-    pub fn into_server(self, logger: Logger) -> SettingsServer<impl Calls> {
+    pub fn into_server(self, logger: Logger) -> SettingsServer<impl SettingsRpcs> {
         SettingsServer::new(Service { settings: self, logger })
-    }
-
-    fn live(&self) -> MutexGuard<'_, Live> {
-        // A change replaces the settings atomically, so they are consistent even after a panic.
-        self.0.lock()
     }
 }
 
@@ -121,7 +116,7 @@ struct Service {
 }
 
 #[tonic::async_trait]
-impl Calls for Service {
+impl SettingsRpcs for Service {
     async fn list_settings(
         &self,
         _: Request<ListSettingsRequest>,

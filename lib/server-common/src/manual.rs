@@ -6,6 +6,8 @@ use std::process::ExitCode;
 
 use clap::Command;
 
+use crate::entry::print_error;
+
 /// The flag is not in `--help`, because only packages need it.
 const FLAG: &str = "--man-pages";
 
@@ -17,7 +19,7 @@ pub fn write_man_pages(command: Command) -> Option<ExitCode> {
     Some(match write(command, dir.as_ref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            print_error(&format!("{name}: cannot write man pages to {}: {error}", dir.display()));
+            print_error(&name, format!("cannot write man pages to {}: {error}", dir.display()));
             ExitCode::FAILURE
         }
     })
@@ -33,11 +35,6 @@ fn directory(arguments: impl IntoIterator<Item = OsString>) -> Option<OsString> 
 fn write(command: Command, dir: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
     clap_mangen::generate_to(command, dir)
-}
-
-#[expect(clippy::print_stderr, reason = "there is no log yet")]
-fn print_error(text: &str) {
-    eprintln!("{text}");
 }
 
 #[cfg(test)]

@@ -188,18 +188,19 @@ async fn status(State(pages): Shared) -> Response {
 }
 
 async fn liveness(State(pages): Shared) -> Text {
-    match pages.source.failure() {
+    probe(pages.source.failure())
+}
+
+/// Returns the response to a health probe.
+fn probe(problem: Option<&str>) -> Text {
+    match problem {
         None => Ok("ok\n".to_owned()),
         Some(reason) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))),
     }
 }
 
 async fn readiness(State(pages): Shared) -> Text {
-    pages
-        .source
-        .readiness()
-        .map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")))?;
-    Ok("ok\n".to_owned())
+    probe(pages.source.readiness().err().map(|NotReady(reason)| reason))
 }
 
 async fn config(State(pages): Shared) -> String {

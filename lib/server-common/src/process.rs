@@ -39,7 +39,7 @@ impl Process {
             self.descriptors.set(i64::try_from(count).unwrap_or(i64::MAX));
         }
         if let Ok(stat) = std::fs::read_to_string("/proc/self/stat")
-            && let Some(seconds) = core_seconds(&stat)
+            && let Some(seconds) = cpu_seconds(&stat)
         {
             self.seconds.set(seconds);
         }
@@ -48,7 +48,7 @@ impl Process {
 
 /// Returns the CPU time in user and kernel mode, from a line in the format of `/proc/self/stat`. Its unit is
 /// 10 milliseconds.
-fn core_seconds(stat: &str) -> Option<f64> {
+fn cpu_seconds(stat: &str) -> Option<f64> {
     // The name of the executable is in parentheses, and may itself contain parentheses and spaces.
     let (_, rest) = stat.rsplit_once(") ")?;
     let mut fields = rest.split(' ').skip(11);
@@ -69,7 +69,7 @@ mod tests {
         assert!(process.threads.get() >= 1 && process.descriptors.get() >= 3);
         assert!(process.resident.get() > 1 << 20);
         let stat = "7 (a) b) S 1 1 1 0 -1 4194304 90 0 0 0 150 50 0 0 20 0 9 0 1";
-        assert_eq!(core_seconds(stat), Some(2.0));
-        assert_eq!(core_seconds("7"), None);
+        assert_eq!(cpu_seconds(stat), Some(2.0));
+        assert_eq!(cpu_seconds("7"), None);
     }
 }

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use security::Peer;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Sleep, sleep};
@@ -172,17 +172,13 @@ impl ConnectionPool {
         ConnectionPool { keeps_idle: true, ..self }
     }
 
-    fn addresses(&self) -> MutexGuard<'_, BTreeMap<IpAddr, AtomicUsize>> {
-        self.addresses.lock()
-    }
-
     pub(super) fn closing(&self) -> usize {
         let unauthenticated = self.unauthenticated.lock();
         self.borrowed.taken() - unauthenticated.len()
     }
 
     fn take(&self, address: IpAddr) -> bool {
-        let mut addresses = self.addresses();
+        let mut addresses = self.addresses.lock();
         let own = addresses.entry(address).or_default();
         let fits = self.pool.take(1, Some(own), 0);
         if *own.get_mut() == 0 {
@@ -192,7 +188,7 @@ impl ConnectionPool {
     }
 
     fn release(&self, address: IpAddr) {
-        let mut addresses = self.addresses();
+        let mut addresses = self.addresses.lock();
         let Some(own) = addresses.get_mut(&address) else { return };
         self.pool.release(1, Some(own));
         if *own.get_mut() == 0 {
@@ -395,7 +391,7 @@ mod tests {
         for _ in 0..60 {
             connections.release(address(1));
         }
-        assert_eq!((connections.pool.taken(), connections.addresses().len()), (21, 2));
+        assert_eq!((connections.pool.taken(), connections.addresses.lock().len()), (21, 2));
     }
 
     #[tokio::test]
