@@ -20,7 +20,7 @@ use crate::schedule::config::Config;
 use crate::schedule::controller::{Command, Controller};
 use crate::schedule::coordinator::{Coordinator, TickContext};
 use crate::schedule::operator::{Kind, Operator};
-use crate::schedule::{ClusterView, Context, merge_checker};
+use crate::schedule::{Context, merge_checker};
 use crate::waits::WaitForGraph;
 
 /// The cluster state, the operators, and the schedulers in PD's sense, such as balance-region.
@@ -103,22 +103,17 @@ impl Core {
             note_ids(&mut self.ids, &reported.region.meta);
         }
         self.cluster.note_unresponsive_learners(&reported.region, now);
-        let view = ClusterView { cluster: &self.cluster, now };
-        let command = self.controller.dispatch(view, &reported.region);
+        let command = self.controller.dispatch(self.cluster.view(now), &reported.region);
         Ok((reported, command))
     }
 
     /// Handles a heartbeat of a store.
     pub fn store_heartbeat(&mut self, stats: StoreStats, now: Instant) -> Result<()> {
         self.cluster.meta()?;
-        let id = stats.store_id;
-        let store = self
-            .cluster
-            .stores
-            .get_mut(StoreId::new(id))
-            .ok_or(Error::StoreNotFound(StoreId::new(id)))?;
+        let id = StoreId::new(stats.store_id);
+        let store = self.cluster.stores.get_mut(id).ok_or(Error::StoreNotFound(id))?;
         if store.is_tombstone() {
-            return Err(Error::StoreTombstone(StoreId::new(id)));
+            return Err(Error::StoreTombstone(id));
         }
         store.stats = Some(stats);
         store.last_heartbeat = Some(now);
@@ -168,8 +163,8 @@ impl Core {
         let region = known.or(described).ok_or(Error::RegionNotFound(Some(id)))?;
         let operator = self.context(now).scatter(&region)?;
         let Some(operator) = operator else { return Ok(None) };
-        let view = ClusterView { cluster: &self.cluster, now };
-        self.controller.add(view, operator).map_err(|rejected| Error::invalid(rejected.to_string()))
+        let added = self.controller.add(self.cluster.view(now), operator);
+        added.map_err(|rejected| Error::invalid(rejected.to_string()))
     }
 
     /// Starts an operator that moves the peer of a region from one store to another.
@@ -192,7 +187,7 @@ impl Core {
             let text = format!("region {id} is in a membership change; try again when it is done");
             return Err(Error::invalid(text));
         }
-        if !(ClusterView { cluster: &self.cluster, now }).may_add_peer(&region) {
+        if !self.cluster.view(now).may_add_peer(&region) {
             let text =
                 format!("region {id} is being repaired; wait until all its replicas respond");
             return Err(Error::invalid(text));
@@ -203,14 +198,13 @@ impl Core {
             );
             return Err(Error::invalid(text));
         }
-        if !self.context(now).view.keeps_apart(&region, from, to) {
+        if !self.cluster.view(now).keeps_apart(&region, from, to) {
             return Err(Error::invalid(format!(
                 "store {to} shares its zone or host with another replica of region {id}; choose another store"
             )));
         }
-        let peer =
-            self.ids.take_peer_id().ok_or_else(|| Error::Metadata("no ids are left".into()))?;
-        let view = ClusterView { cluster: &self.cluster, now };
+        let peer = self.ids.take_peer_id().ok_or_else(Error::no_ids)?;
+        let view = self.cluster.view(now);
         let operator = view.move_peer("move-peer", &region, from, (to, peer), Kind::ADMIN);
         let leaderless = || Error::invalid(format!("region {id} has no other peer that can lead"));
         let added = self.controller.add(view, operator.ok_or_else(leaderless)?);
@@ -223,7 +217,7 @@ impl Core {
         let source = Arc::clone(source);
         let rejected = |why: &str| Error::invalid(format!("region {id} cannot be merged: {why}"));
         let operator = self.context(now).merge(&source, Kind::ADMIN).map_err(rejected)?;
-        let view = ClusterView { cluster: &self.cluster, now };
+        let view = self.cluster.view(now);
         self.controller.add(view, operator).map_err(|reason| rejected(&reason.to_string()))
     }
 
@@ -236,9 +230,8 @@ impl Core {
 
     /// Returns the context for a scheduler.
     pub fn context(&mut self, now: Instant) -> Context<'_> {
-        let view = ClusterView { cluster: &self.cluster, now };
         Context {
-            view,
+            view: self.cluster.view(now),
             operators: &self.controller,
             config: &self.config,
             ids: &mut self.ids,

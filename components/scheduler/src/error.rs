@@ -67,6 +67,11 @@ impl Error {
     pub fn invalid(reason: impl Into<String>) -> Self {
         Error::Invalid(reason.into())
     }
+
+    /// Returns the error for a request that needs more ids than are reserved.
+    pub fn no_ids() -> Self {
+        Error::Metadata("no ids are left".to_owned())
+    }
 }
 
 /// The reason why a scheduler cannot serve.

@@ -44,7 +44,7 @@ pub struct Membership {
     state: RwLock<State>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     /// The schedulers that run.
     members: Vec<Member>,
@@ -55,9 +55,10 @@ struct State {
 }
 
 /// How long this scheduler is the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lease {
     /// This scheduler is not the leader.
+    #[default]
     None,
     /// Until this time, unless the lease is renewed.
     Until(Instant),
@@ -68,12 +69,7 @@ pub enum Lease {
 impl Membership {
     /// Creates the membership of a follower that does not know the other members yet.
     pub fn new(me: Member) -> Self {
-        let state = State {
-            members: vec![me.clone()],
-            etcd_members: Vec::new(),
-            leader: None,
-            lease: Lease::None,
-        };
+        let state = State { members: vec![me.clone()], ..State::default() };
         Membership { me, state: RwLock::new(state) }
     }
 

@@ -90,16 +90,14 @@ impl MetadataWriter {
         replicas: u32,
         logger: Logger,
     ) -> Self {
-        let is_leader = false;
-        let ticks = 0;
         MetadataWriter {
             state,
             metadata_store,
             region_storage,
             failure,
             replicas,
-            is_leader,
-            ticks,
+            is_leader: false,
+            ticks: 0,
             logger,
         }
     }
@@ -204,22 +202,15 @@ impl MetadataWriter {
         };
         self.save(&[Record::Store(store.clone())])?;
         let mut core = self.state.core();
-        let is_renewal = core
-            .cluster
-            .stores
-            .get(StoreId::new(store.id))
-            .is_some_and(|known| store == Store { epoch: store.epoch, ..known.meta.clone() });
+        let known = core.cluster.stores.get(store.store_id());
+        let is_renewal =
+            known.is_some_and(|known| store == Store { epoch: store.epoch, ..known.meta.clone() });
         if !is_renewal {
             info!(self.logger, "a store is registered"; "store" => store.id, "addr" => &store.address,
                 "state" => store.state().as_str_name(), "drained" => store.is_drained);
         }
         core.put_store(store, self.state.clock.now());
         Ok(())
-    }
-
-    /// Registers a store.
-    fn register(&self, store: &Store) -> Result<()> {
-        self.put(|core| core.cluster.stores.registered(store))
     }
 
     fn put_token(&self, token: Token) -> Result<()> {
@@ -305,10 +296,8 @@ impl MetadataWriter {
             let core = self.state.core();
             core.cluster.meta()?;
             let now = self.time().wall_ms / 1000;
-            (
-                core.cluster.safe_point,
-                core.cluster.service_safe_points.with(point.clone(), seconds, now)?,
-            )
+            let changed = core.cluster.service_safe_points.with(point.clone(), seconds, now)?;
+            (core.cluster.safe_point, changed)
         };
         if safe_point <= point.timestamp || seconds == 0 {
             let mut records = Vec::new();
@@ -375,7 +364,7 @@ impl Runner for MetadataWriter {
         match task {
             Task::Bootstrap(store, reply) => reply.respond(Done(self.bootstrap(store))),
             Task::PutStore(store, reply) => {
-                reply.respond(Done(self.register(&store)));
+                reply.respond(Done(self.put(|core| core.cluster.stores.registered(&store))));
             }
             Task::ChangeStore(id, change, reply) => {
                 let now = self.state.clock.now();

@@ -8,9 +8,9 @@ pub struct SchedulerMetrics {
     /// Issued timestamps.
     pub timestamps: Counter,
     /// Accepted region heartbeats.
-    pub reports: Counter,
+    pub heartbeats: Counter,
     /// Rejected region heartbeats: stale or invalid.
-    pub reports_rejected: Counter,
+    pub heartbeats_rejected: Counter,
     /// Commands that were sent to leaders.
     pub commands_sent: Counter,
     /// Commands that were dropped, because the store had no stream or its stream was full.
@@ -44,8 +44,8 @@ impl SchedulerMetrics {
         let gauge = |name: &str, help: &str| registry.gauge(name, Unit::Count, help);
         SchedulerMetrics {
             timestamps: count("timestamps", "Timestamps assigned"),
-            reports: count("region_reports", "Region heartbeats accepted"),
-            reports_rejected: count("region_reports_rejected", "Region heartbeats rejected"),
+            heartbeats: count("region_reports", "Region heartbeats accepted"),
+            heartbeats_rejected: count("region_reports_rejected", "Region heartbeats rejected"),
             commands_sent: count("commands_sent", "Commands sent to leaders"),
             commands_dropped: count("commands_dropped", "Commands that could not be sent"),
             regions: gauge("regions", "Regions known"),

@@ -8,7 +8,7 @@ use engine::Engine;
 use proto::schedulerpb::Member;
 use security::{ExpiryGauge, Guard, Security};
 use server_common::incoming::Incoming;
-use server_common::limiter::{LimitMetrics, peer_layer};
+use server_common::limiter::{LimitMetrics, Limiter, peer_layer};
 use server_common::pages::Pages;
 use server_common::{About, Failure, LiveSettings, listen, listen_address};
 use slog::{Logger, info, warn};
@@ -26,20 +26,17 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::error::NodeError;
 use crate::etcd::bootstrap::Bootstrap;
-use crate::etcd::members::Members;
 use crate::etcd::supervisor::Supervisor;
 use crate::etcd::{Candidate, GrpcEtcd};
 use crate::gc::driver::Driver;
 use crate::key_space::KeySpace;
 use crate::member::{Lease, Membership, advertised_url, own_member};
 use crate::metadata::Record;
-use crate::metadata_writer::{self, MetadataWriter};
+use crate::metadata_writer::MetadataWriter;
 use crate::metrics::SchedulerMetrics;
+use crate::service::Service;
 use crate::service::etcd::{Etcd, KeyStore, Local};
-use crate::service::extension::Extension;
-use crate::service::limits::RpcLimits;
-use crate::service::pd::PdService;
-use crate::service::scheduler::Service;
+use crate::service::limits::{self, limited};
 use crate::service::status::SchedulerStatus;
 use crate::state::State;
 use crate::tick_worker::{NoTask, TickWorker};
@@ -119,9 +116,9 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         info!(logger, "status port open"; "addr" => %addr);
     }
     info!(logger, "serving"; "addr" => %running.addr);
-    let supervisor = running.parts.supervisor.take();
-    let own = running.own_url();
-    let security = running.parts.security.clone();
+    let supervisor = running.supervisor.take();
+    let own = running.service.state.membership.me().client_urls.concat();
+    let security = running.security.clone();
     let console = crate::console::open(config, own, security, stop.stopping(), logger.clone())?;
     let (served, workers) = runtime.block_on(running.serve(&stopping, logger));
     // The runtime ends first. The queues of the workers then close, and their threads end.
@@ -171,23 +168,14 @@ pub struct Running {
     pub addr: SocketAddr,
     /// The address of the status pages, unless they are disabled.
     pub status_addr: Option<SocketAddr>,
-    /// The state that all parts share.
-    pub state: Arc<State>,
-    /// The queue of the metadata writer.
-    pub writer: Tasks<metadata_writer::Task>,
-    parts: Parts,
-}
-
-/// The parts that run once the scheduler serves.
-struct Parts {
+    service: Service,
     listener: TcpListener,
     pages: Option<(TcpListener, Pages)>,
     etcd: Etcd,
     settings: LiveSettings,
     security: Security,
-    limits: RpcLimits,
+    limiter: Arc<Limiter>,
     candidate: Option<Candidate<GrpcEtcd>>,
-    members: Members,
     #[cfg_attr(
         not(feature = "rocksdb"),
         expect(dead_code, reason = "etcd stops when it is dropped")
@@ -235,12 +223,6 @@ fn open_security(config: &Config, environment: &Environment) -> Result<Security,
 }
 
 impl Running {
-    /// Returns the URL under which others reach this scheduler.
-    #[cfg(feature = "rocksdb")]
-    fn own_url(&self) -> String {
-        self.state.membership.me().client_urls.concat()
-    }
-
     /// Starts all parts. When the function returns, the port is open.
     pub async fn start(config: &Config, environment: Environment) -> Result<Self, NodeError> {
         let security = open_security(config, &environment)?;
@@ -255,9 +237,8 @@ impl Running {
         let metadata = Metadata::open(config, &environment, &security, supervisor.as_ref()).await?;
         let registry = Registry::new("tinyscheduler");
         let me = own_member(config, url, metadata.cluster_id);
-        let core = Rng::new(environment.clock.seed()).fork("core");
         let state =
-            new_state(config, &environment, &security, (metadata.cluster_id, me), core, &registry);
+            new_state(config, &environment, &security, (metadata.cluster_id, me), &registry);
 
         let settings = environment.about.settings.clone();
         follow_settings(&state, config, &settings);
@@ -294,33 +275,35 @@ impl Running {
             logger: environment.logger.clone(),
         });
         let etcd = Etcd::new(Arc::clone(&state), backend);
-        let limits = RpcLimits::new(&config.limits);
+        let limiter = limits::limiter(&config.limits);
         let status_addr = status.as_ref().map(|(_, addr)| *addr);
         let pages = status.map(|(listener, _)| {
             let about = environment.about.clone();
             let logger = environment.logger.clone();
-            let certificate = ExpiryGauge::new(security.clone(), &registry).and(metadata.to_etcd);
-            let metrics = LimitMetrics::new(&registry);
-            let status =
-                SchedulerStatus::new(Arc::clone(&state), limits.clone(), certificate, metrics);
+            let status = SchedulerStatus {
+                state: Arc::clone(&state),
+                limiter: Arc::clone(&limiter),
+                certificate: ExpiryGauge::new(security.clone(), &registry).and(metadata.to_etcd),
+                metrics: LimitMetrics::new(&registry),
+            };
             (listener, Pages::new(Arc::new(status), registry, about, security.clone(), logger))
         });
-        let Metadata { members, tasks: background, .. } = metadata;
-        let parts = Parts {
+        Ok(Running {
+            addr,
+            status_addr,
+            service: Service { state, writer, members: metadata.members },
             listener,
             pages,
             etcd,
             settings,
             security,
-            limits,
+            limiter,
             candidate,
-            members,
             supervisor,
-            background,
+            background: metadata.tasks,
             ticker,
             workers,
-        };
-        Ok(Running { addr, status_addr, state, writer, parts })
+        })
     }
 
     /// Serves until the process is asked to stop. Returns the result, and the threads that end when their
@@ -330,46 +313,40 @@ impl Running {
         stopping: &Stopping,
         logger: &Logger,
     ) -> (Result<(), NodeError>, Vec<Worker>) {
-        let Running { state, writer, parts, .. } = self;
-        let Parts { listener, pages, etcd, settings, security, limits, candidate, members, .. } =
-            parts;
+        let Running { service, listener, pages, etcd, settings, security, limiter, .. } = self;
         // These tasks end when this function returns.
         let mut elections = JoinSet::new();
-        let mut background = parts.background;
-        background.spawn(members.clone().watch(Arc::clone(&state)));
-        if let Some(candidate) = candidate {
+        let mut background = self.background;
+        background.spawn(service.members.clone().watch(Arc::clone(&service.state)));
+        if let Some(candidate) = self.candidate {
             elections.spawn(candidate.run(stopping.clone()));
         }
         if let Some((listener, pages)) = pages {
             background.spawn(pages.serve(listener));
         }
         let gc = Driver {
-            state: Arc::clone(&state),
-            writer: writer.clone(),
+            state: Arc::clone(&service.state),
+            writer: service.writer.clone(),
             etcd: etcd.clone(),
             logger: logger.clone(),
         };
         background.spawn(gc.run(stopping.clone()));
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
-        let pd = PdService::new(Arc::clone(&state), writer.clone());
-        let routes =
-            transport()
-                .layer(peer_layer())
-                .layer(Guard::new(&security, logger.clone()))
-                .add_service(limits.wrap(
-                    Extension::new(Arc::clone(&state), writer.clone(), members).into_server(),
-                ))
-                .add_service(limits.wrap(settings.into_server(logger.clone())))
-                .add_service(limits.wrap(Service::new(Arc::clone(&state), writer).into_server()))
-                .add_service(limits.wrap(pd.into_server()))
-                .add_service(limits.wrap(etcd.kv()))
-                .add_service(limits.wrap(etcd.members()))
-                .add_service(limits.wrap(etcd.maintenance()))
-                .add_service(limits.wrap(health_service));
+        let routes = transport()
+            .layer(peer_layer())
+            .layer(Guard::new(&security, logger.clone()))
+            .add_service(limited(service.extension(), &limiter))
+            .add_service(limited(settings.into_server(logger.clone()), &limiter))
+            .add_service(limited(service.scheduler(), &limiter))
+            .add_service(limited(service.pd(), &limiter))
+            .add_service(limited(etcd.kv(), &limiter))
+            .add_service(limited(etcd.members(), &limiter))
+            .add_service(limited(etcd.maintenance(), &limiter))
+            .add_service(limited(health_service, &limiter));
         drop(etcd);
         let acceptor = security.acceptor(logger.clone());
-        let incoming = Incoming::new(listener, acceptor, &limits.limiter);
+        let incoming = Incoming::new(listener, acceptor, &limiter);
         let serving = routes.serve_with_incoming_shutdown(incoming, stopping.asked());
         let mut serving = std::pin::pin!(serving);
         let outcome = tokio::select! {
@@ -382,10 +359,10 @@ impl Running {
                 Ok(())
             }
         };
-        drop(parts.ticker);
+        drop(self.ticker);
         // A leader steps down, so that the next leader does not have to wait for the end of its lease.
         let _ = tokio::time::timeout(DRAIN_MAX, elections.join_next()).await;
-        (outcome, parts.workers)
+        (outcome, self.workers)
     }
 }
 
@@ -406,10 +383,10 @@ fn new_state(
     environment: &Environment,
     security: &Security,
     (cluster_id, me): (u64, Member),
-    rng: Rng,
     registry: &Registry,
 ) -> Arc<State> {
     let clock = Arc::clone(&environment.clock);
+    let rng = Rng::new(clock.seed()).fork("core");
     let core = Core::new(config.schedule.clone(), rng, clock.now());
     let tso = Tso::new(config.tso_save_interval.get());
     let membership = Membership::new(me);

@@ -52,16 +52,13 @@ pub struct State {
     core: Mutex<Core>,
     tso: Mutex<Tso>,
     gc_config: Mutex<gc::Config>,
-    streams: Mutex<Streams>,
+    /// Each store uses the stream of its last heartbeat.
+    streams: Mutex<BTreeMap<StoreId, CommandStream>>,
     unsaved: Mutex<UnsavedRegions>,
 }
 
-/// The streams for commands. Each store uses the stream of its last heartbeat.
-#[derive(Default)]
-struct Streams {
-    of_store: BTreeMap<StoreId, (u64, Sender<Message<RegionHeartbeatResponse>>)>,
-    next: u64,
-}
+/// The stream on which a store receives commands.
+pub type CommandStream = Sender<Message<RegionHeartbeatResponse>>;
 
 /// Changes of regions that are not on disk yet.
 #[derive(Debug, Default)]
@@ -178,31 +175,27 @@ impl State {
         std::mem::take(&mut self.unsaved.lock())
     }
 
-    /// Makes a stream the one for commands to a store. Returns a number that identifies the stream.
-    pub fn bind(&self, store: StoreId, sender: Sender<Message<RegionHeartbeatResponse>>) -> u64 {
-        let mut streams = self.streams();
-        streams.next += 1;
-        let number = streams.next;
-        streams.of_store.insert(store, (number, sender));
-        number
+    /// Makes a stream the one for commands to a store.
+    pub fn bind(&self, store: StoreId, stream: CommandStream) {
+        self.streams.lock().insert(store, stream);
     }
 
     /// Removes a stream that has ended, unless the store has a newer one.
-    pub fn unbind(&self, store: StoreId, number: u64) {
-        let mut streams = self.streams();
-        if streams.of_store.get(&store).is_some_and(|(newest, _)| *newest == number) {
-            streams.of_store.remove(&store);
+    pub fn unbind(&self, store: StoreId, stream: &CommandStream) {
+        let mut streams = self.streams.lock();
+        if streams.get(&store).is_some_and(|newest| newest.same_channel(stream)) {
+            streams.remove(&store);
         }
     }
 
     /// Sends commands. A command is dropped if the store has no stream or its stream is full. The operator
     /// repeats it later.
     pub fn send(&self, commands: impl IntoIterator<Item = Command>) {
-        let streams = self.streams();
+        let streams = self.streams.lock();
         for Command { store, mut message } in commands {
             message.header = self.header();
-            let stream = streams.of_store.get(&store);
-            let sent = stream.is_some_and(|(_, sender)| sender.try_send(Ok(message)).is_ok());
+            let stream = streams.get(&store);
+            let sent = stream.is_some_and(|sender| sender.try_send(Ok(message)).is_ok());
             let counter =
                 if sent { &self.metrics.commands_sent } else { &self.metrics.commands_dropped };
             counter.inc();
@@ -212,13 +205,9 @@ impl State {
     /// Closes all streams, because this scheduler is no longer the leader.
     pub fn drop_streams(&self) {
         // An idle store would notice only at its next heartbeat, and the successor needs its regions now.
-        for (_, sender) in std::mem::take(&mut self.streams().of_store).into_values() {
+        for sender in std::mem::take(&mut *self.streams.lock()).into_values() {
             // The store reads a full stream soon, and its next heartbeat is rejected.
-            let _ = sender.try_send(Err(Status::unavailable(Error::NotLeader.to_string())));
+            let _ = sender.try_send(Err(Error::NotLeader.into()));
         }
-    }
-
-    fn streams(&self) -> MutexGuard<'_, Streams> {
-        self.streams.lock()
     }
 }

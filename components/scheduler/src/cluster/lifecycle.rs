@@ -38,7 +38,7 @@ impl Cluster {
         change: StoreChange,
         now: Instant,
     ) -> Result<metapb::Store> {
-        let store = self.stores.get(id).ok_or(Error::StoreNotFound(id))?;
+        let store = self.stores.require(id)?;
         let record = |state: StoreState, is_drained: bool| metapb::Store {
             state: state.into(),
             is_drained,
@@ -115,9 +115,9 @@ impl Cluster {
                  other stores can take replicas; start another store first"
             )));
         }
-        let endangered = |region: &&RegionInfo| !self.may_add_peer(region, now);
+        let endangered = |region: &&RegionInfo| !self.view(now).may_add_peer(region);
         self.regions.on_store(id).find(endangered).map_or(Ok(()), |region| {
-            let reliable = self.reliable_stores(region, now);
+            let reliable = self.view(now).reliable_stores(region);
             Err(reject(format!(
                 "{} would fall below its majority while its replica moves; {}",
                 name(region),
@@ -130,7 +130,7 @@ impl Cluster {
     fn check_stop(&self, store: &Store, now: Instant) -> Result<()> {
         self.check_regions_are_known()?;
         for region in self.regions.on_store(store.id()) {
-            let mut left = self.reliable_stores(region, now);
+            let mut left = self.view(now).reliable_stores(region);
             left.retain(|&other| other != store.id());
             if left.len() <= region.meta.peers.len() / 2 {
                 return Err(reject(format!(
@@ -158,7 +158,7 @@ impl Cluster {
         }
         self.check_regions_are_known()?;
         for region in self.regions.on_store(id) {
-            let mut left = self.reliable_stores(region, now);
+            let mut left = self.view(now).reliable_stores(region);
             left.retain(|&other| other != id);
             if !region.meta.has_majority(|peer| left.contains(&peer.on_store())) {
                 let drained =

@@ -7,36 +7,30 @@
 
 use proto::StoreId;
 use proto::metapb::Peer;
-use util::clock::Instant;
 
-use super::Cluster;
+use super::ClusterView;
 use super::region::RegionInfo;
 use super::stores::Store;
 
-impl Cluster {
+impl ClusterView<'_> {
     /// Returns the stores whose peers are reliable.
-    pub fn reliable_stores(&self, region: &RegionInfo, now: Instant) -> Vec<StoreId> {
-        let may_rely_on = |store: &Store| store.has_recent_heartbeat(now) && !store.is_drained();
+    pub fn reliable_stores(self, region: &RegionInfo) -> Vec<StoreId> {
+        let may_rely_on =
+            |store: &Store| store.has_recent_heartbeat(self.now) && !store.is_drained();
         let is_reliable = |peer: &&Peer| {
-            let store = self.stores.get(peer.on_store());
+            let store = self.cluster.stores.get(peer.on_store());
             region.is_peer_healthy(peer.peer_id()) && store.is_some_and(may_rely_on)
         };
         region.meta.peers.iter().filter(is_reliable).map(Peer::on_store).collect()
     }
 
     /// Returns whether the region keeps a majority of reliable peers after the peer on `store` was removed from it.
-    pub fn keeps_majority_without(
-        &self,
-        region: &RegionInfo,
-        store: StoreId,
-        now: Instant,
-    ) -> bool {
+    pub fn keeps_majority_without(self, region: &RegionInfo, store: StoreId) -> bool {
         if region.peer_on(store).is_some_and(|peer| region.meta.is_learner(peer.id)) {
             return true;
         }
         let remaining = region.stores().filter(|&other| other != store).count();
-        let reliable =
-            self.reliable_stores(region, now).into_iter().filter(|&other| other != store);
+        let reliable = self.reliable_stores(region).into_iter().filter(|&other| other != store);
         reliable.count() > remaining / 2
     }
 
@@ -44,21 +38,21 @@ impl Cluster {
     ///
     /// Otherwise the promotion would make the region depend on one more store. With an even number of
     /// peers, one more does not increase the majority. A region with a single peer has no choice.
-    pub fn may_add_peer(&self, region: &RegionInfo, now: Instant) -> bool {
+    pub fn may_add_peer(self, region: &RegionInfo) -> bool {
         let peers = region.meta.peers.len();
         let increased_majority = peers.div_ceil(2) + 1;
         peers == 1
             || peers.is_multiple_of(2)
-            || self.reliable_stores(region, now).len() >= increased_majority
+            || self.reliable_stores(region).len() >= increased_majority
     }
 
     /// Returns whether the peer on `store` may be replaced.
     ///
     /// Replacing an unreliable peer is always allowed if the region has a quorum without it.
-    pub fn may_replace_peer(&self, region: &RegionInfo, store: StoreId, now: Instant) -> bool {
-        let reliable = self.reliable_stores(region, now);
+    pub fn may_replace_peer(self, region: &RegionInfo, store: StoreId) -> bool {
+        let reliable = self.reliable_stores(region);
         let works_without_it = !reliable.contains(&store)
             && region.meta.has_majority(|peer| reliable.contains(&peer.on_store()));
-        works_without_it || self.may_add_peer(region, now)
+        works_without_it || self.may_add_peer(region)
     }
 }

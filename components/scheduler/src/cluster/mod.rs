@@ -54,6 +54,15 @@ pub struct Cluster {
     pub prepared: Prepared,
 }
 
+/// The state of the cluster at one time.
+#[derive(Clone, Copy)]
+pub struct ClusterView<'a> {
+    /// The cluster.
+    pub cluster: &'a Cluster,
+    /// The time.
+    pub now: Instant,
+}
+
 impl Cluster {
     /// Creates an unknown cluster. `now` is the time of the start.
     pub fn new(now: Instant) -> Self {
@@ -67,6 +76,11 @@ impl Cluster {
             tokens: Tokens::default(),
             prepared: Prepared::new(now),
         }
+    }
+
+    /// Returns the state of the cluster at `now`.
+    pub fn view(&self, now: Instant) -> ClusterView<'_> {
+        ClusterView { cluster: self, now }
     }
 
     /// Returns the cluster's id and its number of replicas.
@@ -140,7 +154,7 @@ impl Cluster {
 
     /// Returns the tombstone record of an empty offline store.
     pub fn tombstone(&self, id: StoreId, now: Instant) -> Result<metapb::Store> {
-        let store = self.stores.get(id).ok_or(Error::StoreNotFound(id))?;
+        let store = self.stores.require(id)?;
         if !store.is_offline() || !self.is_empty(store, now) {
             return Err(Error::invalid(format!("store {id} is not known to be empty")));
         }

@@ -107,11 +107,8 @@ impl Regions {
 
     /// Counts the adjacent neighbours of this region: 0, 1 or 2.
     fn count_connected_ends(&self, region: &RegionInfo) -> usize {
-        let start = &region.meta.start_key;
         let end = &region.meta.end_key;
-        let below = (Bound::Unbounded, Bound::Excluded(start.as_ref()));
-        let before = self.starts.range::<[u8], _>(below).next_back();
-        let is_joined = before.is_some_and(|(_, before)| before.meta.end_key == start);
+        let is_joined = self.ending_at(&region.meta.start_key).is_some();
         usize::from(end.is_empty() || self.starts.contains_key(end)) + usize::from(is_joined)
     }
 
@@ -127,16 +124,21 @@ impl Regions {
 
     /// Returns the region that contains `key`.
     pub fn at(&self, key: &[u8]) -> Option<&Arc<RegionInfo>> {
-        let (_, region) = self.starts.range::<[u8], _>(up_to(key)).next_back()?;
+        let up_to = (Bound::Unbounded, Bound::Included(key));
+        let (_, region) = self.starts.range::<[u8], _>(up_to).next_back()?;
         is_before_end(key, &region.meta.end_key).then_some(region)
     }
 
     /// Returns the region directly before the one that contains `key`.
     pub fn before(&self, key: &[u8]) -> Option<&Arc<RegionInfo>> {
-        let start = &self.at(key)?.meta.start_key;
-        let below = (Bound::Unbounded, Bound::Excluded(start.as_ref()));
+        self.ending_at(&self.at(key)?.meta.start_key)
+    }
+
+    /// Returns the region that ends at this boundary.
+    fn ending_at(&self, boundary: &[u8]) -> Option<&Arc<RegionInfo>> {
+        let below = (Bound::Unbounded, Bound::Excluded(boundary));
         let (_, region) = self.starts.range::<[u8], _>(below).next_back()?;
-        (region.meta.end_key == start).then_some(region)
+        (region.meta.end_key == boundary).then_some(region)
     }
 
     /// Returns the regions that overlap `[start, end)`, in the order of their keys. An empty `end` is infinity.
@@ -150,11 +152,6 @@ impl Regions {
             .range::<[u8], _>((Bound::Included(first), Bound::Unbounded))
             .map(|(_, region)| region)
             .take_while(move |region| is_before_end(&region.meta.start_key, end))
-    }
-
-    /// Returns the regions that overlap `[start, end)`, as a list.
-    pub fn overlapping(&self, start: &[u8], end: &[u8]) -> Vec<Arc<RegionInfo>> {
-        self.scan(start, end).cloned().collect()
     }
 
     /// Adds a region. Removes the region with the same id, and returns the other regions that it replaces.
@@ -171,7 +168,8 @@ impl Regions {
             return Vec::new();
         }
         self.remove(region.id());
-        let evicted = self.overlapping(&region.meta.start_key, &region.meta.end_key);
+        let evicted: Vec<_> =
+            self.scan(&region.meta.start_key, &region.meta.end_key).cloned().collect();
         for old in &evicted {
             self.remove(old.id());
         }
@@ -284,10 +282,6 @@ impl StoreRegions {
     fn is_empty(&self) -> bool {
         self.leaders.ids.is_empty() && self.followers.ids.is_empty() && self.pending.ids.is_empty()
     }
-}
-
-fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
-    (Bound::Unbounded, Bound::Included(key))
 }
 
 /// A set of region ids that supports random sampling.

@@ -39,7 +39,7 @@ const NAME_MAX: usize = 100;
 pub struct ServiceSafePoints(Vec<Hold>);
 
 impl ServiceSafePoints {
-    /// Returns a copy in which `hold` replaces the entry with the same owner and name, and expires after `seconds`.
+    /// Returns a copy in which `point` replaces the entry with the same owner and name, and expires after `seconds`.
     pub fn with(&self, point: Hold, seconds: u64, now: u64) -> Result<Self> {
         if seconds > SECONDS_MAX {
             return Err(Error::invalid("the safe point can be held for a week at most"));

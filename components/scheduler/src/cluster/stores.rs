@@ -157,6 +157,11 @@ impl Stores {
         self.by_id.get(&id)
     }
 
+    /// Returns the store with this id, or an error if it is not registered.
+    pub fn require(&self, id: StoreId) -> Result<&Store> {
+        self.get(id).ok_or(Error::StoreNotFound(id))
+    }
+
     /// Returns the store with this id, for changes.
     pub fn get_mut(&mut self, id: StoreId) -> Option<&mut Store> {
         self.by_id.get_mut(&id)
@@ -165,6 +170,11 @@ impl Stores {
     /// Returns all stores, in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = &Store> {
         self.by_id.values()
+    }
+
+    /// Returns the stores that have not been removed.
+    pub fn members(&self) -> impl Iterator<Item = &Store> {
+        self.iter().filter(|store| !store.is_tombstone())
     }
 
     /// Returns the number of stores.
@@ -179,8 +189,9 @@ impl Stores {
 
     /// Adds a store, or replaces the record of a known store.
     pub fn put(&mut self, meta: metapb::Store, now: Instant) {
+        let id = meta.store_id();
         let disconnected_after = self.disconnected_after;
-        match self.by_id.get_mut(&StoreId::new(meta.id)) {
+        match self.by_id.get_mut(&id) {
             Some(store) => {
                 // Its last heartbeat may predate a peer that it has just received.
                 if meta.state() == StoreState::Offline && store.is_up() {
@@ -196,10 +207,7 @@ impl Stores {
                 store.meta = meta;
             }
             None => {
-                self.by_id.insert(
-                    StoreId::new(meta.id),
-                    Store { disconnected_after, ..Store::new(meta, now) },
-                );
+                self.by_id.insert(id, Store { disconnected_after, ..Store::new(meta, now) });
             }
         }
     }
@@ -228,9 +236,10 @@ impl Stores {
         if wanted.id == 0 {
             return Err(Error::invalid("invalid zero store id"));
         }
-        let known = self.get(StoreId::new(wanted.id));
+        let id = wanted.store_id();
+        let known = self.get(id);
         if known.is_some_and(Store::is_tombstone) {
-            return Err(Error::StoreTombstone(StoreId::new(wanted.id)));
+            return Err(Error::StoreTombstone(id));
         }
         if wanted.state() == StoreState::Tombstone {
             return Err(Error::invalid(
@@ -238,7 +247,7 @@ impl Stores {
             ));
         }
         if known.is_some_and(|known| is_outdated(wanted, &known.meta)) {
-            return Err(Error::StoreOutdated(StoreId::new(wanted.id)));
+            return Err(Error::StoreOutdated(id));
         }
         if is_wildcard(&wanted.address) {
             return Err(Error::invalid(format!(
@@ -259,10 +268,7 @@ impl Stores {
             self.check_zone(wanted)?;
         }
         // A store may use the address of a removed store.
-        let others = self
-            .iter()
-            .filter(|store| store.id() != StoreId::new(wanted.id) && !store.is_tombstone());
-        for other in others {
+        for other in self.members().filter(|store| store.id() != id) {
             // After a restart of the whole cluster, the recorded formats are stale.
             if other.last_heartbeat.is_some() {
                 check_format(wanted, &other.meta)?;
@@ -296,7 +302,7 @@ impl Stores {
 
     /// Checks that a new store has a zone if all others have one. It could otherwise get a second replica in its zone.
     fn check_zone(&self, wanted: &metapb::Store) -> Result<()> {
-        let zones = self.iter().filter(|store| !store.is_tombstone()).map(|store| &store.meta.zone);
+        let zones = self.members().map(|store| &store.meta.zone);
         match zones.min() {
             Some(zone) if !zone.is_empty() && wanted.zone.is_empty() => {
                 Err(Error::invalid(format!(
@@ -311,7 +317,7 @@ impl Stores {
     /// region whose peers cannot communicate.
     fn check_is_reachable(&self, address: &str) -> Result<()> {
         let is_local = is_loopback(address);
-        let mut others = self.iter().filter(|store| !store.is_tombstone());
+        let mut others = self.members();
         let Some(other) = others.find(|store| is_loopback(&store.meta.address) != is_local) else {
             return Ok(());
         };

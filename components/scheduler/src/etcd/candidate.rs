@@ -17,8 +17,9 @@ use util::clock::Instant;
 use util::shutdown::Stopping;
 use util::worker::Tasks;
 
-use super::{Etcd, EtcdClient, RpcResult, created_at, first_range, get, put};
+use super::{Etcd, EtcdClient, MEMBERS, RpcResult, created_at, first_range, get, put};
 use crate::member::Lease;
+use crate::metadata::TOKENS;
 use crate::metadata_writer::{Done, Task};
 use crate::service::ask;
 use crate::state::State;
@@ -98,7 +99,7 @@ impl<E: Etcd> Candidate<E> {
         tokio::select! {
             biased;
             ended = self.keep_lease(&session) => ended,
-            ended = self.take_part(&session) => ended,
+            ended = self.run_election(&session) => ended,
         }
     }
 
@@ -122,13 +123,12 @@ impl<E: Etcd> Candidate<E> {
     }
 
     /// Registers this scheduler, and campaigns or checks its leadership.
-    async fn take_part(&self, session: &Mutex<Session>) -> RpcResult<()> {
+    async fn run_election(&self, session: &Mutex<Session>) -> RpcResult<()> {
         let lease = session.lock().lease;
         let me = self.state.membership.me();
         let value = Bytes::from(me.encode_to_vec());
         let register = put(&self.client.member_key(&me.name), value.clone(), lease);
-        let register = TxnRequest { success: vec![register], ..TxnRequest::default() };
-        self.client.etcd.txn(register).await?;
+        self.client.execute(vec![register]).await?;
         loop {
             let is_leader = session.lock().is_leader;
             if is_leader {
@@ -136,13 +136,13 @@ impl<E: Etcd> Candidate<E> {
             } else {
                 self.campaign(session, &value).await?;
             }
-            if let Ok(members) = self.client.members().await {
+            if let Ok(members) = self.client.read_all(MEMBERS).await {
                 self.state.membership.set_members(members);
             }
             // A leader has the tokens in its core.
             if self.state.security.is_on()
                 && !is_leader
-                && let Ok(tokens) = self.client.tokens().await
+                && let Ok(tokens) = self.client.read_all(TOKENS).await
             {
                 self.state.accept_tokens(&tokens);
             }
@@ -176,7 +176,7 @@ impl<E: Etcd> Candidate<E> {
         let request = TxnRequest { compare, success, failure: vec![get(&name)] };
         let response = self.client.etcd.txn(request).await?;
         if !response.succeeded {
-            let value = first_range(&response).and_then(|range| range.kvs.first());
+            let value = first_range(&response).first();
             let leader = value.and_then(|kv| Member::decode(kv.value.clone()).ok());
             self.state.membership.become_follower(leader);
             return Ok(());
@@ -200,11 +200,9 @@ impl<E: Etcd> Candidate<E> {
     /// become the leader, although our lease is valid.
     async fn check_key(&self) -> RpcResult<()> {
         let request = get(&self.client.leader_key());
-        let request = TxnRequest { success: vec![request], ..TxnRequest::default() };
         // Without a response, the lease limits how long this scheduler remains the leader.
-        let Ok(response) = self.client.etcd.txn(request).await else { return Ok(()) };
-        let first = first_range(&response).and_then(|range| range.kvs.first());
-        let created = first.map(|kv| kv.create_revision);
+        let Ok(response) = self.client.execute(vec![request]).await else { return Ok(()) };
+        let created = first_range(&response).first().map(|kv| kv.create_revision);
         if created == Some(self.guard.load(Ordering::SeqCst)) {
             return Ok(());
         }

@@ -15,7 +15,7 @@ use proto::etcdserverpb::{
 };
 use tonic::Status;
 
-use super::{Etcd, EtcdClient, RpcResult, created_at, first_range, put, read_txn};
+use super::{Etcd, EtcdClient, RpcResult, created_at, first_range, get_prefix, put};
 use crate::error::{Error, Result};
 use crate::key_space::Pair;
 use crate::metadata::{CLUSTER, Loaded, MetadataStore, RECORDS_MAX, Record};
@@ -54,7 +54,7 @@ impl<E: Etcd> EtcdClient<E> {
             RequestOp { request: Some(Request::RequestPut(put)) }
         });
         for part in puts.collect::<Vec<_>>().chunks(RECORDS_MAX) {
-            self.etcd.txn(TxnRequest { success: part.to_vec(), ..TxnRequest::default() }).await?;
+            self.execute(part.to_vec()).await?;
         }
         Ok(())
     }
@@ -62,21 +62,17 @@ impl<E: Etcd> EtcdClient<E> {
     /// Skips the timestamps and ids that lost members may have issued without this one knowing.
     pub(crate) async fn jump_ahead(&self, wall: Duration) -> Result<()> {
         let failed = |status: Status| Error::Metadata(status.to_string());
-        let response = self.etcd.txn(read_txn(Self::prefix_range(&self.root))).await;
+        let response = self.execute(vec![get_prefix(&self.root)]).await;
         let loaded = self.parse(&response.map_err(failed)?)?;
         let records = records_after(loaded.timestamp, loaded.ids, wall);
-        let success = records.iter().map(|record| self.write(record)).collect();
-        self.etcd
-            .txn(TxnRequest { success, ..TxnRequest::default() })
-            .await
-            .map(drop)
-            .map_err(failed)
+        let puts = records.iter().map(|record| self.write(record)).collect();
+        self.execute(puts).await.map(drop).map_err(failed)
     }
 
     /// Returns the records in a response to a read of all keys of the cluster.
     fn parse(&self, response: &TxnResponse) -> Result<Loaded> {
         let mut loaded = Loaded::default();
-        for kv in first_range(response).map_or(&[][..], |range| &range.kvs) {
+        for kv in first_range(response) {
             if let Some(name) = kv.key.strip_prefix(self.root.as_bytes())
                 && let Ok(name) = std::str::from_utf8(name)
             {
@@ -134,7 +130,6 @@ impl<E: Etcd> EtcdMetadataStore<E> {
 impl<E: Etcd> MetadataStore for EtcdMetadataStore<E> {
     fn load(&self) -> Result<Loaded> {
         let root = &self.client.root;
-        let mut requests = read_txn(EtcdClient::<E>::prefix_range(root)).success;
         // Every comparison with the value of a missing key fails.
         let sequence = format!("{root}{SEQUENCE}");
         let create = TxnRequest {
@@ -142,11 +137,10 @@ impl<E: Etcd> MetadataStore for EtcdMetadataStore<E> {
             success: vec![put(&sequence, Bytes::from_static(&[0; 8]), 0)],
             failure: Vec::new(),
         };
-        requests.push(RequestOp { request: Some(Request::RequestTxn(create)) });
+        let create = RequestOp { request: Some(Request::RequestTxn(create)) };
         // The transaction also checks the leader key, so no other scheduler changes what it reads.
-        let response = self.guarded(None, requests)?;
-        let kvs = first_range(&response).map_or(&[][..], |range| &range.kvs);
-        if let Some(kv) = kvs.iter().find(|kv| kv.key == sequence) {
+        let response = self.guarded(None, vec![get_prefix(root), create])?;
+        if let Some(kv) = first_range(&response).iter().find(|kv| kv.key == sequence) {
             let last = (&kv.value[..]).try_get_u64().unwrap_or_default();
             self.sequence.fetch_max(last, Ordering::SeqCst);
         }

@@ -46,16 +46,13 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    TxnResponse,
+    LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use proto::schedulerpb::Member;
-use proto::tinykvext::Token;
+use proto::mvccpb::KeyValue;
 use slog::{Logger, info};
 use tonic::Status;
 
 use crate::error::NodeError;
-use crate::metadata::TOKENS;
 
 pub use candidate::Candidate;
 pub use grpc::GrpcEtcd;
@@ -97,6 +94,9 @@ pub trait Etcd: Clone + Send + Sync + 'static {
 /// The key with the cluster id.
 const CLUSTER_ID: &str = "/pd/cluster_id";
 
+/// The prefix of the keys of running schedulers.
+const MEMBERS: &str = "members/";
+
 /// A client for the keys of one cluster.
 #[derive(Clone)]
 pub struct EtcdClient<E> {
@@ -106,12 +106,6 @@ pub struct EtcdClient<E> {
 
 fn key(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
-}
-
-/// Returns the first key after all keys with this prefix, which must end in a slash.
-fn prefix_end(prefix: &str) -> Bytes {
-    let inner = prefix.trim_end_matches('/');
-    key(&format!("{inner}0")) // '0' follows '/'
 }
 
 fn created_at(name: &str, revision: i64) -> Compare {
@@ -134,19 +128,17 @@ fn get(name: &str) -> RequestOp {
     RequestOp { request: Some(Request::RequestRange(range)) }
 }
 
-/// Returns a transaction that only reads a range.
-fn read_txn(range: RangeRequest) -> TxnRequest {
-    let read = RequestOp { request: Some(Request::RequestRange(range)) };
-    TxnRequest { success: vec![read], ..TxnRequest::default() }
+/// Returns the operation that reads all keys with a prefix, which must end in a slash.
+fn get_prefix(prefix: &str) -> RequestOp {
+    let range_end = key(&format!("{}0", prefix.trim_end_matches('/'))); // '0' follows '/'
+    let range = RangeRequest { key: key(prefix), range_end, ..RangeRequest::default() };
+    RequestOp { request: Some(Request::RequestRange(range)) }
 }
 
-fn first_range(response: &TxnResponse) -> Option<&RangeResponse> {
-    match response.responses.first()?.response.as_ref()? {
-        Response::ResponseRange(range) => Some(range),
-        Response::ResponsePut(_) | Response::ResponseDeleteRange(_) | Response::ResponseTxn(_) => {
-            None
-        }
-    }
+/// Returns the pairs that the first operation of a transaction has read.
+fn first_range(response: &TxnResponse) -> &[KeyValue] {
+    let first = response.responses.first().and_then(|first| first.response.as_ref());
+    if let Some(Response::ResponseRange(range)) = first { &range.kvs } else { &[] }
 }
 
 impl<E: Etcd> EtcdClient<E> {
@@ -172,10 +164,7 @@ impl<E: Etcd> EtcdClient<E> {
                 }
             }
         };
-        let known = || {
-            let range = first_range(&response)?;
-            (&range.kvs.first()?.value[..]).try_get_u64().ok()
-        };
+        let known = || (&first_range(&response).first()?.value[..]).try_get_u64().ok();
         let id = if response.succeeded { Some(offered) } else { known() };
         let id = id.ok_or_else(|| NodeError::Etcd(format!("{CLUSTER_ID} is not a valid id")))?;
         Ok((EtcdClient::new(etcd, id), id))
@@ -190,29 +179,21 @@ impl<E: Etcd> EtcdClient<E> {
     }
 
     fn member_key(&self, name: &str) -> String {
-        format!("{}members/{name}", self.root)
+        format!("{}{MEMBERS}{name}", self.root)
     }
 
-    /// Returns a request for all keys with a prefix, which must end in a slash.
-    fn prefix_range(prefix: &str) -> RangeRequest {
-        let key = key(prefix);
-        let range_end = prefix_end(prefix);
-        RangeRequest { key, range_end, ..RangeRequest::default() }
-    }
-
-    async fn members(&self) -> RpcResult<Vec<Member>> {
-        self.read_all("members/").await
-    }
-
-    async fn tokens(&self) -> RpcResult<Vec<Token>> {
-        self.read_all(TOKENS).await
+    /// Executes operations in one transaction without conditions.
+    async fn execute(&self, success: Vec<RequestOp>) -> RpcResult<TxnResponse> {
+        self.etcd.txn(TxnRequest { success, ..TxnRequest::default() }).await
     }
 
     /// Reads all values whose key has this prefix, and skips malformed ones.
     async fn read_all<T: Message + Default>(&self, prefix: &str) -> RpcResult<Vec<T>> {
         let prefix = format!("{}{prefix}", self.root);
-        let response = self.etcd.txn(read_txn(Self::prefix_range(&prefix))).await?;
-        let kvs = first_range(&response).map_or(&[][..], |range| &range.kvs);
-        Ok(kvs.iter().filter_map(|kv| T::decode(kv.value.clone()).ok()).collect())
+        let response = self.execute(vec![get_prefix(&prefix)]).await?;
+        Ok(first_range(&response)
+            .iter()
+            .filter_map(|kv| T::decode(kv.value.clone()).ok())
+            .collect())
     }
 }

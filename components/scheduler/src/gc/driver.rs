@@ -82,8 +82,8 @@ impl Driver {
     async fn list_lock_free(&self, admin: &Admin) -> LockFree {
         let mut lists = JoinSet::new();
         let now = self.state.clock.now();
-        for store in self.state.core().cluster.stores.iter() {
-            if !store.is_tombstone() && !store.is_disconnected(now) {
+        for store in self.state.core().cluster.stores.members() {
+            if !store.is_disconnected(now) {
                 let admin = admin.clone();
                 let id = store.id();
                 lists.spawn(async move { (id, Box::pin(admin.list_lock_free(id)).await) });

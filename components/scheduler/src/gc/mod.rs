@@ -66,7 +66,7 @@ pub struct Rounds {
     last: Instant,
     /// The physical part of the TSO at the last poll, and the time of its last jump.
     polled: Option<(Instant, u64)>,
-    leap: Option<Instant>,
+    jumped_at: Option<Instant>,
     progress: Progress,
     error: String,
     stalls: Stalls,
@@ -93,10 +93,10 @@ impl Rounds {
         if let Some((then, before)) = self.polled.replace((now, physical))
             && physical.saturating_sub(before) > ms(now.since(then) + JUMP_MIN)
         {
-            self.leap = Some(now);
+            self.jumped_at = Some(now);
         }
         let life_time = config.life_time.get();
-        let is_steady = self.leap.is_none_or(|leap| now.since(leap) >= life_time);
+        let is_steady = self.jumped_at.is_none_or(|at| now.since(at) >= life_time);
         self.is_serving = std::mem::take(&mut self.is_asked);
         if config.enabled && is_steady && now.since(self.last) >= config.period.get() {
             self.last = now;

@@ -64,11 +64,10 @@ impl Cluster {
         }
         let is_stalled = |store: &&Store| {
             let progressed = gc.stalls.stores.get(&store.id()).copied();
-            !store.is_tombstone()
-                && store.has_recent_heartbeat(now)
+            store.has_recent_heartbeat(now)
                 && now.since(progressed.unwrap_or(store.known_since.max(gc.since))) > limit
         };
-        let store = self.stores.iter().find(is_stalled)?;
+        let store = self.stores.members().find(is_stalled)?;
         Some(format!("store {} does not delete its old versions", store.id()))
     }
 }

@@ -4,10 +4,9 @@
 //! region has a leader that can complete the removal.
 
 use proto::{PeerId, StoreId};
-use util::clock::Instant;
 
 use super::operator::{Kind, Operator, Step};
-use crate::cluster::Cluster;
+use crate::cluster::ClusterView;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 
@@ -33,15 +32,6 @@ pub fn add_peer(
 ) -> Operator {
     let steps = vec![Step::AddPeer { store, peer }];
     Operator::new(desc, region, kind.union(Kind::REGION), steps)
-}
-
-/// The state of the cluster at one time.
-#[derive(Clone, Copy)]
-pub struct ClusterView<'a> {
-    /// The cluster.
-    pub cluster: &'a Cluster,
-    /// The time.
-    pub now: Instant,
 }
 
 impl ClusterView<'_> {
@@ -112,21 +102,6 @@ impl ClusterView<'_> {
             is_peer_healthy && store.is_some_and(can_lead)
         };
         known.iter().find(is_healthy).or(known.first()).copied()
-    }
-
-    /// Returns whether the region keeps a majority of reliable peers without the one on `store`.
-    pub fn keeps_majority_without(self, region: &RegionInfo, store: StoreId) -> bool {
-        self.cluster.keeps_majority_without(region, store, self.now)
-    }
-
-    /// Returns whether the region keeps its majority if a new voter fails.
-    pub fn may_add_peer(self, region: &RegionInfo) -> bool {
-        self.cluster.may_add_peer(region, self.now)
-    }
-
-    /// Returns whether the peer on `store` may be replaced.
-    pub fn may_replace_peer(self, region: &RegionInfo, store: StoreId) -> bool {
-        self.cluster.may_replace_peer(region, store, self.now)
     }
 
     /// Returns whether an administrator removes or drains a store.

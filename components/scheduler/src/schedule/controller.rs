@@ -25,7 +25,7 @@ use proto::schedulerpb::{
 use proto::{RegionId, StoreId};
 use util::clock::Instant;
 
-use super::builder::ClusterView;
+use super::ClusterView;
 use super::operator::{Kind, Operator, Step};
 use crate::cluster::Cluster;
 use crate::cluster::region::RegionInfo;
@@ -141,7 +141,7 @@ impl Controller {
     pub fn add(
         &mut self,
         view: ClusterView<'_>,
-        operator: Operator,
+        mut operator: Operator,
     ) -> Result<Option<Command>, Rejected> {
         if let Err(rejected) = self.check(view, &operator) {
             if !self.running.contains_key(&operator.region) {
@@ -150,10 +150,7 @@ impl Controller {
             return Err(rejected);
         }
         let id = operator.region;
-        if self.running.contains_key(&id) {
-            self.end(id, OperatorStatus::Replace, view.now);
-        }
-        let mut operator = operator;
+        self.end(id, OperatorStatus::Replace, view.now);
         operator.start(view.now);
         *self.counts.entry(operator.kind).or_default() += 1;
         self.running.insert(id, Running { operator, resend_at: view.now });
@@ -256,6 +253,7 @@ impl Controller {
         command(view, region, step, replaced)
     }
 
+    /// Ends the operator of a region. Returns whether there was one.
     fn end(&mut self, region: RegionId, status: OperatorStatus, now: Instant) -> bool {
         let Some(Running { operator, .. }) = self.running.remove(&region) else { return false };
         let count = self.counts.get_mut(&operator.kind).expect("every operator is counted");

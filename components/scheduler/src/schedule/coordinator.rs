@@ -14,7 +14,7 @@ use util::clock::Instant;
 use super::config::Config;
 use super::controller::{Command, Controller};
 use super::operator::{Kind, Operator, Priority};
-use super::{ClusterView, Context, hot};
+use super::{Context, hot};
 use crate::cluster::Cluster;
 use crate::id::Ids;
 use util::Rng;
@@ -68,11 +68,6 @@ impl Balancer {
     /// Creates a balancer that runs in the next tick.
     pub fn new(balance: Balance, config: &Config, now: Instant) -> Self {
         Balancer { balance, pause: config.min_interval.get(), due: now }
-    }
-
-    /// Returns which scheduler this is.
-    pub fn balance(&self) -> Balance {
-        self.balance
     }
 
     /// Returns the pause after the next run.
@@ -168,8 +163,7 @@ impl Coordinator {
 
     /// Runs the schedulers that are due, and returns the commands for the leaders.
     pub fn tick(&mut self, mut tick: TickContext<'_>, now: Instant) -> Vec<Command> {
-        let view = ClusterView { cluster: tick.cluster, now };
-        let mut commands = tick.controller.resend(view);
+        let mut commands = tick.controller.resend(tick.cluster.view(now));
         tick.cancel_obsolete_repairs(now, &mut commands);
         if now >= self.patrol_due {
             self.patrol_due = now + tick.config.patrol_region_interval.get();
@@ -216,7 +210,7 @@ impl Coordinator {
             let is_stuck = |operator: &Operator| {
                 operator.priority == Priority::Normal
                     && !region.meta.is_changing_peers()
-                    && !cluster.may_add_peer(region, now)
+                    && !cluster.view(now).may_add_peer(region)
             };
             if limit > 0 && current.is_none_or(|it| it.allows_next_peer(region) || is_stuck(it)) {
                 let operator = tick.context(now).repair(region);
@@ -231,7 +225,7 @@ impl Coordinator {
 impl TickContext<'_> {
     /// Returns the context for a scheduler.
     pub fn context(&mut self, now: Instant) -> Context<'_> {
-        let view = ClusterView { cluster: self.cluster, now };
+        let view = self.cluster.view(now);
         let operators = &*self.controller;
         Context { view, operators, config: self.config, ids: self.ids, rng: self.rng }
     }
@@ -252,10 +246,9 @@ impl TickContext<'_> {
 
     fn start(&mut self, operator: Option<Operator>, now: Instant, commands: &mut Vec<Command>) {
         let Some(operator) = operator else { return };
-        let view = ClusterView { cluster: self.cluster, now };
         // The region may have got an operator from another scheduler. The next run creates a new one if
         // necessary.
-        if let Ok(command) = self.controller.add(view, operator) {
+        if let Ok(command) = self.controller.add(self.cluster.view(now), operator) {
             commands.extend(command);
         }
     }

@@ -25,7 +25,7 @@ pub(super) const PAUSE: Duration = Duration::from_secs(30);
 
 impl ClusterView<'_> {
     /// Returns the QPS of a region, or zero if it is not hot. After a transfer, the old store still reports it.
-    pub(super) fn heat(self, region: &RegionInfo) -> u64 {
+    pub(super) fn region_qps(self, region: &RegionInfo) -> u64 {
         let stores = region.stores().filter_map(|id| self.cluster.stores.get(id));
         let stores = stores.filter(|store| store.has_recent_heartbeat(self.now));
         let hot = stores.filter_map(|store| store.stats.as_ref()).flat_map(|it| &it.hot_regions);
@@ -34,12 +34,12 @@ impl ClusterView<'_> {
 
     /// Returns whether the leadership of a region would give `to` a higher QPS than the leader's store has now.
     pub(super) fn would_overheat(self, region: &RegionInfo, to: StoreId) -> bool {
-        let heat = self.heat(region);
+        let qps = self.region_qps(region);
         let from = region.leader_store().unwrap_or_default();
-        heat > 0 && self.calls(to).saturating_add(heat) > self.calls(from)
+        qps > 0 && self.store_qps(to).saturating_add(qps) > self.store_qps(from)
     }
 
-    fn calls(self, store: StoreId) -> u64 {
+    fn store_qps(self, store: StoreId) -> u64 {
         let stats = self.cluster.stores.get(store).and_then(|store| store.stats.as_ref());
         stats.map_or(0, |stats| stats.calls)
     }
@@ -52,16 +52,16 @@ impl Context<'_> {
         let sources = self.stores(StoreRole::LeaderSource).filter_map(|it| it.stats.as_ref());
         let mut sources: Vec<_> = sources.collect();
         sources.sort_by_key(|stats| Reverse(stats.calls));
-        let targets = self.stores(StoreRole::LeaderTarget).map(|it| (it.id(), view.calls(it.id())));
+        let targets =
+            self.stores(StoreRole::LeaderTarget).map(|it| (it.id(), view.store_qps(it.id())));
         let mut targets: BTreeMap<StoreId, u64> = targets.collect();
         let mut operators = Vec::new();
         for source in sources {
             let transfers = source.hot_regions.iter().filter_map(|hot| {
                 let region = view.cluster.regions.get(RegionId::new(hot.region_id))?;
                 let followers = healthy_followers(region).into_iter();
-                let (calls, to) =
-                    followers.filter_map(|id| Some((*targets.get(&id)?, id))).min()?;
-                let after = calls.saturating_add(hot.calls);
+                let (qps, to) = followers.filter_map(|id| Some((*targets.get(&id)?, id))).min()?;
+                let after = qps.saturating_add(hot.calls);
                 // The margin is greater than the error of the stores' samples.
                 let helps = after <= source.calls / 5 * 4
                     && region.leader_store() == Some(StoreId::new(source.store_id))

@@ -69,7 +69,7 @@ impl Context<'_> {
             source.size.saturating_add(target.size) < region.split_size / 2
                 && region.stable_since.is_some_and(|since| now.since(since) >= pause)
                 && region.is_healthy()
-                && self.view.heat(region) == 0
+                && self.view.region_qps(region) == 0
                 && self.operators.get(region.id()).is_none()
         };
         let is_allowed = may_merge(source)

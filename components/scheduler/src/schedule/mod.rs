@@ -34,9 +34,9 @@ pub mod scatter;
 use proto::StoreId;
 use util::Rng;
 
+pub use crate::cluster::ClusterView;
 use crate::cluster::stores::Store;
 use crate::id::Ids;
-pub use builder::ClusterView;
 use config::Config;
 use controller::Controller;
 use filter::StoreRole;

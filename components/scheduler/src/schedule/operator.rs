@@ -179,11 +179,9 @@ impl Kind {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names =
-            Kind::FLAGS.iter().filter(|(kind, _)| self.contains(*kind)).map(|(_, name)| *name);
-        let names: Vec<&str> = names.collect();
-        f.write_str(if names.is_empty() { "unknown" } else { "" })?;
-        f.write_str(&names.join(","))
+        let flags = Kind::FLAGS.iter().filter(|(kind, _)| self.contains(*kind));
+        let names: Vec<&str> = flags.map(|(_, name)| *name).collect();
+        if names.is_empty() { f.write_str("unknown") } else { f.write_str(&names.join(",")) }
     }
 }
 

@@ -15,22 +15,20 @@ use crate::error::{Error, Result};
 impl Context<'_> {
     /// Returns an operator that scatters the region, or `None` if the region is already on the right stores.
     pub fn scatter(&mut self, region: &RegionInfo) -> Result<Option<Operator>> {
+        let id = region.id();
         let Some(leader) = region.leader_store() else {
-            return Err(Error::invalid(format!("region {} has no leader yet", region.id())));
+            return Err(Error::invalid(format!("region {id} has no leader yet")));
         };
         if region.meta.peers.len() != self.view.cluster.replicas() || !region.is_healthy() {
-            let id = region.id();
             return Err(Error::invalid(format!("region {id} is being repaired")));
         }
         if self.view.has_drained_store(region) {
-            let id = region.id();
             return Err(Error::invalid(format!("a store of region {id} is drained")));
         }
         let moves = self.moves(region);
         let mut steps = Vec::new();
         for &(from, store) in &moves {
-            let peer =
-                self.ids.take_peer_id().ok_or_else(|| Error::Metadata("no ids are left".into()))?;
+            let peer = self.ids.take_peer_id().ok_or_else(Error::no_ids)?;
             steps.extend([Step::AddPeer { store, peer }, Step::RemovePeer { store: from }]);
         }
         let goes = |store: StoreId| moves.iter().any(|&(from, _)| from == store);

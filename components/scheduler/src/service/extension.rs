@@ -1,8 +1,6 @@
 //! The RPCs of `tinykvext.SchedulerExt`, with which administrators manage stores, schedulers, tokens and service safe points.
 
-use std::sync::Arc;
-
-use proto::tinykvext::scheduler_ext_server::{SchedulerExt, SchedulerExtServer};
+use proto::tinykvext::scheduler_ext_server::SchedulerExt;
 use proto::tinykvext::{
     ChangeMemberRequest, ChangeStoreRequest, ChangeStoreResponse, ExchangeWaitsRequest,
     ExchangeWaitsResponse, GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest,
@@ -13,60 +11,34 @@ use proto::tinykvext::{
 };
 use proto::{RegionId, StoreId};
 use security::{Class, Identity, Peer, Security};
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 use util::clock::Instant;
-use util::worker::Tasks;
 
-use super::record;
-use super::respond::{self, RpcResult};
+use super::Service;
+use super::respond::RpcResult;
 use crate::cluster::stores::Store;
-use crate::error::Error;
-use crate::etcd::members::Members;
 use crate::metadata_writer::Task;
-use crate::state::State;
 use crate::tso::Time;
 
-/// Handles the RPCs.
-#[derive(Clone)]
-pub struct Extension {
-    state: Arc<State>,
-    writer: Tasks<Task>,
-    members: Members,
-}
-
-impl Extension {
-    /// Creates a service. It sends metadata changes to `writer`.
-    pub fn new(state: Arc<State>, writer: Tasks<Task>, members: Members) -> Self {
-        Extension { state, writer, members }
-    }
-
-    /// Returns the gRPC service.
-    pub fn into_server(self) -> SchedulerExtServer<Self> {
-        SchedulerExtServer::new(self)
-    }
-}
-
 #[tonic::async_trait]
-impl SchedulerExt for Extension {
+impl SchedulerExt for Service {
     async fn list_stores(
         &self,
         request: Request<ListStoresRequest>,
     ) -> RpcResult<ListStoresResponse> {
         let request = request.into_inner();
-        respond::check(&self.state, request.header.as_ref())?;
+        self.check(request.header.as_ref())?;
         let now = self.state.clock.now();
-        let found = self.state.run_as_leader(|core| {
+        let stores = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
             let stores = &core.cluster.stores;
             if request.store_id == 0 {
                 return Ok(stores.iter().map(|store| status(store, now)).collect());
             }
-            let store = stores.get(StoreId::new(request.store_id));
-            let store = store.ok_or(Error::StoreNotFound(StoreId::new(request.store_id)))?;
+            let store = stores.require(StoreId::new(request.store_id))?;
             let obstacle = core.obstacle(store, now).unwrap_or_default();
             Ok(vec![StoreStatus { obstacle, ..status(store, now) }])
-        });
-        let stores = found.map_err(|error| respond::status(&error))?;
+        })?;
         Ok(Response::new(ListStoresResponse { header: self.state.header(), stores }))
     }
 
@@ -75,27 +47,24 @@ impl SchedulerExt for Extension {
         request: Request<ChangeStoreRequest>,
     ) -> RpcResult<ChangeStoreResponse> {
         let request = request.into_inner();
-        respond::check(&self.state, request.header.as_ref())?;
+        self.check(request.header.as_ref())?;
         let change = StoreChange::try_from(request.change)
-            .map_err(|_| respond::invalid("unknown type of store change"))?;
+            .map_err(|_| Status::invalid_argument("unknown type of store change"))?;
         let task = |reply| Task::ChangeStore(StoreId::new(request.store_id), change, reply);
-        record(&self.writer, task).await.map_err(|error| respond::status(&error))?;
+        self.record(task).await?;
         Ok(Response::new(ChangeStoreResponse { header: self.state.header() }))
     }
 
     async fn move_peer(&self, request: Request<MovePeerRequest>) -> RpcResult<MovePeerResponse> {
         let MovePeerRequest { header, region_id, from_store, to_store } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
+        self.check(header.as_ref())?;
         let now = self.state.clock.now();
         let command = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
-            core.move_peer(
-                RegionId::new(region_id),
-                (StoreId::new(from_store), StoreId::new(to_store)),
-                now,
-            )
+            let stores = (StoreId::new(from_store), StoreId::new(to_store));
+            core.move_peer(RegionId::new(region_id), stores, now)
         });
-        self.state.send(command.map_err(|error| respond::status(&error))?);
+        self.state.send(command?);
         Ok(Response::new(MovePeerResponse { header: self.state.header() }))
     }
 
@@ -104,10 +73,10 @@ impl SchedulerExt for Extension {
         request: Request<MergeRegionRequest>,
     ) -> RpcResult<MergeRegionResponse> {
         let MergeRegionRequest { header, region_id } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
+        self.check(header.as_ref())?;
         let now = self.state.clock.now();
         let command = self.state.run_as_leader(|core| core.merge(RegionId::new(region_id), now));
-        self.state.send(command.map_err(|error| respond::status(&error))?);
+        self.state.send(command?);
         Ok(Response::new(MergeRegionResponse { header: self.state.header() }))
     }
 
@@ -119,10 +88,9 @@ impl SchedulerExt for Extension {
         // Stores and gateways check tokens with the hashes, and administrators revoke tokens with them.
         let needs_hashes = |who: &Identity| who.may(Class::Data) || who.may(Class::Registration);
         let is_hidden = security.is_on() && caller(security, &request, needs_hashes).is_none();
-        respond::check(&self.state, request.into_inner().header.as_ref())?;
+        self.check(request.into_inner().header.as_ref())?;
         let now = self.state.clock.wall().as_secs();
-        let tokens = self.state.run_as_leader(|core| Ok(core.cluster.tokens.valid(now)));
-        let mut tokens = tokens.map_err(|error| respond::status(&error))?;
+        let mut tokens = self.state.run_as_leader(|core| Ok(core.cluster.tokens.valid(now)))?;
         if is_hidden {
             for token in &mut tokens {
                 token.hash.clear();
@@ -133,10 +101,9 @@ impl SchedulerExt for Extension {
 
     async fn put_token(&self, request: Request<PutTokenRequest>) -> RpcResult<PutTokenResponse> {
         let request = request.into_inner();
-        respond::check(&self.state, request.header.as_ref())?;
+        self.check(request.header.as_ref())?;
         let token = request.token.unwrap_or_default();
-        let added = record(&self.writer, |reply| Task::PutToken(token, reply)).await;
-        added.map_err(|error| respond::status(&error))?;
+        self.record(|reply| Task::PutToken(token, reply)).await?;
         Ok(Response::new(PutTokenResponse { header: self.state.header() }))
     }
 
@@ -145,16 +112,15 @@ impl SchedulerExt for Extension {
         request: Request<GcHeartbeatRequest>,
     ) -> RpcResult<GcHeartbeatResponse> {
         let GcHeartbeatRequest { header, stats } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
+        self.check(header.as_ref())?;
         let stats = stats.unwrap_or_default();
         let now = self.state.clock.now();
-        let found = self.state.run_as_leader(|core| {
+        let safe_point = self.state.run_as_leader(|core| {
             if core.cluster.stores.get(StoreId::new(stats.store_id)).is_some() {
                 core.cluster.gc.report(stats, now);
             }
             Ok(core.cluster.safe_point)
-        });
-        let safe_point = found.map_err(|error| respond::status(&error))?;
+        })?;
         Ok(Response::new(GcHeartbeatResponse { header: self.state.header(), safe_point }))
     }
 
@@ -163,37 +129,31 @@ impl SchedulerExt for Extension {
         request: Request<ExchangeWaitsRequest>,
     ) -> RpcResult<ExchangeWaitsResponse> {
         let ExchangeWaitsRequest { header, store_id, waits } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
+        self.check(header.as_ref())?;
         let now = self.state.clock.now();
-        let others = self.state.run_as_leader(|core| {
-            core.cluster
-                .stores
-                .get(StoreId::new(store_id))
-                .ok_or(Error::StoreNotFound(StoreId::new(store_id)))?;
-            Ok(core.waits.exchange(StoreId::new(store_id), waits, now))
-        });
-        let waits = others.map_err(|error| respond::status(&error))?;
+        let waits = self.state.run_as_leader(|core| {
+            let store = core.cluster.stores.require(StoreId::new(store_id))?.id();
+            Ok(core.waits.exchange(store, waits, now))
+        })?;
         Ok(Response::new(ExchangeWaitsResponse { header: self.state.header(), waits }))
     }
 
     async fn gc_status(&self, request: Request<GcStatusRequest>) -> RpcResult<GcStatusResponse> {
-        respond::check(&self.state, request.into_inner().header.as_ref())?;
+        self.check(request.into_inner().header.as_ref())?;
         let config = *self.state.gc_config();
         let time = Time::of(self.state.clock.as_ref());
         let physical = self.state.tso().physical(time).unwrap_or_default();
         let found =
-            self.state.run_as_leader(|core| Ok(core.cluster.gc_status(&config, time, physical)));
-        let found = found.map_err(|error| respond::status(&error))?;
+            self.state.run_as_leader(|core| Ok(core.cluster.gc_status(&config, time, physical)))?;
         Ok(Response::new(GcStatusResponse { header: self.state.header(), ..found }))
     }
 
     async fn list_holds(&self, request: Request<ListHoldsRequest>) -> RpcResult<ListHoldsResponse> {
-        respond::check(&self.state, request.into_inner().header.as_ref())?;
+        self.check(request.into_inner().header.as_ref())?;
         let now = self.state.clock.wall().as_secs();
         let holds = self.state.run_as_leader(|core| {
             Ok(core.cluster.service_safe_points.valid(now).cloned().collect())
-        });
-        let holds = holds.map_err(|error| respond::status(&error))?;
+        })?;
         Ok(Response::new(ListHoldsResponse { header: self.state.header(), holds }))
     }
 
@@ -202,10 +162,8 @@ impl SchedulerExt for Extension {
         request: Request<ReleaseHoldRequest>,
     ) -> RpcResult<ReleaseHoldResponse> {
         let ReleaseHoldRequest { header, name } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
-        let released =
-            record(&self.writer, |reply| Task::RemoveServiceSafePoint(name, reply)).await;
-        released.map_err(|error| respond::status(&error))?;
+        self.check(header.as_ref())?;
+        self.record(|reply| Task::RemoveServiceSafePoint(name, reply)).await?;
         Ok(Response::new(ReleaseHoldResponse { header: self.state.header() }))
     }
 
@@ -213,7 +171,7 @@ impl SchedulerExt for Extension {
         &self,
         request: Request<ListMembersRequest>,
     ) -> RpcResult<MembersResponse> {
-        respond::check(&self.state, request.into_inner().header.as_ref())?;
+        self.check(request.into_inner().header.as_ref())?;
         let members = self.state.membership.statuses();
         Ok(Response::new(MembersResponse { header: self.state.header(), members }))
     }
@@ -223,7 +181,7 @@ impl SchedulerExt for Extension {
         request: Request<ChangeMemberRequest>,
     ) -> RpcResult<MembersResponse> {
         let ChangeMemberRequest { header, peer_url, name } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
+        self.check(header.as_ref())?;
         let members = self.members.add(peer_url, &name).await?;
         self.state.membership.set_etcd_members(members.clone());
         Ok(Response::new(MembersResponse { header: self.state.header(), members }))
@@ -234,7 +192,7 @@ impl SchedulerExt for Extension {
         request: Request<ChangeMemberRequest>,
     ) -> RpcResult<MembersResponse> {
         let ChangeMemberRequest { header, peer_url, .. } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
+        self.check(header.as_ref())?;
         let members = self.members.remove(&peer_url).await?;
         self.state.membership.set_etcd_members(members.clone());
         Ok(Response::new(MembersResponse { header: self.state.header(), members }))

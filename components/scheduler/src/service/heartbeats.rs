@@ -4,19 +4,18 @@ use std::sync::Arc;
 
 use proto::StoreId;
 use proto::schedulerpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse};
-use tokio::sync::mpsc::Sender;
 use tonic::{Status, Streaming};
 
 use super::respond;
 use crate::cluster::region::RegionInfo;
 use crate::error::Error;
-use crate::state::{Message, State};
+use crate::state::{CommandStream, State};
 
 /// Handles heartbeats until the stream ends, or until a heartbeat has an error that concerns the whole store.
 pub async fn serve(
     state: Arc<State>,
     mut requests: Streaming<RegionHeartbeatRequest>,
-    responses: Sender<Message<RegionHeartbeatResponse>>,
+    responses: CommandStream,
 ) {
     let mut bound = None;
     while let Ok(Some(request)) = requests.message().await {
@@ -26,9 +25,11 @@ pub async fn serve(
             let _ = responses.send(Err(status)).await;
             break;
         }
-        if bound.is_none_or(|(of, _)| of != store) {
-            unbind(&state, bound);
-            bound = Some((store, state.bind(store, responses.clone())));
+        if bound != Some(store) {
+            if let Some(previous) = bound.replace(store) {
+                state.unbind(previous, &responses);
+            }
+            state.bind(store, responses.clone());
         }
         if let Some(rejection) = report(&state, request)
             && responses.send(Ok(rejection)).await.is_err()
@@ -36,12 +37,8 @@ pub async fn serve(
             break;
         }
     }
-    unbind(&state, bound);
-}
-
-fn unbind(state: &State, bound: Option<(StoreId, u64)>) {
-    if let Some((store, number)) = bound {
-        state.unbind(store, number);
+    if let Some(store) = bound {
+        state.unbind(store, &responses);
     }
 }
 
@@ -49,20 +46,13 @@ fn unbind(state: &State, bound: Option<(StoreId, u64)>) {
 fn check(state: &State, request: &RegionHeartbeatRequest, store: StoreId) -> Result<(), Status> {
     respond::check(state, request.header.as_ref())?;
     let core = state.core();
-    let error = match (core.cluster.meta(), core.cluster.stores.get(store)) {
-        (Err(error), _) => error,
-        (Ok(_), None) => Error::StoreNotFound(store),
-        // A forgotten store may still run and lead regions. Its heartbeats let the scheduler move these regions.
-        (Ok(_), Some(known))
-            if known.is_tombstone()
-                && known.load.regions == 0
-                && core.cluster.regions.is_complete() =>
-        {
-            Error::StoreTombstone(store)
-        }
-        (Ok(_), Some(_)) => return Ok(()),
-    };
-    Err(respond::status(&error))
+    core.cluster.meta()?;
+    let known = core.cluster.stores.require(store)?;
+    // A forgotten store may still run and lead regions. Its heartbeats let the scheduler move these regions.
+    if known.is_tombstone() && known.load.regions == 0 && core.cluster.regions.is_complete() {
+        return Err(Error::StoreTombstone(store).into());
+    }
+    Ok(())
 }
 
 /// Handles one heartbeat. Returns an error message if the heartbeat is rejected.
@@ -75,13 +65,13 @@ fn report(state: &State, request: RegionHeartbeatRequest) -> Option<RegionHeartb
     let reported = state.core().region_heartbeat(region, now);
     match reported {
         Ok((reported, command)) => {
-            state.metrics.reports.inc();
+            state.metrics.heartbeats.inc();
             state.add_unsaved(&reported);
             state.send(command);
             None
         }
         Err(error) => {
-            state.metrics.reports_rejected.inc();
+            state.metrics.heartbeats_rejected.inc();
             Some(RegionHeartbeatResponse {
                 header: respond::header(state, ErrorType::Unknown, error.to_string()),
                 region_id: id,

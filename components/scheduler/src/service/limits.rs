@@ -25,34 +25,23 @@ const STREAMS: [&str; 5] = [
     "/grpc.health.v1.Health/Watch",
 ];
 
-/// The requests and streams in progress, and their limits.
-#[derive(Clone, Debug)]
-pub struct RpcLimits {
-    /// The limits on the resources of connections.
-    pub limiter: Arc<Limiter>,
+/// Creates the limiter from the settings.
+pub fn limiter(limits: &config::Limits) -> Arc<Limiter> {
+    let config::Limits { requests, bytes, streams } = *limits;
+    Limiter::with_streams(requests as usize, bytes.as_usize(), streams as usize)
 }
 
-impl RpcLimits {
-    /// Creates the limits from the settings.
-    pub fn new(limits: &config::Limits) -> Self {
-        let config::Limits { requests, bytes, streams } = *limits;
-        RpcLimits {
-            limiter: Limiter::with_streams(requests as usize, bytes.as_usize(), streams as usize),
-        }
-    }
-
-    /// Returns a service that applies the limits to its requests.
-    pub fn wrap<S>(&self, service: S) -> Bounded<S> {
-        let limiter = Arc::clone(&self.limiter);
-        Bounded::new(service, move |path, quota| {
-            let admitted = if STREAMS.contains(&path) {
-                let permit = limiter.acquire_stream(quota).ok_or_else(too_many_streams);
-                permit.map(|permit| Admission::Stream(permit, POLICY))
-            } else {
-                let permit = limiter.admit_rpc(quota).ok_or_else(too_many_rpcs);
-                permit.map(|permit| Admission::Unary(permit, POLICY))
-            };
-            admitted.unwrap_or_else(Admission::Rejected)
-        })
-    }
+/// Returns a service that applies the limits to its requests.
+pub fn limited<S>(service: S, limiter: &Arc<Limiter>) -> Bounded<S> {
+    let limiter = Arc::clone(limiter);
+    Bounded::new(service, move |path, quota| {
+        let admitted = if STREAMS.contains(&path) {
+            let permit = limiter.acquire_stream(quota).ok_or_else(too_many_streams);
+            permit.map(|permit| Admission::Stream(permit, POLICY))
+        } else {
+            let permit = limiter.admit_rpc(quota).ok_or_else(too_many_rpcs);
+            permit.map(|permit| Admission::Unary(permit, POLICY))
+        };
+        admitted.unwrap_or_else(Admission::Rejected)
+    })
 }

@@ -12,13 +12,22 @@ pub mod respond;
 pub mod scheduler;
 pub mod status;
 
+use std::sync::Arc;
+
+use proto::pdpb::pd_server::PdServer;
+use proto::schedulerpb::RequestHeader;
+use proto::schedulerpb::scheduler_server::SchedulerServer;
+use proto::tinykvext::scheduler_ext_server::SchedulerExtServer;
+use tonic::Status;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use util::reply::{Abandoned, Reply};
 use util::worker::Tasks;
 
+use crate::config::MESSAGE_BYTES_MAX;
 use crate::error::{Error, Result};
+use crate::etcd::members::Members;
 use crate::metadata_writer::{Done, Task};
-use crate::state::Message;
+use crate::state::{Message, State};
 
 /// Maximum number of messages of a stream that wait for the client.
 pub const STREAM_QUEUE: usize = 1024;
@@ -28,6 +37,37 @@ pub const RESPONSE_QUEUE: usize = 64;
 
 /// The responses on a stream. A task sends them through a channel.
 pub type ResponseStream<T> = ReceiverStream<Message<T>>;
+
+/// Handles the RPCs of [`scheduler`], [`pd`] and [`extension`].
+#[derive(Clone)]
+pub(crate) struct Service {
+    pub(crate) state: Arc<State>,
+    /// The queue of the metadata writer.
+    pub(crate) writer: Tasks<Task>,
+    pub(crate) members: Members,
+}
+
+impl Service {
+    pub(crate) fn scheduler(&self) -> SchedulerServer<Self> {
+        SchedulerServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn pd(&self) -> PdServer<Self> {
+        PdServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn extension(&self) -> SchedulerExtServer<Self> {
+        SchedulerExtServer::new(self.clone())
+    }
+
+    fn check(&self, header: Option<&RequestHeader>) -> std::result::Result<(), Status> {
+        respond::check(&self.state, header)
+    }
+
+    async fn record<T>(&self, task: impl FnOnce(Reply<Done<T>>) -> Task) -> Result<T> {
+        record(&self.writer, task).await
+    }
+}
 
 /// Sends a task to a worker and waits for the reply. Returns `None` if the worker's queue is full.
 pub async fn ask<T, A: Abandoned>(tasks: &Tasks<T>, task: impl FnOnce(Reply<A>) -> T) -> Option<A> {

@@ -1,20 +1,20 @@
 //! The RPCs of `pdpb.PD`, the name under which TiKV's clients know the scheduler.
 //!
-//! Most RPCs are delegated to [`Service`]. See also [service safe points](crate::cluster::service_safe_points).
+//! Most RPCs are delegated to [`scheduler`](super::scheduler). See also [service safe points](crate::cluster::service_safe_points).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::RegionId;
 use proto::metapb::Store;
-use proto::pdpb::pd_server::{Pd, PdServer};
+use proto::pdpb::pd_server::Pd;
 use proto::pdpb::{
     AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse, GcState, GetGcStateRequest,
     GetGcStateResponse, QueryRegionRequest, QueryRegionResponse, RegionResponse, RegionsByIdEntry,
     ScatterRegionRequest, ScatterRegionResponse, SplitRegionsRequest, SplitRegionsResponse,
     UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
 };
-use proto::schedulerpb::scheduler_server::Scheduler as _;
+use proto::schedulerpb::scheduler_server::Scheduler;
 use proto::schedulerpb::{
     self, GetAllStoresRequest, GetAllStoresResponse, GetGcSafePointRequest, GetGcSafePointResponse,
     GetMembersRequest, GetMembersResponse, GetOperatorRequest, GetOperatorResponse,
@@ -29,14 +29,11 @@ use tinykv_client::error::Cause;
 use tonic::codegen::BoxStream;
 use tonic::codegen::tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
-use util::worker::Tasks;
 
 use super::extension::caller;
 use super::respond::{self, RpcResult};
-use super::scheduler::Service;
-use super::{ResponseStream, record};
+use super::{ResponseStream, Service};
 use crate::cluster::region::RegionInfo;
-use crate::config::MESSAGE_BYTES_MAX;
 use crate::error::Error;
 use crate::metadata_writer::Task;
 use crate::state::State;
@@ -47,30 +44,11 @@ const STORE_VERSION: &str = "5.0.0";
 /// Maximum number of regions that one request names. The Go client's batches have at most this size.
 const REGIONS_MAX: usize = 10_000;
 
-/// Handles the RPCs.
-#[derive(Clone)]
-pub struct PdService {
-    scheduler: Service,
-    state: Arc<State>,
-    writer: Tasks<Task>,
-}
-
-impl PdService {
-    /// Creates a service. It sends metadata changes to `writer`.
-    pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
-        PdService { scheduler: Service::new(Arc::clone(&state), writer.clone()), state, writer }
-    }
-
-    /// Returns the gRPC service.
-    pub fn into_server(self) -> PdServer<Self> {
-        PdServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
+impl Service {
     /// Returns the safe point in effect. A requested one would make clients reject reads that a service safe point
     /// still protects.
-    fn safe_point(&self) -> Result<u64, Status> {
-        let found = self.state.run_as_leader(|core| Ok(core.cluster.safe_point));
-        found.map_err(|error| respond::status(&error))
+    fn safe_point(&self) -> Result<u64, Error> {
+        self.state.run_as_leader(|core| Ok(core.cluster.safe_point))
     }
 
     /// Scatters regions. Returns the percentage for which this was possible.
@@ -87,7 +65,7 @@ impl PdService {
                 // Clients retry a failed request for minutes. That helps only a region whose split is not reported yet.
                 Err(Error::RegionNotFound(_)) if ids.len() > 1 => {}
                 Err(Error::Invalid(_)) => {}
-                Err(error) => return Err(respond::status(&error)),
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(100 * scattered / ids.len() as u64)
@@ -96,7 +74,9 @@ impl PdService {
 
 fn check_count(regions: usize) -> Result<(), Status> {
     if regions > REGIONS_MAX {
-        return Err(respond::invalid(&format!("a request names at most {REGIONS_MAX} regions")));
+        return Err(Status::invalid_argument(format!(
+            "a request names at most {REGIONS_MAX} regions"
+        )));
     }
     Ok(())
 }
@@ -118,7 +98,7 @@ fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionRespo
         found.insert(region.id(), Arc::clone(region));
         region.id().get()
     };
-    let maps = state.run_as_leader(|core| {
+    let (key_id_map, prev_key_id_map) = state.run_as_leader(|core| {
         let regions = &core.cluster.regions;
         for &id in ids {
             note(regions.get(RegionId::new(id)));
@@ -126,8 +106,7 @@ fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionRespo
         let at: Vec<u64> = keys.iter().map(|key| note(regions.at(key))).collect();
         let before: Vec<u64> = prev_keys.iter().map(|key| note(regions.before(key))).collect();
         Ok((at, before))
-    });
-    let (key_id_map, prev_key_id_map) = maps.map_err(|error| respond::status(&error))?;
+    })?;
     let entries = found.into_iter().map(|(key, region)| {
         let value = RegionResponse { region: Some(region.meta.clone()), leader: region.leader };
         RegionsByIdEntry { key: key.get(), value: Some(value) }
@@ -137,7 +116,7 @@ fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionRespo
 }
 
 #[tonic::async_trait]
-impl Pd for PdService {
+impl Pd for Service {
     type TsoStream = ResponseStream<TsoResponse>;
     type QueryRegionStream = BoxStream<QueryRegionResponse>;
 
@@ -145,20 +124,20 @@ impl Pd for PdService {
         &self,
         request: Request<GetMembersRequest>,
     ) -> RpcResult<GetMembersResponse> {
-        let response = self.scheduler.get_members(request).await?;
+        let response = Scheduler::get_members(self, request).await?;
         // The Rust client panics on a response without a leader.
         if response.get_ref().leader.is_none() {
-            return Err(respond::status(&Error::NotLeader));
+            return Err(Error::NotLeader.into());
         }
         Ok(response)
     }
 
     async fn tso(&self, request: Request<Streaming<TsoRequest>>) -> RpcResult<Self::TsoStream> {
-        self.scheduler.tso(request).await
+        Scheduler::tso(self, request).await
     }
 
     async fn get_store(&self, request: Request<GetStoreRequest>) -> RpcResult<GetStoreResponse> {
-        let mut response = self.scheduler.get_store(request).await?;
+        let mut response = Scheduler::get_store(self, request).await?;
         set_versions(&mut response.get_mut().store);
         Ok(response)
     }
@@ -167,27 +146,27 @@ impl Pd for PdService {
         &self,
         request: Request<GetAllStoresRequest>,
     ) -> RpcResult<GetAllStoresResponse> {
-        let mut response = self.scheduler.get_all_stores(request).await?;
+        let mut response = Scheduler::get_all_stores(self, request).await?;
         set_versions(&mut response.get_mut().stores);
         Ok(response)
     }
 
     async fn get_region(&self, request: Request<GetRegionRequest>) -> RpcResult<GetRegionResponse> {
-        self.scheduler.get_region(request).await
+        Scheduler::get_region(self, request).await
     }
 
     async fn get_prev_region(
         &self,
         request: Request<GetRegionRequest>,
     ) -> RpcResult<GetRegionResponse> {
-        self.scheduler.get_prev_region(request).await
+        Scheduler::get_prev_region(self, request).await
     }
 
     async fn get_region_by_id(
         &self,
         request: Request<GetRegionByIdRequest>,
     ) -> RpcResult<GetRegionResponse> {
-        self.scheduler.get_region_by_id(request).await
+        Scheduler::get_region_by_id(self, request).await
     }
 
     /// Responses can be large, so they have no queue: a request is read when the transport has room.
@@ -209,7 +188,7 @@ impl Pd for PdService {
         &self,
         request: Request<ScanRegionsRequest>,
     ) -> RpcResult<ScanRegionsResponse> {
-        self.scheduler.scan_regions(request).await
+        Scheduler::scan_regions(self, request).await
     }
 
     async fn scatter_region(
@@ -221,10 +200,10 @@ impl Pd for PdService {
         if ids.is_empty() {
             let single = schedulerpb::ScatterRegionRequest { header, region_id, region, leader };
             let header =
-                self.scheduler.scatter_region(Request::new(single)).await?.into_inner().header;
+                Scheduler::scatter_region(self, Request::new(single)).await?.into_inner().header;
             return Ok(Response::new(ScatterRegionResponse { header, finished_percentage: 100 }));
         }
-        respond::check(&self.state, header.as_ref())?;
+        self.check(header.as_ref())?;
         let finished_percentage = self.scatter(&ids)?;
         Ok(Response::new(ScatterRegionResponse {
             header: self.state.header(),
@@ -237,7 +216,7 @@ impl Pd for PdService {
         request: Request<SplitRegionsRequest>,
     ) -> RpcResult<SplitRegionsResponse> {
         let SplitRegionsRequest { header, split_keys } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
+        self.check(header.as_ref())?;
         if split_keys.len() > REGIONS_MAX {
             return Err(Status::invalid_argument(format!(
                 "a request has at most {REGIONS_MAX} keys"
@@ -276,21 +255,21 @@ impl Pd for PdService {
         &self,
         request: Request<GetOperatorRequest>,
     ) -> RpcResult<GetOperatorResponse> {
-        self.scheduler.get_operator(request).await
+        Scheduler::get_operator(self, request).await
     }
 
     async fn get_gc_safe_point(
         &self,
         request: Request<GetGcSafePointRequest>,
     ) -> RpcResult<GetGcSafePointResponse> {
-        self.scheduler.get_gc_safe_point(request).await
+        Scheduler::get_gc_safe_point(self, request).await
     }
 
     async fn update_gc_safe_point(
         &self,
         request: Request<UpdateGcSafePointRequest>,
     ) -> RpcResult<UpdateGcSafePointResponse> {
-        self.scheduler.update_gc_safe_point(request).await
+        Scheduler::update_gc_safe_point(self, request).await
     }
 
     async fn advance_txn_safe_point(
@@ -300,7 +279,7 @@ impl Pd for PdService {
         let AdvanceTxnSafePointRequest { header, target } = request.into_inner();
         let old_txn_safe_point = self.safe_point()?;
         let update = Request::new(UpdateGcSafePointRequest { header, safe_point: target });
-        let updated = self.scheduler.update_gc_safe_point(update).await?.into_inner();
+        let updated = Scheduler::update_gc_safe_point(self, update).await?.into_inner();
         Ok(Response::new(AdvanceTxnSafePointResponse {
             header: updated.header,
             old_txn_safe_point,
@@ -312,7 +291,7 @@ impl Pd for PdService {
         &self,
         request: Request<GetGcStateRequest>,
     ) -> RpcResult<GetGcStateResponse> {
-        respond::check(&self.state, request.get_ref().header.as_ref())?;
+        self.check(request.get_ref().header.as_ref())?;
         let safe_point = self.safe_point()?;
         let gc_state = Some(GcState { txn_safe_point: safe_point, gc_safe_point: safe_point });
         Ok(Response::new(GetGcStateResponse { header: self.state.header(), gc_state }))
@@ -325,14 +304,13 @@ impl Pd for PdService {
         let owner = caller(&self.state.security, &request, |who| who.may(Class::Data));
         let owner = owner.unwrap_or_else(|| "unknown".to_owned());
         let request = request.into_inner();
-        respond::check(&self.state, request.header.as_ref())?;
+        self.check(request.header.as_ref())?;
         let name = String::from_utf8(request.service_id.to_vec())
-            .map_err(|_| respond::invalid("the id of a service must be UTF-8"))?;
+            .map_err(|_| Status::invalid_argument("the id of a service must be UTF-8"))?;
         let hold = Hold { name, owner, timestamp: request.safe_point, ends: 0 };
         let seconds = u64::try_from(request.ttl).unwrap_or(0);
-        let saved =
-            record(&self.writer, |reply| Task::SetServiceSafePoint(hold, seconds, reply)).await;
-        let min_safe_point = saved.map_err(|error| respond::status(&error))?;
+        let min_safe_point =
+            self.record(|reply| Task::SetServiceSafePoint(hold, seconds, reply)).await?;
         let header = self.state.header();
         Ok(Response::new(UpdateServiceGcSafePointResponse { header, min_safe_point }))
     }

@@ -1,4 +1,4 @@
-//! Converts errors to gRPC statuses and to the errors of `schedulerpb`. Only this file creates them.
+//! Converts errors to gRPC statuses and to the errors of `schedulerpb`.
 //!
 //! TinySQL's client does not read the header of a response, so a failed request must return a gRPC status. Stores
 //! look for four errors in the header; these are returned there, as in Go TinyKV. A client that reads
@@ -20,7 +20,7 @@ pub type RpcResult<T> = Result<tonic::Response<T>, Status>;
 
 /// Checks that the request is for this cluster, and that this scheduler is the leader.
 pub fn check(state: &State, header: Option<&RequestHeader>) -> Result<(), Status> {
-    state.check_leader().map_err(|error| status(&error))?;
+    state.check_leader()?;
     let Some(header) = header else {
         return Err(Status::invalid_argument("the request has no header"));
     };
@@ -35,7 +35,7 @@ pub fn check(state: &State, header: Option<&RequestHeader>) -> Result<(), Status
 
 /// Returns a header with the error, if stores look for this error in the header. Otherwise returns a gRPC
 /// status.
-pub fn rejected(state: &State, error: &Error) -> Result<Option<ResponseHeader>, Status> {
+pub fn rejected(state: &State, error: Error) -> Result<Option<ResponseHeader>, Status> {
     let kind = match error {
         Error::NotBootstrapped => ErrorType::NotBootstrapped,
         Error::AlreadyBootstrapped => ErrorType::AlreadyBootstrapped,
@@ -47,7 +47,7 @@ pub fn rejected(state: &State, error: &Error) -> Result<Option<ResponseHeader>, 
         | Error::Invalid(_)
         | Error::NotLeader
         | Error::Metadata(_)
-        | Error::Engine(_) => return Err(status(error)),
+        | Error::Engine(_) => return Err(error.into()),
     };
     Ok(header(state, kind, error.to_string()))
 }
@@ -57,11 +57,6 @@ pub fn rejected(state: &State, error: &Error) -> Result<Option<ResponseHeader>, 
 pub fn header(state: &State, kind: ErrorType, message: String) -> Option<ResponseHeader> {
     let error = schedulerpb::Error { r#type: kind.into(), message };
     Some(ResponseHeader { cluster_id: state.cluster_id, error: Some(error) })
-}
-
-/// Returns the status for an invalid request.
-pub fn invalid(text: &str) -> Status {
-    Status::invalid_argument(text)
 }
 
 /// Returns the status for a request beyond the limit. The request was not executed.
@@ -93,31 +88,33 @@ pub fn counted<T: Message>(permit: Option<Arc<Permit>>, response: T) -> RpcResul
     Err(Status::resource_exhausted(text))
 }
 
-/// Returns the gRPC status of an error.
-pub fn status(error: &Error) -> Status {
-    let code = match error {
-        Error::NotBootstrapped
-        | Error::AlreadyBootstrapped
-        | Error::StoreTombstone(_)
-        | Error::StoreOutdated(_) => Code::FailedPrecondition,
-        Error::StoreNotFound(_) | Error::RegionNotFound(_) => Code::NotFound,
-        Error::Stale { .. } => Code::Aborted,
-        Error::Invalid(_) => Code::InvalidArgument,
-        // The client then searches for the leader.
-        Error::NotLeader | Error::Metadata(_) => Code::Unavailable,
-        Error::Engine(_) => Code::Internal,
-    };
-    Status::new(code, error.to_string())
+impl From<Error> for Status {
+    fn from(error: Error) -> Status {
+        let code = match error {
+            Error::NotBootstrapped
+            | Error::AlreadyBootstrapped
+            | Error::StoreTombstone(_)
+            | Error::StoreOutdated(_) => Code::FailedPrecondition,
+            Error::StoreNotFound(_) | Error::RegionNotFound(_) => Code::NotFound,
+            Error::Stale { .. } => Code::Aborted,
+            Error::Invalid(_) => Code::InvalidArgument,
+            // The client then searches for the leader.
+            Error::NotLeader | Error::Metadata(_) => Code::Unavailable,
+            Error::Engine(_) => Code::Internal,
+        };
+        Status::new(code, error.to_string())
+    }
 }
 
-/// Returns the gRPC status of a request for timestamps that failed.
-pub fn tso_status(error: TsoError) -> Status {
-    let code = match error {
-        TsoError::Zero | TsoError::TooMany => Code::InvalidArgument,
-        TsoError::Closed | TsoError::Exhausted => Code::Unavailable,
-        TsoError::TooFast => Code::ResourceExhausted,
-    };
-    Status::new(code, error.to_string())
+impl From<TsoError> for Status {
+    fn from(error: TsoError) -> Status {
+        let code = match error {
+            TsoError::Zero | TsoError::TooMany => Code::InvalidArgument,
+            TsoError::Closed | TsoError::Exhausted => Code::Unavailable,
+            TsoError::TooFast => Code::ResourceExhausted,
+        };
+        Status::new(code, error.to_string())
+    }
 }
 
 #[cfg(test)]
@@ -128,7 +125,7 @@ mod tests {
 
     #[test]
     fn not_leader_has_the_code_and_text_that_tinysql_expects() {
-        let not_leader = status(&Error::NotLeader);
+        let not_leader = Status::from(Error::NotLeader);
         assert_eq!((not_leader.code(), not_leader.message()), (Code::Unavailable, "not leader"));
     }
 
@@ -144,7 +141,8 @@ mod tests {
             Error::Invalid("5 is another cluster".to_owned()),
         ];
         for error in errors {
-            assert!(!status(&error).message().contains("mismatch cluster id"), "{error}");
+            let status = Status::from(error);
+            assert!(!status.message().contains("mismatch cluster id"), "{status}");
         }
     }
 }

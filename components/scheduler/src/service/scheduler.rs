@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::schedulerpb::scheduler_server::{Scheduler, SchedulerServer};
+use proto::schedulerpb::scheduler_server::Scheduler;
 use proto::schedulerpb::{
     AllocIdRequest, AllocIdResponse, AskSplitRequest, AskSplitResponse, BootstrapRequest,
     BootstrapResponse, ErrorType, GetAllStoresRequest, GetAllStoresResponse,
@@ -11,25 +11,22 @@ use proto::schedulerpb::{
     GetOperatorResponse, GetRegionByIdRequest, GetRegionRequest, GetRegionResponse,
     GetStoreRequest, GetStoreResponse, IsBootstrappedRequest, IsBootstrappedResponse,
     PutClusterConfigRequest, PutClusterConfigResponse, PutStoreRequest, PutStoreResponse,
-    RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader, ResponseHeader,
-    ScanRegionsRequest, ScanRegionsResponse, ScatterRegionRequest, ScatterRegionResponse,
-    StoreHeartbeatRequest, StoreHeartbeatResponse, TsoRequest, TsoResponse,
-    UpdateGcSafePointRequest, UpdateGcSafePointResponse,
+    RegionHeartbeatRequest, RegionHeartbeatResponse, ResponseHeader, ScanRegionsRequest,
+    ScanRegionsResponse, ScatterRegionRequest, ScatterRegionResponse, StoreHeartbeatRequest,
+    StoreHeartbeatResponse, TsoRequest, TsoResponse, UpdateGcSafePointRequest,
+    UpdateGcSafePointResponse,
 };
 use proto::{RegionId, StoreId};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
-use util::reply::Reply;
-use util::worker::Tasks;
 
 use super::respond::{self, RpcResult};
-use super::{RESPONSE_QUEUE, ResponseStream, STREAM_QUEUE, heartbeats};
+use super::{RESPONSE_QUEUE, ResponseStream, STREAM_QUEUE, Service, heartbeats};
 use crate::cluster::region::RegionInfo;
+use crate::cluster::regions::Regions;
 use crate::cluster::stores::Store;
-use crate::config::MESSAGE_BYTES_MAX;
 use crate::error::{Error, Result};
-use crate::metadata_writer::{Done, Task};
-use crate::state::State;
+use crate::metadata_writer::Task;
 
 /// Maximum number of regions in one response. The client continues at the end of the last region.
 const SCAN_MAX: usize = 10_000;
@@ -37,28 +34,7 @@ const SCAN_MAX: usize = 10_000;
 /// Maximum number of peers in a request for a split, which limits the number of ids.
 const PEERS_MAX: usize = 64;
 
-/// Handles the RPCs.
-#[derive(Clone)]
-pub struct Service {
-    state: Arc<State>,
-    writer: Tasks<Task>,
-}
-
 impl Service {
-    /// Creates a service. It sends metadata changes to `writer`.
-    pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
-        Service { state, writer }
-    }
-
-    /// Returns the gRPC service.
-    pub fn into_server(self) -> SchedulerServer<Self> {
-        SchedulerServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    fn check(&self, header: Option<&RequestHeader>) -> std::result::Result<(), Status> {
-        respond::check(&self.state, header)
-    }
-
     /// Returns a response's header and value, or a header with one of the errors that stores look for there.
     fn header<T: Default>(
         &self,
@@ -66,12 +42,8 @@ impl Service {
     ) -> std::result::Result<(Option<ResponseHeader>, T), Status> {
         match outcome {
             Ok(value) => Ok((self.state.header(), value)),
-            Err(error) => Ok((respond::rejected(&self.state, &error)?, T::default())),
+            Err(error) => Ok((respond::rejected(&self.state, error)?, T::default())),
         }
-    }
-
-    async fn record<T>(&self, task: impl FnOnce(Reply<Done<T>>) -> Task) -> Result<T> {
-        super::record(&self.writer, task).await
     }
 
     /// Takes this number of ids. If too few are reserved, the metadata writer first reserves more.
@@ -87,26 +59,22 @@ impl Service {
             }
             self.record(|reply| Task::ReserveIds(count, reply)).await?;
         }
-        Err(Error::Metadata("no ids are left".to_owned()))
-    }
-
-    fn region_response(&self, region: Option<&Arc<RegionInfo>>) -> GetRegionResponse {
-        GetRegionResponse {
-            header: self.state.header(),
-            region: region.map(|region| region.meta.clone()),
-            leader: region.and_then(|region| region.leader),
-            slaves: Vec::new(),
-        }
+        Err(Error::no_ids())
     }
 
     /// Handles a request that looks for a region.
     fn find_region(
         &self,
-        find: impl FnOnce(&crate::core::Core) -> GetRegionResponse,
+        find: impl FnOnce(&Regions) -> Option<&Arc<RegionInfo>>,
     ) -> RpcResult<GetRegionResponse> {
-        let found = self.state.run_as_leader(|core| core.cluster.meta().map(|_| find(core)));
+        let found = self.state.run_as_leader(|core| {
+            core.cluster.meta()?;
+            Ok(find(&core.cluster.regions).cloned())
+        });
         let (header, found) = self.header(found)?;
-        Ok(Response::new(GetRegionResponse { header, ..found }))
+        let leader = found.as_ref().and_then(|region| region.leader);
+        let region = found.map(|region| region.meta.clone());
+        Ok(Response::new(GetRegionResponse { header, region, leader, slaves: Vec::new() }))
     }
 
     async fn serve_timestamps(
@@ -125,7 +93,7 @@ impl Service {
 
     fn timestamps(&self, request: &TsoRequest) -> std::result::Result<TsoResponse, Status> {
         self.check(request.header.as_ref())?;
-        let timestamp = self.state.take_timestamps(request.count).map_err(respond::tso_status)?;
+        let timestamp = self.state.take_timestamps(request.count)?;
         self.state.metrics.timestamps.inc_by(u64::from(request.count));
         let header = self.state.header();
         Ok(TsoResponse { header, count: request.count, timestamp: Some(timestamp) })
@@ -133,7 +101,7 @@ impl Service {
 }
 
 fn missing<T>(what: Option<T>, name: &str) -> std::result::Result<T, Status> {
-    what.ok_or_else(|| respond::invalid(&format!("the request has no {name}")))
+    what.ok_or_else(|| Status::invalid_argument(format!("the request has no {name}")))
 }
 
 #[tonic::async_trait]
@@ -179,7 +147,7 @@ impl Scheduler for Service {
     async fn alloc_id(&self, request: Request<AllocIdRequest>) -> RpcResult<AllocIdResponse> {
         self.check(request.get_ref().header.as_ref())?;
         let take = || self.state.run_as_leader(|core| Ok(core.ids.take_all(1)));
-        let ids = self.ids(take, 1).await.map_err(|error| respond::status(&error))?;
+        let ids = self.ids(take, 1).await?;
         Ok(Response::new(AllocIdResponse { header: self.state.header(), id: ids[0] }))
     }
 
@@ -188,8 +156,7 @@ impl Scheduler for Service {
         self.check(request.header.as_ref())?;
         let found = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
-            let store = core.cluster.stores.get(StoreId::new(request.store_id));
-            let store = store.ok_or(Error::StoreNotFound(StoreId::new(request.store_id)))?;
+            let store = core.cluster.stores.require(StoreId::new(request.store_id))?;
             Ok(Some((store.meta.clone(), store.stats.clone().unwrap_or_default())))
         });
         let (header, found) = self.header(found)?;
@@ -249,7 +216,7 @@ impl Scheduler for Service {
     async fn get_region(&self, request: Request<GetRegionRequest>) -> RpcResult<GetRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        self.find_region(|core| self.region_response(core.cluster.regions.at(&request.region_key)))
+        self.find_region(|regions| regions.at(&request.region_key))
     }
 
     async fn get_prev_region(
@@ -258,9 +225,7 @@ impl Scheduler for Service {
     ) -> RpcResult<GetRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        self.find_region(|core| {
-            self.region_response(core.cluster.regions.before(&request.region_key))
-        })
+        self.find_region(|regions| regions.before(&request.region_key))
     }
 
     async fn get_region_by_id(
@@ -269,9 +234,7 @@ impl Scheduler for Service {
     ) -> RpcResult<GetRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        self.find_region(|core| {
-            self.region_response(core.cluster.regions.get(RegionId::new(request.region_id)))
-        })
+        self.find_region(|regions| regions.get(RegionId::new(request.region_id)))
     }
 
     async fn scan_regions(
@@ -284,7 +247,7 @@ impl Scheduler for Service {
         let start = &request.start_key;
         let end = &request.end_key;
         if !end.is_empty() && start > end {
-            return Err(respond::invalid("the range ends before it starts"));
+            return Err(Status::invalid_argument("the range ends before it starts"));
         }
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let limit = if limit == 0 { SCAN_MAX } else { limit.min(SCAN_MAX) };
@@ -304,7 +267,7 @@ impl Scheduler for Service {
         self.check(request.header.as_ref())?;
         let region = missing(request.region, "region")?;
         if region.peers.len() > PEERS_MAX {
-            return Err(respond::invalid("the region has too many peers"));
+            return Err(Status::invalid_argument("the region has too many peers"));
         }
         let take = || self.state.run_as_leader(|core| core.ask_split(&region));
         let asked = self.ids(take, 1 + region.peers.len() as u64).await;

@@ -5,30 +5,17 @@ use std::sync::Arc;
 use proto::tinykvext::MemberState;
 use security::ExpiryGauge;
 use serde_json::json;
-use server_common::limiter::LimitMetrics;
+use server_common::limiter::{LimitMetrics, Limiter};
 use server_common::pages::{NotReady, StatusSource};
 
-use crate::service::limits::RpcLimits;
 use crate::state::State;
 
 /// The status of a scheduler.
-pub struct SchedulerStatus {
-    state: Arc<State>,
-    limits: RpcLimits,
-    certificate: ExpiryGauge,
-    metrics: LimitMetrics,
-}
-
-impl SchedulerStatus {
-    /// Returns the status of a scheduler.
-    pub fn new(
-        state: Arc<State>,
-        limits: RpcLimits,
-        certificate: ExpiryGauge,
-        metrics: LimitMetrics,
-    ) -> Self {
-        SchedulerStatus { state, limits, certificate, metrics }
-    }
+pub(crate) struct SchedulerStatus {
+    pub(crate) state: Arc<State>,
+    pub(crate) limiter: Arc<Limiter>,
+    pub(crate) certificate: ExpiryGauge,
+    pub(crate) metrics: LimitMetrics,
 }
 
 /// Updates the gauges of the cluster. They are zero on a follower, whose core is empty.
@@ -41,7 +28,7 @@ fn measure_cluster(state: &State) {
     let gc_config = *state.gc_config();
     let core = state.core();
     let cluster = &core.cluster;
-    let members = || cluster.stores.iter().filter(|store| !store.is_tombstone());
+    let members = || cluster.stores.members();
     let fewest = cluster.regions.fewest_replicas().unwrap_or(usize::MAX);
     let is_incomplete = cluster.meta.is_some() && !cluster.regions.covers_all_keys();
     for (gauge, count) in [
@@ -76,8 +63,8 @@ impl StatusSource for SchedulerStatus {
             "stores": core.cluster.stores.len(),
             "regions": core.cluster.regions.len(),
             "operators": core.controller.iter().count(),
-            "calls": self.limits.limiter.requests(),
-            "streams": self.limits.limiter.streams(),
+            "calls": self.limiter.requests(),
+            "streams": self.limiter.streams(),
             "certificate_days": self.certificate.days(),
         });
         status.to_string()
@@ -91,6 +78,6 @@ impl StatusSource for SchedulerStatus {
     fn measure(&self) {
         measure_cluster(&self.state);
         self.certificate.measure();
-        self.metrics.measure(&self.limits.limiter);
+        self.metrics.measure(&self.limiter);
     }
 }
