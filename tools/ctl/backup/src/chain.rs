@@ -24,6 +24,11 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    /// Reads the manifest of the complete backup at a location.
+    pub(crate) fn open(location: Location) -> Result<Self> {
+        Ok(Link { manifest: directory::open(&location)?, location })
+    }
+
     /// Returns the files of this backup that a restore of `newest` reads.
     pub(crate) fn files_for(&self, newest: &Link) -> Vec<DataFile> {
         let is_newest = self.manifest.timestamp == newest.manifest.timestamp;
@@ -60,12 +65,8 @@ pub(crate) fn open(location: &Location) -> Result<Vec<Link>> {
 /// Finds the base of the backup at `location`, in the same parent directory.
 pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
     let parent = location.parent();
-    let open = |location: Location| {
-        let manifest = directory::open(&location)?;
-        Ok::<_, Error>(Link { location, manifest })
-    };
     // The directory has probably kept its name.
-    let expected = open(parent.join(&base.directory));
+    let expected = Link::open(parent.join(&base.directory));
     let is_base = |link: &Link| link.manifest.id() == base.id;
     if let Ok(link) = expected.as_ref()
         && is_base(link)
@@ -74,7 +75,7 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
     }
     let entries = parent.list().map_err(|error| parent.error("read", &error))?;
     let places = entries.iter().map(|entry| parent.join(&entry.name));
-    let found = places.filter_map(|location| open(location).ok()).find(is_base);
+    let found = places.filter_map(|location| Link::open(location).ok()).find(is_base);
     found.ok_or_else(|| {
         let reason = match expected {
             Ok(_) => "there is another backup in its place".to_owned(),

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 
 use crate::data_file::{Pair, Writer, parse};
-use crate::location::Location;
+use crate::location::{Entry, Location};
 use crate::manifest::{Base, Checkpoint, DataFile, Manifest, Unreadable};
 use crate::{Corrupt, Error, Result};
 
@@ -61,9 +61,8 @@ impl NewDirectory {
             let what = format!("{location} contains no interrupted backup");
             Error::rejected(what, "run the backup without --resume")
         })?;
-        let checkpoint = str::from_utf8(&text).ok().and_then(Checkpoint::from_text);
         let lost = || format!("the backup in {location} does not say what is complete");
-        checkpoint.ok_or_else(|| Error::rejected(lost(), again))
+        Checkpoint::from_text(text).ok_or_else(|| Error::rejected(lost(), again))
     }
 
     /// Takes over an interrupted backup, and deletes the incomplete data files. If the previous process still runs, it
@@ -74,12 +73,10 @@ impl NewDirectory {
         taken.map_err(|error| directory.write_error(&error))?;
         check_not_complete(location)?;
         let found = location.list().map_err(|error| location.error("use the directory", &error))?;
-        for name in found.iter().filter_map(|entry| entry.name.to_str()) {
-            let is_complete = checkpoint.manifest.files.iter().any(|file| file.name() == name);
-            if DataFile::is_name(name) && !is_complete {
-                location
-                    .remove(name)
-                    .map_err(|error| location.join(name).error("delete", &error))?;
+        for name in data_files(&found) {
+            if !checkpoint.manifest.files.iter().any(|file| file.name() == name) {
+                let removed = location.remove(name);
+                removed.map_err(|error| location.join(name).error("delete", &error))?;
             }
         }
         Ok(directory)
@@ -99,8 +96,7 @@ impl NewDirectory {
     /// Fails unless the checkpoint that was read from the directory belongs to this run.
     fn check_owner(&self, read: io::Result<Bytes>) -> Result<()> {
         let text = read.map_err(|error| self.write_error(&error))?;
-        let found = str::from_utf8(&text).ok().and_then(Checkpoint::from_text);
-        if found.is_some_and(|checkpoint| checkpoint.owner == self.owner) {
+        if Checkpoint::from_text(text).is_some_and(|checkpoint| checkpoint.owner == self.owner) {
             return Ok(());
         }
         let what = format!("another process continues or replaces the backup in {}", self.location);
@@ -206,51 +202,47 @@ pub(crate) enum State {
 
 /// Returns what an existing directory contains.
 pub(crate) fn state(location: &Location) -> io::Result<State> {
-    let mut is_empty = true;
-    let mut is_complete = false;
-    let mut is_incomplete = false;
-    for entry in location.list()? {
-        is_empty = false;
-        match entry.name.to_str() {
-            Some(COMPLETE) => is_complete = true,
-            Some(INCOMPLETE | NEXT) => is_incomplete = true,
-            Some(name) if DataFile::is_name(name) => {}
-            Some(_) | None => return Ok(State::Foreign),
-        }
-    }
-    // A copy that was made during the backup, and again after it, has both manifests.
-    Ok(match (is_complete, is_incomplete || is_empty) {
-        (true, _) => State::Complete,
-        (false, true) => State::Incomplete,
-        (false, false) => State::Foreign,
+    let entries = location.list()?;
+    let has = |name: &str| entries.iter().any(|entry| entry.name == name);
+    let is_ours =
+        |name: &str| [COMPLETE, INCOMPLETE, NEXT].contains(&name) || DataFile::is_name(name);
+    Ok(if !entries.iter().all(|entry| entry.name.to_str().is_some_and(is_ours)) {
+        State::Foreign
+    } else if has(COMPLETE) {
+        // A copy that was made during the backup, and again after it, has both manifests.
+        State::Complete
+    } else if entries.is_empty() || has(INCOMPLETE) || has(NEXT) {
+        State::Incomplete
+    } else {
+        State::Foreign
     })
 }
 
 /// Deletes a backup, and no other files. After an interruption, the remainder is an incomplete backup.
 pub(crate) fn delete(location: &Location) -> io::Result<()> {
-    let is_missing = |error: &io::Error| error.kind() == ErrorKind::NotFound;
+    let ignore_missing = |result: io::Result<()>| match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
+    };
     // Renaming the manifest first makes the backup incomplete, so it cannot be restored.
-    match location.rename(COMPLETE, INCOMPLETE) {
-        Err(error) if !is_missing(&error) => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    for entry in location.list()? {
-        if let Some(name) = entry.name.to_str()
-            && DataFile::is_name(name)
-        {
-            location.remove(name)?;
-        }
+    ignore_missing(location.rename(COMPLETE, INCOMPLETE))?;
+    let entries = location.list()?;
+    for name in data_files(&entries) {
+        location.remove(name)?;
     }
     let _ = location.remove(NEXT);
-    match location.remove(INCOMPLETE) {
-        Err(error) if !is_missing(&error) => Err(error),
-        Ok(()) | Err(_) => location.remove_directory(),
-    }
+    ignore_missing(location.remove(INCOMPLETE))?;
+    location.remove_directory()
+}
+
+/// Returns the names of the data files among the entries of a directory.
+fn data_files(entries: &[Entry]) -> impl Iterator<Item = &str> {
+    entries.iter().filter_map(|entry| entry.name.to_str()).filter(|name| DataFile::is_name(name))
 }
 
 /// Returns the base of an interrupted backup, if its checkpoint names one.
 pub(crate) fn base_of_incomplete(location: &Location) -> Option<Base> {
-    Checkpoint::from_text(str::from_utf8(&location.read(INCOMPLETE).ok()?).ok()?)?.manifest.since
+    Checkpoint::from_text(location.read(INCOMPLETE).ok()?)?.manifest.since
 }
 
 /// Reads the manifest of a complete backup.
@@ -273,14 +265,10 @@ pub(crate) fn open(location: &Location) -> Result<Manifest> {
             format!("the file {manifest} is corrupt"),
             "use another copy of the backup",
         ),
-        Unreadable::Newer(version) => {
-            let what =
-                format!("the backup has the format {version}, which this binary is too old for");
-            Error::rejected(
-                what,
-                "restore it with the version of tinykv-ctl that wrote it, or a newer one",
-            )
-        }
+        Unreadable::Newer(version) => Error::rejected(
+            format!("the backup has the format {version}, which this binary is too old for"),
+            "restore it with the version of tinykv-ctl that wrote it, or a newer one",
+        ),
     })
 }
 

@@ -75,22 +75,18 @@ impl Files for Disk {
         true
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`ErrorKind` is not exhaustive")]
     fn advice(&self, error: ErrorKind) -> &'static str {
-        use ErrorKind::{
-            FileTooLarge, NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem,
-            StorageFull, WouldBlock,
-        };
-        let is = |kinds: &[ErrorKind]| kinds.contains(&error);
-        if is(&[StorageFull, QuotaExceeded, FileTooLarge]) {
-            "free some space, or choose another directory"
-        } else if is(&[PermissionDenied, ReadOnlyFilesystem]) {
-            "check the permissions, or choose another directory"
-        } else if is(&[NotFound]) {
-            "check the path, and that its disk is mounted"
-        } else if is(&[WouldBlock]) {
-            "wait until it has ended"
-        } else {
-            "check the path and its disk"
+        match error {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
+                "free some space, or choose another directory"
+            }
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+                "check the permissions, or choose another directory"
+            }
+            ErrorKind::NotFound => "check the path, and that its disk is mounted",
+            ErrorKind::WouldBlock => "wait until it has ended",
+            _ => "check the path and its disk",
         }
     }
 }

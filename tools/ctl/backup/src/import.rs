@@ -15,6 +15,7 @@ use std::io::{BufRead, Read as _};
 use bytes::Bytes;
 use tinykv_client::Client;
 
+use crate::data_file::Pair;
 use crate::target::{Change, Target};
 use crate::{Error, Progress, Report, Result, line, mark};
 
@@ -95,41 +96,35 @@ impl Lines<'_> {
         let mut batch = Batch::default();
         let mut bytes = 0;
         while bytes < BATCH_BYTES {
-            let pair = match self.next_line() {
+            let ((key, value), is_raw) = match self.next_pair() {
+                Ok(Some(found)) => found,
                 Ok(None) => return (batch, End::Input),
-                Ok(Some(line)) if line.trim_ascii().is_empty() => continue,
-                Ok(Some(line)) => line::read(&line, self.is_raw),
-                Err(reason) => Err(reason),
-            };
-            match pair {
-                Ok(((key, value), is_raw)) => {
-                    bytes += key.len() + value.len();
-                    let pairs = if is_raw { &mut batch.raw } else { &mut batch.pairs };
-                    pairs.insert(key, value);
-                    batch.lines += 1;
-                }
                 Err(reason) => return (batch, End::Malformed(reason.to_string())),
-            }
+            };
+            bytes += key.len() + value.len();
+            let pairs = if is_raw { &mut batch.raw } else { &mut batch.pairs };
+            pairs.insert(key, value);
+            batch.lines += 1;
         }
         (batch, End::Full)
     }
 
-    /// Returns the next line, or `None` after the last one.
-    fn next_line(&mut self) -> Result<Option<Vec<u8>>, line::LineError> {
+    /// Returns the pair of the next line that is not blank, and whether it is raw. Returns `None` after the last line.
+    fn next_pair(&mut self) -> Result<Option<(Pair, bool)>, line::LineError> {
         let mut line = Vec::new();
-        self.number += 1;
-        let read = (&mut *self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        match read {
-            Err(error) => Err(error.into()),
-            Ok(0) => {
+        while line.trim_ascii().is_empty() {
+            line.clear();
+            self.number += 1;
+            let length = (&mut *self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+            if length == 0 {
                 self.number -= 1;
-                Ok(None)
+                return Ok(None);
             }
-            Ok(length) if length as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") => {
-                Err(line::LineError::TooLong { mib: LINE_BYTES_MAX >> 20 })
+            if length as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") {
+                return Err(line::LineError::TooLong { mib: LINE_BYTES_MAX >> 20 });
             }
-            Ok(_) => Ok(Some(line)),
         }
+        line::read(&line, self.is_raw).map(Some)
     }
 }
 

@@ -13,6 +13,7 @@ use std::ops::Not;
 
 use bytes::Bytes;
 use crc32fast::Hasher;
+use proto::region::is_before_end;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::Kind;
@@ -67,8 +68,8 @@ impl Checkpoint {
     }
 
     /// Reads the text, if it is complete.
-    pub(crate) fn from_text(text: &str) -> Option<Self> {
-        let (line, rest) = text.split_once('\n')?;
+    pub(crate) fn from_text(text: impl AsRef<[u8]>) -> Option<Self> {
+        let (line, rest) = str::from_utf8(text.as_ref()).ok()?.split_once('\n')?;
         let is_intact = line == first_line(VERSION_BEGUN, rest);
         if is_intact { serde_json::from_str(rest).ok() } else { None }
     }
@@ -86,15 +87,14 @@ impl Checkpoint {
 
 /// Subtracts a range from another one. Empty ends are the end of the key space.
 fn without((start, end): (Bytes, Bytes), (from, to): (&Bytes, &Bytes)) -> Vec<(Bytes, Bytes)> {
-    let is_before = |end: &Bytes, key: &Bytes| !end.is_empty() && end <= key;
-    if is_before(&end, from) || is_before(to, &start) {
+    if !is_before_end(from, &end) || !is_before_end(&start, to) {
         return vec![(start, end)];
     }
     let mut left = Vec::new();
     if start < *from {
         left.push((start, from.clone()));
     }
-    if !to.is_empty() && (end.is_empty() || *to < end) {
+    if !to.is_empty() && is_before_end(to, &end) {
         left.push((to.clone(), end));
     }
     left

@@ -89,33 +89,28 @@ fn next_limit(pairs: &[Pair], wanted: usize) -> Option<u32> {
     u32::try_from(limit.clamp(1, PAGE_MAX)).ok()
 }
 
-/// Returns a clearer error if GC caused a failed read. `what` names the reader, such as "backup".
+/// Returns a clearer error if GC caused a failed read. `reader` is a noun, such as "backup".
 pub(crate) async fn explain(
     client: &Client,
     timestamp: Timestamp,
     error: Error,
-    what: &str,
+    reader: &str,
 ) -> Error {
     if let Error::Cluster(_) = error
         && let Ok(status) = client.scheduler().gc_status().await
         && status.safe_point > timestamp.get()
     {
-        return collected(timestamp, Timestamp::new(status.safe_point), what);
+        let what = format!(
+            "the garbage collection has removed versions that the {reader} needs: the timestamp {timestamp} of the \
+             {reader} is before the safe point {}",
+            Timestamp::new(status.safe_point)
+        );
+        let advice = format!(
+            "its service safe point has expired; delete what it has written, and run the {reader} again"
+        );
+        return Error::rejected(what, advice);
     }
     error
-}
-
-/// Returns the error for a timestamp that is before the safe point.
-pub(crate) fn collected(timestamp: Timestamp, safe_point: Timestamp, what: &str) -> Error {
-    Error::rejected(
-        format!(
-            "the garbage collection has removed versions that the {what} needs: the timestamp {timestamp} of the \
-             {what} is before the safe point {safe_point}"
-        ),
-        format!(
-            "its service safe point has expired; delete what it has written, and run the {what} again"
-        ),
-    )
 }
 
 #[cfg(test)]

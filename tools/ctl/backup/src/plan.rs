@@ -21,6 +21,9 @@ use crate::{Corrupt, Error, Kind, Manifest, Progress, Report, Result, chain, dir
 /// The beginning of the year 2020, in milliseconds since the Unix epoch. No cluster has older data.
 const YEAR_2020_MS: u64 = 1_577_836_800_000;
 
+/// The advice if an incremental backup is impossible.
+const MAKE_FULL: &str = "make a full backup: run the command without --since";
+
 /// Which transactional keys a backup contains. It always contains all raw keys, as they are now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Content<'a> {
@@ -42,7 +45,7 @@ pub(crate) struct Plan {
     /// The base of an incremental backup.
     pub(crate) since: Option<Base>,
     /// The timestamp of the requested base, even if this backup falls back to a full one.
-    replaced: Option<u64>,
+    requested_base: Option<u64>,
     /// A timestamp that identifies this run.
     run: u64,
     /// The counters of recoveries and range deletes when the run began.
@@ -62,7 +65,7 @@ impl Plan {
             client,
             timestamp,
             since: None,
-            replaced: None,
+            requested_base: None,
             run,
             losses,
             renewal: JoinSet::new(),
@@ -91,7 +94,7 @@ impl Plan {
         if let (Content::Since(path), Some(checked)) = (content, checked) {
             let base =
                 find_base(&location.at(path), client.scheduler().cluster_id(), plan.timestamp)?;
-            plan.replaced = Some(base.timestamp);
+            plan.requested_base = Some(base.timestamp);
             match plan.blocker(&checked.manifest, &checked.missing) {
                 None => plan.since = Some(base),
                 Some(reason) => progress(Report::Notice(format!("this backup is full: {reason}"))),
@@ -123,6 +126,7 @@ impl Plan {
         if blocker.is_none() || old.is_past {
             plan.timestamp = Timestamp::new(manifest.timestamp);
             plan.since.clone_from(&manifest.since);
+            plan.requested_base = manifest.since.as_ref().map(|base| base.timestamp);
             plan.check_range_deletes()?;
         }
         match plan.protect_from_gc(RESUMABLE).await {
@@ -130,20 +134,20 @@ impl Plan {
                 let advice = "delete the directory, and run the backup again without --resume";
                 return Err(Error::rejected(what, advice));
             }
-            held => held?,
+            protected => protected?,
         }
         ServiceSafePoint::of_run(client, old.owner, plan.oldest()).release().await;
-        let (checkpoint, notice) = if let Some(reason) = blocker {
-            (plan.checkpoint(), format!("this backup restarts, and is full: {reason}"))
-        } else {
-            let files = manifest.files.len();
-            let mib = manifest.bytes() >> 20;
-            (
-                Checkpoint { owner: plan.run, ..old },
-                format!("continuing after {files} files, {mib} MiB"),
-            )
-        };
-        progress(Report::Notice(notice));
+        if let Some(reason) = blocker {
+            progress(Report::Notice(format!("this backup restarts, and is full: {reason}")));
+            let checkpoint = plan.checkpoint();
+            return Ok((plan, checkpoint));
+        }
+        let mib = manifest.bytes() >> 20;
+        progress(Report::Notice(format!(
+            "continuing after {} files, {mib} MiB",
+            manifest.files.len()
+        )));
+        let checkpoint = Checkpoint { owner: plan.run, ..old };
         Ok((plan, checkpoint))
     }
 
@@ -225,22 +229,18 @@ impl Plan {
             Err(_) if self.since.is_none() => return Ok(()),
             Err(error) => return Err(error),
         };
-        Err(match &self.since {
-            None => {
-                let what = format!(
-                    "the garbage collection has removed versions that the backup needs: its timestamp {oldest} is \
-                     before the safe point {safe_point}"
-                );
-                Error::rejected(what, "choose a later timestamp")
-            }
-            Some(base) => {
-                let what = format!(
-                    "the garbage collection has removed the records of keys that were deleted since the backup {}",
-                    base.directory
-                );
-                Error::rejected(what, "make a full backup: run the command without --since")
-            }
-        })
+        let Some(base) = &self.since else {
+            let what = format!(
+                "the garbage collection has removed versions that the backup needs: its timestamp {oldest} is \
+                 before the safe point {safe_point}"
+            );
+            return Err(Error::rejected(what, "choose a later timestamp"));
+        };
+        let what = format!(
+            "the garbage collection has removed the records of keys that were deleted since the backup {}",
+            base.directory
+        );
+        Err(Error::rejected(what, MAKE_FULL))
     }
 
     /// Removes the run's service safe point. With `is_continued`, the backup is complete, and the chain's service safe
@@ -248,15 +248,11 @@ impl Plan {
     pub(crate) async fn end(mut self, is_continued: bool, progress: Progress<'_>) {
         self.renewal.shutdown().await;
         if is_continued {
-            if let Err(error) =
-                ServiceSafePoint::of_chain(&self.client, self.timestamp.get()).set(CHAIN).await
-            {
-                progress(Report::Notice(format!(
-                    "the next backup may have to be a full one: {error}"
-                )));
-            } else if let Some(base) =
-                self.since.as_ref().map(|base| base.timestamp).or(self.replaced)
-            {
+            let chain = ServiceSafePoint::of_chain(&self.client, self.timestamp.get());
+            if let Err(error) = chain.set(CHAIN).await {
+                let notice = format!("the next backup may have to be a full one: {error}");
+                progress(Report::Notice(notice));
+            } else if let Some(base) = self.requested_base {
                 ServiceSafePoint::of_chain(&self.client, base).release().await;
             }
         }
@@ -278,7 +274,6 @@ fn check_timestamp(at: Timestamp, now: Timestamp) -> Result<()> {
 
 /// Returns the backup at `location`, if a backup of this cluster can be based on it.
 fn find_base(location: &Location, cluster: u64, now: Timestamp) -> Result<Base> {
-    const FULL: &str = "make a full backup: run the command without --since";
     let links = chain::open(location)?;
     let base = links.last().expect("a chain has a full backup");
     let directory = base.location.name();
@@ -288,11 +283,11 @@ fn find_base(location: &Location, cluster: u64, now: Timestamp) -> Result<Base> 
             "the backup {directory} is of the cluster {}, and this is the cluster {cluster}",
             manifest.cluster
         );
-        return Err(Error::rejected(what, FULL));
+        return Err(Error::rejected(what, MAKE_FULL));
     }
     if manifest.timestamp >= now.get() {
         let what = format!("the backup {directory} is newer than the present time of the cluster");
-        return Err(Error::rejected(what, FULL));
+        return Err(Error::rejected(what, MAKE_FULL));
     }
     Ok(base.as_base())
 }

@@ -98,7 +98,7 @@ impl Files {
         let mut files = files.skip(self.restored.saturating_sub(first)).peekable();
         let is_empty = first == 0 && !self.options.into_existing;
         let mut running = JoinSet::new();
-        let mut missing = Vec::new();
+        let missing_before = self.missing.len();
         loop {
             while running.len() < WRITERS
                 && let Some((index, file)) = files.next()
@@ -120,19 +120,18 @@ impl Files {
             match finished(done) {
                 (index, Ok(())) => drop(self.ahead.insert(first + index)),
                 (_, Err(Error::Corrupt(corrupt))) if self.options.skip_corrupt => {
-                    missing.push(*corrupt);
+                    self.missing.push(*corrupt);
                 }
                 (_, Err(error)) => return Err(error),
             }
-            self.advance(missing.len(), progress).await?;
+            self.advance(progress).await?;
         }
-        missing.sort_by(|left, right| left.file.first.cmp(&right.file.first));
-        self.missing.append(&mut missing);
+        self.missing[missing_before..].sort_by_key(|corrupt| corrupt.file.first.clone());
         Ok(())
     }
 
-    /// Records the progress in the cluster, and reports it. `missing` is the number of corrupt files in this backup.
-    async fn advance(&mut self, missing: usize, progress: Progress<'_>) -> Result<()> {
+    /// Records the progress in the cluster, and reports it.
+    async fn advance(&mut self, progress: Progress<'_>) -> Result<()> {
         let before = self.restored;
         while self.ahead.remove(&self.restored) {
             self.restored += 1;
@@ -142,7 +141,7 @@ impl Files {
         {
             mark.advance(self.restored).await?;
         }
-        let done = self.restored + self.ahead.len() + self.missing.len() + missing;
+        let done = self.restored + self.ahead.len() + self.missing.len();
         if done == self.total || done.is_multiple_of(PROGRESS_EVERY) {
             progress(Report::Status(format!("{done} of {} files", self.total)));
         }

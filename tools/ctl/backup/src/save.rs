@@ -135,14 +135,7 @@ async fn fill(
     let record =
         |checkpoint: &Checkpoint| if is_resumable { directory.record(checkpoint) } else { Ok(()) };
     let read = async {
-        read_all(
-            plan,
-            &directory,
-            &mut checkpoint,
-            (&record, &Arc::new(Throttle::new(rate))),
-            progress,
-        )
-        .await?;
+        read_all(plan, &directory, &mut checkpoint, rate, record, progress).await?;
         // A restore may have begun in the meantime. Raw keys would include its writes, unlike a snapshot.
         if checkpoint.manifest.raw_pairs() > 0 {
             mark::check_none(client).await?;
@@ -170,17 +163,16 @@ async fn fill(
     finished(spawn_blocking(complete).await)
 }
 
-/// Writes a checkpoint.
-type Record<'a> = &'a (dyn Fn(&Checkpoint) -> Result<()> + Sync);
-
-/// Reads all ranges that are not done, and records them.
+/// Reads all ranges that are not done, and writes checkpoints with `record`.
 async fn read_all(
     plan: &Plan,
     directory: &Arc<NewDirectory>,
     checkpoint: &mut Checkpoint,
-    (record, throttle): (Record<'_>, &Arc<Throttle>),
+    rate: Option<u64>,
+    record: impl Fn(&Checkpoint) -> Result<()>,
     progress: Progress<'_>,
 ) -> Result<()> {
+    let throttle = Arc::new(Throttle::new(rate));
     let ranges = checkpoint.left(ranges(&plan.client).await?);
     let total = ranges.len();
     let mut done = 0_usize;
@@ -194,7 +186,7 @@ async fn read_all(
         {
             let sources = [plan.source(), Source::new(&plan.client, Kind::Raw, plan.timestamp)];
             let directory = Arc::clone(directory);
-            let throttle = Arc::clone(throttle);
+            let throttle = Arc::clone(&throttle);
             running.spawn(async move {
                 let files = read_region(sources, &range, &directory, &throttle).await;
                 (range, files)
@@ -253,22 +245,16 @@ async fn read_range(
     let [mut written, mut deleted] = outputs;
     while let Some(page) = pages.next().await? {
         throttle.consume(least.max(size_of(&page.pairs))).await;
-        let add = move || -> Result<(Output, Output)> {
-            Ok((written.add(&page.pairs)?, deleted.add(&page.deleted)?))
-        };
+        let add = move || Ok::<_, Error>((written.add(&page.pairs)?, deleted.add(&page.deleted)?));
         (written, deleted) = finished(spawn_blocking(add).await)?;
     }
-    let finish =
-        move || -> Result<Vec<DataFile>> { Ok([written.finish()?, deleted.finish()?].concat()) };
+    let finish = move || Ok([written.end_file()?.files, deleted.end_file()?.files].concat());
     finished(spawn_blocking(finish).await)
 }
 
 /// Returns the result of a task, or resumes its panic. The tasks are never aborted.
 pub(crate) fn finished<T>(done: Result<T, JoinError>) -> T {
-    match done {
-        Ok(value) => value,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    }
+    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 /// The data files of one range.
@@ -307,9 +293,5 @@ impl Output {
             self.files.push(DataFile { is_deleted: self.is_deleted, ..file });
         }
         Ok(self)
-    }
-
-    fn finish(self) -> Result<Vec<DataFile>> {
-        Ok(self.end_file()?.files)
     }
 }

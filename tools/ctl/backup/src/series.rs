@@ -186,9 +186,7 @@ impl Series {
     fn delete_incomplete(&self, progress: Progress<'_>) -> Result<()> {
         for name in self.names()? {
             let location = self.location.join(&name);
-            let is_incomplete =
-                directory::state(&location).is_ok_and(|state| state == State::Incomplete);
-            if is_incomplete {
+            if matches!(directory::state(&location), Ok(State::Incomplete)) {
                 progress(Report::Notice(match directory::delete(&location) {
                     Ok(()) => format!("deleted the incomplete backup {name}"),
                     Err(error) => format!("cannot delete the incomplete backup {name}: {error}"),
@@ -234,11 +232,9 @@ impl Series {
 
     /// Returns the newest backup of a cluster.
     fn last(&self, cluster: u64) -> Result<Option<Link>> {
-        let is_backup = |name: &&String| self.why_left_alone(name, cluster).is_none();
-        let Some(name) = self.names()?.iter().rfind(is_backup).cloned() else { return Ok(None) };
-        let location = self.location.join(name);
-        let manifest = directory::open(&location)?;
-        Ok(Some(Link { location, manifest }))
+        let is_backup = |name: &String| self.why_left_alone(name, cluster).is_none();
+        let last = self.names()?.into_iter().rfind(is_backup);
+        last.map(|name| Link::open(self.location.join(name))).transpose()
     }
 
     /// Returns those of the `old` backups that no other backup is based on, newest first.

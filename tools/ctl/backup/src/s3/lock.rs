@@ -41,9 +41,9 @@ impl Lock {
         let now = SystemClock.wall();
         // The content identifies the owner.
         let owner = format!("process {} at {now:?}\n", process::id());
-        let object = Arc::new(Object { store: bucket.store().clone(), key, owner });
+        let object = Arc::new(Object { store: bucket.store.clone(), key, owner });
         let version = bucket.wait(object.take(now))?.ok_or(ErrorKind::WouldBlock)?;
-        let renewal = bucket.runtime().spawn(Arc::clone(&object).renew(version));
+        let renewal = bucket.runtime.spawn(Arc::clone(&object).renew(version));
         Ok(Lock { bucket, object, renewal: renewal.abort_handle() })
     }
 }

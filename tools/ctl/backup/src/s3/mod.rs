@@ -14,7 +14,6 @@
 mod lock;
 mod upload;
 
-use std::error::Error as _;
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -43,13 +42,10 @@ const METADATA: &str = "//169.254.169.254/";
 /// Opens a directory in S3. The environment contains the credentials, the region and the endpoint.
 pub(crate) fn open(path: &Path) -> crate::Result<Location> {
     let opened = parse(path).and_then(|(name, _)| Bucket::new(AmazonS3Builder::from_env(), &name));
-    match opened {
-        Ok(bucket) => Ok(Location::new(Arc::new(bucket), path)),
-        Err(error) => Err(Error::Rejected {
-            what: format!("cannot use {}: {error}", path.display()),
-            advice: advice(error.kind()).to_owned(),
-        }),
-    }
+    let bucket = opened.map_err(|error| {
+        Error::rejected(format!("cannot use {}: {error}", path.display()), advice(error.kind()))
+    })?;
+    Ok(Location::new(Arc::new(bucket), path))
 }
 
 /// A bucket.
@@ -74,14 +70,6 @@ impl Bucket {
         let store = store.map_err(|error| explain(&error))?;
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         Ok(Bucket { name: name.to_owned(), store, runtime: Box::leak(Box::new(runtime)) })
-    }
-
-    pub(crate) fn store(&self) -> &AmazonS3 {
-        &self.store
-    }
-
-    pub(crate) fn runtime(&self) -> &'static Runtime {
-        self.runtime
     }
 
     /// Waits for a request. The caller may be inside another runtime, whose tasks continue meanwhile.
@@ -258,12 +246,9 @@ pub fn explain(error: &object_store::Error) -> io::Error {
 }
 
 /// Returns the text of the root cause.
-fn innermost(error: &object_store::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text = error.to_string();
-        source = error.source();
+fn innermost(mut error: &dyn std::error::Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
     }
-    text
+    error.to_string()
 }

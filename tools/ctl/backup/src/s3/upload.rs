@@ -36,7 +36,7 @@ impl Upload {
         let part = mem::take(&mut self.part);
         let sent = match self.sent.take() {
             Some(sent) => sent,
-            None => self.bucket.wait(self.bucket.store().put_multipart(&self.key))?,
+            None => self.bucket.wait(self.bucket.store.put_multipart(&self.key))?,
         };
         let sent = self.sent.insert(sent);
         self.bucket.wait(sent.put_part(part.into()))
@@ -77,7 +77,7 @@ impl NewFile for Upload {
 
 /// Creates a small object.
 async fn create(bucket: &Bucket, key: &Key, content: Bytes) -> object_store::Result<()> {
-    let store = bucket.store();
+    let store = &bucket.store;
     let mut attempts = 1;
     loop {
         match store.put_opts(key, content.clone().into(), PutMode::Create.into()).await {
