@@ -100,44 +100,33 @@ pub(crate) fn run(args: &Cert) -> Result<Output> {
     let directory = &args.directory;
     let now = SystemClock.wall();
     let file = |name, path: &Path| (name, Cell::Text(path.display().to_string()));
-    let written = |made: &CertificateFiles| {
-        vec![
-            file("ca", &directory.join("ca.pem")),
-            file("certificate", &made.certificate),
-            file("key", &made.key),
-        ]
+    let ca_file = || file("ca", &directory.join("ca.pem"));
+    let written = |made: CertificateFiles| {
+        vec![ca_file(), file("certificate", &made.certificate), file("key", &made.key)]
     };
+    let ca = || CertificateAuthority::open(directory);
     let fields = match &args.command {
         CertCommand::Init { cluster } => {
             CertificateAuthority::create(directory, cluster, now)?;
-            vec![file("ca", &directory.join("ca.pem")), file("key", &directory.join("ca-key.pem"))]
+            vec![ca_file(), file("key", &directory.join("ca-key.pem"))]
         }
-        CertCommand::Store { hosts } => {
-            written(&CertificateAuthority::open(directory)?.store(hosts, now)?)
-        }
-        CertCommand::Gateway { hosts } => {
-            written(&CertificateAuthority::open(directory)?.gateway(hosts, now)?)
-        }
-        CertCommand::Client { name, role } => {
-            written(&CertificateAuthority::open(directory)?.client(name, (*role).into(), now)?)
-        }
+        CertCommand::Store { hosts } => written(ca()?.store(hosts, now)?),
+        CertCommand::Gateway { hosts } => written(ca()?.gateway(hosts, now)?),
+        CertCommand::Client { name, role } => written(ca()?.client(name, (*role).into(), now)?),
         CertCommand::Rotate { finish } => {
-            let ca = CertificateAuthority::open(directory)?;
             if *finish {
-                ca.retire_previous()?;
+                ca()?.retire_previous()?;
             } else {
-                ca.rotate(now)?;
+                ca()?.rotate(now)?;
             }
-            vec![file("ca", &directory.join("ca.pem"))]
+            vec![ca_file()]
         }
         CertCommand::Revoke { certificate, replaced } => {
-            let revoke = if *replaced {
-                CertificateAuthority::revoke_replaced
+            let Revoked { list, count } = if *replaced {
+                ca()?.revoke_replaced(certificate, now)?
             } else {
-                CertificateAuthority::revoke
+                ca()?.revoke(certificate, now)?
             };
-            let Revoked { list, count } =
-                revoke(&CertificateAuthority::open(directory)?, certificate, now)?;
             vec![file("revoked", &list), ("certificates", Cell::Number(count as u64))]
         }
     };

@@ -16,7 +16,7 @@ use crate::args::{Move, PeerLocation};
 use crate::error::CtlError;
 use crate::form::region_key;
 use crate::output::{Cell, Output};
-use crate::show::{region_row, table_of_regions};
+use crate::show::{stores_of, table_of_regions};
 use crate::{Result, Session};
 
 /// Maximum number of keys that [`halve`] scans for the middle one. A larger region is split before its middle.
@@ -42,9 +42,7 @@ pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<
     let parts = session.client.admin().split(region_key(&key, is_raw)).await?;
     // The split has succeeded, also if the scheduler is slow to learn of it.
     let _ = timeout(REPORT_MAX, wait_until_reported(session, &parts)).await;
-    let parts = parts.into_iter().map(|region| RegionAndLeader { region, leader: None });
-    let rows = parts.map(|part| region_row(session.form, &part)).collect();
-    Ok(Output::Table(table_of_regions(rows)))
+    Ok(table_of(session, parts))
 }
 
 /// Waits until the scheduler knows these regions, so that the next command shows them.
@@ -90,7 +88,7 @@ pub(crate) async fn merge(session: &Session, id: RegionId) -> Result<Output> {
         let operator = scheduler.operator(id).await?;
         let found = scheduler.region(&start).await?;
         if let Some(merged) = found.filter(|found| found.region.region_id() != id) {
-            return Ok(table_of(session, merged.region));
+            return Ok(table_of(session, [merged.region]));
         }
         if operator.is_none_or(|operator| operator.status() != OperatorStatus::Running) {
             let what = format!("the scheduler has given up merging region {id}");
@@ -126,7 +124,7 @@ pub(crate) async fn add_peer(session: &Session, location: PeerLocation) -> Resul
     }
     let peer = Peer { id: scheduler.alloc_id().await?, store_id: location.store.get() };
     let region = session.client.admin().add_peer(&region, peer).await?;
-    Ok(table_of(session, region))
+    Ok(table_of(session, [region]))
 }
 
 /// Removes a peer from a region.
@@ -139,22 +137,18 @@ pub(crate) async fn remove_peer(session: &Session, location: PeerLocation) -> Re
         return Err(CtlError::failed(what)
             .hint("add another peer first, with `add-peer`, and wait until it votes"));
     }
-    let mut left = 0;
+    let admin = session.client.admin();
+    let mut responding = 0;
     for other in &others {
-        let responds = session
-            .client
-            .admin()
-            .raft_state(other.on_store(), RegionId::new(region.id))
-            .await
-            .is_ok();
-        left += usize::from(responds);
+        responding +=
+            usize::from(admin.raft_state(other.on_store(), location.region).await.is_ok());
     }
-    if left <= others.len() / 2 {
+    if responding <= others.len() / 2 {
         let what = format!("region {} would lose its majority", region.id);
         return Err(CtlError::failed(what).hint("start the stores of its other peers first"));
     }
-    let region = session.client.admin().remove_peer(&region, peer).await?;
-    Ok(table_of(session, region))
+    let region = admin.remove_peer(&region, peer).await?;
+    Ok(table_of(session, [region]))
 }
 
 /// Moves a peer to another store.
@@ -166,7 +160,7 @@ pub(crate) async fn move_peer(session: &Session, args: Move) -> Result<Output> {
         let operator = scheduler.operator(id).await?;
         let region = find(session, id).await?;
         if peer_on(&region, to).is_ok() && peer_on(&region, from).is_err() {
-            return Ok(table_of(session, region));
+            return Ok(table_of(session, [region]));
         }
         if operator.is_none_or(|operator| operator.status() != OperatorStatus::Running) {
             let what = format!("the scheduler has given up moving the peer of region {id}");
@@ -184,16 +178,14 @@ async fn find(session: &Session, id: RegionId) -> Result<Region> {
 }
 
 fn peer_on(region: &Region, store: StoreId) -> Result<Peer> {
-    let peer = region.peer_on_store(store);
-    peer.copied().ok_or_else(|| {
+    region.peer_on_store(store).copied().ok_or_else(|| {
         let what = format!("region {} has no peer on store {store}", region.id);
-        let stores: Vec<String> =
-            region.peers.iter().map(|peer| peer.store_id.to_string()).collect();
-        CtlError::not_found(what).hint(format!("its peers are on stores {}", stores.join(", ")))
+        CtlError::not_found(what)
+            .hint(format!("its peers are on stores {}", stores_of(region, ", ")))
     })
 }
 
-fn table_of(session: &Session, region: Region) -> Output {
-    let row = region_row(session.form, &RegionAndLeader { region, leader: None });
-    Output::Table(table_of_regions(vec![row]))
+fn table_of(session: &Session, regions: impl IntoIterator<Item = Region>) -> Output {
+    let regions = regions.into_iter().map(|region| RegionAndLeader { region, leader: None });
+    table_of_regions(session.form, regions.collect())
 }

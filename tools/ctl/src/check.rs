@@ -1,8 +1,9 @@
 //! The consistency check: compares the replicas of all regions.
 
+use proto::metapb::Region;
 use tinykv_client::admin::Hashed;
 
-use crate::error::{CtlError, Exit};
+use crate::error::CtlError;
 use crate::output::{Cell, Output};
 use crate::{PROGRESS_EVERY, Progress, Report, Result, Session};
 
@@ -42,7 +43,7 @@ pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Resul
         return Err(CtlError::failed(different.join("\n")).hint(hint));
     }
     if !incomplete.is_empty() {
-        let error = CtlError { exit: Exit::Unknown, ..CtlError::failed(incomplete.join("\n")) };
+        let error = CtlError::unknown(incomplete.join("\n"));
         return Err(error.hint("all other replicas are equal; try again when all stores are up"));
     }
     Ok(Output::Record(vec![
@@ -61,7 +62,7 @@ enum Verdict {
 }
 
 fn compare(hashed: &Hashed) -> Verdict {
-    let Hashed { region, index, replicas } = hashed;
+    let Hashed { region: Region { id, .. }, index, replicas } = hashed;
     let known: Vec<u64> = replicas.iter().filter_map(|(_, hash)| *hash).collect();
     if known.windows(2).any(|pair| pair[0] != pair[1]) || known.contains(&0) {
         let found: Vec<String> = replicas
@@ -73,24 +74,17 @@ fn compare(hashed: &Hashed) -> Verdict {
             })
             .collect();
         let found = found.join(", ");
-        return Verdict::Different(format!(
-            "region {} differs at entry {index}: {found}",
-            region.id
-        ));
+        return Verdict::Different(format!("region {id} differs at entry {index}: {found}"));
     }
-    let mut missing =
-        replicas.iter().filter(|(_, hash)| hash.is_none()).map(|(peer, _)| peer.store_id);
-    match missing.next() {
-        None => Verdict::Same,
-        Some(store) => {
-            Verdict::Incomplete(format!("region {} was not compared on store {store}", region.id))
-        }
-    }
+    let Some((peer, _)) = replicas.iter().find(|(_, hash)| hash.is_none()) else {
+        return Verdict::Same;
+    };
+    Verdict::Incomplete(format!("region {id} was not compared on store {}", peer.store_id))
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::metapb::{Peer, Region};
+    use proto::metapb::Peer;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Commands that read and write keys.
 
 use bytes::Bytes;
-use tinykv_client::{Direction, Snapshot, Swap, Timestamp};
+use tinykv_client::{Direction, Snapshot, Swap, Timestamp, Transaction};
 use util::units::Period;
 
 use crate::args::Data;
@@ -35,12 +35,9 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
             Ok(many(form, raw.batch_get(read_all(form, keys)?).await?))
         }
         Data::Cas { key, value, expect, ttl } => {
-            let expected =
-                expect.as_ref().map(|text| form.read(text).map(Bytes::from)).transpose()?;
-            match with_ttl(ttl)
-                .compare_and_swap(form.read(key)?, expected, form.read(value)?)
-                .await?
-            {
+            let expected = read_expected(form, expect.as_deref())?;
+            let raw = with_ttl(ttl);
+            match raw.compare_and_swap(form.read(key)?, expected, form.read(value)?).await? {
                 Swap::Done => Ok(Output::Record(vec![("written", Cell::Key(key.clone()))])),
                 Swap::Found(found) => Err(unexpected(form, key, found)),
             }
@@ -54,10 +51,9 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
             Ok(deleted(start, end))
         }
         Data::Scan { start, end, limit, reverse, at: None } => {
-            let pairs = raw
-                .scan_in(direction(*reverse), form.read(start)?, form.read(end)?, *limit)
-                .await?;
-            Ok(many(form, pairs))
+            let pairs =
+                raw.scan_in(direction(*reverse), form.read(start)?, form.read(end)?, *limit);
+            Ok(many(form, pairs.await?))
         }
     }
 }
@@ -77,29 +73,26 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
         Data::Put { key, value, ttl: None } => {
             let mut txn = session.client.begin().await?;
             txn.put(form.read(key)?, form.read(value)?)?;
-            let done = vec![("written", Cell::Key(key.clone()))];
-            commit(txn, done).await
+            commit(txn, "written", key).await
         }
         Data::BatchGet { keys, at } => {
             let keys = read_all(form, keys)?;
             Ok(many(form, snapshot(session, *at).await?.batch_get(keys).await?))
         }
         Data::Cas { key, value, expect, ttl: None } => {
-            let expected =
-                expect.as_ref().map(|text| form.read(text).map(Bytes::from)).transpose()?;
+            let expected = read_expected(form, expect.as_deref())?;
             let mut txn = session.client.begin().await?;
             let found = txn.get(form.read(key)?).await?;
             if found != expected {
                 return Err(unexpected(form, key, found));
             }
             txn.put(form.read(key)?, form.read(value)?)?;
-            commit(txn, vec![("written", Cell::Key(key.clone()))]).await
+            commit(txn, "written", key).await
         }
         Data::Delete { key } => {
             let mut txn = session.client.begin().await?;
             txn.delete(form.read(key)?)?;
-            let done = vec![("deleted", Cell::Key(key.clone()))];
-            commit(txn, done).await
+            commit(txn, "deleted", key).await
         }
         Data::DeleteRange { start, end, .. } => {
             session.client.delete_range(form.read(start)?, form.read(end)?).await?;
@@ -123,15 +116,13 @@ async fn snapshot(session: &Session, at: Option<u64>) -> Result<Snapshot> {
     Ok(session.client.snapshot(at))
 }
 
-async fn commit(
-    txn: tinykv_client::Transaction,
-    mut done: Vec<(&'static str, Cell)>,
-) -> Result<Output> {
+/// Commits a transaction on one key. `action` is the name of the key's field in the output.
+async fn commit(txn: Transaction, action: &'static str, key: &str) -> Result<Output> {
     let committed = txn.commit().await?;
-    done.push(("at", Cell::nonzero(committed.at().map_or(0, Timestamp::get))));
+    let at = Cell::nonzero(committed.at().map_or(0, Timestamp::get));
     // Waits for the secondary keys, or the user's next command would find their locks.
     committed.settled().await;
-    Ok(Output::Record(done))
+    Ok(Output::Record(vec![(action, Cell::Key(key.to_owned())), ("at", at)]))
 }
 
 fn direction(is_reverse: bool) -> Direction {
@@ -140,6 +131,10 @@ fn direction(is_reverse: bool) -> Direction {
 
 fn read_all(form: Form, keys: &[String]) -> Result<Vec<Vec<u8>>> {
     keys.iter().map(|key| form.read(key)).collect()
+}
+
+fn read_expected(form: Form, value: Option<&str>) -> Result<Option<Bytes>> {
+    value.map(|value| form.read(value).map(Bytes::from)).transpose()
 }
 
 fn unexpected(form: Form, key: &str, found: Option<Bytes>) -> CtlError {

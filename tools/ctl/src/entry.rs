@@ -17,11 +17,8 @@ pub fn main() -> ExitCode {
     if let Some(status) = server_common::write_man_pages(CommandLine::command()) {
         return status;
     }
-    let line = match CommandLine::try_parse() {
-        Ok(line) => line,
-        // `--help` and `--version` also end here, with the status 0. An invalid command line ends with 2.
-        Err(error) => error.exit(),
-    };
+    // Exits with the status 0 after `--help` and `--version`, and with 2 if the command line is invalid.
+    let line = CommandLine::parse();
     match run(&line) {
         Ok(output) => {
             print(&output.render(line.options.output));
@@ -29,7 +26,7 @@ pub fn main() -> ExitCode {
         }
         Err(error) => {
             print_error(&render_error(&error, line.options.output));
-            ExitCode::from(error.exit.code())
+            ExitCode::from(error.exit as u8)
         }
     }
 }

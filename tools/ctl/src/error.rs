@@ -6,25 +6,13 @@ use tinykv_client::error::Cause;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// The command failed.
-    Failed,
+    Failed = 1,
     /// The command line is invalid.
-    Usage,
+    Usage = 2,
     /// The outcome is unknown.
-    Unknown,
+    Unknown = 3,
     /// The key, region or store does not exist.
-    NotFound,
-}
-
-impl Exit {
-    /// Returns the number of the status.
-    pub fn code(self) -> u8 {
-        match self {
-            Exit::Failed => 1,
-            Exit::Usage => 2,
-            Exit::Unknown => 3,
-            Exit::NotFound => 4,
-        }
-    }
+    NotFound = 4,
 }
 
 /// Why a command failed.
@@ -60,6 +48,11 @@ impl CtlError {
         CtlError { exit: Exit::NotFound, ..CtlError::failed(what) }
     }
 
+    /// Creates an error for a command whose outcome is unknown.
+    pub(crate) fn unknown(what: impl Into<String>) -> Self {
+        CtlError { exit: Exit::Unknown, ..CtlError::failed(what) }
+    }
+
     /// Adds what the user can do.
     #[must_use]
     pub(crate) fn hint(self, hint: impl Into<String>) -> Self {
@@ -70,45 +63,39 @@ impl CtlError {
 /// Finds the exit status and a hint for a failed request.
 impl From<tinykv_client::Error> for CtlError {
     fn from(error: tinykv_client::Error) -> Self {
-        let (exit, hint) = match error.cause() {
-            Cause::Exhausted => (
-                Exit::Failed,
-                "check the stores with `stores` and `region`, or wait longer with --timeout",
-            ),
+        let what = error.to_string();
+        let hint = match error.cause() {
             Cause::Undetermined => {
-                (Exit::Unknown, "it may have taken effect: check before you run it again")
+                return CtlError::unknown(what)
+                    .hint("it may have taken effect: check before you run it again");
+            }
+            Cause::NotFound(_) => return CtlError::not_found(what),
+            Cause::Exhausted => {
+                "check the stores with `stores` and `region`, or wait longer with --timeout"
             }
             Cause::Conflict(_) | Cause::RolledBack(_) => {
-                (Exit::Failed, "another transaction changed the key; run the command again")
+                "another transaction changed the key; run the command again"
             }
             Cause::Locked { .. } | Cause::Deadlock { .. } => {
-                (Exit::Failed, "another transaction holds the key; run the command again")
+                "another transaction holds the key; run the command again"
             }
-            Cause::NotBootstrapped => (
-                Exit::Failed,
-                "start a store that uses this scheduler; the first store creates the cluster",
-            ),
-            Cause::Corrupt => (
-                Exit::Failed,
-                "compare the replicas with `check`; remove the corrupt peer, or restore a backup",
-            ),
-            Cause::NotFound(_) => (Exit::NotFound, ""),
-            Cause::ForeignCluster(_) => {
-                (Exit::Failed, "the address belongs to another cluster; check --scheduler")
+            Cause::NotBootstrapped => {
+                "start a store that uses this scheduler; the first store creates the cluster"
             }
-            Cause::Malformed(_) => {
-                (Exit::Failed, "check that tinykv-ctl and the servers have the same version")
+            Cause::Corrupt => {
+                "compare the replicas with `check`; remove the corrupt peer, or restore a backup"
             }
+            Cause::ForeignCluster(_) => "the address belongs to another cluster; check --scheduler",
+            Cause::Malformed(_) => "check that tinykv-ctl and the servers have the same version",
             Cause::Aborted(_)
             | Cause::HistoryLost(_)
             | Cause::AlreadyBootstrapped
             | Cause::Tombstone(_)
             | Cause::Outdated(_)
             | Cause::Rejected(_)
-            | Cause::Invalid(_) => (Exit::Failed, ""),
+            | Cause::Invalid(_) => return CtlError::failed(what),
         };
-        let hint = Some(hint).filter(|hint| !hint.is_empty()).map(str::to_owned);
-        CtlError { what: error.to_string(), hint, exit }
+        CtlError::failed(what).hint(hint)
     }
 }
 

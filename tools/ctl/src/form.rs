@@ -53,13 +53,8 @@ impl Form {
 
     /// Formats the boundary of a region.
     pub fn boundary(self, boundary: &[u8]) -> String {
-        self.write(&user_key(boundary))
+        self.write(codec::boundary::user_key(boundary).as_deref().unwrap_or(boundary))
     }
-}
-
-/// Returns the boundary of a region as the user's key.
-pub(crate) fn user_key(boundary: &[u8]) -> Vec<u8> {
-    codec::boundary::user_key(boundary).unwrap_or_else(|| boundary.to_vec())
 }
 
 /// Returns a key in the form in which regions hold it.
@@ -89,20 +84,18 @@ fn read_text(written: &str) -> Result<Vec<u8>, CtlError> {
             Some('\'') => b'\'',
             Some('"') => b'"',
             Some('x') => {
-                let digits =
-                    escaped.get(1..3).filter(|it| it.bytes().all(|b| b.is_ascii_hexdigit()));
-                let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-                rest = escaped.get(3..).unwrap_or_default();
-                bytes.push(byte.ok_or_else(|| {
-                    invalid(written, "has a \\x without two hexadecimal digits after it")
-                })?);
-                continue;
+                let digits: String = letters.by_ref().take(2).collect();
+                let Some(&[byte]) = read_hex(&digits).as_deref() else {
+                    return Err(invalid(
+                        written,
+                        "has a \\x without two hexadecimal digits after it",
+                    ));
+                };
+                byte
             }
             Some(other) => {
-                return Err(invalid(
-                    written,
-                    &format!("has a \\{other}; a backslash is written \\\\"),
-                ));
+                let reason = format!("has a \\{other}; a backslash is written \\\\");
+                return Err(invalid(written, &reason));
             }
             None => return Err(invalid(written, "ends with a backslash; one is written \\\\")),
         };

@@ -43,17 +43,15 @@ pub(crate) async fn run(session: &Session, command: Option<&MemberCommand>) -> R
             let url = peer_url.as_ref().unwrap_or(&removed);
             let hint =
                 format!("the old member is removed; continue with `tinykv-ctl members add {url}`");
-            scheduler
-                .add_member(url, "")
-                .await
-                .map_err(|error| CtlError::from(error).hint(hint))?;
+            let added = scheduler.add_member(url, "").await;
+            added.map_err(|error| CtlError::from(error).hint(hint))?;
         }
     }
     let mut members = scheduler.member_statuses().await?;
     // A removed scheduler counts as running until its lease has expired.
-    members.retain(|it| {
-        gone.is_none() || !it.etcd_url.is_empty() && Some(&it.etcd_url) != gone.as_ref()
-    });
+    if let Some(gone) = gone {
+        members.retain(|it| !it.etcd_url.is_empty() && it.etcd_url != gone);
+    }
     let leader = scheduler.members().await?.1.map(|leader| leader.name);
     let text = |text: String| if text.is_empty() { Cell::Empty } else { Cell::Text(text) };
     let rows = members.into_iter().map(|member| {
@@ -63,18 +61,11 @@ pub(crate) async fn run(session: &Session, command: Option<&MemberCommand>) -> R
             MemberState::Joining => "joining",
         };
         let leads = Cell::Flag(leader.as_ref() == Some(&member.name));
-        vec![
-            text(member.name),
-            text(member.client_url),
-            text(member.etcd_url),
-            Cell::Text(state.to_owned()),
-            leads,
-        ]
+        let state = Cell::Text(state.to_owned());
+        vec![text(member.name), text(member.client_url), text(member.etcd_url), state, leads]
     });
-    Ok(Output::Table(Table {
-        columns: &["name", "address", "etcd", "state", "leads"],
-        rows: rows.collect(),
-    }))
+    let columns = &["name", "address", "etcd", "state", "leads"];
+    Ok(Output::Table(Table { columns, rows: rows.collect() }))
 }
 
 /// Removes a member, and returns its peer URL.

@@ -13,6 +13,7 @@ use crate::Result;
 use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Cell, Output, Table};
+use crate::show::stores_of;
 
 /// Lists the regions of a store, including removed ones.
 pub(crate) fn regions(dir: &Path, form: Form) -> Result<Output> {
@@ -22,14 +23,12 @@ pub(crate) fn regions(dir: &Path, form: Form) -> Result<Output> {
         let region = local.region.clone().unwrap_or_default();
         let apply = state::apply_state(&*engines.kv, id)?.unwrap_or_default();
         let raft = state::raft_state(&*engines.raft, id)?.unwrap_or_default();
-        let stores: Vec<String> =
-            region.peers.iter().map(|peer| peer.store_id.to_string()).collect();
         rows.push(vec![
             Cell::Number(id.get()),
             Cell::Text(state_name(&local).to_owned()),
             Cell::Key(form.boundary(&region.start_key)),
             Cell::Key(form.boundary(&region.end_key)),
-            Cell::Text(stores.join(",")),
+            Cell::Text(stores_of(&region, ",")),
             Cell::Number(raft.hard_state.map_or(0, |hard| hard.term)),
             Cell::Number(raft.last_index),
             Cell::Number(apply.applied_index),

@@ -1,8 +1,9 @@
 //! The result of a command, and its two formats: tables for people, JSON for scripts.
 
 use std::fmt::Write as _;
+use std::iter::once;
 
-use serde::ser::{Serialize, SerializeMap, Serializer};
+use serde::{Serialize, Serializer};
 
 use crate::error::CtlError;
 
@@ -17,7 +18,8 @@ pub enum Style {
 }
 
 /// A cell of a table, or the value of a field.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(untagged)]
 pub enum Cell {
     /// Text.
     Text(String),
@@ -76,7 +78,7 @@ impl Output {
             (_, Output::Text(text)) => format!("{}\n", text.trim_end()),
             (Style::Table, Output::Record(fields)) => record(fields),
             (Style::Table, Output::Table(table)) => grid(table),
-            (Style::Json, Output::Record(fields)) => json(&Object(fields.iter())),
+            (Style::Json, Output::Record(fields)) => json(&Object(fields.iter().cloned())),
             (Style::Json, Output::Table(table)) => json(table),
         }
     }
@@ -91,10 +93,10 @@ pub fn render_error(error: &CtlError, style: Style) -> String {
         }
         Style::Json => {
             let hint = error.hint.clone().map_or(Cell::Empty, Cell::Text);
-            let code = Cell::Number(error.exit.code().into());
+            let code = Cell::Number(error.exit as u64);
             let fields =
                 [("error", Cell::Text(error.what.clone())), ("hint", hint), ("status", code)];
-            json(&Object(fields.iter()))
+            json(&Object(fields.iter().cloned()))
         }
     }
 }
@@ -114,10 +116,6 @@ impl Cell {
             Cell::Empty => "-".to_owned(),
             Cell::Table(table) => format!("{} in all", table.rows.len()),
         }
-    }
-
-    fn is_number(&self) -> bool {
-        matches!(self, Cell::Number(_))
     }
 }
 
@@ -139,33 +137,22 @@ fn record(fields: &[(&'static str, Cell)]) -> String {
 
 /// Formats a table. Each column is as wide as its longest cell, and numbers are aligned to the right.
 fn grid(table: &Table) -> String {
-    let rows: Vec<Vec<String>> =
-        table.rows.iter().map(|row| row.iter().map(Cell::text).collect()).collect();
-    let widths: Vec<usize> = table
-        .columns
-        .iter()
-        .enumerate()
-        .map(|(at, name)| {
-            let cells = rows.iter().map(|row| row[at].chars().count());
-            cells.chain([name.len()]).max().unwrap_or_default()
-        })
-        .collect();
-    let is_right = |at: usize| {
-        table.rows.iter().any(|row| row[at].is_number())
-            && table.rows.iter().all(|row| row[at].is_number() || row[at] == Cell::Empty)
-    };
-    let mut out = String::new();
-    let mut line = |cells: Vec<String>| {
-        let padded = cells.into_iter().enumerate().map(|(at, cell)| {
-            let width = widths[at];
-            if is_right(at) { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
-        });
-        let text: Vec<String> = padded.collect();
-        let _ = writeln!(out, "{}", text.join("  ").trim_end());
-    };
-    line(table.columns.iter().map(|&name| name.to_owned()).collect());
-    rows.into_iter().for_each(line);
-    out
+    let mut lines = vec![String::new(); 1 + table.rows.len()];
+    for (at, name) in table.columns.iter().enumerate() {
+        let cells = || table.rows.iter().map(|row| &row[at]);
+        let is_numeric = cells().any(|cell| matches!(cell, Cell::Number(_)))
+            && cells().all(|cell| matches!(cell, Cell::Number(_) | Cell::Empty));
+        let texts: Vec<String> = once((*name).to_owned()).chain(cells().map(Cell::text)).collect();
+        let width = texts.iter().map(|text| text.chars().count()).max().unwrap_or_default();
+        for (line, text) in lines.iter_mut().zip(texts) {
+            let _ = if is_numeric {
+                write!(line, "{text:>width$}  ")
+            } else {
+                write!(line, "{text:<width$}  ")
+            };
+        }
+    }
+    lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect()
 }
 
 fn json(value: &impl Serialize) -> String {
@@ -173,43 +160,18 @@ fn json(value: &impl Serialize) -> String {
     format!("{text}\n")
 }
 
-impl Serialize for Cell {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Cell::Text(text) | Cell::Key(text) => serializer.serialize_str(text),
-            Cell::Number(number) => serializer.serialize_u64(*number),
-            Cell::Flag(flag) => serializer.serialize_bool(*flag),
-            Cell::Empty => serializer.serialize_none(),
-            Cell::Table(table) => table.serialize(serializer),
-        }
-    }
-}
-
 impl Serialize for Table {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let rows = self.rows.iter().map(|row| Row(self.columns, row));
-        serializer.collect_seq(rows)
+        serializer.collect_seq(self.rows.iter().map(|row| Object(self.columns.iter().zip(row))))
     }
 }
 
-struct Row<'a>(&'a [&'static str], &'a [Cell]);
-
-impl Serialize for Row<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().zip(self.1))
-    }
-}
-
-/// Fields that JSON keeps in their order.
+/// Names and values, which JSON keeps in their order.
 struct Object<I>(I);
 
-impl<'a, I: Iterator<Item = &'a (&'static str, Cell)> + Clone> Serialize for Object<I> {
+impl<K: Serialize, V: Serialize, I: Iterator<Item = (K, V)> + Clone> Serialize for Object<I> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        for (name, cell) in self.0.clone() {
-            map.serialize_entry(name, cell)?;
-        }
-        map.end()
+        serializer.collect_map(self.0.clone())
     }
 }
 

@@ -46,12 +46,9 @@ pub(crate) async fn run(
     let report = &mut |line: Report| report(Report::Notice(line.into_text()));
     let total = stores.len();
     for (number, store) in (1..).zip(&stores) {
-        report(Report::Notice(format!(
-            "store {} at {}: {number} of {total}",
-            store.id, store.address
-        )));
+        let Store { id, address, .. } = store;
+        report(Report::Notice(format!("store {id} at {address}: {number} of {total}")));
         restart(session, store, &args.command, report).await.map_err(|error| {
-            let id = store.id;
             let hint = error.hint.clone().map(|hint| format!("{hint}; then ")).unwrap_or_default();
             error.hint(format!(
                 "{hint}end the maintenance with `store resume {id}`, and repeat this command"
@@ -67,20 +64,20 @@ async fn restart(
     command: &str,
     report: Progress<'_>,
 ) -> Result<()> {
-    let id = store.id;
-    drain(session, StoreId::new(id), report).await?;
-    let before = started(session, StoreId::new(id)).await?;
+    let id = store.store_id();
+    drain(session, id, report).await?;
+    let before = started(session, id).await?;
     execute(command, store)?;
     let deadline = Instant::now() + START_MAX;
-    while started(session, StoreId::new(id)).await? == before {
+    while started(session, id).await? == before {
         if Instant::now() > deadline {
             let what = format!("store {id} has not started again {START_MAX:?} after the command");
             return Err(CtlError::failed(what).hint("check the command and the log of the store"));
         }
         sleep(PAUSE).await;
     }
-    store::run(session, StoreCommand::Wait { id: StoreId::new(id) }, report).await?;
-    store::run(session, StoreCommand::Resume { id: StoreId::new(id) }, report).await?;
+    store::run(session, StoreCommand::Wait { id }, report).await?;
+    store::run(session, StoreCommand::Resume { id }, report).await?;
     Ok(())
 }
 

@@ -44,8 +44,10 @@ impl Session {
 
     async fn connect_to(options: &Options) -> Result<Self> {
         let total = options.timeout.get();
+        let (scheduler, files) = options.resolve()?;
         let defaults = Config::default();
         let config = Config {
+            security: files.open(Logger::root(Discard, o!()))?,
             scheduler_timeout: defaults.scheduler_timeout.min(total),
             scheduler_total: SCHEDULER_MAX.min(total),
             operation_total: total,
@@ -54,8 +56,6 @@ impl Session {
             holds_safe_point: false,
             ..defaults
         };
-        let (scheduler, files) = options.resolve()?;
-        let config = Config { security: files.open(Logger::root(Discard, o!()))?, ..config };
         let connected = Client::connect_with(&scheduler, config).await;
         let client = connected.map_err(|error| {
             CtlError::from(error).hint(format!(
@@ -110,9 +110,7 @@ impl Session {
             | Command::Recover { .. }
             | Command::Setup(_)
             | Command::Cert(_)
-            | Command::Completion { .. } => {
-                unreachable!("`run_locally` runs it")
-            }
+            | Command::Completion { .. } => unreachable!("`run_locally` runs it"),
         }
     }
 
@@ -140,10 +138,7 @@ impl Session {
 
     /// Returns the ids of all regions, in key order.
     pub fn region_ids(&self) -> BoxedFuture<'_, Vec<RegionId>> {
-        Box::pin(async {
-            let regions = show::scan(self, b"", u32::MAX).await?;
-            Ok(regions.into_iter().map(|found| found.region.region_id()).collect())
-        })
+        Box::pin(show::region_ids(self))
     }
 
     /// Returns the smallest number of replicas that a region has.
@@ -160,6 +155,7 @@ impl Session {
     }
 
     /// Runs a command that needs no cluster. Returns `None` for all other commands.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`execute` matches every command")]
     pub(crate) fn run_locally(command: &Command, form: Form) -> Option<Result<Output>> {
         match command {
             Command::Offline { dir, region: None } => Some(offline::regions(dir, form)),
@@ -172,34 +168,7 @@ impl Session {
             Command::Cert(args) => Some(certificates::run(args)),
             Command::Restore(args) if args.check => Some(backup::check(args, form)),
             Command::Completion { shell } => Some(Ok(Output::Text(completion(*shell)))),
-            Command::Raw(_)
-            | Command::Txn(_)
-            | Command::Watch(_)
-            | Command::Regions(_)
-            | Command::Region(_)
-            | Command::Stores { .. }
-            | Command::Store(_)
-            | Command::Token(_)
-            | Command::RollingRestart(_)
-            | Command::Config(_)
-            | Command::Status
-            | Command::Members { .. }
-            | Command::Operators { .. }
-            | Command::Split { .. }
-            | Command::Merge { .. }
-            | Command::TransferLeader(_)
-            | Command::AddPeer(_)
-            | Command::RemovePeer(_)
-            | Command::MovePeer(_)
-            | Command::Check
-            | Command::Gc(_)
-            | Command::Locks(_)
-            | Command::SafePoint(_)
-            | Command::Backup(_)
-            | Command::Restore(_)
-            | Command::Export(_)
-            | Command::Import(_)
-            | Command::Proxy(_) => None,
+            _ => None,
         }
     }
 }

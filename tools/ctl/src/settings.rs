@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use clap::Subcommand;
 use proto::StoreId;
+use proto::metapb::Store;
 use tinykv_client::error::Cause;
 
 use crate::error::CtlError;
@@ -129,17 +130,15 @@ async fn find(session: &Session, servers: Servers) -> Result<Vec<Server>> {
         };
         return Ok(members.into_iter().filter_map(server).collect());
     }
-    let stores = scheduler.stores(false).await?.into_iter();
-    let wanted = stores.filter(|store| {
-        servers == Servers::Stores || servers == Servers::Store(StoreId::new(store.id))
-    });
-    let found: Vec<_> = wanted
-        .map(|store| Server { name: format!("store {}", store.id), address: store.address })
-        .collect();
-    if let (Servers::Store(id), []) = (servers, &found[..]) {
-        return Err(CtlError::not_found(format!("there is no store {id}")));
+    let mut stores = scheduler.stores(false).await?;
+    if let Servers::Store(id) = servers {
+        stores.retain(|store| store.store_id() == id);
+        if stores.is_empty() {
+            return Err(CtlError::not_found(format!("there is no store {id}")));
+        }
     }
-    Ok(found)
+    let server = |Store { id, address, .. }| Server { name: format!("store {id}"), address };
+    Ok(stores.into_iter().map(server).collect())
 }
 
 #[cfg(test)]

@@ -26,17 +26,11 @@ const DETAIL_MAX: Duration = Duration::from_secs(3);
 /// Lists regions in key order.
 pub(crate) async fn regions(session: &Session, args: &Regions) -> Result<Output> {
     let start = region_key(&session.form.read(&args.start)?, args.raw);
-    let found = scan(session, &start, args.limit).await?;
-    let rows = found.iter().map(|region| region_row(session.form, region)).collect();
-    Ok(Output::Table(table_of_regions(rows)))
+    Ok(table_of_regions(session.form, scan(session, &start, args.limit).await?))
 }
 
 /// Returns regions in key order. The first one contains `start`.
-pub(crate) async fn scan(
-    session: &Session,
-    start: &[u8],
-    limit: u32,
-) -> Result<Vec<RegionAndLeader>> {
+async fn scan(session: &Session, start: &[u8], limit: u32) -> Result<Vec<RegionAndLeader>> {
     let mut found: Vec<RegionAndLeader> = Vec::new();
     let mut start = start.to_vec();
     loop {
@@ -56,28 +50,32 @@ pub(crate) async fn scan(
     }
 }
 
-pub(crate) fn table_of_regions(rows: Vec<Vec<Cell>>) -> Table {
-    Table { columns: &["region", "start", "end", "leader", "stores", "version", "conf_ver"], rows }
+/// Returns the ids of all regions, in key order.
+pub(crate) async fn region_ids(session: &Session) -> Result<Vec<RegionId>> {
+    let regions = scan(session, b"", u32::MAX).await?;
+    Ok(regions.iter().map(|found| found.region.region_id()).collect())
 }
 
-/// Returns the row of a region.
-pub(crate) fn region_row(form: Form, found: &RegionAndLeader) -> Vec<Cell> {
-    let RegionAndLeader { region, leader } = found;
-    let epoch = region.region_epoch.unwrap_or_default();
-    vec![
-        Cell::Number(region.id),
-        Cell::Key(form.boundary(&region.start_key)),
-        Cell::Key(form.boundary(&region.end_key)),
-        leader.map_or(Cell::Empty, |peer| Cell::Number(peer.store_id)),
-        Cell::Text(stores_of(region)),
-        Cell::Number(epoch.version),
-        Cell::Number(epoch.conf_ver),
-    ]
+pub(crate) fn table_of_regions(form: Form, regions: Vec<RegionAndLeader>) -> Output {
+    let row = |RegionAndLeader { region, leader }| {
+        vec![
+            Cell::Number(region.id),
+            Cell::Key(form.boundary(&region.start_key)),
+            Cell::Key(form.boundary(&region.end_key)),
+            leader.map_or(Cell::Empty, |peer| Cell::Number(peer.store_id)),
+            Cell::Text(stores_of(&region, ",")),
+            Cell::Number(region.epoch().version),
+            Cell::Number(region.epoch().conf_ver),
+        ]
+    };
+    let columns = &["region", "start", "end", "leader", "stores", "version", "conf_ver"];
+    Output::Table(Table { columns, rows: regions.into_iter().map(row).collect() })
 }
 
-fn stores_of(region: &RegionRecord) -> String {
+/// Lists the ids of the stores that have a peer of a region.
+pub(crate) fn stores_of(region: &RegionRecord, separator: &str) -> String {
     let stores: Vec<String> = region.peers.iter().map(|peer| peer.store_id.to_string()).collect();
-    stores.join(",")
+    stores.join(separator)
 }
 
 /// Shows a region, and the state of each of its peers.
@@ -98,9 +96,9 @@ pub(crate) async fn region(session: &Session, args: &Region) -> Result<Output> {
     let mut rows = Vec::new();
     let mut size = 0;
     for peer in &region.peers {
-        let state = admin.raft_state(peer.on_store(), RegionId::new(region.id)).await;
+        let state = admin.raft_state(peer.on_store(), region.region_id()).await;
         if leader.is_some_and(|leader| leader.store_id == peer.store_id)
-            && let Ok(state) = admin.region_state(peer.on_store(), RegionId::new(region.id)).await
+            && let Ok(state) = admin.region_state(peer.on_store(), region.region_id()).await
         {
             size = state.approximate_size;
         }
@@ -113,21 +111,10 @@ pub(crate) async fn region(session: &Session, args: &Region) -> Result<Output> {
         Ok(state) => peer_row(*peer, region.is_learner(peer.id), state, leading),
         Err(error) => error_row(*peer, error),
     });
-    let peers = Table {
-        columns: &[
-            "peer",
-            "store",
-            "role",
-            "term",
-            "last",
-            "committed",
-            "applied",
-            "first",
-            "follows",
-        ],
-        rows: cells.collect(),
-    };
-    let epoch = region.region_epoch.unwrap_or_default();
+    let columns =
+        &["peer", "store", "role", "term", "last", "committed", "applied", "first", "follows"];
+    let peers = Table { columns, rows: cells.collect() };
+    let epoch = region.epoch();
     Ok(Output::Record(vec![
         ("region", Cell::Number(region.id)),
         ("start", Cell::Key(session.form.boundary(&region.start_key))),
@@ -182,11 +169,8 @@ fn peer_row(
 
 /// Returns the row of a peer whose store does not respond.
 fn error_row(peer: Peer, error: &tinykv_client::Error) -> Vec<Cell> {
-    let why = error
-        .attempts()
-        .latest()
-        .last()
-        .map_or_else(|| error.cause().to_string(), |attempt| attempt.outcome.clone());
+    let last = error.attempts().latest().last();
+    let why = last.map_or_else(|| error.cause().to_string(), |attempt| attempt.outcome.clone());
     let mut cells = vec![Cell::Number(peer.id), Cell::Number(peer.store_id), Cell::Text(why)];
     cells.extend(std::iter::repeat_n(Cell::Empty, 6));
     cells
@@ -279,11 +263,9 @@ async fn warn_of_raw_boundary(session: &Session) -> Result<Option<String>> {
 /// Lists the scheduler's latest operator for one region or for all regions.
 pub(crate) async fn operators(session: &Session, region: Option<RegionId>) -> Result<Output> {
     let scheduler = session.client.scheduler();
-    let ids = if let Some(id) = region {
-        vec![id]
-    } else {
-        let all = scan(session, b"", u32::MAX).await?;
-        all.iter().map(|found| found.region.region_id()).collect()
+    let ids = match region {
+        Some(id) => vec![id],
+        None => region_ids(session).await?,
     };
     let mut rows = Vec::new();
     for id in ids {

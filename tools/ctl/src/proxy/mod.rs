@@ -64,30 +64,31 @@ async fn serve(
     );
     let tunnels = Tunnels::new(address.ip(), security.connector(), log.clone());
     let endpoints = Arc::new(Endpoints { scheduler: address, tunnels });
-    let serve = tower::service_fn(move |call| {
+    let serve = tower::service_fn(move |request| {
         let scheduler = scheduler.clone();
         let endpoints = Arc::clone(&endpoints);
-        async move { Ok::<_, Infallible>(forward(call, &scheduler, &endpoints).await) }
+        async move { Ok::<_, Infallible>(forward(request, &scheduler, &endpoints).await) }
     });
-    let incoming = Incoming::new(
-        listener,
-        Security::default().acceptor(log.clone()),
-        &Limiter::of_connections(usize::MAX),
-    );
-    Server::builder().serve_with_incoming(serve, incoming).await
+    Server::builder().serve_with_incoming(serve, accept_plain(listener, log)).await
+}
+
+/// Accepts any number of unencrypted connections.
+fn accept_plain(listener: TcpListener, log: &Logger) -> Incoming {
+    let acceptor = Security::default().acceptor(log.clone());
+    Incoming::new(listener, acceptor, &Limiter::of_connections(usize::MAX))
 }
 
 /// Forwards a request to the scheduler, and replaces the addresses in its response.
 async fn forward(
-    mut call: Request<Body>,
+    mut request: Request<Body>,
     scheduler: &SchedulerClient,
     endpoints: &Endpoints,
 ) -> Response<Body> {
-    let Some(rewriter) = rewriter(call.uri().path()) else {
-        return scheduler.forward(call).await;
+    let Some(rewriter) = rewriter(request.uri().path()) else {
+        return scheduler.forward(request).await;
     };
-    call.headers_mut().remove(ACCEPT_ENCODING);
-    let response = scheduler.forward(call).await;
+    request.headers_mut().remove(ACCEPT_ENCODING);
+    let response = scheduler.forward(request).await;
     let rewritten = responses::rewrite(response, rewriter, endpoints).await;
     rewritten.unwrap_or_else(|error| Status::unavailable(format!("proxy: {error}")).into_http())
 }

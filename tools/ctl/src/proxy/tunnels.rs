@@ -12,9 +12,8 @@ use std::time::Duration;
 use http::Uri;
 use http::uri::Authority;
 use parking_lot::Mutex;
-use security::{Connector, Security};
-use server_common::incoming::{Connection, Incoming};
-use server_common::limiter::Limiter;
+use security::Connector;
+use server_common::incoming::Connection;
 use slog::{Logger, warn};
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::TcpListener;
@@ -67,11 +66,7 @@ impl Tunnels {
 
 /// Accepts connections for a store.
 async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Logger) {
-    let mut incoming = Incoming::new(
-        listener,
-        Security::default().acceptor(log.clone()),
-        &Limiter::of_connections(usize::MAX),
-    );
+    let mut incoming = super::accept_plain(listener, &log);
     let mut connections = JoinSet::new();
     while let Some(accepted) = incoming.next().await {
         while connections.try_join_next().is_some() {}
