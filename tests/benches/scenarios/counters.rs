@@ -13,7 +13,7 @@ use bench::output;
 use bench::process::{StartError, last_line, start};
 use bench::record::{Measurement, Recorder};
 use bench::system::etcd::{self, Etcd};
-use bench::system::tinykv::{self, account, amount, money};
+use bench::system::tinykv::{account, amount, money};
 use bench::system::{Done, Failure};
 use bench::wait::INTERVAL;
 use bench::workload::Kind;
@@ -84,7 +84,7 @@ async fn increment_in_transaction(client: &Client, key: Bytes) -> Result<Done, F
         let value = amount(txn.get(key.clone()).await?.as_ref());
         txn.put(key.clone(), money(value + 1))
     });
-    transacted.await.map_err(|error| tinykv::failure(&error))?;
+    transacted.await?;
     Ok(Done { rows: 0, retries: attempts.into_inner() - 1 })
 }
 

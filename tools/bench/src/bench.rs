@@ -11,11 +11,9 @@
 //! All systems run all the time, and all but one are idle. Compare the systems within one round, because the speed of
 //! the machine changes. A TinyKV cluster may be in the comparison twice: with separate and with batched requests.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use security::Security;
 use util::clock::Clock;
 
 use crate::arguments::{Named, Options, Peer};
@@ -27,6 +25,7 @@ use crate::number::{float, tenths};
 use crate::output;
 use crate::process::{StartError, Started};
 use crate::results::{Load, Results, Run};
+use crate::system::tinykv::TinyKv;
 use crate::system::{ConnectError, Failure, System};
 use crate::usage::own_cpu;
 use crate::wait::{INTERVAL, wait_for};
@@ -71,13 +70,16 @@ pub enum BenchError {
 struct NamedSystem {
     name: String,
     system: System,
-    /// The processes, if this benchmark started them. Both systems of one cluster share them.
-    started: Option<Arc<Started>>,
-    /// The index of the first system that uses the same cluster. This may be the system itself.
-    first: usize,
-    /// Whether the keys exist. Only the first system of a cluster keeps this up to date.
+    /// The index of its servers in [`Bench::deployments`].
+    deployment: usize,
+}
+
+/// The servers of a system. With `--batched`, two systems share them.
+struct Deployment {
+    started: Started,
+    /// Whether the keys exist.
     has_keys: bool,
-    /// Whether the accounts of the bank exist. Only the first system of a cluster keeps this up to date.
+    /// Whether the accounts of the bank exist.
     has_bank: bool,
 }
 
@@ -93,6 +95,7 @@ pub async fn bench(options: &Options, clock: &Arc<dyn Clock>) -> Result<Results,
         clock: Arc::clone(clock),
         values: Arc::new(Values::new(options.value_bytes)),
         systems: Vec::new(),
+        deployments: Vec::new(),
         results: Results { about: about(options, clock.as_ref()), ..Results::default() },
     };
     bench.add_systems().await?;
@@ -107,18 +110,17 @@ struct Bench<'a> {
     clock: Arc<dyn Clock>,
     values: Arc<Values>,
     systems: Vec<NamedSystem>,
+    deployments: Vec<Deployment>,
     results: Results,
 }
 
 impl Bench<'_> {
     /// Starts the systems, and connects to them. A peer that cannot be started is skipped.
     async fn add_systems(&mut self) -> Result<(), BenchError> {
-        let none = Security::default();
         for Named { name, address } in &self.options.systems {
-            let system =
-                System::connect(address, &none, &self.values, self.options.transactions).await?;
-            self.add(name, system, None, address.clone())?;
-            self.add_batched(address, &none).await?;
+            let running = Started::new(address.clone(), address.clone(), Vec::new(), None);
+            let system = self.connect(&running).await?;
+            self.add(name, system, running).await?;
         }
         let encrypted = self.options.tls.then_some(("tinykv tls", true));
         for (name, tls) in [("tinykv", false)].into_iter().chain(encrypted) {
@@ -126,68 +128,49 @@ impl Bench<'_> {
             output::report("starting a cluster ...");
             let settings = Settings { stores: &FAST_HEARTBEATS, tls, ..Settings::default() };
             let cluster = Cluster::start(&self.clock, stores.into(), settings).await?;
-            let mut started = cluster.into_started();
-            let system = self.connect(&mut started).await?;
-            let about = started.about.clone();
-            let address = started.address.clone();
-            let security = started.security.clone();
-            self.add(name, system, Some(started), about)?;
-            self.add_batched(&address, &security).await?;
+            self.add_when_serving(name, cluster.into_started()).await?;
         }
         for peer in &self.options.peers {
-            let (name, started) = start(*peer, &self.options.debian, self.options.value_bytes);
-            let mut started = match started {
-                Ok(started) => started,
-                Err(error) => {
-                    self.skip(format!("{name}: {error}"));
-                    continue;
-                }
+            let (name, started) = match peer {
+                Peer::Etcd => ("etcd", Started::etcd(&self.options.debian)),
+                Peer::Bare => ("bare", Started::bare(self.options.value_bytes)),
             };
-            let system = self.connect(&mut started).await?;
-            let about = started.about.clone();
-            self.add(name, system, Some(started), about)?;
+            match started {
+                Ok(started) => self.add_when_serving(name, started).await?,
+                Err(error) => self.skip(format!("{name}: {error}")),
+            }
         }
         if self.systems.is_empty() { Err(BenchError::NoSystem) } else { Ok(()) }
     }
 
-    fn add(
+    /// Adds a system. With `--batched`, adds a TinyKV cluster a second time, with batched requests.
+    async fn add(
         &mut self,
         name: &str,
         system: System,
-        started: Option<Started>,
-        about: String,
+        started: Started,
     ) -> Result<(), BenchError> {
-        if self.systems.iter().any(|system| system.name == name) {
-            return Err(BenchError::DuplicateName(name.to_owned()));
+        let is_tinykv = matches!(system, System::TinyKv(_));
+        let Started { address, security, about, .. } = &started;
+        self.register(name.to_owned(), system, about)?;
+        if self.options.batched && is_tinykv {
+            let transactions = self.options.transactions;
+            let batched =
+                TinyKv::connect(address, security, &self.values, transactions, true).await?;
+            let about = "the same cluster with batched requests";
+            self.register(format!("{name} batched"), System::TinyKv(batched), about)?;
         }
-        let name = name.to_owned();
-        let first = self.systems.len();
-        let started = started.map(Arc::new);
-        self.results.systems.push((name.clone(), about));
-        let has_keys = false;
-        let has_bank = false;
-        self.systems.push(NamedSystem { name, system, started, first, has_keys, has_bank });
+        self.deployments.push(Deployment { started, has_keys: false, has_bank: false });
         Ok(())
     }
 
-    /// Adds the last system again, with batched requests, if the user wants this and the system supports it.
-    async fn add_batched(&mut self, address: &str, security: &Security) -> Result<(), BenchError> {
-        let Some(last) = self.systems.last().filter(|_| self.options.batched) else {
-            return Ok(());
-        };
-        let name = format!("{} batched", last.name);
-        let first = last.first;
-        let started = last.started.clone();
-        let transactions = self.options.transactions;
-        let Some(system) =
-            last.system.batched(address, security, &self.values, transactions).await?
-        else {
-            return Ok(());
-        };
-        self.add(&name, system, None, "the same cluster with batched requests".to_owned())?;
-        let added = self.systems.last_mut().expect("the system was just added");
-        added.first = first;
-        added.started = started;
+    /// Registers a system of the deployment that is added next.
+    fn register(&mut self, name: String, system: System, about: &str) -> Result<(), BenchError> {
+        if self.systems.iter().any(|system| system.name == name) {
+            return Err(BenchError::DuplicateName(name));
+        }
+        self.results.systems.push((name.clone(), about.to_owned()));
+        self.systems.push(NamedSystem { name, system, deployment: self.deployments.len() });
         Ok(())
     }
 
@@ -196,24 +179,31 @@ impl Bench<'_> {
         self.results.skipped.push(what);
     }
 
-    /// Connects to a system that was just started, as soon as it serves.
-    async fn connect(&self, started: &mut Started) -> Result<System, BenchError> {
+    async fn connect(&self, started: &Started) -> Result<System, ConnectError> {
+        let Started { address, security, .. } = started;
+        System::connect(address, security, &self.values, self.options.transactions).await
+    }
+
+    /// Adds a system that was just started, as soon as it serves.
+    async fn add_when_serving(
+        &mut self,
+        name: &str,
+        mut started: Started,
+    ) -> Result<(), BenchError> {
         let mut last = ConnectError(started.address.clone());
         let connect = async || {
             if let Err(error) = started.check() {
-                return Some(Err(error.into()));
+                return Some(Err(error));
             }
-            let transactions = self.options.transactions;
-            match System::connect(&started.address, &started.security, &self.values, transactions)
-                .await
-            {
+            match self.connect(&started).await {
                 Ok(system) => return Some(Ok(system)),
                 Err(error) => last = error,
             }
             None
         };
         let connected = wait_for(self.clock.as_ref(), INTERVAL, "a connection", connect).await;
-        connected.map_err(|_| last)?
+        let system = connected.map_err(|_| last)??;
+        self.add(name, system, started).await
     }
 
     /// Runs one workload on all systems, in all rounds.
@@ -241,23 +231,20 @@ impl Bench<'_> {
 
     /// Writes the keys that a workload needs, unless they exist.
     async fn prepare(&mut self, index: usize, workload: Workload) -> Result<(), BenchError> {
-        let keys = self.options.keys;
-        let seed = self.options.seed;
-        let NamedSystem { name, system, first, .. } = &self.systems[index];
-        let name = name.clone();
-        let system = system.clone();
-        let first = *first;
+        let Options { keys, seed, .. } = *self.options;
+        let NamedSystem { name, system, deployment } = &self.systems[index];
+        let deployment = &mut self.deployments[*deployment];
         let failed = |error: FillError| BenchError::Fill(name.clone(), error);
-        let first = &mut self.systems[first];
-        if workload.needs_keys() && !first.has_keys {
+        if workload.needs_keys() && !deployment.has_keys {
             output::report(&format!("writing {keys} keys to {name} ..."));
-            fill(&system, keys, seed).await.map_err(failed)?;
-            first.has_keys = true;
+            fill(system, keys, seed).await.map_err(failed)?;
+            deployment.has_keys = true;
         }
-        if let (System::TinyKv(tinykv), Workload::Bank, false) = (&system, workload, first.has_bank)
+        if let (System::TinyKv(tinykv), Workload::Bank, false) =
+            (system, workload, deployment.has_bank)
         {
             tinykv.create_bank(keys).await.map_err(|failure| failed(failure.into()))?;
-            first.has_bank = true;
+            deployment.has_bank = true;
         }
         Ok(())
     }
@@ -270,7 +257,7 @@ impl Bench<'_> {
         round: u32,
     ) -> Result<(), BenchError> {
         let options = self.options;
-        let NamedSystem { name, system, started, .. } = &self.systems[index];
+        let NamedSystem { name, system, deployment } = &self.systems[index];
         let scan_rows = options.scan_rows as usize;
         let generator = Generator::new(workload, options.distribution, options.keys, scan_rows);
         let mut sessions = Vec::new();
@@ -283,12 +270,11 @@ impl Bench<'_> {
         let shape = Shape { rate: options.rate, warm_up, length, seed };
         let load = Load { workload: workload_name(options, workload), clients, rate: options.rate };
         let title = format!("{name}, {}, round {round} of {}", load.title(), options.rounds);
-        let servers_cpu = || started.as_ref().and_then(|started| started.cpu());
+        let servers_cpu = || self.deployments[*deployment].started.cpu();
         let client_before = own_cpu();
         let servers_before = servers_cpu();
-        let generator = Arc::new(generator);
         let clock = Arc::clone(&self.clock);
-        let measured = run(sessions, generator, &shape, clock, &title).await;
+        let measured = run(sessions, Arc::new(generator), &shape, clock, &title).await;
         let measured = measured.map_err(|error| BenchError::Drive(name.clone(), error))?;
         // The CPU time includes the warm-up, so the number of operations must include it, too.
         let whole = (warm_up + length).as_secs_f64() / length.as_secs_f64();
@@ -323,13 +309,6 @@ fn workload_name(options: &Options, workload: Workload) -> String {
     let both = options.transactions && !workload.needs_transactions();
     let suffix = if both && workload != Workload::Timestamps { " in transactions" } else { "" };
     format!("{}{suffix}", workload.name())
-}
-
-fn start(peer: Peer, debian: &Path, bytes: usize) -> (&'static str, Result<Started, StartError>) {
-    match peer {
-        Peer::Etcd => ("etcd", Started::etcd(debian)),
-        Peer::Bare => ("bare", Started::bare(bytes)),
-    }
 }
 
 /// Describes the machine and the load.

@@ -35,7 +35,13 @@ pub enum DriveError {
     System(#[from] std::io::Error),
 }
 
-type Shared = Arc<Mutex<Recorder>>;
+/// The state that all clients of a run share.
+struct Shared {
+    generator: Arc<Generator>,
+    pace: Pace,
+    clock: Arc<dyn Clock>,
+    recorder: Mutex<Recorder>,
+}
 
 /// Runs a load with one client for each session. `title` is shown with the progress.
 pub async fn run<S: Perform>(
@@ -48,40 +54,30 @@ pub async fn run<S: Perform>(
     let begin = clock.now();
     let measured_from = begin + shape.warm_up;
     let end = measured_from + shape.length;
-    let recorder = Arc::new(Mutex::new(Recorder::new(measured_from, end)));
     let schedule =
         shape.rate.map(|rate| Arc::new(Schedule::new(rate, begin, shape.warm_up + shape.length)));
     let pace = match &schedule {
         Some(schedule) => Pace::Open(Arc::clone(schedule)),
         None => Pace::Closed { end },
     };
+    let recorder = Mutex::new(Recorder::new(measured_from, end));
+    let shared = Arc::new(Shared { generator, pace, clock, recorder });
+    let Shared { clock, recorder, .. } = &*shared;
     let seed = Rng::new(shape.seed);
     let mut clients = JoinSet::new();
     for (number, session) in sessions.into_iter().enumerate() {
-        let client = Client {
-            session,
-            generator: Arc::clone(&generator),
-            pace: pace.clone(),
-            clock: Arc::clone(&clock),
-            recorder: Arc::clone(&recorder),
-        };
-        clients.spawn(client.work(seed.fork(&number.to_string())));
+        clients.spawn(run_client(session, Arc::clone(&shared), seed.fork(&number.to_string())));
     }
-    let all = async {
-        while let Some(ended) = clients.join_next().await {
-            ended.expect("a client does not panic");
-        }
-    };
     let release = async {
         match &schedule {
             Some(schedule) => schedule.release(clock.as_ref()).await,
             None => Ok(()),
         }
     };
-    let work = async { tokio::join!(release, all).0 };
+    let work = async { tokio::join!(release, clients.join_all()).0 };
     tokio::select! {
         result = work => result?,
-        () = show_progress(&recorder, clock.as_ref(), measured_from, title) => {}
+        () = show_progress(&shared, measured_from, title) => {}
     }
     let mut recorder = recorder.lock();
     if let Some(schedule) = schedule {
@@ -93,37 +89,28 @@ pub async fn run<S: Perform>(
     }
 }
 
-/// One client.
-struct Client<S> {
-    session: S,
-    generator: Arc<Generator>,
-    pace: Pace,
-    clock: Arc<dyn Clock>,
-    recorder: Shared,
-}
-
-impl<S: Perform> Client<S> {
-    async fn work(mut self, mut rng: Rng) {
-        while let Some(due) = self.pace.next(self.clock.as_ref()).await {
-            let (kind, operation) = self.generator.next(&mut rng);
-            let ended = self.session.perform(operation, &mut rng).await;
-            let mut recorder = self.recorder.lock();
-            recorder.record(kind, due, self.clock.now(), ended);
-            if recorder.wrong().is_some() {
-                return;
-            }
+/// Runs the operations of one client, until the end of the run or a wrong response.
+async fn run_client(mut session: impl Perform, shared: Arc<Shared>, mut rng: Rng) {
+    let Shared { generator, pace, clock, recorder } = &*shared;
+    while let Some(due) = pace.next(clock.as_ref()).await {
+        let (kind, operation) = generator.next(&mut rng);
+        let ended = session.perform(operation, &mut rng).await;
+        let mut recorder = recorder.lock();
+        recorder.record(kind, due, clock.now(), ended);
+        if recorder.wrong().is_some() {
+            return;
         }
     }
 }
 
 /// Prints the progress every second, if the standard error stream is a terminal. Never returns.
-async fn show_progress(recorder: &Shared, clock: &dyn Clock, begin: Instant, title: &str) {
+async fn show_progress(shared: &Shared, begin: Instant, title: &str) {
     // It clears its line when this future is dropped.
     let line = ProgressBar::new_spinner();
     loop {
         tokio::time::sleep(SLICE).await;
-        let now = clock.now();
-        let slice = recorder.lock().latest(now);
+        let now = shared.clock.now();
+        let slice = shared.recorder.lock().latest(now);
         if let Some(slice) = slice {
             line.set_message(progress(title, now.since(begin), slice));
         }

@@ -33,7 +33,6 @@ use util::clock::{Clock, Instant};
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// When the next operation starts.
-#[derive(Clone)]
 pub(crate) enum Pace {
     /// When the client's previous operation has finished, until the end.
     Closed { end: Instant },
@@ -124,13 +123,8 @@ impl Timer {
     }
 
     async fn wait(&mut self, time: Duration) -> std::io::Result<()> {
-        let once = Itimerspec {
-            it_interval: Timespec { tv_sec: 0, tv_nsec: 0 },
-            it_value: Timespec {
-                tv_sec: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
-                tv_nsec: i64::from(time.subsec_nanos()),
-            },
-        };
+        let it_value = Timespec::try_from(time).map_err(std::io::Error::other)?;
+        let once = Itimerspec { it_interval: Timespec::default(), it_value };
         timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
         self.0.read_u64_le().await.map(drop)
     }

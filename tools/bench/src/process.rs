@@ -28,7 +28,7 @@ pub enum StartError {
     System(#[from] std::io::Error),
 }
 
-/// A system that this process has started. Its processes are killed when this value is dropped.
+/// A running system. The processes that this one has started for it are killed when this value is dropped.
 pub struct Started {
     /// The address, in the form that `--system` accepts.
     pub address: String,
@@ -101,8 +101,11 @@ impl Started {
         Ok(())
     }
 
-    /// Returns the CPU time that all processes have used so far.
+    /// Returns the CPU time that all processes have used so far, or `None` if somebody else has started them.
     pub fn cpu(&self) -> Option<Duration> {
+        if self.processes.is_empty() {
+            return None;
+        }
         self.processes.iter().map(|process| usage::cpu(process.id())).sum()
     }
 }

@@ -17,6 +17,7 @@ pub(crate) const SLICE: Duration = Duration::from_secs(1);
 const ERRORS_MAX: usize = 5;
 
 /// Collects the results of all clients of a run.
+#[derive(Default)]
 pub struct Recorder {
     begin: Instant,
     end: Instant,
@@ -69,17 +70,7 @@ pub struct Measurement {
 impl Recorder {
     /// Creates a recorder. Operations that are scheduled before `begin` belong to the warm-up and are not recorded.
     pub fn new(begin: Instant, end: Instant) -> Self {
-        Recorder {
-            begin,
-            end,
-            all: Latencies::default(),
-            kinds: BTreeMap::new(),
-            slice: Latencies::default(),
-            slices: Vec::new(),
-            counts: Counts::default(),
-            errors: Vec::new(),
-            wrong: None,
-        }
+        Recorder { begin, end, ..Recorder::default() }
     }
 
     /// Records an operation that was scheduled for `due` and has ended at `now`.
@@ -112,20 +103,14 @@ impl Recorder {
     fn record_failure(&mut self, due: Instant, failure: &Failure) {
         let text = failure.to_string();
         match failure {
-            Failure::Wrong(_) => self.wrong = Some(text),
-            _ if due < self.begin => {}
-            Failure::Rejected(_) => {
-                self.counts.failed += 1;
-                self.keep_error(text);
+            Failure::Wrong(_) => {
+                self.wrong = Some(text);
+                return;
             }
-            Failure::Unknown(_) => {
-                self.counts.unknown += 1;
-                self.keep_error(text);
-            }
+            _ if due < self.begin => return,
+            Failure::Rejected(_) => self.counts.failed += 1,
+            Failure::Unknown(_) => self.counts.unknown += 1,
         }
-    }
-
-    fn keep_error(&mut self, text: String) {
         if self.errors.len() < ERRORS_MAX && !self.errors.contains(&text) {
             self.errors.push(text);
         }

@@ -60,24 +60,12 @@ impl Load {
 impl Results {
     /// Returns the loads in order of appearance.
     pub fn loads(&self) -> Vec<&Load> {
-        let mut loads: Vec<&Load> = Vec::new();
-        for run in &self.runs {
-            if !loads.contains(&&run.load) {
-                loads.push(&run.load);
-            }
-        }
-        loads
+        distinct(self.runs.iter().map(|run| &run.load))
     }
 
     /// Returns the systems that had this load, in order of appearance.
     pub(crate) fn systems_under(&self, load: &Load) -> Vec<&str> {
-        let mut systems: Vec<&str> = Vec::new();
-        for run in self.runs.iter().filter(|run| run.load == *load) {
-            if !systems.contains(&run.system.as_str()) {
-                systems.push(&run.system);
-            }
-        }
-        systems
+        distinct(self.runs.iter().filter(|run| run.load == *load).map(|run| run.system.as_str()))
     }
 
     /// Returns all rounds of one system under one load.
@@ -201,6 +189,17 @@ impl Results {
         }
         csv
     }
+}
+
+/// Returns the distinct items in order of appearance.
+fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut distinct = Vec::new();
+    for item in items {
+        if !distinct.contains(&item) {
+            distinct.push(item);
+        }
+    }
+    distinct
 }
 
 /// Quotes a name if CSV needs it.

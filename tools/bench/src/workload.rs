@@ -77,46 +77,31 @@ impl Workload {
         !matches!(self, Workload::Put | Workload::Pairs | Workload::Bank | Workload::Timestamps)
     }
 
-    fn distribution(self) -> Distribution {
+    /// Returns the distribution of the keys, and the number of operations of each kind out of a hundred.
+    fn definition(self) -> (Distribution, &'static [(u64, Kind)]) {
+        use Distribution::{Latest, Uniform, Zipfian};
         match self {
-            Workload::Put
-            | Workload::Get
-            | Workload::Mixed
-            | Workload::Scan
-            | Workload::Rmw
-            | Workload::Pairs
-            | Workload::Bank
-            | Workload::Timestamps => Distribution::Uniform,
-            Workload::YcsbD => Distribution::Latest,
-            Workload::YcsbA
-            | Workload::YcsbB
-            | Workload::YcsbC
-            | Workload::YcsbE
-            | Workload::YcsbF => Distribution::Zipfian,
-        }
-    }
-
-    /// Returns the number of operations of each kind out of a hundred.
-    fn mix(self) -> &'static [(u64, Kind)] {
-        match self {
-            Workload::Put => &[(100, Kind::Put)],
-            Workload::Get | Workload::YcsbC => &[(100, Kind::Get)],
-            Workload::Mixed | Workload::YcsbA => &[(50, Kind::Get), (50, Kind::Put)],
-            Workload::Scan => &[(100, Kind::Scan)],
-            Workload::YcsbB => &[(95, Kind::Get), (5, Kind::Put)],
-            Workload::YcsbD => &[(95, Kind::Get), (5, Kind::Insert)],
-            Workload::YcsbE => &[(95, Kind::ShortScan), (5, Kind::Insert)],
-            Workload::YcsbF => &[(50, Kind::Get), (50, Kind::ReadModifyWrite)],
-            Workload::Rmw => &[(100, Kind::ReadModifyWrite)],
-            Workload::Pairs => &[(100, Kind::Pair)],
-            Workload::Bank => &[(100, Kind::Transfer)],
-            Workload::Timestamps => &[(100, Kind::Timestamp)],
+            Workload::Put => (Uniform, &[(100, Kind::Put)]),
+            Workload::Get => (Uniform, &[(100, Kind::Get)]),
+            Workload::Mixed => (Uniform, &[(50, Kind::Get), (50, Kind::Put)]),
+            Workload::Scan => (Uniform, &[(100, Kind::Scan)]),
+            Workload::YcsbA => (Zipfian, &[(50, Kind::Get), (50, Kind::Put)]),
+            Workload::YcsbB => (Zipfian, &[(95, Kind::Get), (5, Kind::Put)]),
+            Workload::YcsbC => (Zipfian, &[(100, Kind::Get)]),
+            Workload::YcsbD => (Latest, &[(95, Kind::Get), (5, Kind::Insert)]),
+            Workload::YcsbE => (Zipfian, &[(95, Kind::ShortScan), (5, Kind::Insert)]),
+            Workload::YcsbF => (Zipfian, &[(50, Kind::Get), (50, Kind::ReadModifyWrite)]),
+            Workload::Rmw => (Uniform, &[(100, Kind::ReadModifyWrite)]),
+            Workload::Pairs => (Uniform, &[(100, Kind::Pair)]),
+            Workload::Bank => (Uniform, &[(100, Kind::Transfer)]),
+            Workload::Timestamps => (Uniform, &[(100, Kind::Timestamp)]),
         }
     }
 
     /// Returns the kinds of operations in the workload.
     pub(crate) fn kinds(self) -> impl Iterator<Item = Kind> {
-        self.mix().iter().map(|(_, kind)| *kind)
+        let (_, mix) = self.definition();
+        mix.iter().map(|(_, kind)| *kind)
     }
 }
 
@@ -171,7 +156,7 @@ pub enum Operation {
 
 /// Draws operations. All clients share one generator, so each client also reads the keys that others have inserted.
 pub struct Generator {
-    workload: Workload,
+    mix: &'static [(u64, Kind)],
     chooser: Chooser,
     filled: u64,
     existing: AtomicU64,
@@ -187,9 +172,9 @@ impl Generator {
         scan_rows: usize,
     ) -> Self {
         assert!(keys >= 2, "the command line allows no fewer keys");
-        let distribution = distribution.unwrap_or(workload.distribution());
-        let chooser = Chooser::new(distribution, keys);
-        Generator { workload, chooser, filled: keys, existing: AtomicU64::new(keys), scan_rows }
+        let (usual, mix) = workload.definition();
+        let chooser = Chooser::new(distribution.unwrap_or(usual), keys);
+        Generator { mix, chooser, filled: keys, existing: AtomicU64::new(keys), scan_rows }
     }
 
     pub fn next(&self, rng: &mut Rng) -> (Kind, Operation) {
@@ -225,19 +210,17 @@ impl Generator {
     }
 
     fn kind(&self, rng: &mut Rng) -> Kind {
-        let mix = self.workload.mix();
-        let (_, last) = mix[mix.len() - 1];
-        if mix.len() == 1 {
-            return last;
+        if let [(_, only)] = self.mix {
+            return *only;
         }
         let mut drawn = rng.below(100);
-        for (share, kind) in mix {
+        for (share, kind) in self.mix {
             if drawn < *share {
                 return *kind;
             }
             drawn -= share;
         }
-        last
+        unreachable!("every mix has a hundred operations")
     }
 
     /// Returns two different keys.
@@ -255,7 +238,7 @@ mod tests {
     #[test]
     fn every_mix_has_a_hundred_operations() {
         for workload in Workload::value_variants() {
-            let sum: u64 = workload.mix().iter().map(|(share, _)| share).sum();
+            let sum: u64 = workload.definition().1.iter().map(|(share, _)| share).sum();
             assert_eq!(sum, 100, "{workload:?}");
         }
     }

@@ -10,8 +10,8 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 use util::Rng;
 
-use super::outcome::{ConnectError, Done, Failure, check};
-use crate::keys::{Values, key, number};
+use super::outcome::{ConnectError, Done, Failure, check, check_scan};
+use crate::keys::{Values, key};
 use crate::workload::Operation;
 
 /// A client of the leader; clones share its connection.
@@ -83,16 +83,6 @@ impl Etcd {
             ..RangeRequest::default()
         };
         let found = self.kv.range(request).await.map_err(|status| failure(&status))?;
-        for pair in &found.get_ref().kvs {
-            let fits =
-                number(&pair.key).is_some_and(|number| self.values.fits(number, &pair.value));
-            if !fits {
-                return Err(Failure::Wrong(format!(
-                    "a scan returned {:?} with a wrong value",
-                    pair.key
-                )));
-            }
-        }
-        Ok(Done::rows(found.get_ref().kvs.len()))
+        check_scan(&self.values, found.get_ref().kvs.iter().map(|pair| (&pair.key, &pair.value)))
     }
 }

@@ -63,21 +63,6 @@ impl System {
         })
     }
 
-    /// Connects to the same TinyKV cluster again, with a client that sends requests in batches. Returns `None` for
-    /// other systems.
-    pub async fn batched(
-        &self,
-        address: &str,
-        security: &Security,
-        values: &Arc<Values>,
-        transactions: bool,
-    ) -> Result<Option<Self>, ConnectError> {
-        let System::TinyKv(_) = self else { return Ok(None) };
-        let connected =
-            tinykv::TinyKv::connect(address, security, values, transactions, true).await?;
-        Ok(Some(System::TinyKv(connected)))
-    }
-
     /// Returns why the system cannot run a workload, or `None` if it can.
     pub(crate) fn unsupported(
         &self,

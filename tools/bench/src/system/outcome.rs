@@ -1,6 +1,8 @@
 //! The outcome of an operation, and the check of the values that a system returns.
 
-use crate::keys::Values;
+use bytes::Bytes;
+
+use crate::keys::{Values, number};
 
 /// The result of a successful operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +54,21 @@ pub(super) fn check(
         }
         None => Err(Failure::Wrong(format!("key {key} does not exist"))),
     }
+}
+
+/// Checks the pairs that a scan has returned.
+pub(super) fn check_scan<'a>(
+    values: &Values,
+    pairs: impl Iterator<Item = (&'a Bytes, &'a Bytes)>,
+) -> Result<Done, Failure> {
+    let mut rows = 0;
+    for (key, value) in pairs {
+        if !number(key).is_some_and(|number| values.fits(number, value)) {
+            return Err(Failure::Wrong(format!("a scan returned {key:?} with a wrong value")));
+        }
+        rows += 1;
+    }
+    Ok(Done::rows(rows))
 }
 
 #[cfg(test)]

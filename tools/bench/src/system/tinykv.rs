@@ -8,15 +8,15 @@ use security::Security;
 use tinykv_client::{Client, Config, Transaction};
 use util::Rng;
 
-use super::outcome::{ConnectError, Done, Failure, check};
-use crate::keys::{Values, key, number};
+use super::outcome::{ConnectError, Done, Failure, check, check_scan};
+use crate::keys::{Values, key};
 use crate::workload::Operation;
 
 /// The initial balance of each account.
 const INITIAL_MONEY: u64 = 1000;
 
 /// The number of keys that one transaction writes to fill the cluster.
-const FILL: u64 = 100;
+const FILL: usize = 100;
 
 /// A client of the cluster; clones share its connections.
 #[derive(Clone)]
@@ -26,10 +26,11 @@ pub struct TinyKv {
     transactions: bool,
 }
 
-/// Converts an error of the client library.
-pub fn failure(error: &tinykv_client::Error) -> Failure {
-    let text = error.to_string();
-    if error.is_undetermined() { Failure::Unknown(text) } else { Failure::Rejected(text) }
+impl From<tinykv_client::Error> for Failure {
+    fn from(error: tinykv_client::Error) -> Self {
+        let text = error.to_string();
+        if error.is_undetermined() { Failure::Unknown(text) } else { Failure::Rejected(text) }
+    }
 }
 
 /// Returns the key of an account of the bank.
@@ -74,27 +75,21 @@ impl TinyKv {
                 self.write(&pairs).await
             }
             Operation::Transfer { from, to, amount } => {
-                let from = account(from);
-                let to = account(to);
-                self.transact(&Change::Transfer { from, to, wanted: amount }).await
+                self.transfer(account(from), account(to), amount).await
             }
             Operation::Timestamp => {
-                let taken = self.client.scheduler().timestamp().await;
-                taken.map(|_| Done::rows(0)).map_err(|error| failure(&error))
+                self.client.scheduler().timestamp().await?;
+                Ok(Done::rows(0))
             }
         }
     }
 
     async fn get(&self, number: u64, filled: u64) -> Result<Done, Failure> {
         let found = if self.transactions {
-            match self.client.begin().await {
-                Ok(txn) => txn.get(key(number)).await,
-                Err(error) => Err(error),
-            }
+            self.client.begin().await?.get(key(number)).await?
         } else {
-            self.client.raw().get(key(number)).await
+            self.client.raw().get(key(number)).await?
         };
-        let found = found.map_err(|error| failure(&error))?;
         check(&self.values, number, filled, found.as_deref())
     }
 
@@ -102,28 +97,17 @@ impl TinyKv {
         if self.transactions {
             return self.write(&[(key(number), value)]).await;
         }
-        let put = self.client.raw().put(key(number), value).await;
-        put.map(|()| Done::rows(0)).map_err(|error| failure(&error))
+        self.client.raw().put(key(number), value).await?;
+        Ok(Done::rows(0))
     }
 
     async fn scan(&self, first: u64, rows: usize) -> Result<Done, Failure> {
-        let start = key(first);
         let found = if self.transactions {
-            match self.client.begin().await {
-                Ok(txn) => txn.scan(start, Bytes::new(), rows).await,
-                Err(error) => Err(error),
-            }
+            self.client.begin().await?.scan(key(first), Bytes::new(), rows).await?
         } else {
-            self.client.raw().scan(start, Bytes::new(), rows).await
+            self.client.raw().scan(key(first), Bytes::new(), rows).await?
         };
-        let found = found.map_err(|error| failure(&error))?;
-        for (key, value) in &found {
-            let fits = number(key).is_some_and(|number| self.values.fits(number, value));
-            if !fits {
-                return Err(Failure::Wrong(format!("a scan returned {key:?} with a wrong value")));
-            }
-        }
-        Ok(Done::rows(found.len()))
+        check_scan(&self.values, found.iter().map(|(key, value)| (key, value)))
     }
 
     async fn modify(&self, number: u64, rng: &mut Rng) -> Result<Done, Failure> {
@@ -133,80 +117,65 @@ impl TinyKv {
             self.put(number, value).await?;
             return Ok(read);
         }
-        self.transact(&Change::Modify { key: key(number), value }).await
+        self.transact(async move |txn| {
+            txn.get(key(number)).await?;
+            txn.put(key(number), value)
+        })
+        .await
     }
 
     async fn write(&self, pairs: &[(Bytes, Bytes)]) -> Result<Done, Failure> {
-        self.transact(&Change::Write { pairs }).await
+        self.transact(async |txn| {
+            pairs.iter().try_for_each(|(key, value)| txn.put(key.clone(), value.clone()))
+        })
+        .await
     }
 
-    /// Runs a change in a transaction, and retries it after conflicts.
-    async fn transact(&self, change: &Change<'_>) -> Result<Done, Failure> {
+    /// Transfers an amount, or less if the account has less.
+    async fn transfer(&self, from: Bytes, to: Bytes, wanted: u64) -> Result<Done, Failure> {
+        self.transact(async move |txn| {
+            let has = amount(txn.get(from.clone()).await?.as_ref());
+            let gets = amount(txn.get(to.clone()).await?.as_ref());
+            let sum = wanted.min(has);
+            txn.put(from, money(has - sum))?;
+            txn.put(to, money(gets + sum))
+        })
+        .await
+    }
+
+    /// Runs a transaction, and retries it after conflicts.
+    async fn transact(
+        &self,
+        body: impl AsyncFnOnce(&mut Transaction) -> tinykv_client::Result<()> + Clone,
+    ) -> Result<Done, Failure> {
         let runs = AtomicU64::new(0);
         let transacted = self.client.transact(async |txn| {
             runs.fetch_add(1, Ordering::Relaxed);
-            change.make(txn).await
+            body(txn).await
         });
-        transacted.await.map_err(|error| failure(&error))?;
+        transacted.await?;
         Ok(Done { rows: 0, retries: runs.into_inner() - 1 })
     }
 
     /// Gives each account its initial money.
     pub(crate) async fn create_bank(&self, accounts: u64) -> Result<(), Failure> {
-        let mut first = 0;
-        while first < accounts {
-            let next = (first + FILL).min(accounts);
+        for first in (0..accounts).step_by(FILL) {
+            let next = (first + FILL as u64).min(accounts);
             let pairs: Vec<_> = (first..next).map(|n| (account(n), money(INITIAL_MONEY))).collect();
             self.write(&pairs).await?;
-            first = next;
         }
         Ok(())
     }
 
     /// Checks that the total balance has not changed.
     pub(crate) async fn check_bank(&self, accounts: u64) -> Result<(), Failure> {
-        let txn = self.client.begin().await.map_err(|error| failure(&error))?;
+        let txn = self.client.begin().await?;
         let enough = usize::try_from(accounts).unwrap_or(usize::MAX);
-        let found = txn.scan(account(0), Bytes::from("accu"), enough).await;
-        let found = found.map_err(|error| failure(&error))?;
+        let found = txn.scan(account(0), Bytes::from("accu"), enough).await?;
         let total: u64 = found.iter().map(|(_, value)| amount(Some(value))).sum();
         if total == accounts * INITIAL_MONEY {
             return Ok(());
         }
         Err(Failure::Wrong(format!("the bank has {total} instead of {}", accounts * INITIAL_MONEY)))
-    }
-}
-
-/// The body of a transaction.
-enum Change<'a> {
-    /// Writes keys without reading.
-    Write { pairs: &'a [(Bytes, Bytes)] },
-    /// Reads a key, then writes it.
-    Modify { key: Bytes, value: Bytes },
-    /// Transfers an amount, or less if the account has less.
-    Transfer { from: Bytes, to: Bytes, wanted: u64 },
-}
-
-impl Change<'_> {
-    async fn make(&self, txn: &mut Transaction) -> tinykv_client::Result<()> {
-        match self {
-            Change::Write { pairs } => {
-                for (key, value) in *pairs {
-                    txn.put(key.clone(), value.clone())?;
-                }
-                Ok(())
-            }
-            Change::Modify { key, value } => {
-                txn.get(key.clone()).await?;
-                txn.put(key.clone(), value.clone())
-            }
-            Change::Transfer { from, to, wanted } => {
-                let has = amount(txn.get(from.clone()).await?.as_ref());
-                let gets = amount(txn.get(to.clone()).await?.as_ref());
-                let sum = (*wanted).min(has);
-                txn.put(from.clone(), money(has - sum))?;
-                txn.put(to.clone(), money(gets + sum))
-            }
-        }
     }
 }
