@@ -37,12 +37,12 @@ pub(crate) fn print_banner(
         print(&format!("  {:<10} {:<16} {pages:<23} {log}", server.name, server.address));
     }
     print("");
-    print(&format!("  data       {}", cluster.dir().display()));
+    print(&format!("  data       {}", cluster.dir.display()));
     print("");
     print("Connect from another terminal:");
     print("");
     if let Files { ca: Some(ca), certificate: Some(certificate), key: Some(key), .. } =
-        cluster.files()
+        &cluster.certificates.user
     {
         print(&format!("  export TINYKV_SECURITY_CA={}", ca.display()));
         print(&format!("  export TINYKV_SECURITY_CERTIFICATE={}", certificate.display()));

@@ -10,8 +10,10 @@ use util::clock::{Clock as _, SystemClock};
 /// The certificates of the servers, and of the user of the playground.
 #[derive(Default)]
 pub(crate) struct Certificates {
-    servers: Files,
-    etcd: Files,
+    /// The values of `--set` for the stores.
+    pub(crate) store_settings: Vec<String>,
+    /// The values of `--set` for the schedulers.
+    pub(crate) scheduler_settings: Vec<String>,
     pub(crate) user: Files,
 }
 
@@ -23,34 +25,23 @@ impl Certificates {
         let etcd = cluster.join("etcd");
         let ca = CertificateAuthority::open_or_create(&cluster, "playground", now)?;
         let etcd_ca = CertificateAuthority::open_or_create(&etcd, "etcd", now)?;
-        let files = |directory: &Path, made: CertificateFiles| Files {
-            ca: Some(directory.join("ca.pem")),
+        let store_settings = settings("security", &cluster, ca.store(&[], now)?);
+        let etcd_settings = settings("etcd", &etcd, etcd_ca.store(&[], now)?);
+        let scheduler_settings = [store_settings.clone(), etcd_settings].concat();
+        let made = ca.client("playground", Role::Admin, now)?;
+        let user = Files {
+            ca: Some(cluster.join("ca.pem")),
             certificate: Some(made.certificate),
             key: Some(made.key),
             ..Files::default()
         };
-        Ok(Certificates {
-            servers: files(&cluster, ca.store(&[], now)?),
-            etcd: files(&etcd, etcd_ca.store(&[], now)?),
-            user: files(&cluster, ca.client("playground", Role::Admin, now)?),
-        })
-    }
-
-    /// Returns the settings of the stores.
-    pub(crate) fn settings(&self) -> Vec<String> {
-        section("security", &self.servers)
-    }
-
-    /// Returns the settings of the schedulers.
-    pub(crate) fn scheduler_settings(&self) -> Vec<String> {
-        [self.settings(), section("etcd", &self.etcd)].concat()
+        Ok(Certificates { store_settings, scheduler_settings, user })
     }
 }
 
-fn section(section: &str, Files { ca, certificate, key, .. }: &Files) -> Vec<String> {
-    let named = [("ca", ca), ("certificate", certificate), ("key", key)];
-    let setting = |(name, path): (&str, &Option<std::path::PathBuf>)| {
-        path.as_ref().map(|path| format!("{section}.{name}={}", path.display()))
-    };
-    named.into_iter().filter_map(setting).collect()
+/// Returns the settings that name a certificate, its key, and the CA in `directory`.
+fn settings(section: &str, directory: &Path, made: CertificateFiles) -> Vec<String> {
+    let files =
+        [("ca", directory.join("ca.pem")), ("certificate", made.certificate), ("key", made.key)];
+    files.map(|(name, path)| format!("{section}.{name}={}", path.display())).into()
 }

@@ -1,11 +1,11 @@
 //! Starts, watches and stops the scheduler and the stores.
 
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ctl::Session;
-use ctl::args::{Files, Options};
+use ctl::args::Options;
 use ctl::output::Style;
 use futures_util::future::{join_all, try_join_all};
 use gateway::Fault;
@@ -18,6 +18,7 @@ use util::units::Period;
 
 use crate::arguments::{CommandLine, STORES_MAX};
 use crate::certificates::Certificates;
+use crate::command::UsageError;
 use crate::faults::Faults;
 use crate::output::print;
 
@@ -69,6 +70,9 @@ pub(crate) enum PlaygroundError {
     /// The user pressed ctrl-c during a command.
     #[error("cancelled; the command may have taken effect")]
     Cancelled,
+    /// A line is not a valid command.
+    #[error(transparent)]
+    Usage(#[from] UsageError),
     /// Commands of a script failed.
     #[error("commands that failed: {failed}")]
     Commands {
@@ -104,13 +108,15 @@ struct Store {
 /// A scheduler and its stores.
 pub(crate) struct Cluster {
     line: CommandLine,
-    dir: PathBuf,
+    /// The directory with the data and the logs.
+    pub(crate) dir: PathBuf,
     /// The same directory, if it is to be deleted at the end.
     temporary: Option<TempDir>,
-    certificates: Certificates,
+    pub(crate) certificates: Certificates,
     schedulers: Vec<Server>,
     stores: Vec<Store>,
-    faults: Faults,
+    /// The stores that are slow or partitioned.
+    pub(crate) faults: Faults,
 }
 
 impl Cluster {
@@ -137,7 +143,7 @@ impl Cluster {
         if self.line.tls {
             self.certificates = Certificates::make(&self.dir)?;
         }
-        let encryption = self.certificates.scheduler_settings();
+        let encryption = &self.certificates.scheduler_settings;
         let encryption: Vec<&str> = encryption.iter().map(String::as_str).collect();
         print("starting the scheduler ...");
         let scheme = if self.line.tls { "https" } else { "http" };
@@ -175,7 +181,7 @@ impl Cluster {
     /// Starts a store, by its number from 1 on.
     async fn start_store(&mut self, number: u16) -> Result<(), PlaygroundError> {
         let data = self.data_dir(number);
-        let encryption = self.certificates.settings();
+        let encryption = &self.certificates.store_settings;
         let settings = FAST_HEARTBEATS.into_iter().chain(encryption.iter().map(String::as_str));
         let zone =
             self.line.zones.map(|zones| format!("labels=zone=z{}", (number - 1) % zones + 1));
@@ -216,16 +222,13 @@ impl Cluster {
 
     /// Returns the options of a connection to this cluster.
     pub(crate) fn options(&self) -> Options {
-        let scheduler = Some(self.scheduler_address());
-        let timeout = Period::from(COMMAND_MAX);
-        let security = self.certificates.user.clone();
         Options {
-            scheduler,
+            scheduler: Some(self.scheduler_address()),
             bundle: None,
             output: Style::Table,
             form: ctl::Form::Text,
-            timeout,
-            security,
+            timeout: Period::from(COMMAND_MAX),
+            security: self.certificates.user.clone(),
         }
     }
 
@@ -241,14 +244,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns which stores are slow or partitioned.
-    pub(crate) fn faults(&self) -> Faults {
-        self.faults.clone()
-    }
-
     /// Kills the process of a store.
     pub(crate) fn kill(&mut self, id: StoreId) -> Result<(), PlaygroundError> {
-        if self.store(id)?.server.process.take().is_none() {
+        if self.store(id)?.process.take().is_none() {
             return Err(not_running(id));
         }
         self.faults.end(id);
@@ -291,7 +289,7 @@ impl Cluster {
     /// Returns the address of a store that runs.
     pub(crate) fn address_of(&mut self, id: StoreId) -> Result<String, PlaygroundError> {
         self.process(id)?;
-        Ok(self.store(id)?.server.address.clone())
+        Ok(self.store(id)?.address.clone())
     }
 
     /// Lets a paused store continue.
@@ -301,31 +299,26 @@ impl Cluster {
     }
 
     fn process(&mut self, id: StoreId) -> Result<&Process, PlaygroundError> {
-        let process = self.store(id)?.server.process.as_ref();
+        let process = self.store(id)?.process.as_ref();
         process.ok_or_else(|| not_running(id))
     }
 
     /// Restarts a store that was killed, with its data and its address.
     pub(crate) async fn restart(&mut self, id: StoreId) -> Result<(), PlaygroundError> {
-        let server = &mut self.store(id)?.server;
-        if server.process.is_some() {
+        if self.store(id)?.process.is_some() {
             return Err(PlaygroundError::Store(format!("store {id} runs; `kill {id}` stops it")));
         }
         // It may have exited unexpectedly.
         self.faults.end(id);
         let stores = self.line.stores;
-        start(&mut self.store(id)?.server, stores).await
+        start(self.store(id)?, stores).await
     }
 
-    /// Fails if there is no such store.
-    pub(crate) fn check_exists(&mut self, id: StoreId) -> Result<(), PlaygroundError> {
-        self.store(id).map(drop)
-    }
-
-    fn store(&mut self, id: StoreId) -> Result<&mut Store, PlaygroundError> {
+    /// Returns the server of a store, whether or not its process runs.
+    pub(crate) fn store(&mut self, id: StoreId) -> Result<&mut Server, PlaygroundError> {
         let known: Vec<String> = self.stores.iter().map(|store| store.id.to_string()).collect();
         let found = self.stores.iter_mut().find(|store| store.id == id);
-        found.ok_or_else(|| {
+        found.map(|store| &mut store.server).ok_or_else(|| {
             let known = known.join(", ");
             PlaygroundError::Store(format!("there is no store {id}; there are {known}"))
         })
@@ -338,21 +331,8 @@ impl Cluster {
 
     /// Returns the addresses of the schedulers, separated by commas.
     pub(crate) fn scheduler_address(&self) -> String {
-        self.schedulers
-            .iter()
-            .map(|scheduler| scheduler.address.as_str())
-            .collect::<Vec<_>>()
-            .join(",")
-    }
-
-    /// Returns the files with which the user connects to an encrypted cluster.
-    pub(crate) fn files(&self) -> &Files {
-        &self.certificates.user
-    }
-
-    /// Returns the directory with the data and the logs.
-    pub(crate) fn dir(&self) -> &Path {
-        &self.dir
+        let addresses: Vec<&str> = self.schedulers.iter().map(|server| &*server.address).collect();
+        addresses.join(",")
     }
 
     /// Returns a server that has exited unexpectedly. `restart` can start it again.

@@ -67,7 +67,7 @@ pub(crate) async fn serve(
     is_raw: bool,
 ) -> Error {
     let Some(Console { listener, .. }) = console else { return std::future::pending().await };
-    let faults = cluster.lock().await.faults();
+    let faults = cluster.lock().await.faults.clone();
     let buttons = Arc::new(Buttons {
         faults,
         cluster: Arc::clone(cluster),
@@ -145,8 +145,7 @@ impl Buttons {
     }
 
     async fn lead(&self, region: RegionId, store: StoreId) -> Result<(), ActionError> {
-        let exists = self.cluster.lock().await.check_exists(store);
-        exists.map_err(ActionError::new)?;
+        self.cluster.lock().await.store(store).map_err(ActionError::new)?;
         let responds = timeout(RESPONSE_MAX, self.session.client().admin().responds(store)).await;
         if responds != Ok(true) {
             return Err(ActionError::new(format!(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gateway::Fault;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proto::StoreId;
 
 /// The faults of running stores. Clones share them, so that the console can read them while a store starts.
@@ -13,23 +13,18 @@ pub(crate) struct Faults(Arc<Mutex<BTreeMap<StoreId, Fault>>>);
 
 impl Faults {
     pub(crate) fn all(&self) -> BTreeMap<StoreId, Fault> {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn begin(&self, store: StoreId, fault: Fault) {
-        self.lock().insert(store, fault);
+        self.0.lock().insert(store, fault);
     }
 
     pub(crate) fn end(&self, store: StoreId) {
-        self.lock().remove(&store);
+        self.0.lock().remove(&store);
     }
 
     pub(crate) fn has(&self, store: StoreId, fault: Fault) -> bool {
-        self.lock().get(&store) == Some(&fault)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Fault>> {
-        // Each change is a single step, so the map is consistent even after a panic.
-        self.0.lock()
+        self.0.lock().get(&store) == Some(&fault)
     }
 }

@@ -52,10 +52,7 @@ pub fn main() -> ExitCode {
     if let Some(status) = server_common::write_man_pages(CommandLine::command()) {
         return status;
     }
-    let line = match CommandLine::try_parse_from(with_two_dashes(std::env::args_os())) {
-        Ok(line) => line,
-        Err(error) => error.exit(),
-    };
+    let line = CommandLine::parse_from(with_two_dashes(std::env::args_os()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result =
         runtime.map_err(PlaygroundError::from).and_then(|runtime| runtime.block_on(run(&line)));
@@ -73,14 +70,12 @@ async fn run(line: &CommandLine) -> Result<(), PlaygroundError> {
     let mut signals = Signals::listen()?;
     // The prompt and the console both kill and restart stores.
     let cluster = Arc::new(Mutex::new(Cluster::new(line)?));
-    let started = tokio::select! {
-        session = start(&cluster, line) => session.map(Some),
-        _ = signals.next() => Ok(None),
-    };
-    let result = match started {
-        Ok(Some(session)) => use_cluster(&cluster, &session, line, &mut signals).await,
-        Ok(None) => Ok(()),
-        Err(error) => Err(error),
+    let result = tokio::select! {
+        started = start(&cluster, line) => match started {
+            Ok(session) => use_cluster(&cluster, &session, line, &mut signals).await,
+            Err(error) => Err(error),
+        },
+        _ = signals.next() => Ok(()),
     };
     if let Err(PlaygroundError::NotStarted { .. } | PlaygroundError::Ended(_)) = &result {
         cluster.lock().await.keep_dir();
@@ -130,17 +125,6 @@ async fn use_cluster(
     result
 }
 
-enum Event {
-    /// The next line, or the end of the input.
-    Line(Option<String>),
-    /// The next changes of the watched keys.
-    Changes(ctl::Result<String>),
-    /// A server exited unexpectedly.
-    Ended(Ended),
-    /// SIGINT or SIGTERM.
-    Signal(SignalKind),
-}
-
 /// Runs commands until the user or a signal stops the playground.
 ///
 /// At a terminal, ctrl-c clears the line or cancels the command, and a store that exits unexpectedly is only reported.
@@ -157,45 +141,29 @@ async fn run_commands(
     let mut failed = 0;
     let mut watch = None;
     loop {
-        let event = tokio::select! {
-            line = lines.next() => Event::Line(line),
-            changes = next_changes(&mut watch) => Event::Changes(changes),
-            ended = wait(cluster) => Event::Ended(ended),
-            signal = signals.next() => Event::Signal(signal),
-        };
-        let line = match event {
-            Event::Line(Some(line)) => line,
-            Event::Changes(changes) => {
+        let line = tokio::select! {
+            line = lines.next() => line,
+            changes = next_changes(&mut watch) => {
                 lines.notify(changes.unwrap_or_else(|error| error.to_string()).trim_end());
                 continue;
             }
-            Event::Signal(signal) if is_ctrl_c(signal) => continue,
-            Event::Line(None) | Event::Signal(_) => break,
-            Event::Ended(ended) => match ended.store.filter(|_| is_terminal) {
-                Some(id) => {
-                    lines.notify(&format!("{ended}\n`restart {id}` starts it again"));
-                    continue;
-                }
-                None => return Err(ended.into()),
-            },
-        };
-        let input = match command::parse(&line, is_raw) {
-            Ok(Input::Quit) => break,
-            Ok(input) => input,
-            Err(error) => {
-                print_error(&error.to_string());
-                failed += 1;
+            ended = wait(cluster) => {
+                let Some(id) = ended.store.filter(|_| is_terminal) else { return Err(ended.into()) };
+                lines.notify(&format!("{ended}\n`restart {id}` starts it again"));
                 continue;
             }
+            signal = signals.next() => if is_ctrl_c(signal) { continue } else { break },
         };
-        let result = tokio::select! {
-            result = execute(cluster, session, &mut watch, input) => result,
-            signal = signals.next() => {
-                if !is_ctrl_c(signal) {
-                    break;
+        let Some(line) = line else { break };
+        let result = match command::parse(&line, is_raw) {
+            Ok(Input::Quit) => break,
+            Ok(input) => tokio::select! {
+                result = execute(cluster, session, &mut watch, input) => result,
+                signal = signals.next() => {
+                    if is_ctrl_c(signal) { Err(PlaygroundError::Cancelled) } else { break }
                 }
-                Err(PlaygroundError::Cancelled)
-            }
+            },
+            Err(error) => Err(error.into()),
         };
         if let Err(error) = result {
             print_error(&error.to_string());

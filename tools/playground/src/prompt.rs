@@ -87,13 +87,11 @@ impl Lines {
             while requested.blocking_recv().is_some() && sender.blocking_send(read()).is_ok() {}
         };
         drop(Thread::spawn("prompt", &Alarm::ignored(), serve)?);
-        let is_requested = false;
-        let has_started = false;
         Ok(Lines {
             requests,
             responses,
-            is_requested,
-            has_started,
+            is_requested: false,
+            has_started: false,
             is_terminal,
             is_closing,
             printer,
