@@ -13,7 +13,6 @@ use tonic::body::Body;
 use tonic::codegen::Service as _;
 
 use super::SchedulerClient;
-use super::members::AttemptError;
 use crate::dial::with_sources;
 
 /// The status `UNAVAILABLE`, as gRPC sends it.
@@ -25,12 +24,7 @@ impl SchedulerClient {
     pub async fn forward(&self, call: Request<Body>) -> Response<Body> {
         let leader = match self.members.leader().await {
             Ok(leader) => leader,
-            Err(AttemptError::Again(target, reason)) => {
-                return Status::unavailable(format!("{target}: {reason}")).into_http();
-            }
-            Err(AttemptError::Final(cause)) => {
-                return Status::unavailable(cause.to_string()).into_http();
-            }
+            Err(error) => return Status::unavailable(error.to_string()).into_http(),
         };
         let mut channel = leader.channel.clone();
         let sent = async {

@@ -67,10 +67,13 @@ struct Known {
 }
 
 /// Why an attempt failed.
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum AttemptError {
     /// Another attempt may succeed. The fields are the scheduler's address and the error.
+    #[error("{0}: {1}")]
     Again(String, String),
     /// The request must not be retried.
+    #[error(transparent)]
     Final(Cause),
 }
 
@@ -148,33 +151,35 @@ impl Members {
 
     /// Asks a scheduler of this cluster for the members.
     async fn ask(&self, member: &str) -> Result<(Connection, GetMembersResponse), AttemptError> {
-        let unknown = |reason: String| AttemptError::Again(member.to_owned(), reason);
+        let retryable = |reason: String| AttemptError::Again(member.to_owned(), reason);
         let channel =
-            dial(member, &self.config).await.map_err(|error| unknown(error.to_string()))?;
+            dial(member, &self.config).await.map_err(|error| retryable(error.to_string()))?;
         let mut stub = Stub::new(channel.clone());
         let asked = stub.get_members(GetMembersRequest::default());
         let response = match timeout(self.config.scheduler_timeout, asked).await {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                return Err(unknown(
+                return Err(retryable(
                     "this is not a scheduler, but perhaps a store or an etcd".to_owned(),
                 ));
             }
-            Ok(Err(status)) => return Err(unknown(describe(&status))),
-            Err(_) => return Err(unknown("no response in time".to_owned())),
+            Ok(Err(status)) => return Err(retryable(describe(&status))),
+            Err(_) => return Err(retryable("no response in time".to_owned())),
         };
-        self.check_cluster(member, &response)?;
+        let header = response.header.as_ref();
+        let header = header.ok_or_else(|| retryable("its response has no header".to_owned()))?;
+        self.check_cluster(member, header.cluster_id).map_err(AttemptError::Final)?;
         Ok((channel, response))
     }
 
     /// Asks a member for the leader, and connects to it.
     async fn find_leader(&self, member: &str, known: &mut Known) -> Result<Leader, AttemptError> {
-        let unknown = |reason: String| AttemptError::Again(member.to_owned(), reason);
+        let retryable = |reason: String| AttemptError::Again(member.to_owned(), reason);
         let (channel, response) = self.ask(member).await?;
         let header = self.cluster().map(|cluster_id| RequestHeader { cluster_id });
         *self.advertised.lock() = addresses(&response);
 
-        let leader = response.leader.ok_or_else(|| unknown("it knows no leader".to_owned()))?;
+        let leader = response.leader.ok_or_else(|| retryable("it knows no leader".to_owned()))?;
         let mut rejected = "the leader has no address".to_owned();
         for address in leader.client_urls.iter().take(MEMBERS_MAX) {
             let connected = match url(address) {
@@ -193,26 +198,16 @@ impl Members {
                 Err(error) => rejected = format!("the leader at {address}: {error}"),
             }
         }
-        Err(unknown(rejected))
+        Err(retryable(rejected))
     }
 
     /// Fails if a member belongs to another cluster.
-    fn check_cluster(
-        &self,
-        member: &str,
-        response: &GetMembersResponse,
-    ) -> Result<(), AttemptError> {
-        let Some(header) = &response.header else {
-            let reason = "its response has no header".to_owned();
-            return Err(AttemptError::Again(member.to_owned(), reason));
-        };
-        let ours = *self.cluster.get_or_init(|| header.cluster_id);
-        if ours != header.cluster_id {
-            let theirs = header.cluster_id;
-            let reason = format!(
+    fn check_cluster(&self, member: &str, theirs: u64) -> Result<(), Cause> {
+        let ours = *self.cluster.get_or_init(|| theirs);
+        if ours != theirs {
+            return Err(Cause::ForeignCluster(format!(
                 "{member} belongs to cluster {theirs}, not to {ours}; schedulers form one cluster only with -initial-cluster or -join"
-            );
-            return Err(AttemptError::Final(Cause::ForeignCluster(reason)));
+            )));
         }
         Ok(())
     }

@@ -1,21 +1,14 @@
 //! Lists, adds and removes schedulers.
 
-use proto::schedulerpb::ResponseHeader;
-use proto::tinykvext::{ChangeMemberRequest, ListMembersRequest, MemberStatus, MembersResponse};
+use proto::tinykvext::{ChangeMemberRequest, ListMembersRequest, MemberStatus};
 
-use super::{HasHeader, SchedulerClient};
+use super::SchedulerClient;
 use crate::error::Result;
-
-impl HasHeader for MembersResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
 
 impl SchedulerClient {
     /// Returns the state of the schedulers and of the members of their etcd.
     pub async fn member_statuses(&self) -> Result<Vec<MemberStatus>> {
-        let listed = self.call_leader("list the schedulers", |mut leader| async move {
+        let listed = self.call("list the schedulers", |mut leader| async move {
             leader.extension.list_members(ListMembersRequest { header: leader.header }).await
         });
         Ok(listed.await?.members)
@@ -23,7 +16,7 @@ impl SchedulerClient {
 
     /// Adds a scheduler whose etcd has this peer URL, and returns the members of etcd. `name` may be empty.
     pub async fn add_member(&self, peer_url: &str, name: &str) -> Result<Vec<MemberStatus>> {
-        let added = self.call_leader("add a scheduler", |mut leader| async move {
+        let added = self.call("add a scheduler", |mut leader| async move {
             let request = ChangeMemberRequest {
                 header: leader.header,
                 peer_url: peer_url.into(),
@@ -36,7 +29,7 @@ impl SchedulerClient {
 
     /// Removes the scheduler whose etcd has this peer URL. If it runs, it stops.
     pub async fn remove_member(&self, peer_url: &str) -> Result<()> {
-        let removed = self.call_leader("remove a scheduler", |mut leader| async move {
+        let removed = self.call("remove a scheduler", |mut leader| async move {
             let request = ChangeMemberRequest {
                 header: leader.header,
                 peer_url: peer_url.into(),

@@ -35,8 +35,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::schedulerpb::scheduler_client::SchedulerClient as Stub;
-use proto::schedulerpb::{ErrorType, RegionHeartbeatResponse, RequestHeader, ResponseHeader};
+use proto::schedulerpb::{self, ErrorType, RegionHeartbeatResponse, ResponseHeader};
+use proto::{pdpb, tinykvext};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
 use util::Rng;
@@ -81,13 +81,12 @@ impl SchedulerClient {
         let members = Arc::new(Members::new(urls, config));
         let timestamps = Timestamps::start(Arc::clone(&members), rng.fork("timestamps"));
         let client = SchedulerClient { members, timestamps, rng: Arc::new(Mutex::new(rng)) };
-        let mut attempts = Attempts::default();
-        let found = client.find_leader(&mut attempts);
-        match timeout(client.members.config().scheduler_total, found).await {
-            Ok(Ok(())) => Ok(client),
-            Ok(Err(cause)) => Err(Error::new(OPERATION, cause, attempts)),
-            Err(_) => Err(Error::new(OPERATION, Cause::Exhausted, attempts)),
-        }
+        let find_leader = || async {
+            client.members.leader().await?;
+            client.members.check_unlisted().await.map_err(AttemptError::Final)
+        };
+        client.retry(OPERATION, u32::MAX, find_leader).await?;
+        Ok(client)
     }
 
     /// Returns a client of the same cluster whose connection belongs to the caller's async runtime, and whose requests
@@ -130,51 +129,30 @@ impl SchedulerClient {
 
     /// Returns a new random generator for one operation.
     fn new_rng(&self) -> Rng {
-        let mut rng = self.rng.lock();
-        Rng::new(rng.next_u64())
-    }
-
-    async fn find_leader(&self, attempts: &mut Attempts) -> Result<(), Cause> {
-        let mut backoff = Backoff::new(self.new_rng());
-        loop {
-            match self.members.leader().await {
-                Ok(_) => return self.members.check_unlisted().await,
-                Err(AttemptError::Final(cause)) => return Err(cause),
-                Err(AttemptError::Again(target, reason)) => attempts.add(target, reason),
-            }
-            sleep(backoff.pause(Reason::Scheduler)).await;
-        }
-    }
-
-    /// Sends an RPC of the `schedulerpb` service, and retries until the timeout.
-    async fn call<T, F>(
-        &self,
-        operation: &'static str,
-        send: impl Fn(Stub, Option<RequestHeader>) -> F,
-    ) -> Result<T>
-    where
-        T: HasHeader,
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.call_leader(operation, |leader| send(leader.stub, leader.header)).await
+        Rng::new(self.rng.lock().next_u64())
     }
 
     /// Sends an RPC to the leader, and retries until the timeout.
-    async fn call_leader<T, F>(
-        &self,
-        operation: &'static str,
-        send: impl Fn(Leader) -> F,
-    ) -> Result<T>
+    async fn call<T, F>(&self, operation: &'static str, send: impl Fn(Leader) -> F) -> Result<T>
     where
         T: HasHeader,
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let config = self.members.config();
+        self.retry(operation, self.members.config().attempts_max, || self.attempt(&send)).await
+    }
+
+    /// Repeats an attempt with backoff, until its result is final or the timeout has passed.
+    async fn retry<T, F: Future<Output = Result<T, AttemptError>>>(
+        &self,
+        operation: &'static str,
+        attempts_max: u32,
+        attempt: impl Fn() -> F,
+    ) -> Result<T> {
         let mut attempts = Attempts::default();
         let mut backoff = Backoff::new(self.new_rng());
         let all = async {
-            while attempts.count() < config.attempts_max {
-                match self.attempt(&send).await {
+            while attempts.count() < attempts_max {
+                match attempt().await {
                     Ok(response) => return Ok(response),
                     Err(AttemptError::Final(cause)) => return Err(cause),
                     Err(AttemptError::Again(target, reason)) => attempts.add(target, reason),
@@ -183,7 +161,7 @@ impl SchedulerClient {
             }
             Err(Cause::Exhausted)
         };
-        let done = timeout(config.scheduler_total, all).await;
+        let done = timeout(self.members.config().scheduler_total, all).await;
         done.unwrap_or(Err(Cause::Exhausted))
             .map_err(|cause| Error::new(operation, cause, attempts))
     }
@@ -194,21 +172,19 @@ impl SchedulerClient {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let leader = self.members.leader().await?;
-        let reason =
-            match timeout(self.members.config().scheduler_timeout, send(leader.clone())).await {
-                Ok(Ok(response)) => {
-                    let body = response.into_inner();
-                    return match header_error(body.header()) {
-                        None => Ok(body),
-                        Some(cause) => Err(AttemptError::Final(cause)),
-                    };
-                }
-                Ok(Err(status)) => match final_cause(&status) {
-                    Some(cause) => return Err(AttemptError::Final(cause)),
-                    None => describe(&status),
-                },
-                Err(_) => "no response in time".to_owned(),
-            };
+        let limit = self.members.config().scheduler_timeout;
+        let reason = match timeout(limit, send(leader.clone())).await {
+            Ok(Ok(response)) => {
+                let body = response.into_inner();
+                check_header(body.header()).map_err(AttemptError::Final)?;
+                return Ok(body);
+            }
+            Ok(Err(status)) => match final_cause(&status) {
+                Some(cause) => return Err(AttemptError::Final(cause)),
+                None => describe(&status),
+            },
+            Err(_) => "no response in time".to_owned(),
+        };
         self.members.forget(&leader).await;
         Err(AttemptError::Again(leader.url, reason))
     }
@@ -219,20 +195,53 @@ trait HasHeader {
     fn header(&self) -> Option<&ResponseHeader>;
 }
 
-/// Returns the error of a header.
-fn header_error(header: Option<&ResponseHeader>) -> Option<Cause> {
-    let error = header?.error.as_ref()?;
-    let message = || error.message.clone();
-    match ErrorType::try_from(error.r#type) {
-        Ok(ErrorType::Ok) => None,
-        Ok(ErrorType::NotBootstrapped) => Some(Cause::NotBootstrapped),
-        Ok(ErrorType::AlreadyBootstrapped) => Some(Cause::AlreadyBootstrapped),
-        Ok(ErrorType::StoreTombstone) => Some(Cause::Tombstone(message())),
-        Ok(ErrorType::StoreOutdated) => Some(Cause::Outdated(message())),
-        Ok(ErrorType::RegionNotFound) => Some(Cause::NotFound(message())),
-        Ok(ErrorType::Unknown | ErrorType::IncompatibleVersion) | Err(_) => {
-            Some(Cause::Rejected(message()))
-        }
+macro_rules! has_header {
+    ($($response:ty),+ $(,)?) => {
+        $(impl HasHeader for $response {
+            fn header(&self) -> Option<&ResponseHeader> {
+                self.header.as_ref()
+            }
+        })+
+    };
+}
+
+has_header! {
+    schedulerpb::AllocIdResponse, schedulerpb::AskSplitResponse, schedulerpb::BootstrapResponse,
+    schedulerpb::GetAllStoresResponse, schedulerpb::GetClusterConfigResponse,
+    schedulerpb::GetGcSafePointResponse, schedulerpb::GetMembersResponse,
+    schedulerpb::GetOperatorResponse, schedulerpb::GetRegionResponse, schedulerpb::GetStoreResponse,
+    schedulerpb::IsBootstrappedResponse, schedulerpb::PutClusterConfigResponse,
+    schedulerpb::PutStoreResponse, schedulerpb::ScanRegionsResponse,
+    schedulerpb::ScatterRegionResponse, schedulerpb::StoreHeartbeatResponse,
+    schedulerpb::UpdateGcSafePointResponse,
+    tinykvext::ChangeStoreResponse, tinykvext::ExchangeWaitsResponse,
+    tinykvext::GcHeartbeatResponse, tinykvext::GcStatusResponse, tinykvext::ListHoldsResponse,
+    tinykvext::ListStoresResponse, tinykvext::ListTokensResponse, tinykvext::MembersResponse,
+    tinykvext::MergeRegionResponse, tinykvext::MovePeerResponse, tinykvext::PutTokenResponse,
+    tinykvext::ReleaseHoldResponse,
+    pdpb::UpdateServiceGcSafePointResponse,
+}
+
+/// Returns `None` instead of the error for an object that does not exist.
+fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.cause(), Cause::NotFound(_)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Fails if a header has an error.
+fn check_header(header: Option<&ResponseHeader>) -> Result<(), Cause> {
+    let Some(error) = header.and_then(|header| header.error.as_ref()) else { return Ok(()) };
+    let message = error.message.clone();
+    match ErrorType::try_from(error.r#type).unwrap_or(ErrorType::Unknown) {
+        ErrorType::Ok => Ok(()),
+        ErrorType::NotBootstrapped => Err(Cause::NotBootstrapped),
+        ErrorType::AlreadyBootstrapped => Err(Cause::AlreadyBootstrapped),
+        ErrorType::StoreTombstone => Err(Cause::Tombstone(message)),
+        ErrorType::StoreOutdated => Err(Cause::Outdated(message)),
+        ErrorType::RegionNotFound => Err(Cause::NotFound(message)),
+        ErrorType::Unknown | ErrorType::IncompatibleVersion => Err(Cause::Rejected(message)),
     }
 }
 
@@ -277,8 +286,6 @@ fn describe(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::schedulerpb;
-
     use super::*;
 
     #[test]
@@ -287,6 +294,7 @@ mod tests {
             cluster_id: 1,
             error: Some(schedulerpb::Error { r#type: kind, message: "why".to_owned() }),
         };
+        let header_error = |header: Option<&ResponseHeader>| check_header(header).err();
         let of = |kind: ErrorType| header_error(Some(&header(kind.into())));
         assert_eq!(header_error(None), None);
         assert_eq!(header_error(Some(&ResponseHeader::default())), None);

@@ -2,52 +2,21 @@
 
 use std::time::Duration;
 
+use proto::pdpb::UpdateServiceGcSafePointRequest;
 use proto::pdpb::pd_client::PdClient;
-use proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
-use proto::schedulerpb::ResponseHeader;
 use proto::tinykvext::{
-    GcHeartbeatRequest, GcHeartbeatResponse, GcStats, GcStatusRequest, GcStatusResponse, Hold,
-    ListHoldsRequest, ListHoldsResponse, ReleaseHoldRequest, ReleaseHoldResponse,
+    GcHeartbeatRequest, GcStats, GcStatusRequest, GcStatusResponse, Hold, ListHoldsRequest,
+    ReleaseHoldRequest,
 };
 
-use super::{HasHeader, SchedulerClient};
+use super::SchedulerClient;
 use crate::error::Result;
 use crate::timestamp::Timestamp;
-
-impl HasHeader for UpdateServiceGcSafePointResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
-impl HasHeader for ListHoldsResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
-impl HasHeader for ReleaseHoldResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
-impl HasHeader for GcHeartbeatResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
-impl HasHeader for GcStatusResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
 
 impl SchedulerClient {
     /// Reports a store's GC progress, and returns the safe point.
     pub async fn gc_heartbeat(&self, stats: GcStats) -> Result<Timestamp> {
-        let sent = self.call_leader("read the safe point", |mut leader| async move {
+        let sent = self.call("read the safe point", |mut leader| async move {
             let request = GcHeartbeatRequest { header: leader.header, stats: Some(stats) };
             leader.extension.gc_heartbeat(request).await
         });
@@ -56,7 +25,7 @@ impl SchedulerClient {
 
     /// Returns the safe point, what blocks it, and the GC progress of the stores.
     pub async fn gc_status(&self) -> Result<GcStatusResponse> {
-        let asked = self.call_leader("get the GC status", |mut leader| async move {
+        let asked = self.call("get the GC status", |mut leader| async move {
             leader.extension.gc_status(GcStatusRequest { header: leader.header }).await
         });
         asked.await
@@ -64,7 +33,7 @@ impl SchedulerClient {
 
     /// Returns the service safe points of all clients, oldest timestamp first.
     pub async fn service_safe_points(&self) -> Result<Vec<Hold>> {
-        let listed = self.call_leader("list service safe points", |mut leader| async move {
+        let listed = self.call("list service safe points", |mut leader| async move {
             leader.extension.list_holds(ListHoldsRequest { header: leader.header }).await
         });
         Ok(listed.await?.holds)
@@ -72,7 +41,7 @@ impl SchedulerClient {
 
     /// Removes the service safe points with this name, of any owner. Only an administrator may do this.
     pub async fn remove_service_safe_point(&self, name: &str) -> Result<()> {
-        let released = self.call_leader("remove a service safe point", |mut leader| async move {
+        let released = self.call("remove a service safe point", |mut leader| async move {
             let request = ReleaseHoldRequest { header: leader.header, name: name.to_owned() };
             leader.extension.release_hold(request).await
         });
@@ -89,7 +58,7 @@ impl SchedulerClient {
         at: Timestamp,
         period: Duration,
     ) -> Result<Timestamp> {
-        let response = self.call_leader("set a service safe point", |leader| async move {
+        let response = self.call("set a service safe point", |leader| async move {
             let request = UpdateServiceGcSafePointRequest {
                 header: leader.header,
                 service_id: name.to_owned().into(),

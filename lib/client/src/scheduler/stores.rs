@@ -1,39 +1,13 @@
 //! The store lifecycle RPCs of the scheduler's extension service.
 
-use proto::schedulerpb::ResponseHeader;
 use proto::tinykvext::{
-    ChangeStoreRequest, ChangeStoreResponse, ListStoresRequest, ListStoresResponse,
-    MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse, StoreChange,
-    StoreStatus,
+    ChangeStoreRequest, ListStoresRequest, ListStoresResponse, MergeRegionRequest, MovePeerRequest,
+    StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
 
-use super::{HasHeader, SchedulerClient};
-use crate::error::{Cause, Result};
-
-impl HasHeader for ListStoresResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
-impl HasHeader for ChangeStoreResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
-impl HasHeader for MovePeerResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
-impl HasHeader for MergeRegionResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
+use super::{SchedulerClient, optional};
+use crate::error::Result;
 
 impl SchedulerClient {
     /// Returns what the scheduler knows of all stores, including removed ones.
@@ -47,16 +21,13 @@ impl SchedulerClient {
         if id == StoreId::INVALID {
             return Ok(None);
         }
-        match self.list_stores(id).await {
-            Ok(response) => Ok(response.stores.into_iter().next()),
-            Err(error) if matches!(error.cause(), Cause::NotFound(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let response = optional(self.list_stores(id).await)?;
+        Ok(response.and_then(|response| response.stores.into_iter().next()))
     }
 
     /// Changes the state of a store. The scheduler rejects a change that could cost a region its quorum.
     pub async fn change_store(&self, id: StoreId, change: StoreChange) -> Result<()> {
-        let changed = self.call_leader("change a store", |mut leader| async move {
+        let changed = self.call("change a store", |mut leader| async move {
             let header = leader.header;
             let change = change.into();
             let request = ChangeStoreRequest { header, store_id: id.get(), change };
@@ -67,7 +38,7 @@ impl SchedulerClient {
 
     /// Starts to move a peer of a region from one store to another. [`operator`](Self::operator) shows the progress.
     pub async fn move_peer(&self, region: RegionId, from: StoreId, to: StoreId) -> Result<()> {
-        let moved = self.call_leader("move a peer", |mut leader| async move {
+        let moved = self.call("move a peer", |mut leader| async move {
             let header = leader.header;
             let request = MovePeerRequest {
                 header,
@@ -82,7 +53,7 @@ impl SchedulerClient {
 
     /// Starts to merge a region into its left neighbour. [`operator`](Self::operator) shows the progress.
     pub async fn merge_region(&self, region: RegionId) -> Result<()> {
-        let started = self.call_leader("merge a region", |mut leader| async move {
+        let started = self.call("merge a region", |mut leader| async move {
             let request = MergeRegionRequest { header: leader.header, region_id: region.get() };
             leader.extension.merge_region(request).await
         });
@@ -90,7 +61,7 @@ impl SchedulerClient {
     }
 
     async fn list_stores(&self, id: StoreId) -> Result<ListStoresResponse> {
-        let asked = self.call_leader("look up stores", |mut leader| async move {
+        let asked = self.call("look up stores", |mut leader| async move {
             let request = ListStoresRequest { header: leader.header, store_id: id.get() };
             leader.extension.list_stores(request).await
         });

@@ -3,36 +3,21 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use proto::schedulerpb::ResponseHeader;
-use proto::tinykvext::{
-    ListTokensRequest, ListTokensResponse, PutTokenRequest, PutTokenResponse, Token,
-};
+use proto::tinykvext::{ListTokensRequest, PutTokenRequest, Token};
 use security::Security;
 use slog::{Logger, warn};
 use tokio::time::sleep;
 
-use super::{HasHeader, SchedulerClient};
+use super::SchedulerClient;
 use crate::error::Result;
 
 /// How often a server refreshes the tokens.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-impl HasHeader for ListTokensResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
-impl HasHeader for PutTokenResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
-
 impl SchedulerClient {
     /// Returns the tokens that have not expired. A viewer gets empty hashes.
     pub async fn tokens(&self) -> Result<Vec<Token>> {
-        let listed = self.call_leader("list tokens", |mut leader| async move {
+        let listed = self.call("list tokens", |mut leader| async move {
             leader.extension.list_tokens(ListTokensRequest { header: leader.header }).await
         });
         Ok(listed.await?.tokens)
@@ -66,7 +51,7 @@ impl SchedulerClient {
 
     /// Adds a token, or changes the expiry of a known one. A name has one token at a time.
     pub async fn put_token(&self, token: &Token) -> Result<()> {
-        let added = self.call_leader("change a token", |mut leader| async move {
+        let added = self.call("change a token", |mut leader| async move {
             let request = PutTokenRequest { header: leader.header, token: Some(token.clone()) };
             leader.extension.put_token(request).await
         });

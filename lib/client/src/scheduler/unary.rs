@@ -1,64 +1,39 @@
 //! The unary RPCs of the scheduler.
 
+use bytes::Bytes;
 use proto::metapb::{self, Region, Store};
 use proto::schedulerpb::{
-    AllocIdRequest, AllocIdResponse, AskSplitRequest, AskSplitResponse, BootstrapRequest,
-    BootstrapResponse, GetAllStoresRequest, GetAllStoresResponse, GetClusterConfigRequest,
-    GetClusterConfigResponse, GetGcSafePointRequest, GetGcSafePointResponse, GetMembersRequest,
-    GetMembersResponse, GetOperatorRequest, GetOperatorResponse, GetRegionByIdRequest,
-    GetRegionRequest, GetRegionResponse, GetStoreRequest, GetStoreResponse, IsBootstrappedRequest,
-    IsBootstrappedResponse, Member, PutClusterConfigRequest, PutClusterConfigResponse,
-    PutStoreRequest, PutStoreResponse, ResponseHeader, ScanRegionsRequest, ScanRegionsResponse,
-    ScatterRegionRequest, ScatterRegionResponse, StoreHeartbeatRequest, StoreHeartbeatResponse,
-    StoreStats, UpdateGcSafePointRequest, UpdateGcSafePointResponse,
+    AllocIdRequest, AskSplitRequest, BootstrapRequest, GetAllStoresRequest,
+    GetClusterConfigRequest, GetGcSafePointRequest, GetMembersRequest, GetOperatorRequest,
+    GetOperatorResponse, GetRegionByIdRequest, GetRegionRequest, GetRegionResponse,
+    GetStoreRequest, IsBootstrappedRequest, Member, PutClusterConfigRequest, PutStoreRequest,
+    ScanRegionsRequest, ScatterRegionRequest, StoreHeartbeatRequest, StoreStats,
+    UpdateGcSafePointRequest,
 };
 use proto::{PeerId, RegionId, StoreId};
 
-use super::{HasHeader, RegionAndLeader, SchedulerClient};
+use super::{RegionAndLeader, SchedulerClient, optional};
 use crate::error::{Cause, Error, Result};
 use crate::timestamp::Timestamp;
-
-macro_rules! responses {
-    ($($response:ty),+ $(,)?) => {
-        $(impl HasHeader for $response {
-            fn header(&self) -> Option<&ResponseHeader> {
-                self.header.as_ref()
-            }
-        })+
-    };
-}
-
-responses! {
-    AllocIdResponse, AskSplitResponse, BootstrapResponse, GetAllStoresResponse,
-    GetClusterConfigResponse, GetGcSafePointResponse, GetMembersResponse, GetOperatorResponse,
-    GetRegionResponse, GetStoreResponse, IsBootstrappedResponse, PutClusterConfigResponse,
-    PutStoreResponse, ScanRegionsResponse, ScatterRegionResponse, StoreHeartbeatResponse,
-    UpdateGcSafePointResponse,
-}
-
-/// Sends an RPC. The arguments are its name in error messages, the stub method, and the request without its header.
-macro_rules! call {
-    ($client:expr, $name:expr, $stub:ident, $request:ident { $($field:ident : $value:expr),* }) => {
-        $client.call($name, |mut stub, header| {
-            let request = $request { header, $($field: $value),* };
-            async move { stub.$stub(request).await }
-        })
-    };
-}
 
 /// Schedulers, ids, and the cluster.
 impl SchedulerClient {
     /// Returns the schedulers and their leader.
     pub async fn members(&self) -> Result<(Vec<Member>, Option<Member>)> {
-        let response =
-            call!(self, "list the schedulers", get_members, GetMembersRequest {}).await?;
+        let asked = self.call("list the schedulers", |mut leader| async move {
+            leader.stub.get_members(GetMembersRequest { header: leader.header }).await
+        });
+        let response = asked.await?;
         Ok((response.members, response.leader))
     }
 
     /// Returns a new id, which is unique in the cluster.
     pub async fn alloc_id(&self) -> Result<u64> {
         const NAME: &str = "allocate an id";
-        let response = call!(self, NAME, alloc_id, AllocIdRequest {}).await?;
+        let asked = self.call(NAME, |mut leader| async move {
+            leader.stub.alloc_id(AllocIdRequest { header: leader.header }).await
+        });
+        let response = asked.await?;
         if response.id == 0 {
             return Err(malformed(NAME, "the id is zero"));
         }
@@ -67,12 +42,10 @@ impl SchedulerClient {
 
     /// Returns whether the cluster is bootstrapped.
     pub async fn is_bootstrapped(&self) -> Result<bool> {
-        let asked = call!(
-            self,
-            "check whether the cluster is bootstrapped",
-            is_bootstrapped,
-            IsBootstrappedRequest {}
-        );
+        let asked =
+            self.call("check whether the cluster is bootstrapped", |mut leader| async move {
+                leader.stub.is_bootstrapped(IsBootstrappedRequest { header: leader.header }).await
+            });
         Ok(asked.await?.bootstrapped)
     }
 
@@ -82,12 +55,10 @@ impl SchedulerClient {
     /// A store calls this before [`put_store`](Self::put_store). So if the cluster is already bootstrapped
     /// and contains the store, an earlier request of the store has succeeded, and its response was lost.
     pub async fn bootstrap(&self, store: &Store) -> Result<bool> {
-        let asked = call!(
-            self,
-            "bootstrap the cluster",
-            bootstrap,
-            BootstrapRequest { store: Some(store.clone()) }
-        );
+        let asked = self.call("bootstrap the cluster", |mut leader| async move {
+            let request = BootstrapRequest { header: leader.header, store: Some(store.clone()) };
+            leader.stub.bootstrap(request).await
+        });
         match asked.await {
             Ok(_) => Ok(true),
             Err(error) if *error.cause() == Cause::AlreadyBootstrapped => {
@@ -100,36 +71,38 @@ impl SchedulerClient {
     /// Returns the settings of the cluster.
     pub async fn cluster_config(&self) -> Result<metapb::Cluster> {
         const NAME: &str = "read the cluster's settings";
-        let asked = call!(self, NAME, get_cluster_config, GetClusterConfigRequest {});
+        let asked = self.call(NAME, |mut leader| async move {
+            leader.stub.get_cluster_config(GetClusterConfigRequest { header: leader.header }).await
+        });
         asked.await?.cluster.ok_or_else(|| malformed(NAME, "the settings are missing"))
     }
 
     /// Changes the settings of the cluster.
     pub async fn put_cluster_config(&self, cluster: &metapb::Cluster) -> Result<()> {
-        let asked = call!(
-            self,
-            "change the cluster's settings",
-            put_cluster_config,
-            PutClusterConfigRequest { cluster: Some(*cluster) }
-        );
+        let asked = self.call("change the cluster's settings", |mut leader| async move {
+            let request =
+                PutClusterConfigRequest { header: leader.header, cluster: Some(*cluster) };
+            leader.stub.put_cluster_config(request).await
+        });
         asked.await.map(drop)
     }
 
     /// Returns the target GC safe point, which may be ahead of the one in effect. [`gc_status`](Self::gc_status) has
     /// the latter.
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {
-        let asked = call!(self, "read the safe point", get_gc_safe_point, GetGcSafePointRequest {});
+        let asked = self.call("read the safe point", |mut leader| async move {
+            leader.stub.get_gc_safe_point(GetGcSafePointRequest { header: leader.header }).await
+        });
         Ok(Timestamp::new(asked.await?.safe_point))
     }
 
     /// Requests a GC round up to this safe point. Returns the highest requested value that service safe points allowed.
     pub async fn update_gc_safe_point(&self, safe_point: Timestamp) -> Result<Timestamp> {
-        let asked = call!(
-            self,
-            "raise the safe point",
-            update_gc_safe_point,
-            UpdateGcSafePointRequest { safe_point: safe_point.get() }
-        );
+        let asked = self.call("raise the safe point", |mut leader| async move {
+            let request =
+                UpdateGcSafePointRequest { header: leader.header, safe_point: safe_point.get() };
+            leader.stub.update_gc_safe_point(request).await
+        });
         Ok(Timestamp::new(asked.await?.new_safe_point))
     }
 }
@@ -138,45 +111,41 @@ impl SchedulerClient {
 impl SchedulerClient {
     /// Registers a store. A store calls this at each start.
     pub async fn put_store(&self, store: &Store) -> Result<()> {
-        let asked = call!(
-            self,
-            "register the store",
-            put_store,
-            PutStoreRequest { store: Some(store.clone()) }
-        );
+        let asked = self.call("register the store", |mut leader| async move {
+            let request = PutStoreRequest { header: leader.header, store: Some(store.clone()) };
+            leader.stub.put_store(request).await
+        });
         asked.await.map(drop)
     }
 
     /// Returns a store by its id.
     pub async fn store(&self, id: StoreId) -> Result<Option<Store>> {
-        let asked =
-            call!(self, "look up a store", get_store, GetStoreRequest { store_id: id.get() });
-        match asked.await {
-            Ok(response) => Ok(response.store),
-            Err(error) if is_not_found(&error) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let asked = self.call("look up a store", |mut leader| async move {
+            let request = GetStoreRequest { header: leader.header, store_id: id.get() };
+            leader.stub.get_store(request).await
+        });
+        Ok(optional(asked.await)?.and_then(|response| response.store))
     }
 
     /// Returns all stores. `with_tombstones` includes removed ones.
     pub async fn stores(&self, with_tombstones: bool) -> Result<Vec<Store>> {
-        let asked = call!(
-            self,
-            "list the stores",
-            get_all_stores,
-            GetAllStoresRequest { exclude_tombstone_stores: !with_tombstones }
-        );
+        let asked = self.call("list the stores", |mut leader| async move {
+            let request = GetAllStoresRequest {
+                header: leader.header,
+                exclude_tombstone_stores: !with_tombstones,
+            };
+            leader.stub.get_all_stores(request).await
+        });
         Ok(asked.await?.stores)
     }
 
     /// Sends the heartbeat of a store.
     pub async fn store_heartbeat(&self, stats: &StoreStats) -> Result<()> {
-        let asked = call!(
-            self,
-            "send the store heartbeat",
-            store_heartbeat,
-            StoreHeartbeatRequest { stats: Some(stats.clone()) }
-        );
+        let asked = self.call("send the store heartbeat", |mut leader| async move {
+            let request =
+                StoreHeartbeatRequest { header: leader.header, stats: Some(stats.clone()) };
+            leader.stub.store_heartbeat(request).await
+        });
         asked.await.map(drop)
     }
 }
@@ -185,33 +154,31 @@ impl SchedulerClient {
 impl SchedulerClient {
     /// Returns the region that contains a key.
     pub async fn region(&self, key: &[u8]) -> Result<Option<RegionAndLeader>> {
-        let key = bytes::Bytes::copy_from_slice(key);
-        let asked =
-            call!(self, "find a region", get_region, GetRegionRequest { region_key: key.clone() });
+        let asked = self.call("find a region", |mut leader| async move {
+            let request =
+                GetRegionRequest { header: leader.header, region_key: Bytes::copy_from_slice(key) };
+            leader.stub.get_region(request).await
+        });
         found(asked.await)
     }
 
     /// Returns the region before the one that contains a key.
     pub async fn prev_region(&self, key: &[u8]) -> Result<Option<RegionAndLeader>> {
-        let key = bytes::Bytes::copy_from_slice(key);
-        let asked = call!(
-            self,
-            "find a region",
-            get_prev_region,
-            GetRegionRequest { region_key: key.clone() }
-        );
+        let asked = self.call("find a region", |mut leader| async move {
+            let request =
+                GetRegionRequest { header: leader.header, region_key: Bytes::copy_from_slice(key) };
+            leader.stub.get_prev_region(request).await
+        });
         found(asked.await)
     }
 
     /// Returns a region by its id.
     pub async fn region_by_id(&self, id: RegionId) -> Result<Option<RegionAndLeader>> {
-        let request = call!(
-            self,
-            "find a region",
-            get_region_by_id,
-            GetRegionByIdRequest { region_id: id.get() }
-        );
-        found(request.await)
+        let asked = self.call("find a region", |mut leader| async move {
+            let request = GetRegionByIdRequest { header: leader.header, region_id: id.get() };
+            leader.stub.get_region_by_id(request).await
+        });
+        found(asked.await)
     }
 
     /// Returns consecutive regions, from the one that contains `start` to `end`, exclusive. An empty `end`
@@ -224,14 +191,15 @@ impl SchedulerClient {
         limit: u32,
     ) -> Result<Vec<RegionAndLeader>> {
         let limit = i32::try_from(limit).unwrap_or(i32::MAX);
-        let start = bytes::Bytes::copy_from_slice(start);
-        let end = bytes::Bytes::copy_from_slice(end);
-        let asked = call!(
-            self,
-            "list regions",
-            scan_regions,
-            ScanRegionsRequest { start_key: start.clone(), end_key: end.clone(), limit: limit }
-        );
+        let asked = self.call("list regions", |mut leader| async move {
+            let request = ScanRegionsRequest {
+                header: leader.header,
+                start_key: Bytes::copy_from_slice(start),
+                end_key: Bytes::copy_from_slice(end),
+                limit,
+            };
+            leader.stub.scan_regions(request).await
+        });
         let response = asked.await?;
         if response.regions.len() != response.leaders.len() {
             return Err(malformed("list regions", "the numbers of leaders and regions differ"));
@@ -247,7 +215,10 @@ impl SchedulerClient {
     /// Returns the ids for the right half of a split: one for the region, and one for each peer.
     pub async fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>)> {
         const NAME: &str = "allocate ids for a split";
-        let asked = call!(self, NAME, ask_split, AskSplitRequest { region: Some(region.clone()) });
+        let asked = self.call(NAME, |mut leader| async move {
+            let request = AskSplitRequest { header: leader.header, region: Some(region.clone()) };
+            leader.stub.ask_split(request).await
+        });
         let response = asked.await?;
         if response.new_region_id == 0 || response.new_peer_ids.len() != region.peers.len() {
             return Err(malformed(NAME, "the number of ids is wrong"));
@@ -260,30 +231,24 @@ impl SchedulerClient {
 
     /// Moves the peers of a region to other stores.
     pub async fn scatter_region(&self, id: RegionId) -> Result<()> {
-        let asked = self.call("scatter a region", |mut stub, header| {
+        let asked = self.call("scatter a region", |mut leader| async move {
             let request = ScatterRegionRequest {
-                header,
+                header: leader.header,
                 region_id: id.get(),
                 ..ScatterRegionRequest::default()
             };
-            async move { stub.scatter_region(request).await }
+            leader.stub.scatter_region(request).await
         });
         asked.await.map(drop)
     }
 
     /// Returns the current or the last operator of a region.
     pub async fn operator(&self, region: RegionId) -> Result<Option<GetOperatorResponse>> {
-        let asked = call!(
-            self,
-            "look up an operator",
-            get_operator,
-            GetOperatorRequest { region_id: region.get() }
-        );
-        match asked.await {
-            Ok(response) => Ok(Some(response)),
-            Err(error) if is_not_found(&error) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let asked = self.call("look up an operator", |mut leader| async move {
+            let request = GetOperatorRequest { header: leader.header, region_id: region.get() };
+            leader.stub.get_operator(request).await
+        });
+        optional(asked.await)
     }
 }
 
@@ -291,10 +256,6 @@ fn found(response: Result<GetRegionResponse>) -> Result<Option<RegionAndLeader>>
     let GetRegionResponse { region, leader, .. } = response?;
     let leader = leader.filter(|leader| leader.id != 0);
     Ok(region.map(|region| RegionAndLeader { region, leader }))
-}
-
-fn is_not_found(error: &Error) -> bool {
-    matches!(error.cause(), Cause::NotFound(_))
 }
 
 fn malformed(operation: &'static str, reason: &str) -> Error {

@@ -1,17 +1,10 @@
 //! The RPC that stores use for distributed deadlock detection.
 
 use proto::StoreId;
-use proto::schedulerpb::ResponseHeader;
-use proto::tinykvext::{ExchangeWaitsRequest, ExchangeWaitsResponse, WaitFor};
+use proto::tinykvext::{ExchangeWaitsRequest, WaitFor};
 
-use super::{HasHeader, SchedulerClient};
+use super::SchedulerClient;
 use crate::error::Result;
-
-impl HasHeader for ExchangeWaitsResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-}
 
 impl SchedulerClient {
     /// Reports the wait-for edges of a store, and returns those of the other stores.
@@ -20,7 +13,7 @@ impl SchedulerClient {
         store_id: StoreId,
         waits: &[WaitFor],
     ) -> Result<Vec<WaitFor>> {
-        let sent = self.call_leader("look for deadlocks", |mut leader| async move {
+        let sent = self.call("look for deadlocks", |mut leader| async move {
             let request = ExchangeWaitsRequest {
                 header: leader.header,
                 store_id: store_id.get(),
