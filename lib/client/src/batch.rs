@@ -118,15 +118,6 @@ struct Task {
     is_supported: Arc<AtomicBool>,
 }
 
-/// How a stream ended.
-enum End {
-    /// All callers are gone.
-    Done,
-    /// The stream broke. The store may have executed the requests in flight: the reason describes the stream, not the
-    /// requests.
-    Broken(String),
-}
-
 impl Task {
     async fn run(mut self, mut store: TikvClient) {
         let (sender, messages) = mpsc::channel(1);
@@ -146,8 +137,8 @@ impl Task {
         drop(opening);
         let failure = match opened {
             Ok(responses) => match self.exchange(sender, responses.into_inner()).await {
-                End::Done => return,
-                End::Broken(reason) => Failure::NoResponse(reason),
+                Ok(()) => return,
+                Err(reason) => Failure::NoResponse(reason),
             },
             Err(status) if is_unsupported(&status) => {
                 self.is_supported.store(false, Ordering::Relaxed);
@@ -159,24 +150,23 @@ impl Task {
         self.fail_all(&BatchError::Failed(failure), &BatchError::Failed(unsent)).await;
     }
 
-    /// Sends requests and receives responses until the stream ends.
+    /// Sends requests and receives responses until all callers are gone, or the stream breaks. The store may then have
+    /// executed the requests in flight: the error describes the stream, not the requests.
     async fn exchange(
         &mut self,
         mut sender: Option<mpsc::Sender<BatchCommandsRequest>>,
         mut responses: Streaming<BatchCommandsResponse>,
-    ) -> End {
+    ) -> Result<(), String> {
         loop {
             let is_closing = tokio::select! {
                 message = responses.message() => match message {
                     Ok(Some(message)) => {
                         let is_closing = message.is_closing;
-                        if let Err(id) = self.receive(message) {
-                            return End::Broken(format!("a response to unknown request {id}"));
-                        }
+                        self.receive(message)?;
                         is_closing
                     }
-                    Ok(None) => return End::Broken("the store has ended the stream".to_owned()),
-                    Err(status) => return End::Broken(Failure::from_status(&status).to_string()),
+                    Ok(None) => return Err("the store has ended the stream".to_owned()),
+                    Err(status) => return Err(Failure::from_status(&status).to_string()),
                 },
                 batch = next(&mut self.queue, sender.as_ref(), self.in_flight.len()) =>
                 match batch {
@@ -184,7 +174,7 @@ impl Task {
                         self.send(permit, batch);
                         false
                     }
-                    None => return End::Done,
+                    None => return Ok(()),
                 },
             };
             if is_closing {
@@ -215,20 +205,17 @@ impl Task {
     }
 
     /// Returns the responses to their callers. An id that is not in flight is an error.
-    fn receive(&mut self, message: BatchCommandsResponse) -> Result<(), u64> {
+    fn receive(&mut self, message: BatchCommandsResponse) -> Result<(), String> {
         for (id, response) in message.request_ids.into_iter().zip(message.responses) {
-            let caller = self.in_flight.remove(&id).ok_or(id)?;
+            let unknown = || format!("a response to unknown request {id}");
+            let caller = self.in_flight.remove(&id).ok_or_else(unknown)?;
             let result = match response.response {
-                Some(AnyResponse::Failure(failure)) => {
-                    Err(BatchError::Failed(Failure::from_batch(&failure)))
-                }
+                Some(AnyResponse::Failure(failure)) => Err(Failure::from_batch(&failure)),
                 Some(response) => Ok(response),
-                None => {
-                    Err(BatchError::Failed(Failure::NoResponse("an empty response".to_owned())))
-                }
+                None => Err(Failure::NoResponse("an empty response".to_owned())),
             };
             // The caller may have timed out.
-            let _ = caller.send(result);
+            let _ = caller.send(result.map_err(BatchError::Failed));
         }
         Ok(())
     }

@@ -72,12 +72,8 @@ impl<E: Environment> Snapshot<E> {
                 let route = self.requests.locate(operation, &encode(first)).await?;
                 let count =
                     rest.partition_point(|key| route.region.contains(&encode(key))).min(most);
-                let request = BatchGetRequest {
-                    context: None,
-                    keys: rest[..count].to_vec(),
-                    version,
-                    ..Default::default()
-                };
+                let request =
+                    BatchGetRequest { keys: rest[..count].to_vec(), version, ..Default::default() };
                 let Some(response) = self.requests.try_read(operation, &route, &request).await?
                 else {
                     continue;

@@ -23,7 +23,7 @@ use tonic::{Response, Status};
 use crate::config::Config;
 use crate::error::Result;
 use crate::failure::Failure;
-use crate::rpc::{Rpc, exchange};
+use crate::rpc::{Rpc, exchange, unary};
 use crate::scheduler::SchedulerClient;
 use crate::stores::{Stores, Stub};
 use crate::timestamp::Timestamp;
@@ -89,19 +89,9 @@ impl Network {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let limit = self.store_timeout;
-        let result = match self.stores.get(store).await {
-            Ok(stub) => match timeout(limit, call(Stub::clone(&stub))).await {
-                Ok(Ok(response)) => Ok(response.into_inner()),
-                Ok(Err(status)) => Err(Failure::from_status(&status)),
-                Err(_) => Err(Failure::from_timeout(limit)),
-            },
-            Err(failure) => Err(failure),
-        };
-        if result.is_err() {
-            self.stores.forget(store);
-        }
-        result
+        let stub = self.stores.get(store).await.inspect_err(|_| self.stores.forget(store))?;
+        let response = unary(self.store_timeout, call(Stub::clone(&stub))).await;
+        response.inspect_err(|_| self.stores.forget(store))
     }
 }
 

@@ -26,6 +26,7 @@
 //!
 //! Errors about a *key* are not in this table, because the attempt succeeded: see [`KeyFailure`].
 
+use std::iter::successors;
 use std::time::Duration;
 
 use proto::errorpb;
@@ -247,16 +248,15 @@ impl Failure {
     }
 }
 
+/// Fails if a response has a region error.
+pub(crate) fn check_region_error(error: Option<Box<errorpb::Error>>) -> Result<(), Failure> {
+    error.map_or(Ok(()), |error| Err(Failure::from_region_error(*error)))
+}
+
 /// Returns whether the client could not connect, so that it has sent nothing.
 fn was_not_sent(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if error.is::<ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    let mut sources = successors(std::error::Error::source(status), |&error| error.source());
+    sources.any(<dyn std::error::Error>::is::<ConnectError>)
 }
 
 /// Returns whether the store itself says that it has not executed the request.

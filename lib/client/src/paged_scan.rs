@@ -37,25 +37,44 @@ pub(crate) struct PagedScan {
     pub(crate) is_reverse: bool,
     /// Maximum number of pairs in a page.
     page: u32,
+    /// The number of pairs at which the scan stops. With `None`, it stops after the first page that is not empty.
+    limit: Option<usize>,
     is_done: bool,
+    /// The pairs that the scan has read.
+    pub(crate) pairs: Vec<(Bytes, Bytes)>,
 }
 
 impl PagedScan {
-    /// Returns a scan of a range with at most `page` pairs in a page.
-    pub(crate) fn new(direction: Direction, (start, end): (Bytes, Bytes), page: u32) -> Self {
-        PagedScan { start, end, is_reverse: direction == Direction::Reverse, page, is_done: false }
+    /// Returns a scan for one page of a range, with at most `page` pairs.
+    pub(crate) fn new(direction: Direction, start: Bytes, end: Bytes, page: u32) -> Self {
+        let is_reverse = direction == Direction::Reverse;
+        PagedScan { start, end, is_reverse, page, limit: None, is_done: false, pairs: Vec::new() }
     }
 
-    /// Returns the size of the next page if the caller wants `wanted` pairs, or `None` at the end.
-    pub(crate) fn page_size(&self, wanted: usize) -> Option<u32> {
-        let is_done = self.is_done || wanted == 0 || !is_before_end(&self.start, &self.end);
-        (!is_done).then(|| u32::try_from(wanted).unwrap_or(self.page).min(self.page))
+    /// Makes the scan read as many pages as it needs for `limit` pairs.
+    pub(crate) fn up_to(self, limit: usize) -> Self {
+        PagedScan { limit: Some(limit), ..self }
     }
 
-    /// Ends the scan after a page.
-    pub(crate) fn into_page(self, pairs: Vec<(Bytes, Bytes)>) -> Page {
-        let next = self.page_size(1).map(|_| if self.is_reverse { self.end } else { self.start });
-        Page { pairs, next }
+    /// Returns the size of the next page, or `None` if the scan is complete.
+    pub(crate) fn page_size(&self) -> Option<u32> {
+        let wanted = match self.limit {
+            Some(limit) => limit.saturating_sub(self.pairs.len()),
+            None if self.pairs.is_empty() => usize::MAX,
+            None => 0,
+        };
+        let size = u32::try_from(wanted).unwrap_or(self.page).min(self.page);
+        (wanted > 0 && self.has_more()).then_some(size)
+    }
+
+    fn has_more(&self) -> bool {
+        !self.is_done && is_before_end(&self.start, &self.end)
+    }
+
+    /// Ends the scan, and returns its pairs.
+    pub(crate) fn into_page(self) -> Page {
+        let next = self.has_more().then_some(if self.is_reverse { self.end } else { self.start });
+        Page { pairs: self.pairs, next }
     }
 
     /// Returns `start_key` and `end_key` of the next request. A reverse request starts at the end of its range.
@@ -97,27 +116,30 @@ mod tests {
     #[test]
     fn scan_advances_by_key_or_by_region() {
         let key = |text: &'static str| Bytes::from_static(text.as_bytes());
-        let mut scan = PagedScan::new(Direction::Forward, (key("a"), key("m")), 2);
-        assert_eq!(
-            (scan.page_size(9), scan.page_size(1), scan.page_size(0)),
-            (Some(2), Some(1), None)
-        );
+        let new = || PagedScan::new(Direction::Forward, key("a"), key("m"), 2);
+        assert_eq!([9, 1, 0].map(|limit| new().up_to(limit).page_size()), [Some(2), Some(1), None]);
+        let mut scan = new();
         scan.advance(Some(&key("c")), true, &key("f"));
-        assert_eq!((scan.start.as_ref(), scan.page_size(7)), (&b"c\0"[..], Some(2)));
+        assert_eq!((scan.start.as_ref(), scan.page_size()), (&b"c\0"[..], Some(2)));
         scan.advance(Some(&key("d")), false, &key("f"));
-        assert_eq!((scan.start.as_ref(), scan.page_size(6)), (&b"f"[..], Some(2)));
+        assert_eq!((scan.start.as_ref(), scan.page_size()), (&b"f"[..], Some(2)));
         scan.advance(None, false, &key("m"));
-        assert_eq!(scan.page_size(6), None, "the end is exclusive");
+        assert_eq!(scan.page_size(), None, "the end is exclusive");
 
-        let mut scan = PagedScan::new(Direction::Forward, (key("a"), key("")), 10);
-        assert_eq!((scan.shrink(9), scan.page_size(9)), (true, Some(2)));
-        assert_eq!((scan.shrink(2), scan.page_size(9)), (true, Some(1)));
+        let mut scan = new();
+        scan.pairs.push((key("a"), key("1")));
+        assert_eq!(scan.page_size(), None, "without a limit, one page with pairs is enough");
+        assert_eq!(scan.up_to(2).page_size(), Some(1));
+
+        let mut scan = PagedScan::new(Direction::Forward, key("a"), key(""), 10);
+        assert_eq!((scan.shrink(9), scan.page_size()), (true, Some(2)));
+        assert_eq!((scan.shrink(2), scan.page_size()), (true, Some(1)));
         assert!(!scan.shrink(1), "a single pair always fits");
-        assert_eq!(scan.into_page(Vec::new()).next, Some(key("a")));
+        assert_eq!(scan.into_page().next, Some(key("a")));
 
-        let mut scan = PagedScan::new(Direction::Forward, (key(""), key("")), 2);
+        let mut scan = PagedScan::new(Direction::Forward, key(""), key(""), 2);
         scan.advance(None, false, &key(""));
-        assert_eq!(scan.page_size(6), None, "there is no region after the last");
-        assert_eq!(scan.into_page(Vec::new()), Page::default());
+        assert_eq!(scan.page_size(), None, "there is no region after the last");
+        assert_eq!(scan.into_page(), Page::default());
     }
 }

@@ -21,7 +21,7 @@ use proto::tikvpb::{RawBatchPutRequest, RawCasRequest, RawScanRequest};
 use crate::error::{Cause, Result};
 use crate::into_bytes::{IntoBytes, prefix_end};
 use crate::paged_scan::{Direction, Page, PagedScan};
-use crate::request::{Operation, Requests, check_error, check_key, check_value, check_write};
+use crate::request::{Operation, Requests, check_error, check_key, check_pair, check_write};
 use crate::txn::batch_len;
 
 /// Maximum number of pairs in a response.
@@ -96,10 +96,7 @@ impl Raw {
         let key = key.into_bytes();
         let value = value.into_bytes();
         let put = async |operation: &mut Operation| {
-            check_key(&key)?;
-            check_value(&value)?;
-            let key = key.clone();
-            let value = value.clone();
+            check_pair(&key, &value)?;
             let request = RawPutRequest { key, value, ttl: self.ttl, ..RawPutRequest::default() };
             let (response, _) = self.requests.send(operation, &request.key, &request).await?;
             check_write(operation, response.error)
@@ -112,8 +109,7 @@ impl Raw {
     pub async fn batch_put(&self, pairs: &[(Bytes, Bytes)]) -> Result<()> {
         let put = async |operation: &mut Operation| {
             for (key, value) in pairs {
-                check_key(key)?;
-                check_value(value)?;
+                check_pair(key, value)?;
             }
             let mut rest = pairs;
             let mut count_max = usize::MAX;
@@ -130,23 +126,17 @@ impl Raw {
                     }
                     request.pairs.push(KvPair { key, value, ..KvPair::default() });
                 }
-                operation.set_in_flight(true);
-                let attempt = self.requests.attempt(&route, &request).await;
-                operation.set_in_flight(false);
-                match attempt {
-                    Ok(response) => match check_write(operation, response.error) {
-                        Ok(()) => rest = &rest[request.pairs.len()..],
-                        // The store may have a lower limit for one command.
-                        Err(Cause::Rejected(_)) if request.pairs.len() > 1 => {
-                            count_max = request.pairs.len() / 2;
-                        }
-                        Err(cause) => return Err(cause),
-                    },
-                    Err(failure) => {
-                        self.requests
-                            .recover::<RawBatchPutRequest>(operation, &route, &failure)
-                            .await?;
+                let Some(response) = self.requests.try_send(operation, &route, &request).await?
+                else {
+                    continue;
+                };
+                match check_write(operation, response.error) {
+                    Ok(()) => rest = &rest[request.pairs.len()..],
+                    // The store may have a lower limit for one command.
+                    Err(Cause::Rejected(_)) if request.pairs.len() > 1 => {
+                        count_max = request.pairs.len() / 2;
                     }
+                    Err(cause) => return Err(cause),
                 }
             }
             Ok(())
@@ -170,8 +160,7 @@ impl Raw {
             ..RawCasRequest::default()
         };
         let swap = async |operation: &mut Operation| {
-            check_key(&request.key)?;
-            check_value(&request.value)?;
+            check_pair(&request.key, &request.value)?;
             let len = request.value.len() + request.previous_value.len();
             if len > SWAP_BYTES_MAX {
                 let text =
@@ -217,16 +206,8 @@ impl Raw {
         end: impl IntoBytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let range = (start.into_bytes(), end.into_bytes());
-        let scan = async |operation: &mut Operation| {
-            let mut scan = PagedScan::new(direction, range.clone(), PAGE);
-            let mut pairs = Vec::new();
-            while let Some(page) = scan.page_size(limit.saturating_sub(pairs.len())) {
-                pairs.extend(self.read_page(operation, &mut scan, page).await?);
-            }
-            Ok(pairs)
-        };
-        self.requests.run("scan", scan).await
+        let scan = PagedScan::new(direction, start.into_bytes(), end.into_bytes(), PAGE);
+        Ok(self.read(scan.up_to(limit)).await?.pairs)
     }
 
     /// Returns the first pairs from `start` to `end`, exclusive, as one response of a store contains them: at most
@@ -249,52 +230,42 @@ impl Raw {
         end: impl IntoBytes,
         limit: u32,
     ) -> Result<Page> {
-        let range = (start.into_bytes(), end.into_bytes());
-        let read = async |operation: &mut Operation| {
-            let mut scan = PagedScan::new(direction, range.clone(), limit);
-            let mut pairs = Vec::new();
-            while pairs.is_empty()
-                && let Some(page) = scan.page_size(usize::MAX)
-            {
-                pairs = self.read_page(operation, &mut scan, page).await?;
-            }
-            Ok(scan.into_page(pairs))
-        };
-        self.requests.run("scan", read).await
+        self.read(PagedScan::new(direction, start.into_bytes(), end.into_bytes(), limit)).await
     }
 
-    /// Reads the next page of a scan. It is empty if the region has no such keys, or if the attempt has failed.
-    async fn read_page(
-        &self,
-        operation: &mut Operation,
-        scan: &mut PagedScan,
-        page: u32,
-    ) -> Result<Vec<(Bytes, Bytes)>, Cause> {
-        let route = if scan.is_reverse {
-            self.requests.locate_before(operation, &scan.end).await?
-        } else {
-            self.requests.locate(operation, &scan.start).await?
+    /// Reads the pages of a scan.
+    async fn read(&self, mut scan: PagedScan) -> Result<Page> {
+        let read = async |operation: &mut Operation| {
+            while let Some(limit) = scan.page_size() {
+                let route = if scan.is_reverse {
+                    self.requests.locate_before(operation, &scan.end).await?
+                } else {
+                    self.requests.locate(operation, &scan.start).await?
+                };
+                let (start_key, end_key) = scan.request_keys();
+                let request = RawScanRequest {
+                    start_key,
+                    end_key,
+                    reverse: scan.is_reverse,
+                    limit,
+                    stored_form: self.stored_form,
+                    ..Default::default()
+                };
+                let pairs = match self.requests.try_read(operation, &route, &request).await {
+                    Ok(Some(response)) => response.kvs,
+                    Ok(None) => continue,
+                    Err(Cause::Rejected(_)) if scan.shrink(limit) => continue,
+                    Err(cause) => return Err(cause),
+                };
+                let is_full = pairs.len() >= limit as usize;
+                let exit = scan.exit(&route.region);
+                scan.advance(pairs.last().map(|pair| &pair.key), is_full, exit);
+                scan.pairs.extend(pairs.into_iter().map(|pair| (pair.key, pair.value)));
+            }
+            Ok(())
         };
-        let (start_key, end_key) = scan.request_keys();
-        let reverse = scan.is_reverse;
-        let request = RawScanRequest {
-            start_key,
-            end_key,
-            reverse,
-            limit: page,
-            stored_form: self.stored_form,
-            ..Default::default()
-        };
-        let pairs = match self.requests.try_read(operation, &route, &request).await {
-            Ok(Some(response)) => response.kvs,
-            Ok(None) => return Ok(Vec::new()),
-            Err(Cause::Rejected(_)) if scan.shrink(page) => return Ok(Vec::new()),
-            Err(cause) => return Err(cause),
-        };
-        let is_full = pairs.len() >= page as usize;
-        let exit = scan.exit(&route.region);
-        scan.advance(pairs.last().map(|pair| &pair.key), is_full, exit);
-        Ok(pairs.into_iter().map(|pair| (pair.key, pair.value)).collect())
+        self.requests.run("scan", read).await?;
+        Ok(scan.into_page())
     }
 
     /// Returns the first `limit` pairs whose keys start with `prefix`.

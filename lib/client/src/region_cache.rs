@@ -23,7 +23,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proto::metapb::{Peer, Region};
 use proto::{RegionId, StoreId};
 
@@ -68,17 +68,17 @@ struct Entry {
 impl RegionCache {
     /// Returns the target of requests for a key, unless it is suspect.
     pub(crate) fn find(&self, key: &[u8]) -> Option<Route> {
-        self.known().at(key).filter(|entry| !entry.is_suspect).map(|entry| entry.route())
+        self.known.lock().at(key).filter(|entry| !entry.is_suspect).map(|entry| entry.route())
     }
 
     /// Whether the cache has a region for a key, even a suspect one.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
-        self.known().at(key).is_some()
+        self.known.lock().at(key).is_some()
     }
 
     /// Clears the suspect flag of a key's region, because the scheduler has no better entry. Selects its next peer.
     pub(crate) fn reinstate(&self, key: &[u8]) -> Option<Route> {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let entry = known.at(key)?;
         if std::mem::take(&mut entry.is_suspect) {
             entry.unresponsive.clear();
@@ -93,14 +93,14 @@ impl RegionCache {
         let entry = Entry::new(region, peer_index);
         entry.peers.first()?;
         let route = entry.route();
-        self.known().put(entry);
+        self.known.lock().put(entry);
         Some(route)
     }
 
     /// Inserts the regions that a store returned for an outdated route. If the region of the route is not
     /// among them, it is removed. The leader is probably on the same store as before.
     pub(crate) fn update(&self, route: &Route, regions: Vec<Region>) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         if !regions.iter().any(|region| is_older(region, &route.region)) {
             known.forget(route.region.region_id());
         }
@@ -114,7 +114,7 @@ impl RegionCache {
     /// Sets the leader of a region, even if it has joined since the region was cached. Reads and writes do not depend
     /// on the membership, so they need no help from the scheduler.
     pub(crate) fn set_leader(&self, route: &Route, leader: &Peer) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let Some(entry) = known.entry(route) else { return };
         if let Some(index) = index_of(&entry.peers, leader) {
             // A replica that has left a store and returned has a new id.
@@ -129,7 +129,7 @@ impl RegionCache {
     /// Selects the next peer, unless another caller has already changed the peer. Marks a region with only one cached
     /// peer as suspect, because it may have more peers now.
     pub(crate) fn next_peer(&self, route: &Route) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         match known.entry(route) {
             Some(entry) if entry.peers.len() == 1 => entry.is_suspect = true,
             Some(entry) if entry.peer() == route.peer => {
@@ -142,7 +142,7 @@ impl RegionCache {
     /// Records that a peer is unresponsive. Once all peers are, marks the region as suspect: it may have moved, and
     /// then no store is left to report that.
     pub(crate) fn mark_unresponsive(&self, route: &Route) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let Some(entry) = known.entry(route) else { return };
         entry.unresponsive.insert(route.peer.on_store());
         if entry.unresponsive.len() >= entry.peers.len() {
@@ -152,14 +152,9 @@ impl RegionCache {
 
     /// Marks a region as suspect, unless it is newer than the route.
     pub(crate) fn suspect(&self, route: &Route) {
-        if let Some(entry) = self.known().entry(route) {
+        if let Some(entry) = self.known.lock().entry(route) {
             entry.is_suspect = true;
         }
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        // A panic cannot interrupt a change, so the cache is consistent.
-        self.known.lock()
     }
 }
 

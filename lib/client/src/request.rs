@@ -37,7 +37,7 @@ use crate::backoff::{Backoff, Reason};
 use crate::config::Config;
 use crate::environment::{Environment, Network};
 use crate::error::{Attempts, Cause, Error, Result};
-use crate::failure::{CacheUpdate, Failure, Outcome};
+use crate::failure::{CacheUpdate, Failure, Outcome, check_region_error};
 use crate::region_cache::{RegionCache, Route};
 use crate::rpc::Rpc;
 use crate::timestamp::Timestamp;
@@ -51,7 +51,6 @@ const SCHEDULER_WAIT: Duration = Duration::from_millis(250);
 /// One operation of a caller, with all its attempts.
 pub(crate) struct Operation {
     name: &'static str,
-    total: Duration,
     attempts_max: u32,
     attempts: Attempts,
     backoff: Backoff,
@@ -67,11 +66,6 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Returns the timeout for all attempts together.
-    pub(crate) fn total(&self) -> Duration {
-        self.total
-    }
-
     /// Changes the name in error messages, for the next step of a long operation.
     pub(crate) fn rename(&mut self, name: &'static str) {
         self.name = name;
@@ -140,15 +134,6 @@ pub(crate) struct Requests<E = Network> {
     rng: Mutex<Rng>,
 }
 
-/// What to do after a failed attempt.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Next {
-    /// Retry, after a backoff for this reason.
-    Retry(Reason),
-    /// The operation fails.
-    Fail(Cause),
-}
-
 impl<E: Environment> Requests<E> {
     pub(crate) fn new(environment: E, config: Config, clock: Arc<dyn Clock>, rng: Rng) -> Self {
         Requests {
@@ -168,10 +153,9 @@ impl<E: Environment> Requests<E> {
     }
 
     /// Starts an operation.
-    pub(crate) fn operation(&self, name: &'static str, total: Duration) -> Operation {
+    pub(crate) fn operation(&self, name: &'static str) -> Operation {
         Operation {
             name,
-            total,
             attempts_max: self.config.attempts_max,
             attempts: Attempts::default(),
             backoff: Backoff::new(self.new_rng()),
@@ -189,8 +173,9 @@ impl<E: Environment> Requests<E> {
         name: &'static str,
         attempts: impl AsyncFnOnce(&mut Operation) -> Result<T, Cause>,
     ) -> Result<T> {
-        let mut operation = self.operation(name, self.config.operation_total);
-        let result = self.within(operation.total(), pin!(attempts(&mut operation))).await;
+        let mut operation = self.operation(name);
+        let total = self.config.operation_total;
+        let result = self.within(total, pin!(attempts(&mut operation))).await;
         operation.finish(result)
     }
 
@@ -226,69 +211,62 @@ impl<E: Environment> Requests<E> {
     ) -> Result<(R::Response, Arc<Region>), Cause> {
         loop {
             let route = self.locate(operation, key).await?;
-            operation.set_in_flight(R::EFFECT.decides_outcome());
-            let attempt = self.attempt_past(&route, request, &operation.pushed).await;
-            operation.set_in_flight(false);
-            match attempt {
-                Ok(response) => {
-                    operation.backoff.on_response();
-                    return Ok((response, route.region));
-                }
-                Err(failure) => self.recover::<R>(operation, &route, &failure).await?,
+            if let Some(response) = self.try_send(operation, &route, request).await? {
+                operation.backoff.on_response();
+                return Ok((response, route.region));
             }
         }
     }
 
-    /// Sends a read that was built for this region. After `None`, the caller locates the region again.
+    /// Like [`try_send`](Self::try_send), for one step of a read over many regions: a response resets the backoff.
     pub(crate) async fn try_read<R: Rpc>(
         &self,
         operation: &mut Operation,
         route: &Route,
         request: &R,
     ) -> Result<Option<R::Response>, Cause> {
-        let failure = match self.attempt_past(route, request, &operation.pushed).await {
-            Ok(response) => {
-                operation.backoff.on_response();
-                return Ok(Some(response));
-            }
-            Err(failure) => failure,
-        };
-        self.recover::<R>(operation, route, &failure).await?;
-        Ok(None)
+        let response = self.try_send(operation, route, request).await?;
+        Ok(response.inspect(|_| operation.backoff.on_response()))
     }
 
-    /// Handles a failed attempt and backs off. Fails if the request must not be retried.
-    pub(crate) async fn recover<R: Rpc>(
+    /// Sends a request that was built for this region. After a retryable failure, it backs off and returns `None`; the
+    /// caller then locates the region again.
+    pub(crate) async fn try_send<R: Rpc>(
         &self,
         operation: &mut Operation,
         route: &Route,
-        failure: &Failure,
-    ) -> Result<(), Cause> {
-        match self.handle_failure::<R>(operation, route, failure) {
-            Next::Retry(reason) => self.pause(operation, reason).await,
-            Next::Fail(cause) => Err(cause),
+        request: &R,
+    ) -> Result<Option<R::Response>, Cause> {
+        operation.set_in_flight(R::EFFECT.decides_outcome());
+        let attempt = self.attempt(route, request, &operation.pushed).await;
+        operation.set_in_flight(false);
+        if let Err(failure) = &attempt {
+            let reason = self.handle_failure::<R>(operation, route, failure)?;
+            self.pause(operation, reason).await?;
         }
+        Ok(attempt.ok())
     }
 
-    /// Records a failed attempt, updates the caches, and returns what to do next.
+    /// Records a failed attempt, updates the caches, and returns the backoff reason. Fails if the request must not be
+    /// retried.
     pub(crate) fn handle_failure<R: Rpc>(
         &self,
         operation: &mut Operation,
         route: &Route,
         failure: &Failure,
-    ) -> Next {
+    ) -> Result<Reason, Cause> {
         let target = format!("store {} for region {}", route.peer.store_id, route.region.id);
         operation.record_failure(target, failure);
         self.update_caches(route, failure);
         let is_unknown = failure.outcome() == Outcome::Unknown && R::EFFECT.decides_outcome();
         operation.is_unknown |= is_unknown;
         if is_unknown && R::EFFECT == Effect::NonIdempotent {
-            return Next::Fail(Cause::Undetermined);
+            return Err(Cause::Undetermined);
         }
         match failure.pause() {
-            Some(reason) => Next::Retry(reason),
-            None if matches!(failure, Failure::Corrupt(_)) => Next::Fail(Cause::Corrupt),
-            None => Next::Fail(Cause::Rejected(failure.to_string())),
+            Some(reason) => Ok(reason),
+            None if matches!(failure, Failure::Corrupt(_)) => Err(Cause::Corrupt),
+            None => Err(Cause::Rejected(failure.to_string())),
         }
     }
 
@@ -363,34 +341,23 @@ impl<E: Environment> Requests<E> {
         }
     }
 
-    /// Sends a request once.
-    pub(crate) async fn attempt<R: Rpc>(
-        &self,
-        route: &Route,
-        request: &R,
-    ) -> Result<R::Response, Failure> {
-        self.attempt_past(route, request, &[]).await
-    }
-
     /// Sends a request once. A read ignores the locks of the `pushed` transactions.
-    async fn attempt_past<R: Rpc>(
+    pub(crate) async fn attempt<R: Rpc>(
         &self,
         route: &Route,
         request: &R,
         pushed: &[u64],
     ) -> Result<R::Response, Failure> {
-        let region = Context {
+        let context = Context {
             resolved_locks: pushed.to_vec(),
             region_id: route.region.id,
             region_epoch: route.region.region_epoch,
             peer: Some(route.peer),
             ..Context::default()
         };
-        let mut response = self.environment.call(request, region).await?;
-        match R::take_region_error(&mut response) {
-            None => Ok(response),
-            Some(error) => Err(Failure::from_region_error(*error)),
-        }
+        let mut response = self.environment.call(request, context).await?;
+        check_region_error(R::take_region_error(&mut response))?;
+        Ok(response)
     }
 
     /// Updates the caches after a failed attempt.
@@ -459,10 +426,7 @@ pub fn check_pair(key: &[u8], value: &[u8]) -> Result<(), Cause> {
 
 /// Returns the smallest key after this one.
 pub(crate) fn after(key: &[u8]) -> Bytes {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next.into()
+    [key, &[0]].concat().into()
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use proto::tinykvext::{
     CountRangeDeletesRequest, CountRangeDeletesResponse, TransferLeaderRequest,
     TransferLeaderResponse,
 };
+use tokio::time::timeout;
 use tonic::{Response, Status};
 
 use crate::batch::{BatchError, REQUEST_BYTES_MAX};
@@ -135,6 +136,15 @@ impl Rpc for ChangePeer {
     fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>> {
         response.region_error.take()
     }
+}
+
+/// Waits at most `limit` for the response to a unary RPC.
+pub(crate) async fn unary<T>(
+    limit: Duration,
+    rpc: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Failure> {
+    let response = timeout(limit, rpc).await.map_err(|_| Failure::from_timeout(limit))?;
+    response.map(Response::into_inner).map_err(|status| Failure::from_status(&status))
 }
 
 /// Sends a request to a region, and returns the response. The caller sets the timeout.

@@ -57,10 +57,7 @@ impl Stores {
     /// Returns the stubs of a store, and connects if necessary. Concurrent callers share one attempt to
     /// connect.
     pub(crate) async fn get(&self, id: StoreId) -> Result<Arc<Stub>, Failure> {
-        let cell = {
-            let mut known = self.known.lock();
-            Arc::clone(known.entry(id).or_default())
-        };
+        let cell = Arc::clone(self.known.lock().entry(id).or_default());
         cell.get_or_try_init(|| self.connect(id)).await.cloned()
     }
 

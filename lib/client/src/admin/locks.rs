@@ -7,16 +7,16 @@ use bytes::Bytes;
 use proto::StoreId;
 use proto::kvrpcpb::{LockInfo, ResolveLockRequest};
 use proto::metapb::Region;
-use proto::tikvpb::{CheckTxnStatusRequest, CheckTxnStatusResponse, ScanLockRequest};
+use proto::tikvpb::{CheckTxnStatusResponse, ScanLockRequest};
 use proto::tinykvext::{ListLockFreeRequest, LockFreeReplica};
 use tokio::time::timeout;
 
 use super::Admin;
 use crate::error::{Cause, Error, Result};
 use crate::failure::check_key_error;
-use crate::request::after;
+use crate::request::{Operation, after};
 use crate::rpc::Rpc;
-use crate::txn::{encode, first_key};
+use crate::txn::{encode, first_key, status_request};
 
 /// Maximum number of locks in a response.
 const PAGE: u32 = 256;
@@ -34,7 +34,7 @@ impl Admin {
         let mut replicas = Vec::new();
         let mut start_id = 0;
         loop {
-            let ask = self.requests.environment.call_store(store, move |mut stub| async move {
+            let ask = self.network().call_store(store, move |mut stub| async move {
                 stub.ext.list_lock_free(ListLockFreeRequest { start_id }).await
             });
             let Ok(Ok(page)) = timeout(LIST_TIMEOUT, ask).await else { return replicas };
@@ -73,13 +73,7 @@ impl Admin {
         lock_ts: u64,
         current_ts: u64,
     ) -> Result<CheckTxnStatusResponse> {
-        let request = CheckTxnStatusRequest {
-            primary_key: primary.clone(),
-            lock_ts,
-            current_ts,
-            rollback_if_not_exist: true,
-            ..CheckTxnStatusRequest::default()
-        };
+        let request = status_request(primary.clone(), lock_ts, current_ts);
         let (mut status, _) = self.send_to(primary, request).await?;
         // The store removes a malformed lock when it has expired. Until then its transaction counts as alive.
         if status.error.take_if(|error| error.primary_mismatch.is_some()).is_some() {
@@ -107,9 +101,8 @@ impl Admin {
 
     async fn send_to<R: Rpc>(&self, key: Bytes, request: R) -> Result<(R::Response, Arc<Region>)> {
         let key = encode(&key);
-        let total = self.requests.config.operation_total;
-        let mut operation = self.requests.operation(OPERATION, total);
-        let result = timeout(total, self.requests.send(&mut operation, &key, &request)).await;
-        operation.finish(result.ok())
+        let send =
+            async |operation: &mut Operation| self.requests.send(operation, &key, &request).await;
+        self.requests.run(OPERATION, send).await
     }
 }

@@ -26,8 +26,9 @@ use proto::tinykvext::{
 use proto::{RegionId, StoreId};
 
 use crate::backoff::Reason;
+use crate::environment::Network;
 use crate::error::{Attempts, Cause, Error, Result};
-use crate::failure::Failure;
+use crate::failure::{Failure, check_region_error};
 use crate::request::{Operation, Requests, check_error};
 use crate::rpc::ChangePeer;
 
@@ -51,6 +52,10 @@ pub struct Admin {
 impl Admin {
     pub(crate) fn new(requests: Arc<Requests>) -> Self {
         Admin { requests }
+    }
+
+    fn network(&self) -> &Network {
+        &self.requests.environment
     }
 
     /// Splits a region at a key, given in region key encoding. Returns the left and the right region. A region with
@@ -106,7 +111,7 @@ impl Admin {
     /// learner until it has the data.
     pub async fn add_peer(&self, region: &Region, peer: Peer) -> Result<Region> {
         let id = peer.store_id;
-        let store = self.requests.environment.scheduler.store(StoreId::new(id)).await?;
+        let store = self.network().scheduler.store(StoreId::new(id)).await?;
         let blocker = match store.map(|store| store.state()) {
             None => Some("does not exist"),
             Some(StoreState::Tombstone) => Some("has been removed"),
@@ -191,20 +196,19 @@ impl Admin {
             // These stores respond, but have no replica of this region yet.
             let mut lacking = BTreeSet::new();
             // A replica that is created from a snapshot now never applies this log entry.
-            let until = self.requests.clock.now() + operation.total() / 2;
+            let until = self.requests.clock.now() + self.requests.config.operation_total / 2;
             loop {
                 let mut is_complete = true;
                 for (peer, hash) in replicas.iter_mut().filter(|(_, hash)| hash.is_none()) {
-                    let store = peer.store_id;
-                    if unresponsive.contains(&StoreId::new(store)) || lacking.contains(&store) {
+                    let store = peer.on_store();
+                    if unresponsive.contains(&store) || lacking.contains(&store) {
                         continue;
                     }
-                    match self.try_region_state(StoreId::new(store), RegionId::new(region.id)).await
-                    {
+                    match self.try_region_state(store, region.region_id()).await {
                         Ok(state) if state.hash_index == index => *hash = Some(state.hash),
                         Ok(_) | Err(Failure::Busy(_)) => is_complete = false,
                         Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
-                        Err(_) => drop(unresponsive.insert(StoreId::new(store))),
+                        Err(_) => drop(unresponsive.insert(store)),
                     }
                 }
                 if is_complete || self.requests.clock.now() > until {
@@ -229,7 +233,7 @@ impl Admin {
 
     /// Returns whether a store responds, even with an error. The client tries only once.
     pub async fn responds(&self, store: StoreId) -> bool {
-        match self.try_region_state(store, RegionId::new(NO_REGION)).await {
+        match self.try_region_state(store, RegionId::INVALID).await {
             Err(Failure::Unreachable(_) | Failure::NoResponse(_) | Failure::NotLocated(_)) => false,
             Ok(_) | Err(_) => true,
         }
@@ -237,11 +241,8 @@ impl Admin {
 
     /// Returns the Raft state of a region on one store. The client tries only once.
     pub async fn raft_state(&self, store: StoreId, region: RegionId) -> Result<RaftStateResponse> {
-        self.ask_raft_state(
-            store,
-            RaftStateRequest { region_id: region.get(), ..Default::default() },
-        )
-        .await
+        let request = RaftStateRequest { region_id: region.get(), ..Default::default() };
+        self.ask_raft_state(store, request).await
     }
 
     /// Like [`raft_state`](Self::raft_state), and also returns the sent Raft messages with sequence numbers above
@@ -266,19 +267,17 @@ impl Admin {
         request: RaftStateRequest,
     ) -> Result<RaftStateResponse> {
         let ask = self
-            .requests
-            .environment
+            .network()
             .call_store(store, |mut stub| async move { stub.ext.raft_state(request).await });
-        let state = ask.await.and_then(|mut state| match state.region_error.take() {
-            None => Ok(state),
-            Some(error) => Err(Failure::from_region_error(*error)),
-        });
+        let state = ask
+            .await
+            .and_then(|mut state| check_region_error(state.region_error.take()).map(|()| state));
         state.map_err(|failure| error("get the Raft state", at(store), &failure))
     }
 
     /// Returns how many reads and writes a store has executed since it started. The client tries only once.
     pub async fn store_load(&self, store: StoreId) -> Result<StoreLoadResponse> {
-        let ask = self.requests.environment.call_store(store, |mut stub| async move {
+        let ask = self.network().call_store(store, |mut stub| async move {
             stub.ext.store_load(StoreLoadRequest {}).await
         });
         ask.await.map_err(|failure| error("get the store load", at(store), &failure))
@@ -290,15 +289,12 @@ impl Admin {
         region: RegionId,
     ) -> Result<RegionStateResponse, Failure> {
         let request = RegionStateRequest { region_id: region.get() };
-        let mut state = self
-            .requests
-            .environment
-            .call_store(store, |mut stub| async move { stub.ext.region_state(request).await })
-            .await?;
-        match state.region_error.take() {
-            None => Ok(state),
-            Some(error) => Err(Failure::from_region_error(*error)),
-        }
+        let ask = self
+            .network()
+            .call_store(store, |mut stub| async move { stub.ext.region_state(request).await });
+        let mut state = ask.await?;
+        check_region_error(state.region_error.take())?;
+        Ok(state)
     }
 }
 
@@ -312,9 +308,6 @@ pub struct Hashed {
     /// The hash of each peer. `None` if the peer did not report it in time; zero if its data cannot be read.
     pub replicas: Vec<(Peer, Option<u64>)>,
 }
-
-/// An invalid region id.
-const NO_REGION: u64 = 0;
 
 /// How many times the client checks for the new leader before it sends the command again.
 const CHECKS: u32 = 8;

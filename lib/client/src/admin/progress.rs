@@ -10,8 +10,7 @@ impl Admin {
     /// Waits until a store has synced a write to its Raft log and another one to its data.
     pub async fn probe(&self, store: StoreId) -> Result<ProbeResponse> {
         let ask = self
-            .requests
-            .environment
+            .network()
             .call_store(store, |mut stub| async move { stub.ext.probe(ProbeRequest {}).await });
         ask.await.map_err(|failure| error("probe the disks", at(store), &failure))
     }
@@ -22,7 +21,7 @@ impl Admin {
         store: StoreId,
         start_id: RegionId,
     ) -> Result<ListReplicasResponse> {
-        let ask = self.requests.environment.call_store(store, move |mut stub| async move {
+        let ask = self.network().call_store(store, move |mut stub| async move {
             stub.ext.list_replicas(ListReplicasRequest { start_id: start_id.get() }).await
         });
         ask.await.map_err(|failure| error("list the replicas", at(store), &failure))

@@ -2,13 +2,13 @@
 
 use proto::tinykvext::settings_client::SettingsClient;
 use proto::tinykvext::{ChangeSettingRequest, ListSettingsRequest};
-use tokio::time::timeout;
 use tonic::{Response, Status};
 
 use super::{Admin, error};
 use crate::dial::{dial, url};
 use crate::error::Result;
 use crate::failure::Failure;
+use crate::rpc::unary;
 
 impl Admin {
     /// Returns the effective settings of the server at an address, as a configuration file with the origin of each
@@ -38,8 +38,6 @@ impl Admin {
         let config = &self.requests.config;
         let url = url(address)?;
         let channel = dial(&url, config).await?;
-        let response = timeout(config.store_timeout, ask(SettingsClient::new(channel))).await;
-        let response = response.map_err(|_| Failure::from_timeout(config.store_timeout))?;
-        Ok(response.map_err(|status| Failure::from_status(&status))?.into_inner())
+        unary(config.store_timeout, ask(SettingsClient::new(channel))).await
     }
 }

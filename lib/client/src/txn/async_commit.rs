@@ -40,10 +40,6 @@ impl Phase for AsyncPrewrite {
 
     const DECIDES_OUTCOME: bool = true;
 
-    fn key(item: &Mutation) -> &Bytes {
-        &item.key
-    }
-
     fn size(&self, item: &Mutation) -> usize {
         self.prewrite.size(item)
     }
@@ -87,7 +83,7 @@ impl<E: Environment> Committer<E> {
             is_declined: AtomicBool::new(false),
         };
         let total = self.requests.config.operation_total;
-        let mut operation = self.requests.operation("commit", total);
+        let mut operation = self.requests.operation("commit");
         let prewrites = async {
             phase::run(&self.requests, &mut operation, &prewrite, mutations.to_vec()).await?;
             operation.set_known();

@@ -1,7 +1,5 @@
 //! Reads the keys that were changed between two timestamps, for incremental backups and watches.
 
-use std::pin::pin;
-
 use bytes::Bytes;
 use proto::region::is_before_end;
 use proto::tinykvext::{KeyChange, ScanChangesRequest, ScanChangesResponse};
@@ -57,21 +55,9 @@ impl<E: Environment> Requests<E> {
         &self,
         request: ScanChangesRequest,
     ) -> Result<(ScanChangesResponse, Option<Bytes>)> {
-        let mut operation = self.operation("read changes", self.config.operation_total);
-        let total = operation.total();
-        let result =
-            self.within(total, pin!(self.try_scan_changes(&mut operation, &request))).await;
-        operation.finish(result)
-    }
-
-    async fn try_scan_changes(
-        &self,
-        operation: &mut Operation,
-        request: &ScanChangesRequest,
-    ) -> Result<(ScanChangesResponse, Option<Bytes>), Cause> {
         let region_key = encode(&request.start_key);
-        loop {
-            let (mut response, region) = self.send(operation, &region_key, request).await?;
+        let scan = async |operation: &mut Operation| loop {
+            let (mut response, region) = self.send(operation, &region_key, &request).await?;
             if response.is_history_lost {
                 return Err(Cause::HistoryLost(response.error));
             }
@@ -88,6 +74,7 @@ impl<E: Environment> Requests<E> {
             };
             let is_inside = !next.is_empty() && is_before_end(&next, &request.end_key);
             return Ok((response, is_inside.then_some(next)));
-        }
+        };
+        self.run("read changes", scan).await
     }
 }

@@ -22,7 +22,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::tikvpb::{CommitRequest, Mutation};
+use proto::tikvpb::Mutation;
 use tokio::sync::oneshot;
 
 use super::outcomes::TxnOutcome;
@@ -143,15 +143,12 @@ impl<E: Environment> Committer<E> {
 
     /// Locks the keys, and returns the commit timestamp.
     async fn prewrite_all(&self, mutations: Vec<Mutation>) -> Result<Timestamp> {
-        let total = self.requests.config.operation_total;
-        let mut operation = self.requests.operation("prewrite", total);
-        let done = async {
-            phase::run(&self.requests, &mut operation, &self.prewrite, mutations).await?;
+        let prewrite = async |operation: &mut Operation| {
+            phase::run(&self.requests, operation, &self.prewrite, mutations).await?;
             operation.rename("get the commit timestamp");
-            self.commit_timestamp(&mut operation).await
+            self.commit_timestamp(operation).await
         };
-        let done = self.requests.within(total, Box::pin(done).as_mut()).await;
-        operation.finish(done)
+        Box::pin(self.requests.run("prewrite", prewrite)).await
     }
 
     async fn commit_timestamp(&self, operation: &mut Operation) -> Result<Timestamp, Cause> {
@@ -173,11 +170,9 @@ impl<E: Environment> Committer<E> {
     async fn commit_primary(&self, at: Timestamp) -> Result<(Timestamp, usize)> {
         let commit = Commit { start_ts: self.prewrite.start.ts.get(), commit_ts: at.get() };
         let total = self.requests.config.commit_total;
-        let mut operation = self.requests.operation("commit", total);
-        let done = self
-            .requests
-            .within(total, pin!(self.try_commit_primary(&mut operation, commit)))
-            .await;
+        let mut operation = self.requests.operation("commit");
+        let attempts = self.try_commit_primary(&mut operation, commit);
+        let done = self.requests.within(total, pin!(attempts)).await;
         operation.finish(done)
     }
 
@@ -190,29 +185,22 @@ impl<E: Environment> Committer<E> {
         loop {
             let route = self.requests.locate(operation, &primary).await?;
             let keys = self.primary_batch(&commit, |key| route.region.contains(key));
-            operation.set_in_flight(true);
-            let attempt = self.requests.attempt(&route, &commit.request(&keys)).await;
-            operation.set_in_flight(false);
-            match attempt {
-                Ok(response)
-                    if response.error.as_ref().is_some_and(|it| it.commit_ts_expired.is_some()) =>
-                {
-                    // The primary is still locked, and no earlier attempt can commit it any more.
-                    operation.set_known();
-                    commit.commit_ts = self.commit_timestamp(operation).await?.get();
-                }
-                Ok(response) => {
-                    let result = check_key_error(response.error);
-                    // The rollback of the primary is final, so no earlier attempt can have committed it.
-                    if matches!(result, Err(Cause::RolledBack(_))) {
-                        operation.set_known();
-                    }
-                    return result.map(|()| (Timestamp::new(commit.commit_ts), keys.len()));
-                }
-                Err(failure) => {
-                    self.requests.recover::<CommitRequest>(operation, &route, &failure).await?;
-                }
+            let request = commit.request(&keys);
+            let Some(response) = self.requests.try_send(operation, &route, &request).await? else {
+                continue;
+            };
+            if response.error.as_ref().is_some_and(|error| error.commit_ts_expired.is_some()) {
+                // The primary is still locked, and no earlier attempt can commit it any more.
+                operation.set_known();
+                commit.commit_ts = self.commit_timestamp(operation).await?.get();
+                continue;
             }
+            let result = check_key_error(response.error);
+            // The rollback of the primary is final, so no earlier attempt can have committed it.
+            if matches!(result, Err(Cause::RolledBack(_))) {
+                operation.set_known();
+            }
+            return result.map(|()| (Timestamp::new(commit.commit_ts), keys.len()));
         }
     }
 

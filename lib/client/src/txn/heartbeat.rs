@@ -81,7 +81,7 @@ async fn beat<E: Environment>(requests: Arc<Requests<E>>, start: Start, primary:
             start_version: start.ts.get(),
             advise_lock_ttl: start.ttl_ms(),
         };
-        let mut operation = requests.operation("extend a lock", PERIOD);
+        let mut operation = requests.operation("extend a lock");
         // A missing lock is no reason to stop: the prewrite may still write it. Most transactions end before their
         // first heartbeat, so the request future is boxed and allocated only here.
         let _ = Box::pin(requests.send(&mut operation, &encode(&primary), &request)).await;

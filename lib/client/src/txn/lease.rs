@@ -59,7 +59,7 @@ impl<E: Environment> Lease<E> {
         *leases.open.entry(start).or_default() += 1;
         if requests.config.holds_safe_point && !std::mem::replace(&mut leases.has_task, true) {
             let environment = &requests.environment;
-            environment.spawn(hold(Arc::downgrade(requests), Arc::clone(environment), start));
+            environment.spawn(maintain(Arc::downgrade(requests), Arc::clone(environment), start));
         }
         Lease { requests: Arc::clone(requests), start }
     }
@@ -75,9 +75,9 @@ impl<E> Drop for Lease<E> {
 }
 
 /// Advances, renews and removes the service safe point until the client is dropped. `id` is a unique timestamp.
-async fn hold<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, id: u64) {
+async fn maintain<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, id: u64) {
     let name = format!("{LEASE_PREFIX}{id}");
-    let mut held = None;
+    let mut registered = None;
     let mut safe_point = 0;
     let mut age = 0;
     let mut is_used = true;
@@ -87,7 +87,7 @@ async fn hold<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, 
         let wanted =
             requests.upgrade().and_then(|requests| requests.leases.lock().tick(safe_point));
         age += 1;
-        if wanted == held && (held.is_none() || age < RENEWAL) {
+        if wanted == registered && (registered.is_none() || age < RENEWAL) {
             continue;
         }
         let (at, period) = wanted.map_or((0, Duration::ZERO), |at| (at, LEASE));
@@ -95,7 +95,7 @@ async fn hold<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, 
         if let Ok(reached) =
             environment.set_service_safe_point(&name, Timestamp::new(at), period).await
         {
-            held = wanted;
+            registered = wanted;
             safe_point = reached.get();
             age = 0;
         }

@@ -68,6 +68,7 @@ use self::pessimistic::Locks;
 pub use self::phase::batch_len;
 #[doc(hidden)]
 pub use self::recover::Recoverer;
+pub(crate) use self::resolve::status_request;
 pub use self::snapshot::Snapshot;
 pub(crate) use self::snapshot::is_rejected;
 use crate::environment::{Environment, Network};

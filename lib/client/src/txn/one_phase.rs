@@ -12,11 +12,11 @@
 use std::pin::pin;
 
 use proto::kvrpcpb::GetRequest;
-use proto::tikvpb::{CheckTxnStatusRequest, Mutation, PrewriteRequest};
+use proto::tikvpb::{Mutation, PrewriteRequest};
 
 use super::commit::{Committer, Progress};
-use super::encode;
 use super::phase::{BATCH_BYTES, BULK_BYTES, Phase};
+use super::{encode, status_request};
 use crate::environment::Environment;
 use crate::error::{Cause, Result};
 use crate::failure::{Outcome, locks_of};
@@ -32,7 +32,7 @@ impl<E: Environment> Committer<E> {
         }
         let requests = &self.requests;
         let total = self.requests.config.operation_total;
-        let mut operation = requests.operation("commit", total);
+        let mut operation = requests.operation("commit");
         let result =
             requests.within(total, pin!(self.try_one_phase(&mut operation, mutations))).await;
         let is_rejected =
@@ -86,7 +86,7 @@ impl<E: Environment> Committer<E> {
                 ..self.prewrite.request(mutations)
             };
             operation.set_in_flight(true);
-            let attempt = self.requests.attempt(&route, &request).await;
+            let attempt = self.requests.attempt(&route, &request, &[]).await;
             operation.set_in_flight(false);
             match attempt {
                 Ok(response) if response.errors.is_empty() => {
@@ -105,7 +105,10 @@ impl<E: Environment> Committer<E> {
                     if failure.outcome() == Outcome::Unknown {
                         operation.set_unknown();
                     }
-                    self.requests.recover::<PrewriteRequest>(operation, &route, &failure).await?;
+                    let reason = self
+                        .requests
+                        .handle_failure::<PrewriteRequest>(operation, &route, &failure)?;
+                    self.requests.pause(operation, reason).await?;
                 }
             }
         }
@@ -117,14 +120,8 @@ impl<E: Environment> Committer<E> {
         let primary = &self.prewrite.primary;
         let key = encode(primary);
         let start_ts = self.prewrite.start.ts.get();
-        let mut operation = requests.operation("commit", requests.config.commit_total);
-        let check = CheckTxnStatusRequest {
-            primary_key: primary.clone(),
-            lock_ts: start_ts,
-            current_ts: u64::MAX,
-            rollback_if_not_exist: true,
-            ..CheckTxnStatusRequest::default()
-        };
+        let mut operation = requests.operation("commit");
+        let check = status_request(primary.clone(), start_ts, u64::MAX);
         let (status, _) = requests.send(&mut operation, &key, &check).await.ok()?;
         if status.error.is_some() || status.lock_ttl > 0 {
             return None;

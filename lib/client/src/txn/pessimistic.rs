@@ -14,7 +14,6 @@
 //! primary key, which is the first locked key, never changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,10 +144,8 @@ impl<E: Environment> Locks<E> {
     async fn request(&mut self, key: &Bytes, version: Timestamp) -> Result<LockedValue> {
         check_key(key).map_err(|cause| Error::without_attempts(NAME, cause))?;
         self.requested.push(key.clone());
-        let total = self.requests.config.operation_total;
-        let mut operation = self.requests.operation(NAME, total);
-        let held = self.requests.within(total, pin!(self.wait(&mut operation, key, version))).await;
-        operation.finish(held)
+        let wait = async |operation: &mut Operation| self.wait(operation, key, version).await;
+        self.requests.run(NAME, wait).await
     }
 
     async fn wait(
@@ -172,14 +169,9 @@ impl<E: Environment> Locks<E> {
         loop {
             let route = self.requests.locate(operation, &encode(key)).await?;
             request.lock_ttl = self.start.ttl_ms();
-            let mut response = match self.requests.attempt(&route, &request).await {
-                Ok(response) => response,
-                Err(failure) => {
-                    self.requests
-                        .recover::<PessimisticLockRequest>(operation, &route, &failure)
-                        .await?;
-                    continue;
-                }
+            let Some(mut response) = self.requests.try_send(operation, &route, &request).await?
+            else {
+                continue;
             };
             if response.errors.is_empty() {
                 let missing = || Cause::Malformed("a lock without a result".to_owned());

@@ -33,12 +33,11 @@ use tokio::sync::oneshot;
 use super::encode;
 use super::heartbeat::Start;
 use super::resolve::{is_pessimistic, locked, time_left};
-use crate::backoff::Reason;
 use crate::environment::Environment;
 use crate::error::Cause;
 use crate::failure::{Failure, Outcome, locks_of};
 use crate::region_cache::Route;
-use crate::request::{Next, Operation, Requests};
+use crate::request::{Operation, Requests};
 use crate::rpc::Rpc;
 
 /// Maximum size of the data in a request. A larger pair has its own request.
@@ -66,20 +65,35 @@ pub fn batch_len(pairs: &[(Bytes, Bytes)]) -> usize {
     fitting.count().max(1)
 }
 
+/// What a phase sends for one key.
+pub(super) trait Item: Send + Sync + 'static {
+    /// Returns the user key.
+    fn key(&self) -> &Bytes;
+}
+
+impl Item for Bytes {
+    fn key(&self) -> &Bytes {
+        self
+    }
+}
+
+impl Item for Mutation {
+    fn key(&self) -> &Bytes {
+        &self.key
+    }
+}
+
 /// The request of a phase.
 pub(super) trait Phase: Send + Sync + 'static {
-    /// The data of a key.
-    type Item: Clone + Send + Sync + 'static;
+    type Item: Item;
     type Request: Rpc;
 
     /// Whether the transaction is committed once all requests of the phase have succeeded.
     const DECIDES_OUTCOME: bool = false;
 
-    /// Returns the user key.
-    fn key(item: &Self::Item) -> &Bytes;
     /// Returns how many bytes the store writes for a key.
     fn size(&self, item: &Self::Item) -> usize {
-        Self::key(item).len() + KEY_BYTES
+        item.key().len() + KEY_BYTES
     }
     /// Returns the request for some keys of one region.
     fn request(&self, items: &[Self::Item]) -> Self::Request;
@@ -127,10 +141,6 @@ pub(super) struct Release {
 impl Phase for Prewrite {
     type Item = Mutation;
     type Request = PrewriteRequest;
-
-    fn key(item: &Mutation) -> &Bytes {
-        &item.key
-    }
 
     /// Every lock contains the primary key, which may be longer than the rest.
     fn size(&self, item: &Mutation) -> usize {
@@ -189,10 +199,6 @@ impl Phase for Commit {
     type Item = Bytes;
     type Request = CommitRequest;
 
-    fn key(item: &Bytes) -> &Bytes {
-        item
-    }
-
     fn request(&self, items: &[Bytes]) -> CommitRequest {
         CommitRequest {
             context: None,
@@ -211,10 +217,6 @@ impl Phase for Rollback {
     type Item = Bytes;
     type Request = BatchRollbackRequest;
 
-    fn key(item: &Bytes) -> &Bytes {
-        item
-    }
-
     fn request(&self, items: &[Bytes]) -> BatchRollbackRequest {
         BatchRollbackRequest { context: None, start_version: self.start_ts, keys: items.to_vec() }
     }
@@ -227,10 +229,6 @@ impl Phase for Rollback {
 impl Phase for Release {
     type Item = Bytes;
     type Request = PessimisticRollbackRequest;
-
-    fn key(item: &Bytes) -> &Bytes {
-        item
-    }
 
     fn request(&self, items: &[Bytes]) -> PessimisticRollbackRequest {
         PessimisticRollbackRequest {
@@ -265,7 +263,7 @@ pub(super) async fn group<P: Phase>(
     let mut batches: Vec<Batch<P::Item>> = Vec::new();
     let mut size = 0;
     for item in items {
-        let key = encode(P::key(&item));
+        let key = encode(item.key());
         let item_size = phase.size(&item);
         match batches.last_mut() {
             Some(batch) if batch.route.region.contains(&key) && size + item_size <= BATCH_BYTES => {
@@ -291,28 +289,39 @@ pub(super) async fn run<P: Phase>(
 ) -> Result<(), Cause> {
     let mut pending = items;
     while !pending.is_empty() {
-        let mut batches = group(requests, operation, phase, pending).await?;
-        let mut round = Round::default();
+        let mut batches = group(requests, operation, phase, std::mem::take(&mut pending)).await?;
         if let Some(index) =
             batches.iter().position(|batch| batch.items.iter().any(|it| phase.is_alone(it)))
         {
             batches.swap(0, index);
-            round.retry = batches.drain(1..).flat_map(|batch| batch.items).collect();
+            pending = batches.drain(1..).flat_map(|batch| batch.items).collect();
         }
         operation.set_in_flight(P::DECIDES_OUTCOME);
         let attempts = send_all(requests, phase, batches).await;
         operation.set_in_flight(false);
-        for (batch, outcome) in attempts {
-            round.take::<P>(requests, operation, batch, outcome)?;
+        let mut locks = Vec::new();
+        let mut pause = None;
+        for (Batch { route, items }, outcome) in attempts {
+            match outcome {
+                Ok(errors) if errors.is_empty() => continue,
+                Ok(errors) => locks.extend(locks_of(errors)?),
+                Err(failure) => {
+                    if P::DECIDES_OUTCOME && failure.outcome() == Outcome::Unknown {
+                        operation.set_unknown();
+                    }
+                    pause =
+                        Some(requests.handle_failure::<P::Request>(operation, &route, &failure)?);
+                }
+            }
+            pending.extend(items);
         }
         // Sorting keeps the keys of a region together, so that there are as few requests as possible.
-        pending = round.retry;
-        pending.sort_by(|a, b| P::key(a).cmp(P::key(b)));
-        if !round.locks.is_empty() {
-            phase.check_wait(&round.locks)?;
-            Box::pin(requests.resolve(operation, round.locks)).await?;
+        pending.sort_by(|a, b| a.key().cmp(b.key()));
+        if !locks.is_empty() {
+            phase.check_wait(&locks)?;
+            Box::pin(requests.resolve(operation, locks)).await?;
         }
-        if let Some(reason) = round.pause {
+        if let Some(reason) = pause {
             requests.pause(operation, reason).await?;
         }
     }
@@ -334,54 +343,11 @@ pub(super) fn spawn<E: Environment, P: Phase>(
     let (sender, receiver) = oneshot::channel();
     environment.spawn(async move {
         let total = requests.config.operation_total;
-        let mut operation = requests.operation("remove locks", total);
+        let mut operation = requests.operation("remove locks");
         requests.within(total, pin!(run(&requests, &mut operation, &phase, items))).await;
         let _ = sender.send(());
     });
     Some(receiver)
-}
-
-/// The keys to retry and the locks to resolve, after each key was sent once.
-struct Round<I> {
-    retry: Vec<I>,
-    locks: Vec<LockInfo>,
-    pause: Option<Reason>,
-}
-
-impl<I> Default for Round<I> {
-    fn default() -> Self {
-        Round { retry: Vec::new(), locks: Vec::new(), pause: None }
-    }
-}
-
-impl<I> Round<I> {
-    fn take<P: Phase<Item = I>>(
-        &mut self,
-        requests: &Requests<impl Environment>,
-        operation: &mut Operation,
-        batch: Batch<I>,
-        outcome: Result<Vec<KeyError>, Failure>,
-    ) -> Result<(), Cause> {
-        match outcome {
-            Ok(errors) => {
-                if errors.is_empty() {
-                    return Ok(());
-                }
-                self.locks.extend(locks_of(errors)?);
-            }
-            Err(failure) => {
-                if P::DECIDES_OUTCOME && failure.outcome() == Outcome::Unknown {
-                    operation.set_unknown();
-                }
-                match requests.handle_failure::<P::Request>(operation, &batch.route, &failure) {
-                    Next::Retry(reason) => self.pause = Some(reason),
-                    Next::Fail(cause) => return Err(cause),
-                }
-            }
-        }
-        self.retry.extend(batch.items);
-        Ok(())
-    }
 }
 
 /// Sends each batch once.
@@ -405,6 +371,6 @@ async fn send<P: Phase>(
     batch: Batch<P::Item>,
 ) -> Attempted<P> {
     let request = phase.request(&batch.items);
-    let outcome = requests.attempt(&batch.route, &request).await;
+    let outcome = requests.attempt(&batch.route, &request, &[]).await;
     (batch, outcome.map(|response| phase.on_response(response)))
 }

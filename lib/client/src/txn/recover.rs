@@ -12,7 +12,7 @@ use proto::tikvpb::{
 use super::encode;
 use super::outcomes::TxnOutcome;
 use super::phase::{self, Phase};
-use super::resolve::is_pessimistic;
+use super::resolve::{is_pessimistic, status_request};
 use crate::Client;
 use crate::environment::Environment;
 use crate::error::{Cause, Result};
@@ -114,13 +114,7 @@ impl<E: Environment> Recoverer<'_, E> {
     }
 
     fn status_request(&self, lock: &LockInfo) -> CheckTxnStatusRequest {
-        CheckTxnStatusRequest {
-            primary_key: lock.primary_lock.clone(),
-            lock_ts: lock.lock_version,
-            current_ts: self.current_ts,
-            rollback_if_not_exist: true,
-            ..CheckTxnStatusRequest::default()
-        }
+        status_request(lock.primary_lock.clone(), lock.lock_version, self.current_ts)
     }
 
     async fn send(
@@ -156,10 +150,6 @@ struct CheckSecondaries {
 impl Phase for CheckSecondaries {
     type Item = Bytes;
     type Request = CheckSecondaryLocksRequest;
-
-    fn key(item: &Bytes) -> &Bytes {
-        item
-    }
 
     fn request(&self, items: &[Bytes]) -> CheckSecondaryLocksRequest {
         CheckSecondaryLocksRequest {

@@ -65,6 +65,21 @@ pub(super) fn time_left(start_ts: u64, ttl_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(expires.saturating_sub(now_ms))
 }
 
+/// Returns a status check that rolls a transaction back if its primary lock is missing, or has expired at `current_ts`.
+pub(crate) fn status_request(
+    primary_key: Bytes,
+    lock_ts: u64,
+    current_ts: u64,
+) -> CheckTxnStatusRequest {
+    CheckTxnStatusRequest {
+        primary_key,
+        lock_ts,
+        current_ts,
+        rollback_if_not_exist: true,
+        ..CheckTxnStatusRequest::default()
+    }
+}
+
 /// Returns the error of a commit that does not wait for this lock.
 pub(super) fn locked(lock: &LockInfo) -> Cause {
     Cause::Locked { holder: Timestamp::new(lock.lock_version), key: lock.key.clone() }
@@ -152,18 +167,13 @@ impl<E: Environment> Requests<E> {
         let now = self.environment.timestamp().await.map_err(|error| error.cause().clone())?;
         let left = |ttl_ms| time_left(lock.lock_version, ttl_ms, now.physical_ms());
         let has_waited = operation.failed_attempts() >= PUSH_AFTER_ATTEMPTS;
+        let reader = operation.read_version.filter(|_| has_waited);
         let request = CheckTxnStatusRequest {
-            caller_start_ts: operation
-                .read_version
-                .filter(|_| has_waited)
-                .map_or(0, Timestamp::get),
-            primary_key: lock.primary_lock.clone(),
-            lock_ts: lock.lock_version,
-            current_ts: now.get(),
+            caller_start_ts: reader.map_or(0, Timestamp::get),
             // TiKV's clients prewrite all regions concurrently, so the primary's prewrite may still be in flight.
             rollback_if_not_exist: left(lock.lock_ttl).is_zero(),
             resolving_pessimistic_lock: is_pessimistic(lock),
-            ..CheckTxnStatusRequest::default()
+            ..status_request(lock.primary_lock.clone(), lock.lock_version, now.get())
         };
         let primary = encode(&lock.primary_lock);
         let (response, _) = self.send(operation, &primary, &request).await?;

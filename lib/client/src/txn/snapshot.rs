@@ -93,16 +93,8 @@ impl<E: Environment> Snapshot<E> {
         end: impl IntoBytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let range = (start.into_bytes(), end.into_bytes());
-        let scan = async |operation: &mut Operation| {
-            let mut scan = PagedScan::new(direction, range.clone(), PAGE);
-            let mut pairs = Vec::new();
-            while let Some(page) = scan.page_size(limit.saturating_sub(pairs.len())) {
-                pairs.extend(self.read_page(operation, &mut scan, page).await?);
-            }
-            Ok(pairs)
-        };
-        self.requests.run("scan", scan).await
+        let scan = PagedScan::new(direction, start.into_bytes(), end.into_bytes(), PAGE);
+        Ok(self.read(scan.up_to(limit)).await?.pairs)
     }
 
     /// Returns the first pairs from `start` to `end`, exclusive, as one response of a store contains them: at most
@@ -125,47 +117,45 @@ impl<E: Environment> Snapshot<E> {
         end: impl IntoBytes,
         limit: u32,
     ) -> Result<Page> {
-        let range = (start.into_bytes(), end.into_bytes());
-        let read = async |operation: &mut Operation| {
-            let mut scan = PagedScan::new(direction, range.clone(), limit);
-            let mut pairs = Vec::new();
-            while pairs.is_empty()
-                && let Some(page) = scan.page_size(usize::MAX)
-            {
-                pairs = self.read_page(operation, &mut scan, page).await?;
-            }
-            Ok(scan.into_page(pairs))
-        };
-        self.requests.run("scan", read).await
+        self.read(PagedScan::new(direction, start.into_bytes(), end.into_bytes(), limit)).await
     }
 
-    /// Reads the next page of a scan. It is empty if the region has no such keys, or if the attempt has failed.
-    async fn read_page(
-        &self,
-        operation: &mut Operation,
-        scan: &mut PagedScan,
-        page: u32,
-    ) -> Result<Vec<(Bytes, Bytes)>, Cause> {
-        let route = self.locate_page(operation, scan).await?;
-        let (mut start_key, end_key) = scan.request_keys();
-        let reverse = scan.is_reverse;
-        if reverse && !ends_within(&encode(&start_key), &route.region.end_key) {
-            // A raw boundary cannot be expressed as a user key. The empty key stands for the end of the region.
-            start_key.clear();
-        }
-        let version = self.version.get();
-        let request =
-            ScanRequest { start_key, end_key, reverse, limit: page, version, ..Default::default() };
-        let Some(response) = self.requests.try_read(operation, &route, &request).await? else {
-            return Ok(Vec::new());
+    /// Reads the pages of a scan.
+    async fn read(&self, mut scan: PagedScan) -> Result<Page> {
+        let read = async |operation: &mut Operation| {
+            while let Some(limit) = scan.page_size() {
+                let route = self.locate_page(operation, &scan).await?;
+                let (mut start_key, end_key) = scan.request_keys();
+                let reverse = scan.is_reverse;
+                if reverse && !ends_within(&encode(&start_key), &route.region.end_key) {
+                    // A raw boundary cannot be expressed as a user key. The empty key stands for the end of the region.
+                    start_key.clear();
+                }
+                let version = self.version.get();
+                let request = ScanRequest {
+                    start_key,
+                    end_key,
+                    reverse,
+                    limit,
+                    version,
+                    ..Default::default()
+                };
+                let Some(response) = self.requests.try_read(operation, &route, &request).await?
+                else {
+                    continue;
+                };
+                if is_rejected(&response.pairs) && scan.shrink(limit) {
+                    continue;
+                }
+                let is_full = response.pairs.len() >= limit as usize;
+                let exit = first_key(scan.exit(&route.region));
+                scan.advance(response.pairs.last().map(key_of), is_full, &exit);
+                scan.pairs.extend(self.values_of(operation, response.pairs).await?);
+            }
+            Ok(())
         };
-        if is_rejected(&response.pairs) && scan.shrink(page) {
-            return Ok(Vec::new());
-        }
-        let is_full = response.pairs.len() >= page as usize;
-        let exit = first_key(scan.exit(&route.region));
-        scan.advance(response.pairs.last().map(key_of), is_full, &exit);
-        self.values_of(operation, response.pairs).await
+        self.requests.run("scan", read).await?;
+        Ok(scan.into_page())
     }
 
     /// Returns the region of the next page.

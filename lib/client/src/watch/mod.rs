@@ -159,10 +159,11 @@ impl<E: Environment> Watch<E> {
         self.span =
             if self.is_behind { (reached - self.since).saturating_mul(2) } else { u64::MAX };
         self.since = reached;
-        self.pause = match self.window.len() {
+        let transactions = self.window.len();
+        self.pause = match transactions {
             0 => EMPTY_PAUSE,
             1 => Duration::ZERO,
-            _ => BUSY_PAUSE,
+            2.. => BUSY_PAUSE,
         };
         Ok(())
     }
@@ -200,11 +201,9 @@ impl<E: Environment> Watch<E> {
         let requests = Arc::clone(&self.requests);
         let range = (self.start.clone(), self.end.clone());
         async move {
-            let mut operation = requests.operation("watch", requests.config.operation_total);
-            let total = operation.total();
-            let parts =
-                requests.within(total, pin!(divide(&requests, &mut operation, range))).await;
-            operation.finish(parts)
+            let divide =
+                async |operation: &mut Operation| divide(&requests, operation, range).await;
+            requests.run("watch", divide).await
         }
     }
 }
@@ -268,7 +267,7 @@ async fn await_change<E: Environment>(requests: Arc<Requests<E>>, part: Part, si
     let Part { route, start: start_key, end: end_key } = part;
     let request = AwaitChangesRequest { context: None, start_key, end_key, since, timeout_ms };
     loop {
-        match requests.attempt(&route, &request).await {
+        match requests.attempt(&route, &request, &[]).await {
             Ok(response) if response.may_have_changed => return,
             Ok(response) if response.error.is_empty() => continue,
             Ok(_) => {}
