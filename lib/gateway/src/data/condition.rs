@@ -81,7 +81,7 @@ impl Condition {
 }
 
 /// Returns whether the client has cached the value with this tag (`If-None-Match`).
-pub(crate) fn is_known(headers: &HeaderMap, tag: &str) -> bool {
+pub(crate) fn is_cached(headers: &HeaderMap, tag: &str) -> bool {
     let known = tags(headers, &IF_NONE_MATCH).unwrap_or_default();
     known.iter().any(|known| known == "*" || known.trim_start_matches("W/") == tag)
 }
@@ -128,7 +128,7 @@ mod tests {
         for lines in [vec![(IF_NONE_MATCH, "\"x\"")], vec![(IF_MATCH, "*"), (IF_NONE_MATCH, "*")]] {
             assert!(Condition::of_write(&headers(&lines)).is_err(), "{lines:?}");
         }
-        assert!(is_known(&headers(&[(IF_NONE_MATCH, either)]), &red));
-        assert!(!is_known(&headers(&[(IF_MATCH, either)]), &red));
+        assert!(is_cached(&headers(&[(IF_NONE_MATCH, either)]), &red));
+        assert!(!is_cached(&headers(&[(IF_MATCH, either)]), &red));
     }
 }

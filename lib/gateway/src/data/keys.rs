@@ -13,8 +13,8 @@ use axum::response::{AppendHeaders, IntoResponse, Response};
 use tinykv_client::{Raw, Swap};
 
 use super::Api;
-use super::condition::{Condition, condition_failed, etag, is_known};
-use super::list::{self, Origin};
+use super::condition::{Condition, condition_failed, etag, is_cached};
+use super::list::{self, Source};
 use super::text::{Parameters, percent_decode};
 use crate::problem::Problem;
 
@@ -40,16 +40,6 @@ enum Keys {
     Raw,
 }
 
-impl Keys {
-    /// Returns the path below which the keys are.
-    fn path(self) -> &'static str {
-        match self {
-            Keys::Transactional => "/v1/keys",
-            Keys::Raw => "/v1/raw",
-        }
-    }
-}
-
 /// The target of a request.
 struct Target {
     kind: Keys,
@@ -59,10 +49,12 @@ struct Target {
 
 impl Target {
     fn read(uri: &Uri) -> Result<Self, Problem> {
-        let kind =
-            if uri.path().starts_with(Keys::Raw.path()) { Keys::Raw } else { Keys::Transactional };
+        let (kind, rest) = match uri.path().strip_prefix("/v1/raw") {
+            Some(rest) => (Keys::Raw, rest),
+            None => (Keys::Transactional, &uri.path()["/v1/keys".len()..]),
+        };
         let mut parameters = Parameters::read(uri.query())?;
-        let key = key(&uri.path()[kind.path().len()..], &mut parameters)?;
+        let key = key(rest, &mut parameters)?;
         Ok(Target { kind, key, parameters })
     }
 }
@@ -94,11 +86,11 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
     let Target { kind, key, mut parameters } = Target::read(&uri)?;
     let request = api.start()?;
     let Some(key) = key else {
-        let origin = match kind {
-            Keys::Raw => Origin::Raw,
-            Keys::Transactional => Origin::Snapshot,
+        let source = match kind {
+            Keys::Raw => Source::Raw(api.client.raw()),
+            Keys::Transactional => Source::Snapshot(&api.client),
         };
-        return list::get(&api, &request, origin, parameters).await;
+        return list::get(&api, request, source, parameters).await;
     };
     let (value, header) = match kind {
         Keys::Raw => {
@@ -116,7 +108,7 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
     let value = request.charge(value.ok_or_else(missing)?)?;
     let tag = etag(&value);
     let tags = AppendHeaders(header.into_iter().chain([(ETAG, tag.clone())]));
-    if is_known(&headers, &tag) {
+    if is_cached(&headers, &tag) {
         return Ok((StatusCode::NOT_MODIFIED, tags).into_response());
     }
     Ok((tags, [(CONTENT_TYPE, OCTETS)], value).into_response())
@@ -133,7 +125,7 @@ pub(crate) async fn put(
     let ttl = if matches!(kind, Keys::Raw) { parameters.take_number("ttl")? } else { None };
     let raw = api.client.raw().with_ttl(Duration::from_secs(ttl.unwrap_or(0)));
     let key = written(key, parameters)?;
-    let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
+    let (_request, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     let condition = Condition::of_write(&headers)?;
     match kind {
         Keys::Raw if condition == Condition::None => raw.put(key, &value).await?,
@@ -147,7 +139,7 @@ pub(crate) async fn put(
 pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<StatusCode, Problem> {
     let Target { kind, key, parameters } = Target::read(&uri)?;
     let key = written(key, parameters)?;
-    let _call = api.start()?;
+    let _request = api.start()?;
     match kind {
         Keys::Raw => {
             check_unconditional(&headers)?;

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::body::Bytes;
 use axum::response::Response;
 use codec::text::encode_base64;
+use proto::region::ends_within;
 use serde::Serialize;
-use tinykv_client::{Direction, Raw, Snapshot, Timestamp, Transaction, prefix_end};
+use tinykv_client::{Client, Direction, Raw, Timestamp, Transaction, prefix_end};
 use utoipa::ToSchema;
 
 use super::request::ActiveRequest;
@@ -84,30 +85,26 @@ pub(super) fn take_range(parameters: &mut Parameters) -> Result<(Bytes, Bytes), 
 
 /// Returns the smaller end of two ranges.
 fn first_end(one: Bytes, other: Bytes) -> Bytes {
-    match (one.is_empty(), other.is_empty()) {
-        (true, _) => other,
-        (_, true) => one,
-        (false, false) => one.min(other),
-    }
+    if ends_within(&one, &other) { one } else { other }
 }
 
 /// The data source of a list.
-pub(crate) enum Origin<'a> {
-    Raw,
+pub(crate) enum Source<'a> {
+    Raw(Raw),
     /// The state at a timestamp, which is a parameter.
-    Snapshot,
+    Snapshot(&'a Client),
     /// The state that a transaction sees.
     Transaction(&'a Transaction),
 }
 
-impl<'a> Origin<'a> {
+impl Source<'_> {
     /// Returns the timestamp of a snapshot. No other parameter may remain.
     async fn timestamp(
         &self,
         api: &Api,
         mut parameters: Parameters,
     ) -> Result<Option<Timestamp>, Problem> {
-        if !matches!(self, Origin::Snapshot) {
+        if !matches!(self, Source::Snapshot(_)) {
             return parameters.finish().map(|()| None);
         }
         let at = parameters.take_number("at")?;
@@ -115,11 +112,26 @@ impl<'a> Origin<'a> {
         api.timestamp(at).await.map(Some)
     }
 
-    fn source(self, api: &Api, at: Timestamp) -> Source<'a> {
+    async fn page(&self, rest: &Rest, limit: u32) -> tinykv_client::Result<tinykv_client::Page> {
+        let Rest { at, start, end, direction } = rest;
         match self {
-            Origin::Raw => Source::Raw(api.client.raw()),
-            Origin::Snapshot => Source::Snapshot(api.client.snapshot(at)),
-            Origin::Transaction(txn) => Source::Transaction(txn),
+            Source::Raw(raw) => raw.scan_page_in(*direction, start, end, limit).await,
+            Source::Snapshot(client) => {
+                client.snapshot(*at).scan_page_in(*direction, start, end, limit).await
+            }
+            Source::Transaction(txn) => txn.scan_page_in(*direction, start, end, limit).await,
+        }
+    }
+
+    async fn batch_get(
+        &self,
+        at: Timestamp,
+        keys: Vec<Bytes>,
+    ) -> tinykv_client::Result<BTreeMap<Bytes, Bytes>> {
+        match self {
+            Source::Raw(raw) => raw.batch_get(keys).await,
+            Source::Snapshot(client) => client.snapshot(at).batch_get(keys).await,
+            Source::Transaction(txn) => txn.batch_get(keys).await,
         }
     }
 }
@@ -127,8 +139,8 @@ impl<'a> Origin<'a> {
 /// Returns a page of keys and values.
 pub(crate) async fn get(
     api: &Api,
-    request: &ActiveRequest,
-    origin: Origin<'_>,
+    request: ActiveRequest,
+    source: Source<'_>,
     mut parameters: Parameters,
 ) -> Result<Response, Problem> {
     let mut keys = BTreeSet::new();
@@ -139,16 +151,16 @@ pub(crate) async fn get(
         }
     }
     if !keys.is_empty() {
-        let at = origin.timestamp(api, parameters).await?;
+        let at = source.timestamp(api, parameters).await?;
         let keys: Vec<Bytes> = keys.into_iter().collect();
-        let pairs = read_keys(request, &origin.source(api, at.unwrap_or_default()), &keys).await?;
+        let pairs = read_keys(&request, &source, at.unwrap_or_default(), &keys).await?;
         return json(request, &Page { at: at.map(|at| at.to_string()), pairs, next: None });
     }
     let limit = parameters.take_number("limit")?.map_or(Ok(LIMIT), usize::try_from);
     let limit = limit.ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
     let limit = limit
         .ok_or_else(|| Problem::invalid(format!("limit must be a number from 1 to {LIMIT_MAX}")))?;
-    let has_timestamp = matches!(origin, Origin::Snapshot);
+    let has_timestamp = matches!(source, Source::Snapshot(_));
     let rest = if let Some(cursor) = parameters.take_text("cursor") {
         // The range and the timestamp are in the cursor.
         parameters.finish()?;
@@ -168,12 +180,11 @@ pub(crate) async fn get(
             Some(b"true") => Direction::Reverse,
             Some(_) => return Err(Problem::invalid("reverse must be true or false")),
         };
-        let at = origin.timestamp(api, parameters).await?.unwrap_or_default();
+        let at = source.timestamp(api, parameters).await?.unwrap_or_default();
         Rest { at, start, end, direction }
     };
     let at = has_timestamp.then(|| rest.at.to_string());
-    let source = origin.source(api, rest.at);
-    let (pairs, next) = read(request, &source, rest, limit).await?;
+    let (pairs, next) = read(&request, &source, rest, limit).await?;
     json(request, &Page { at, pairs, next: next.map(|rest| rest.to_cursor()) })
 }
 
@@ -192,44 +203,17 @@ pub(super) struct Page {
     next: Option<String>,
 }
 
-/// Where the pairs come from.
-enum Source<'a> {
-    Raw(Raw),
-    Snapshot(Snapshot),
-    Transaction(&'a Transaction),
-}
-
-impl Source<'_> {
-    async fn page(&self, rest: &Rest, limit: u32) -> tinykv_client::Result<tinykv_client::Page> {
-        let Rest { start, end, direction, .. } = rest;
-        match self {
-            Source::Raw(raw) => raw.scan_page_in(*direction, start, end, limit).await,
-            Source::Snapshot(snapshot) => {
-                snapshot.scan_page_in(*direction, start, end, limit).await
-            }
-            Source::Transaction(txn) => txn.scan_page_in(*direction, start, end, limit).await,
-        }
-    }
-
-    async fn batch_get(&self, keys: Vec<Bytes>) -> tinykv_client::Result<BTreeMap<Bytes, Bytes>> {
-        match self {
-            Source::Raw(raw) => raw.batch_get(keys).await,
-            Source::Snapshot(snapshot) => snapshot.batch_get(keys).await,
-            Source::Transaction(txn) => txn.batch_get(keys).await,
-        }
-    }
-}
-
 /// Reads those of the keys that exist.
 async fn read_keys(
     request: &ActiveRequest,
     source: &Source<'_>,
+    at: Timestamp,
     keys: &[Bytes],
 ) -> Result<Vec<Pair>, Problem> {
     let mut pairs = Vec::new();
     let mut bytes = 0;
     for step in keys.chunks(KEYS_STEP) {
-        for (key, value) in source.batch_get(step.to_vec()).await? {
+        for (key, value) in source.batch_get(at, step.to_vec()).await? {
             bytes += value.len();
             if bytes > PAGE_BYTES {
                 return Err(Problem::too_large("the response", PAGE_BYTES));

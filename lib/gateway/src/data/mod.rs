@@ -179,9 +179,9 @@ where
 
 /// Returns the routes below `/v1`.
 pub(crate) fn routes(client: Client, config: &Config) -> Router {
-    let calls = config.limits.requests as usize;
+    let requests = config.limits.requests as usize;
     let bytes = config.limits.bytes.as_usize();
-    let caller = Caller::new(Limiter::with_streams(calls, bytes, session::OPEN_MAX));
+    let caller = Caller::new(Limiter::with_streams(requests, bytes, session::OPEN_MAX));
     let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);
     table()
         .into_iter()
@@ -201,7 +201,7 @@ pub(crate) fn no_routes() -> Router {
 }
 
 /// Returns a response in JSON, whose bytes count as memory in use.
-fn json(request: &ActiveRequest, content: &impl Serialize) -> Result<Response, Problem> {
+fn json(request: ActiveRequest, content: &impl Serialize) -> Result<Response, Problem> {
     Ok(([(CONTENT_TYPE, JSON)], request.charge(to_json(content))?).into_response())
 }
 

@@ -61,11 +61,8 @@ pub(super) enum Input {
 #[derive(Clone, Copy)]
 enum Payload {
     Value,
-    Page,
-    Transaction,
-    Done,
-    Begun,
-    Committed,
+    /// JSON with the named schema.
+    Json(&'static str),
     Events,
     Description,
 }
@@ -82,10 +79,8 @@ impl Doc {
 
     pub(super) fn list(id: &'static str, summary: &'static str, takes: &'static [Input]) -> Self {
         let meaning = "A page of keys; or the value, if there is the parameter `key`.";
-        Doc {
-            takes,
-            ..Doc::new(Method::GET, id, summary, (200, meaning, &[Payload::Page, Payload::Value]))
-        }
+        let listed = (200, meaning, &[Payload::Json("Page"), Payload::Value][..]);
+        Doc { takes, ..Doc::new(Method::GET, id, summary, listed) }
     }
 
     pub(super) fn get(id: &'static str, summary: &'static str, takes: &'static [Input]) -> Self {
@@ -111,15 +106,15 @@ impl Doc {
 
     pub(super) fn run_transaction() -> Self {
         let summary = "Check conditions, and write several keys atomically if all of them hold";
-        let done = (200, "Whether the conditions held.", &[Payload::Done][..]);
+        let done = (200, "Whether the conditions held.", &[Payload::Json("Done")][..]);
         Doc {
-            body: Some(Payload::Transaction),
+            body: Some(Payload::Json("Transaction")),
             ..Doc::new(Method::POST, "runTransaction", summary, done)
         }
     }
 
     pub(super) fn begin() -> Self {
-        let begun = (201, "The transaction has begun.", &[Payload::Begun][..]);
+        let begun = (201, "The transaction has begun.", &[Payload::Json("Begun")][..]);
         Doc::new(
             Method::POST,
             "beginTransaction",
@@ -129,7 +124,7 @@ impl Doc {
     }
 
     pub(super) fn commit() -> Self {
-        let done = (200, "Everything is written.", &[Payload::Committed][..]);
+        let done = (200, "Everything is written.", &[Payload::Json("Committed")][..]);
         Doc::new(
             Method::POST,
             "commitTransaction",
@@ -207,7 +202,7 @@ fn operation(path: &str, doc: &Doc) -> Operation {
     for (kind, content) in contents.iter().map(|holds| holds.content()) {
         success = success.content(kind, content);
     }
-    if let [Payload::Begun] = contents {
+    if let [Payload::Json("Begun")] = contents {
         for (_, _, next) in table().into_iter().filter(|(path, ..)| path.contains("{id}")) {
             let link = LinkBuilder::new().operation_id(next.id);
             success = success.link(next.id, link.parameter("id", "$response.body#/id").build());
@@ -313,18 +308,13 @@ impl Input {
 
 impl Payload {
     fn content(self) -> (&'static str, Content) {
-        let of = |name| (JSON, Content::new(Some(Ref::from_schema_name(name))));
         match self {
             Payload::Value => {
                 let binary = SchemaFormat::KnownFormat(KnownFormat::Binary);
                 let value = text().format(Some(binary)).max_length(Some(VALUE_BYTES_MAX));
                 (OCTETS, Content::new(Some(value)))
             }
-            Payload::Page => of("Page"),
-            Payload::Transaction => of("Transaction"),
-            Payload::Done => of("Done"),
-            Payload::Begun => of("Begun"),
-            Payload::Committed => of("Committed"),
+            Payload::Json(name) => (JSON, Content::new(Some(Ref::from_schema_name(name)))),
             Payload::Events => ("text/event-stream", Content::new(Some(text()))),
             Payload::Description => (JSON, Content::new(None::<Schema>)),
         }

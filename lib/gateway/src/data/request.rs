@@ -8,7 +8,6 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody as _};
@@ -30,13 +29,13 @@ const SKIPPED_MAX: usize = 64 << 20;
 const KEPT_BYTES: usize = 128;
 
 /// A request in progress.
-pub(crate) struct ActiveRequest(Arc<Permit>);
+pub(crate) struct ActiveRequest(Permit);
 
 impl ActiveRequest {
     /// Starts a request without a body.
     pub(crate) fn start(caller: &Caller) -> Result<Self, Problem> {
         let permit = caller.admit_request().ok().filter(Permit::acquire_slot);
-        Ok(ActiveRequest(Arc::new(permit.ok_or_else(Problem::busy)?)))
+        Ok(ActiveRequest(permit.ok_or_else(Problem::busy)?))
     }
 
     /// Starts a request, and receives its body of at most `max` bytes.
@@ -60,9 +59,7 @@ impl ActiveRequest {
             };
             let Ok(part) = frame.into_data() else { continue };
             if skipped == 0 && received.len() + part.len() <= max {
-                if !permit.acquire_bytes(part.len()) {
-                    return Err(Problem::busy());
-                }
+                acquire(&permit, part.len())?;
                 received.extend_from_slice(&part);
                 continue;
             }
@@ -79,47 +76,38 @@ impl ActiveRequest {
         if !permit.acquire_slot() {
             return Err(Problem::busy());
         }
-        Ok((ActiveRequest(Arc::new(permit)), received.into()))
+        Ok((ActiveRequest(permit), received.into()))
     }
 
     /// Charges bytes that the gateway needs for the response, until the end of the request.
     pub(crate) fn count(&self, bytes: usize) -> Result<(), Problem> {
-        if self.0.acquire_bytes(bytes) { Ok(()) } else { Err(Problem::busy()) }
+        acquire(&self.0, bytes)
     }
 
-    /// Charges the bytes of a response until the client has received them.
-    pub(crate) fn charge(&self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
+    /// Charges the bytes of the response. The request ends when the client has received them.
+    pub(crate) fn charge(self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
         let bytes = bytes.into();
-        if !self.0.acquire_bytes(bytes.len()) {
-            return Err(Problem::busy());
-        }
-        Ok(Bytes::from_owner(Charged { bytes, _permit: Arc::clone(&self.0) }))
+        self.count(bytes.len())?;
+        Ok(self.0.attach_to(bytes))
     }
 }
 
 /// Charges bytes until they are dropped, even after the end of their request.
 pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
     let permit = caller.admit_request()?.for_memory();
-    if !permit.acquire_bytes(bytes.len() + KEPT_BYTES) {
-        return Err(Problem::busy());
-    }
-    Ok(Bytes::from_owner(Charged { bytes, _permit: Arc::new(permit) }))
+    acquire(&permit, bytes.len() + KEPT_BYTES)?;
+    Ok(permit.attach_to(bytes))
 }
 
-/// Bytes that count against a permit until they are dropped.
-struct Charged {
-    bytes: Bytes,
-    _permit: Arc<Permit>,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
+/// Charges bytes to a permit. Fails at the memory limit.
+pub(crate) fn acquire(permit: &Permit, bytes: usize) -> Result<(), Problem> {
+    if permit.acquire_bytes(bytes) { Ok(()) } else { Err(Problem::busy()) }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use server_common::limiter::Limiter;
 
     use super::*;
@@ -136,9 +124,8 @@ mod tests {
             Some(Problem::busy()),
             "there is only one slot"
         );
+        assert_eq!(request.count(6), Err(Problem::busy()));
         let response = request.charge("abcde").unwrap();
-        assert_eq!(request.charge("f"), Err(Problem::busy()));
-        drop(request);
         assert_eq!((response.as_ref(), limiter.bytes()), (&b"abcde"[..], 10));
         drop(response);
         assert_eq!((limiter.bytes(), limiter.requests()), (0, 0));

@@ -33,7 +33,7 @@ use utoipa::ToSchema;
 
 use super::condition::Condition;
 use super::keys::{OCTETS, VALUE_BYTES_MAX, key, missing, written};
-use super::list::{self, Origin};
+use super::list::{self, Source};
 use super::request::keep;
 use super::text::Parameters;
 use super::{Api, json, written_json};
@@ -103,17 +103,14 @@ impl Sessions {
     /// Returns the transactions, after expiring the idle ones.
     fn current(&self) -> MutexGuard<'_, Table> {
         let mut table = self.0.lock();
-        if !table.open.is_empty() {
-            let now = Instant::now();
-            let is_late = |session: &Session| {
-                let is_in_use = Arc::strong_count(&session.slot) > 1;
-                !is_in_use && now.duration_since(session.used) >= IDLE_TIMEOUT
-            };
-            let late = table.open.iter().filter(|(_, session)| is_late(session));
-            let late: Vec<Id> = late.map(|(id, _)| id.clone()).collect();
-            for id in late {
-                table.end(id, End::RolledBack);
-            }
+        let now = Instant::now();
+        let is_idle = |session: &Session| {
+            let is_in_use = Arc::strong_count(&session.slot) > 1;
+            !is_in_use && now.duration_since(session.used) >= IDLE_TIMEOUT
+        };
+        let idle: Vec<_> = table.open.extract_if(.., |_, session| is_idle(session)).collect();
+        for (id, _) in idle {
+            table.end(id, End::RolledBack);
         }
         table
     }
@@ -128,18 +125,12 @@ impl Sessions {
         self.current().open.insert(id, Session { used: Instant::now(), slot, _permit: permit });
     }
 
-    fn find(&self, id: &Id) -> Option<Slot> {
+    /// Returns an open transaction, and restarts its idle timeout.
+    fn touch(&self, id: &Id) -> Option<Slot> {
         let mut table = self.current();
         let session = table.open.get_mut(id)?;
         session.used = Instant::now();
         Some(Arc::clone(&session.slot))
-    }
-
-    /// Records that a transaction was in use until now.
-    fn note_use(&self, id: &Id) {
-        if let Some(session) = self.current().open.get_mut(id) {
-            session.used = Instant::now();
-        }
     }
 
     /// Returns how a transaction ended, or `None` if the gateway does not know it.
@@ -152,7 +143,7 @@ impl Sessions {
     where
         F: Future<Output = End> + Send + 'static,
     {
-        let Some(slot) = self.find(&id) else { return self.ended(&id) };
+        let Some(slot) = self.touch(&id) else { return self.ended(&id) };
         let mut slot = slot.lock_owned().await;
         let Some(txn) = slot.take() else { return self.ended(&id) };
         let ending = end(txn);
@@ -267,7 +258,7 @@ pub(crate) async fn begin(api: Api) -> Result<Response, Problem> {
     };
     let digits = secret().ok_or_else(Problem::no_randomness)?;
     let txn = api.client.begin().await?;
-    let begun = json(&request, &Begun { id: digits.clone(), at: txn.start().to_string() })?;
+    let begun = json(request, &Begun { id: digits.clone(), at: txn.start().to_string() })?;
     api.sessions.add(Id { owner: api.caller.identity.clone(), digits }, txn, permit);
     Ok((StatusCode::CREATED, begun).into_response())
 }
@@ -285,7 +276,7 @@ impl Target {
         let (id, rest) = split(api, uri)?;
         let mut parameters = Parameters::read(uri.query())?;
         let key = key(rest.strip_prefix("keys").unwrap_or_default(), &mut parameters)?;
-        let slot = api.sessions.find(&id).ok_or_else(|| api.sessions.reject(&id))?;
+        let slot = api.sessions.touch(&id).ok_or_else(|| api.sessions.reject(&id))?;
         Ok(Target { id, slot, key, parameters })
     }
 }
@@ -297,7 +288,7 @@ pub(crate) async fn get(api: Api, uri: Uri) -> Result<Response, Problem> {
     let slot = slot.lock().await;
     let txn = slot.as_ref().ok_or_else(|| api.sessions.reject(&id))?;
     let Some(key) = key else {
-        return list::get(&api, &request, Origin::Transaction(txn), parameters).await;
+        return list::get(&api, request, Source::Transaction(txn), parameters).await;
     };
     parameters.finish()?;
     let value = request.charge(txn.get(key).await?.ok_or_else(missing)?)?;
@@ -314,9 +305,9 @@ pub(crate) async fn put(
     let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
     let key = written(key, parameters)?;
     let condition = Condition::of_write(&headers)?;
-    let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
+    let (_request, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     // Receiving the body may have used up the idle timeout.
-    api.sessions.note_use(&id);
+    api.sessions.touch(&id);
     let key = keep(&api.caller, key)?;
     let value = keep(&api.caller, value)?;
     let mut slot = slot.lock().await;

@@ -260,7 +260,7 @@ pub(crate) async fn post(api: Api, body: Body) -> Result<Response, Problem> {
     let found = api.client.transact(async |txn: &mut Transaction| plan.run(txn).await).await?;
     match found {
         None => Ok(written_json(&Done { held: true, found: None })),
-        Some(_) => json(&request, &Done { held: false, found }),
+        Some(_) => json(request, &Done { held: false, found }),
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::Api;
 use super::list::take_range;
+use super::request::acquire;
 use super::text::{Pair, Parameters};
 use crate::problem::Problem;
 
@@ -65,8 +66,6 @@ async fn next_event(watch: &mut Watch, permit: &Permit) -> Result<Event, Problem
     let changes = event.changes.into_iter().map(|(key, value)| Pair { key, value }).collect();
     let data =
         serde_json::to_string(&Data { at: at.clone(), changes }).expect("all map keys are strings");
-    if !permit.acquire_bytes(watch.buffered_bytes() + data.len()) {
-        return Err(Problem::busy());
-    }
+    acquire(permit, watch.buffered_bytes() + data.len())?;
     Ok(Event::default().event(name).id(at).data(data))
 }
