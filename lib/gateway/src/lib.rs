@@ -29,5 +29,5 @@ pub use server::{GatewayError, run, serve_console};
 
 /// Returns all routes of a cluster's gateway.
 pub fn routes(client: Client, config: &Config) -> Router {
-    data::routes(client.clone(), config).merge(console::routes(client))
+    data::routes(client.clone(), config).merge(console::routes(client, None))
 }

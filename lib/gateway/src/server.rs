@@ -93,7 +93,7 @@ pub async fn serve_console(
     logger: &Logger,
 ) -> Result<(), GatewayError> {
     let config = Config { scheduler: scheduler.to_owned(), ..Config::default() };
-    let routes = |client| console::routes(client).merge(data::no_routes());
+    let routes = |client| console::routes(client, None).merge(data::no_routes());
     serve_cluster(listener, &config, security, stopping, logger, routes).await
 }
 

@@ -101,7 +101,7 @@ pub(super) fn assess(cluster: &Cluster) -> Assessment {
 }
 
 fn healthy(cluster: &Cluster) -> Assessment {
-    let leaving = cluster.stores_that(|state| state == StoreState::Leaving);
+    let leaving = cluster.stores_that(|store| store.state == StoreState::Leaving);
     let drained = cluster.stores.iter().find(|store| store.is_drained).map(|store| store.id);
     let advice = match leaving.as_slice() {
         [] => drained.map_or_else(String::new, |id| {
@@ -196,7 +196,7 @@ fn unreported(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
 }
 
 fn disconnected_stores(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
-    let disconnected = cluster.stores_that(|state| state == StoreState::Disconnected);
+    let disconnected = cluster.stores_that(|store| store.state == StoreState::Disconnected);
     if disconnected.is_empty() {
         return None;
     }
@@ -230,14 +230,10 @@ fn absent_stores(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
         (0, more) => format!("All data is available, also after the loss of {}.", any(more)),
     };
     let others = cluster.stores.len() - absent.len();
-    let advice = if others >= cluster.replicas {
-        format!(
-            "{} If this lasts, the scheduler moves the replicas to other stores.",
-            restart(cluster, absent)
-        )
-    } else {
-        restart(cluster, absent)
-    };
+    let mut advice = restart(cluster, absent);
+    if others >= cluster.replicas {
+        advice += " If this lasts, the scheduler moves the replicas to other stores.";
+    }
     Some(assessment(Level::Action, absence(cluster, absent) + ".", text, advice))
 }
 
@@ -259,8 +255,7 @@ fn elections(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
 
 /// Returns the number of regions that have a majority only with an almost full store.
 fn without_space(cluster: &Cluster) -> usize {
-    let full = cluster.stores.iter().filter(|store| store.is_almost_full).map(|store| store.id);
-    let full: Vec<StoreId> = full.collect();
+    let full = cluster.stores_that(|store| store.is_almost_full);
     let unreliable = cluster.unreliable();
     let needs_space = |region: &&Region| {
         region.voters().any(|store| full.contains(store)) && region.spare(&unreliable) < 0
@@ -270,8 +265,8 @@ fn without_space(cluster: &Cluster) -> usize {
 
 fn full_disks(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     let is_full =
-        |store: &&Store| store.is_almost_full || store.available < store.capacity / DISK_PARTS;
-    let full: Vec<StoreId> = cluster.stores.iter().filter(is_full).map(|store| store.id).collect();
+        |store: &Store| store.is_almost_full || store.available < store.capacity / DISK_PARTS;
+    let full = cluster.stores_that(is_full);
     let names = stores(&full).to_lowercase();
     let title = match full.len() {
         0 => return None,

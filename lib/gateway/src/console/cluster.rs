@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proto::metapb;
+use proto::metapb::{self, Peer};
 use proto::tinykvext::MemberStatus;
 use proto::{PeerId, RegionId, StoreId};
 use serde::Serialize;
@@ -101,7 +101,7 @@ pub(super) struct Region {
     pub(super) learners: Vec<StoreId>,
     /// The stores of the outgoing and the incoming voter, while the region is in a joint configuration.
     #[serde(skip)]
-    pub(super) joint: Option<[u64; 2]>,
+    pub(super) joint: Option<[StoreId; 2]>,
     /// The stores whose replica does not count towards a quorum; see [`progress`](super::progress).
     #[serde(skip)]
     pub(super) lagging: Vec<StoreId>,
@@ -117,13 +117,12 @@ pub(super) struct Region {
 impl Cluster {
     /// Returns the unavailable stores.
     pub(super) fn absent(&self) -> Vec<StoreId> {
-        self.stores_that(StoreState::is_absent)
+        self.stores_that(|store| store.state.is_absent())
     }
 
     /// Returns the stores whose replicas do not count towards a quorum.
     pub(super) fn unreliable(&self) -> Vec<StoreId> {
-        let is_unreliable = |store: &&Store| store.state.is_absent() || store.is_almost_full;
-        self.stores.iter().filter(is_unreliable).map(|store| store.id).collect()
+        self.stores_that(|store| store.state.is_absent() || store.is_almost_full)
     }
 
     /// Returns whether the regions cover the keys, and all stores that respond have reported their progress.
@@ -137,12 +136,12 @@ impl Cluster {
 
     /// Returns the stores that do not respond to the console.
     pub(super) fn unresponsive(&self) -> Vec<StoreId> {
-        self.stores_that(StoreState::is_unresponsive)
+        self.stores_that(|store| store.state.is_unresponsive())
     }
 
-    /// Returns the stores whose state matches a predicate.
-    pub(super) fn stores_that(&self, are: fn(StoreState) -> bool) -> Vec<StoreId> {
-        self.stores.iter().filter(|store| are(store.state)).map(|store| store.id).collect()
+    /// Returns the stores that match a predicate.
+    pub(super) fn stores_that(&self, matches: impl Fn(&Store) -> bool) -> Vec<StoreId> {
+        self.stores.iter().filter(|store| matches(store)).map(|store| store.id).collect()
     }
 
     /// Clears the leaders on unavailable stores, and counts leaders and replicas for each store. The scheduler reports
@@ -181,11 +180,11 @@ impl StoreState {
 impl Region {
     /// Copies the members from the region's metadata.
     pub(super) fn set_members(&mut self, region: &metapb::Region) {
-        self.stores = region.peers.iter().map(proto::metapb::Peer::on_store).collect();
-        self.peers = region.peers.iter().map(proto::metapb::Peer::peer_id).collect();
+        self.stores = region.peers.iter().map(Peer::on_store).collect();
+        self.peers = region.peers.iter().map(Peer::peer_id).collect();
         let learners = region.peers.iter().filter(|peer| region.is_learner(peer.id));
-        self.learners = learners.map(proto::metapb::Peer::on_store).collect();
-        let store_of = |id: u64| region.peer(id.into()).map_or(0, |peer| peer.on_store().get());
+        self.learners = learners.map(Peer::on_store).collect();
+        let store_of = |id: u64| region.peer(id.into()).map_or(StoreId::INVALID, Peer::on_store);
         self.joint = region.joint().map(|joint| [joint.outgoing, joint.incoming].map(store_of));
     }
 
@@ -209,16 +208,14 @@ impl Region {
     pub(super) fn spare(&self, absent: &[StoreId]) -> isize {
         let is_useful = |store: &&StoreId| !absent.contains(store) && !self.lagging.contains(store);
         let spare_without = |other: Option<StoreId>| {
-            let voters = || {
-                self.voters()
-                    .filter(|store| Some(**store) != other.map(StoreId::get).map(StoreId::new))
-            };
+            let voters = || self.voters().filter(|store| Some(**store) != other);
             let majority = voters().count() / 2 + 1;
             voters().filter(is_useful).count().cast_signed() - majority.cast_signed()
         };
         match self.joint {
-            Some([outgoing, incoming]) => spare_without(Some(StoreId::new(outgoing)))
-                .min(spare_without(Some(StoreId::new(incoming)))),
+            Some([outgoing, incoming]) => {
+                spare_without(Some(outgoing)).min(spare_without(Some(incoming)))
+            }
             None => spare_without(None),
         }
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{Stream, unfold};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proto::RegionId;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -87,7 +87,7 @@ impl Feed {
         self: &Arc<Self>,
         view: View,
     ) -> Option<impl Stream<Item = String> + use<>> {
-        let mut demand = self.demand();
+        let mut demand = self.demand.lock();
         if self.latest.receiver_count() >= PAGES_MAX {
             return None;
         }
@@ -112,7 +112,7 @@ impl Feed {
             unread = if self.latest.receiver_count() == 0 { unread + 1 } else { 0 };
             if unread > LAST_SAMPLES {
                 // A new page takes the lock before it subscribes, so it finds either this task or the observer.
-                let mut demand = self.demand();
+                let mut demand = self.demand.lock();
                 if self.latest.receiver_count() == 0 {
                     self.latest.send_replace(Arc::default());
                     observer.forget();
@@ -140,7 +140,7 @@ impl Feed {
     }
 
     fn watched(&self) -> Vec<RegionId> {
-        self.demand().regions.keys().copied().collect()
+        self.demand.lock().regions.keys().copied().collect()
     }
 
     fn publish(&self, seen: ClusterSample) {
@@ -149,10 +149,6 @@ impl Feed {
             *latest = Arc::new(seen);
             is_new
         });
-    }
-
-    fn demand(&self) -> MutexGuard<'_, Demand> {
-        self.demand.lock()
     }
 }
 
@@ -192,7 +188,7 @@ impl Page {
 impl Drop for Page {
     fn drop(&mut self) {
         let Some(region) = self.view.region else { return };
-        let mut demand = self.feed.demand();
+        let mut demand = self.feed.demand.lock();
         if let Some(pages) = demand.regions.get_mut(&region) {
             *pages -= 1;
             if *pages == 0 {
@@ -242,7 +238,7 @@ mod tests {
             assert_ne!(page.next().await, None);
             drop(page);
             ended.recv().await.expect("the counter exists");
-            assert!(feed.demand().observer.is_some());
+            assert!(feed.demand.lock().observer.is_some());
         }
     }
 
@@ -261,6 +257,6 @@ mod tests {
         assert_eq!(has_peers(all.next().await), Some(false));
         assert_ne!(one.next().await, None, "an hour before the next sample of the cluster");
         drop(one);
-        assert!(feed.demand().regions.is_empty());
+        assert!(feed.demand.lock().regions.is_empty());
     }
 }

@@ -38,6 +38,7 @@ const KEPT: Duration = Duration::from_secs(20);
 pub(super) struct Groups(BTreeMap<RegionId, Group>);
 
 /// The moments of a region.
+#[derive(Default)]
 struct Group {
     moments: Parts,
     /// The number of the last moment.
@@ -85,17 +86,8 @@ impl Groups {
         region: &Region,
         sample: RegionSample,
     ) {
-        let group = self.0.entry(region.id).or_insert_with(|| Group {
-            moments: Parts::default(),
-            last: 0,
-            at: 0,
-            changes: Vec::new(),
-            peers: Vec::new(),
-            committed: 0,
-            end: region.end.clone(),
-            message_log: MessageLog::default(),
-            seen: now,
-        });
+        let new = || Group { end: region.end.clone(), ..Group::default() };
+        let group = self.0.entry(region.id).or_insert_with(new);
         group.seen = now;
         group.message_log.add(region.id, &sample.sent);
         group.add(wall, region, sample.peers);

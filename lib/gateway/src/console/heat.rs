@@ -19,6 +19,7 @@ use proto::tinykvext::{RegionLoad, StoreLoadResponse};
 use proto::{RegionId, StoreId};
 use util::clock::Instant;
 
+use super::load::per_second;
 use super::observer::user_key;
 
 /// The length of a slot in milliseconds.
@@ -169,8 +170,8 @@ impl Slot {
         for (load, [reads, writes]) in new {
             let range = self.ranges.entry((RegionId::new(load.region_id), store)).or_default();
             // A split makes the range of a region smaller.
-            range.start = beginning(&load.start_key);
-            range.end = beginning(&load.end_key);
+            range.start = key_prefix(&load.start_key);
+            range.end = key_prefix(&load.end_key);
             range.reads += reads;
             range.writes += writes;
         }
@@ -225,13 +226,8 @@ impl Heat {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "nobody makes 2^53 requests in a period")]
-fn per_second(requests: u64, passed: Duration) -> f64 {
-    requests as f64 / passed.as_secs_f64().max(1.0)
-}
-
 /// Returns a prefix of a region boundary, as a user key.
-fn beginning(key: &[u8]) -> Vec<u8> {
+fn key_prefix(key: &[u8]) -> Vec<u8> {
     let mut key = user_key(key);
     key.truncate(KEY_MAX);
     key.shrink_to_fit();

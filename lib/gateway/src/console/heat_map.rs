@@ -24,7 +24,8 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::heat::{Heat, Range, SLOT_MILLIS};
-use super::recorder::{SharedHeat, lock};
+use super::load::round;
+use super::recorder::SharedHeat;
 
 /// Maximum number of rows.
 const ROWS_MAX: usize = 200;
@@ -84,11 +85,11 @@ struct Drawing {
 
 async fn serve(State(drawing): State<Arc<Drawing>>) -> Response {
     let mut last = drawing.last.lock().await;
-    let version = lock(&drawing.heat).version();
+    let version = drawing.heat.lock().version();
     if last.1.is_empty() || last.0 != version {
         let heat = Arc::clone(&drawing.heat);
         // This takes tens of milliseconds in a large cluster.
-        let drawn = spawn_blocking(move || serde_json::to_vec(&draw(&lock(&heat)))).await;
+        let drawn = spawn_blocking(move || serde_json::to_vec(&draw(&heat.lock()))).await;
         let Ok(Ok(json)) = drawn else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
         *last = (version, json.into());
     }
@@ -193,11 +194,6 @@ fn blocks(rows: &[&[u8]], ranges: &[(RegionId, Range)]) -> Vec<Block> {
 
 fn text(key: &[u8]) -> String {
     key.escape_ascii().to_string()
-}
-
-/// Rounds a rate for display.
-fn round(rate: f64) -> f64 {
-    (rate * 100.0).round() / 100.0
 }
 
 #[expect(clippy::cast_precision_loss, reason = "there are not 2^53 rows")]

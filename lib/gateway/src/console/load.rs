@@ -115,8 +115,8 @@ impl History {
                 continue;
             };
             let new = requests.since(&earlier);
-            let passed = now.since(before);
-            let load = new.load(per_second(&new.reads, passed), per_second(&new.writes, passed));
+            let rate = |counts: &Counts| round(per_second(counts.total(), now.since(before)));
+            let load = new.load(rate(&new.reads), rate(&new.writes));
             all.reads += new.reads;
             all.writes += new.writes;
             reads += load.reads;
@@ -147,10 +147,13 @@ impl History {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "nobody makes 2^53 requests in a period")]
-fn per_second(counts: &Counts, passed: Duration) -> f64 {
+pub(super) fn per_second(requests: u64, passed: Duration) -> f64 {
     // Without the lower bound, two responses at the same instant would give an infinite rate.
-    let rate = counts.total() as f64 / passed.as_secs_f64().max(1.0);
-    // A chart needs no more digits.
+    requests as f64 / passed.as_secs_f64().max(1.0)
+}
+
+/// Rounds a rate for display.
+pub(super) fn round(rate: f64) -> f64 {
     (rate * 100.0).round() / 100.0
 }
 

@@ -7,8 +7,7 @@ use super::cluster::{Cluster, Region, StoreState};
 /// Returns why a store must not be stopped now. All drained stores may stop together with it.
 pub(super) fn stop_blocker(cluster: &Cluster, id: StoreId) -> Option<String> {
     let mut lost = cluster.unreliable();
-    let stopping = cluster.stores.iter().filter(|store| store.is_drained || store.id == id);
-    lost.extend(stopping.map(|store| store.id));
+    lost.extend(cluster.stores_that(|store| store.is_drained || store.id == id));
     blocker(cluster, id, |region| {
         (region.spare(&lost) < 0).then(|| format!("region {} would lose its majority", region.id))
     })

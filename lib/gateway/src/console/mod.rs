@@ -72,11 +72,16 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The keepalive interval of the server-sent events. A page that receives nothing reconnects.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Returns the routes of the console.
-pub(crate) fn routes(client: Client) -> Router {
+/// Returns the routes of the console. Only a playground has `actions`.
+pub(crate) fn routes(client: Client, actions: Option<Arc<dyn Actions>>) -> Router {
     let heat = SharedHeat::default();
-    let feed = Feed::new(Observer::new(client.clone()).recording(&heat), INTERVAL);
-    without_actions(&feed, heat, client)
+    let observer = Observer::for_pages(client.clone(), Arc::clone(&heat), actions.clone());
+    let feed = Feed::new(observer, INTERVAL);
+    pages::routes()
+        .route("/console/events", get(events).with_state(Arc::clone(&feed)))
+        .route("/console/region", get(find).with_state(client))
+        .merge(heat_map::routes(heat))
+        .merge(actions.map(|actions| actions::routes(feed, actions)).unwrap_or_default())
 }
 
 /// Samples a cluster, and assesses its health.
@@ -113,12 +118,6 @@ async fn find(
     }
 }
 
-fn without_actions(feed: &Arc<Feed>, heat: SharedHeat, client: Client) -> Router {
-    let events = Router::new().route("/console/events", get(events)).with_state(Arc::clone(feed));
-    let search = Router::new().route("/console/region", get(find)).with_state(client);
-    pages::routes().merge(events).merge(search).merge(heat_map::routes(heat))
-}
-
 /// Serves all routes of a gateway to the browsers of this machine, with buttons for actions on stores and regions. Ends
 /// only after an error.
 pub async fn serve_playground(
@@ -127,11 +126,7 @@ pub async fn serve_playground(
     config: &Config,
     actions: Arc<dyn Actions>,
 ) -> Result<(), GatewayError> {
-    let heat = SharedHeat::default();
-    let observer = Observer::new(client.clone()).recording(&heat);
-    let feed = Feed::new(observer.with_actions(Arc::clone(&actions)), INTERVAL);
-    let console = without_actions(&feed, heat, client.clone());
-    let console = console.merge(actions::routes(feed, actions));
+    let console = routes(client.clone(), Some(actions));
     let routes = data::routes(client, config).merge(console).layer(from_fn(guard::guard));
     let stop = Stop::new();
     let logger = Logger::root(Discard, o!());

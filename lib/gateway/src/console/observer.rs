@@ -117,16 +117,15 @@ impl Observer {
         }
     }
 
-    /// Records the load for the charts and for the heat map, from now on.
-    pub(super) fn recording(mut self, heat: &SharedHeat) -> Self {
-        self.recorder = Some(Recorder::start(self.client.clone(), Arc::clone(heat)));
-        self
-    }
-
-    /// Lets the pages show buttons.
-    pub(super) fn with_actions(mut self, actions: Arc<dyn Actions>) -> Self {
-        self.actions = Some(actions);
-        self
+    /// Returns an observer for the pages, which starts to record the load for the charts and the heat map. With `actions`,
+    /// the pages show buttons.
+    pub(super) fn for_pages(
+        client: Client,
+        heat: SharedHeat,
+        actions: Option<Arc<dyn Actions>>,
+    ) -> Self {
+        let recorder = Some(Recorder::start(client.clone(), heat));
+        Observer { actions, recorder, ..Observer::new(client) }
     }
 
     /// Assesses the cluster. Retries, because a single sample may catch a leader transfer or a split in progress.
@@ -192,7 +191,9 @@ impl Observer {
         }
         self.groups.forget_old(SystemClock.now());
         self.groups.put(&mut parts);
-        ClusterSample::new(parts, cluster, &self.others)
+        let stores = cluster.stores.iter().map(|store| store.id).collect();
+        let regions = Arc::clone(&cluster.regions);
+        ClusterSample { parts, stores, regions, others: self.others.clone() }
     }
 
     /// Samples the cluster. If the scheduler does not respond, its data is taken from the last sample.
@@ -367,15 +368,13 @@ async fn scan_regions(client: &Client, cluster: &Cluster) -> Option<Scan> {
         start = page.last().map(|last| last.region.end_key.to_vec()).unwrap_or_default();
         is_complete = start.is_empty();
         // A merge may have replaced the last regions of the page before.
-        let first = page.first().map(|found| found.region.id);
-        if let Some(merged) =
-            regions.iter().position(|region| Some(region.id) == first.map(RegionId::new))
-        {
+        let first = page.first().map(|found| found.region.region_id());
+        if let Some(merged) = regions.iter().position(|region| Some(region.id) == first) {
             regions.truncate(merged);
         }
         regions.extend(page.into_iter().map(region));
     }
-    let present = cluster.stores_that(|state| !state.is_absent());
+    let present = cluster.stores_that(|store| !store.state.is_absent());
     let is_current = cluster.stores.iter().any(|store| store.is_unverified)
         || progress::confirm(&client.admin(), &present, &mut regions).await;
     let ended = SystemClock.now();
@@ -391,7 +390,7 @@ fn region(found: RegionAndLeader) -> Region {
         start: boundary(&known.start_key),
         end: boundary(&known.end_key),
         version: known.epoch().version,
-        leader: leader.map(|leader| leader.store_id).map(StoreId::new),
+        leader: leader.map(|leader| leader.on_store()),
         ..Region::default()
     };
     region.set_members(&known);

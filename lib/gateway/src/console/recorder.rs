@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proto::StoreId;
 use proto::tinykvext::StoreLoadResponse;
 use tinykv_client::Client;
@@ -38,7 +38,7 @@ impl Recorder {
 
     /// Adds the load of the last hour to the state of the pages.
     pub(super) fn put(&self, parts: &mut Parts) {
-        lock(&self.history).put(parts);
+        self.history.lock().put(parts);
     }
 }
 
@@ -61,14 +61,10 @@ async fn record(client: Client, history: Arc<Mutex<History>>, heat: SharedHeat) 
         let responses = join_all(responses).await;
         let responses: BTreeMap<StoreId, _> = stores.iter().copied().zip(responses).collect();
         let wall = SystemClock.wall();
-        lock(&heat).add(wall, &responses);
+        heat.lock().add(wall, &responses);
         let counters = |(store, timed): (StoreId, Option<(Instant, StoreLoadResponse)>)| {
             (store, timed.map(|(at, response)| (at, response.into())))
         };
-        lock(&history).add(wall, responses.into_iter().map(counters).collect());
+        history.lock().add(wall, responses.into_iter().map(counters).collect());
     }
-}
-
-pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock()
 }

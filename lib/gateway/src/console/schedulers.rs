@@ -73,8 +73,7 @@ fn survive_machine(cluster: &Cluster) -> bool {
     let addresses = cluster.stores.iter().map(|store| store.address.as_str());
     let hosts: BTreeSet<&str> = addresses.chain(urls(cluster)).map(host).collect();
     hosts.into_iter().all(|lost| {
-        let stores = cluster.stores.iter().filter(|store| host(&store.address) == lost);
-        let stores: Vec<_> = stores.map(|store| store.id).collect();
+        let stores = cluster.stores_that(|store| host(&store.address) == lost);
         cluster.regions.iter().all(|region| region.spare(&stores) >= 0)
             && remains(cluster, |url| host(url) == lost)
     })

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use proto::{RegionId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::cluster::{Cluster, Region};
+use super::cluster::Region;
 use super::parts::Parts;
 
 /// Maximum number of regions with a column of their own.
@@ -77,16 +77,6 @@ struct Span<'a> {
 }
 
 impl ClusterSample {
-    pub(super) fn new(parts: Parts, cluster: &Cluster, others: &[Region]) -> Self {
-        let stores = cluster.stores.iter().map(|store| store.id).collect();
-        ClusterSample {
-            parts,
-            stores,
-            regions: Arc::clone(&cluster.regions),
-            others: others.to_vec(),
-        }
-    }
-
     /// Returns the parts for a page.
     pub(super) fn shown(&self, view: View) -> Parts {
         let shown =

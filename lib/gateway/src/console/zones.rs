@@ -43,7 +43,7 @@ pub(super) fn assess(cluster: &Cluster, mut found: Assessment) -> Assessment {
         zones.iter().map(|(zone, ids)| format!("{zone} {}", ids.len())).collect();
     found.text = format!("{} {outlook} Stores by zone: {}.", found.text, sizes.join(", "));
 
-    let leaving = cluster.stores_that(|state| state == StoreState::Leaving);
+    let leaving = cluster.stores_that(|store| store.state == StoreState::Leaving);
     let minority = cluster.replicas.saturating_sub(1) / 2;
     let places =
         |ids: &Vec<StoreId>| ids.iter().filter(|id| !leaving.contains(id)).take(minority).count();
