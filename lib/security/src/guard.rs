@@ -64,7 +64,7 @@ impl Guard {
             return Err((UNIMPLEMENTED, text.to_owned()));
         };
         let peer = call.extensions().get::<Peer>();
-        let address = peer.map(|peer| peer.address().to_string());
+        let address = peer.map(Peer::address);
         let identity = peer.and_then(Peer::identity);
         let token =
             bearer_token(call.headers()).filter(|_| !identity.is_some_and(|one| one.may(class)));

@@ -16,7 +16,9 @@ trait Encode {
 
 impl<M: Message> Encode for M {
     fn encode(&self, buffer: &mut EncodeBuf<'_>) {
-        Message::encode(self, buffer).expect("the buffer grows");
+        // A buffer that grows by doubling would copy a large message several times.
+        buffer.reserve(self.encoded_len());
+        Message::encode(self, buffer).expect("the buffer has room");
     }
 }
 

@@ -34,7 +34,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// A request that delivers fewer bytes in a [`PERIOD`] is stalled.
 const PROGRESS_BYTES: usize = 4 << 10;
 
-/// The fields of a larger request are counted on a blocking thread.
+/// A larger request is expensive to copy, and its fields are counted on a blocking thread.
 const LARGE_BYTES: usize = 64 << 10;
 
 /// The memory charged to an RPC while it waits for its request: its headers, and its state in the transport.
@@ -287,6 +287,44 @@ impl http_body::Body for Arriving {
     }
 }
 
+/// A body that passes the prefix of a large message on its own.
+///
+/// When tonic's decoder has read a prefix, it reserves the announced length in addition to what it has buffered. If
+/// that is the complete message already, its buffer is doubled and copied.
+pub(super) struct PrefixFirst {
+    body: Body,
+    /// What follows the prefix that was passed last.
+    rest: Option<Bytes>,
+}
+
+impl PrefixFirst {
+    pub(super) fn new(body: Body) -> Self {
+        PrefixFirst { body, rest: None }
+    }
+}
+
+impl http_body::Body for PrefixFirst {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(rest) = self.rest.take() {
+            return Poll::Ready(Some(Ok(Frame::data(rest))));
+        }
+        Pin::new(&mut self.body).poll_frame(context).map_ok(|frame| {
+            frame.map_data(|mut messages| {
+                if messages.len() > LARGE_BYTES {
+                    self.rest = Some(messages.split_off(message::PREFIX_BYTES));
+                }
+                messages
+            })
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use http_body_util::{BodyExt as _, StreamBody};
@@ -336,6 +374,19 @@ mod tests {
         let body = Body::new(Full::<Bytes>::from("ab"));
         let rejected = receive_within(SHORT, body, &permit, policy(), &FLAT).await;
         assert_eq!(rejected.expect_err("over the limit").code(), tonic::Code::Aborted);
+    }
+
+    #[tokio::test]
+    async fn the_prefix_of_a_large_message_is_passed_first() {
+        for (length, expected) in [(100, &[100][..]), (1 << 20, &[5, (1 << 20) - 5])] {
+            let mut body = PrefixFirst::new(Body::new(Full::<Bytes>::from(vec![0; length])));
+            let mut lengths = Vec::new();
+            while let Some(frame) = body.frame().await {
+                lengths
+                    .push(frame.expect("it is in memory").into_data().expect("it is data").len());
+            }
+            assert_eq!(lengths, expected);
+        }
     }
 
     #[tokio::test]

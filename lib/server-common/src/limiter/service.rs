@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
-use super::arriving::{Arriving, receive};
+use super::arriving::{Arriving, PrefixFirst, receive};
 use super::sending::Sending;
 use super::{ConnectionQuota, Origin, Permit};
 
@@ -110,6 +110,7 @@ where
                     Err(status) => return Ok(status.into_http()),
                 }
             };
+            let body = Body::new(PrefixFirst::new(body));
             let response = service.call(http::Request::from_parts(head, body)).await?;
             Ok(response.map(|body| Body::new(Sending::new(body, permit))))
         })
