@@ -70,7 +70,7 @@ async fn a_watch_follows_splits_and_the_loss_of_stores_and_resumes() {
             match step {
                 0 => {}
                 1 => split(&client, "m").await,
-                _ => cluster.kill_store(step - 2),
+                2.. => cluster.kill_store(step - 2),
             }
             commit(&client, &["a", "z"], "outside").await;
             commit(&client, &["b", "x"], step.to_string()).await

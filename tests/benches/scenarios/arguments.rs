@@ -134,7 +134,8 @@ pub(super) struct Arguments {
     )]
     pub(super) rows: Vec<Row>,
 
-    /// Scenario `growth`: how long to watch idle regions, a slow disk, and the load under the ceiling, in seconds.
+    /// Scenarios `growth` and `watches`: how long to measure an idle cluster, a slow disk, and the load under the
+    /// ceiling, in seconds.
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = some_seconds)]
     pub(super) watch: Duration,
 

@@ -36,12 +36,12 @@ mod endurance;
 mod growth;
 mod half_load;
 mod memory;
+mod progress;
 mod read_index;
 mod report;
 mod snapshot;
 mod syncs;
 mod transactions;
-mod watch;
 mod watches;
 
 use std::error::Error;

@@ -22,8 +22,8 @@ use util::clock::Instant;
 
 use super::cluster::Cluster;
 use super::context::{Context, Result};
+use super::progress::Progress;
 use super::report::{Report, Table, Target, shown};
-use super::watch::Watch;
 
 /// The size of a row in the region, including its key.
 const ROW_BYTES: u64 = 1024;
@@ -83,13 +83,13 @@ async fn measure(context: &Context<'_>) -> Result<Snapshot> {
     let value_bytes = usize::try_from(ROW_BYTES - KEY_BYTES).expect("a row is small");
     let rows = context.arguments.region_mib * (1 << 20) / ROW_BYTES;
     fill(&cluster.system(value_bytes, true).await?, LOAD_KEYS + rows, 1).await?;
-    let watch = Watch::new(&context.clock, LOAD_MAX);
-    let clients = watch.over(context.clients(&cluster).await?);
+    let progress = Progress::new(&context.clock, LOAD_MAX);
+    let clients = progress.over(context.clients(&cluster).await?);
     tokio::select! {
         ended = context.put(clients, LOAD_KEYS, LOAD_MAX, "puts") => {
             ended.and(Err(Timeout("a snapshot".to_owned()).into()))
         }
-        snapshot = add_store(context, &mut cluster, &watch) => snapshot,
+        snapshot = add_store(context, &mut cluster, &progress) => snapshot,
     }
 }
 
@@ -100,9 +100,9 @@ type Mark = (Instant, u64);
 async fn add_store(
     context: &Context<'_>,
     cluster: &mut Cluster<'_>,
-    watch: &Watch,
+    progress: &Progress,
 ) -> Result<Snapshot> {
-    let mark = || (context.clock.now(), watch.count());
+    let mark = || (context.clock.now(), progress.count());
     let led = cluster.leader(&key(0)).await?;
     tokio::time::sleep(context.arguments.warm_up).await;
     let quiet = mark();

@@ -68,8 +68,6 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         rounds[4].push(transactions(context, &cluster, BUSY_WATCHERS).await?);
     }
     let _watchers = watch_parts(&cluster, keys, IDLE_WATCHERS).await?;
-    // GC first has to remove the overwritten versions, and each watch scans its range once.
-    sleep(context.arguments.watch / 2).await;
     let before = cluster.cpu()?;
     sleep(context.arguments.watch).await;
     rounds[5].push(cluster.cpu()?.saturating_sub(before).div_duration_f64(context.arguments.watch));
@@ -193,6 +191,8 @@ async fn watch_parts(cluster: &Cluster<'_>, keys: u64, count: u64) -> Result<Joi
     let mut tasks = JoinSet::new();
     for part in 0..count {
         let mut watch = client.watch(key(keys * part / count), key(keys * (part + 1) / count), now);
+        // The first round scans the range, which a running watch does not.
+        watch.next().await?;
         tasks.spawn(async move {
             loop {
                 watch.next().await.expect("nothing removes the history");

@@ -29,9 +29,9 @@ use super::arguments::{Arguments, Row};
 use super::cluster::Cluster;
 use super::comparison::{compare, median};
 use super::context::{Context, Result, ScenarioError};
+use super::progress::Progress;
 use super::report::Target::{AtLeast, AtMost};
 use super::report::{Report, Table, Target, shown};
-use super::watch::Watch;
 
 const NO_MERGES: &str = "schedule.merge-schedule-limit=0";
 
@@ -147,9 +147,9 @@ impl Growth<'_> {
         for _ in 0..arguments.kills {
             self.rest(cluster).await?;
             let clients = context.clients(cluster).await?;
-            let watch = Watch::new(&context.clock, length);
+            let progress = Progress::new(&context.clock, length);
             let keys = (arguments.keys / ACTIVE).max(2);
-            let load = context.put(watch.over(clients), keys, length, "puts");
+            let load = context.put(progress.over(clients), keys, length, "puts");
             let crash = async {
                 sleep(SECOND).await;
                 let (leader, _) = cluster.leader(&key(0)).await?;
@@ -158,7 +158,7 @@ impl Growth<'_> {
             };
             let (measured, leader) = tokio::join!(load, crash);
             measured?;
-            gaps.push(watch.longest_gap().as_secs_f64());
+            gaps.push(progress.longest_gap().as_secs_f64());
             cluster.restart(leader?).await?;
             cluster.wait_until_applied(&key(0)).await?;
         }

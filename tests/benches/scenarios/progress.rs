@@ -15,25 +15,25 @@ use util::clock::{Clock, Instant};
 use bench::system::{Done, Failure, Perform};
 use bench::workload::Operation;
 
-/// Watches the responses to clients from now on. Clones share their counts.
+/// Records the responses to clients from now on. Clones share their counts.
 #[derive(Clone)]
-pub(super) struct Watch {
+pub(super) struct Progress {
     clock: Arc<dyn Clock>,
     responses: Arc<Mutex<Responses>>,
 }
 
-impl Watch {
-    /// Creates a watch that ends after this time.
+impl Progress {
+    /// Creates a record that ends after this time.
     pub(super) fn new(clock: &Arc<dyn Clock>, length: Duration) -> Self {
         let begin = clock.now();
         let responses = Responses::between(begin, begin + length);
-        Watch { clock: Arc::clone(clock), responses: Arc::new(Mutex::new(responses)) }
+        Progress { clock: Arc::clone(clock), responses: Arc::new(Mutex::new(responses)) }
     }
 
     /// Wraps clients, so that their responses are counted.
-    pub(super) fn over<S>(&self, clients: Vec<S>) -> Vec<Watched<S>> {
-        let watched = |session| Watched { session, watch: self.clone() };
-        clients.into_iter().map(watched).collect()
+    pub(super) fn over<S>(&self, clients: Vec<S>) -> Vec<Recorded<S>> {
+        let recorded = |session| Recorded { session, progress: self.clone() };
+        clients.into_iter().map(recorded).collect()
     }
 
     /// Returns the number of responses so far.
@@ -41,7 +41,7 @@ impl Watch {
         self.lock().count
     }
 
-    /// Returns the longest time without a response. The watch must have ended.
+    /// Returns the longest time without a response. The record must have ended.
     pub(super) fn longest_gap(&self) -> Duration {
         self.lock().longest_gap()
     }
@@ -52,17 +52,17 @@ impl Watch {
 }
 
 /// A client whose responses are counted.
-pub(super) struct Watched<S> {
+pub(super) struct Recorded<S> {
     session: S,
-    watch: Watch,
+    progress: Progress,
 }
 
-impl<S: Perform> Perform for Watched<S> {
+impl<S: Perform> Perform for Recorded<S> {
     async fn perform(&mut self, operation: Operation, rng: &mut Rng) -> Result<Done, Failure> {
         let done = self.session.perform(operation, rng).await;
         if done.is_ok() {
-            let now = self.watch.clock.now();
-            self.watch.lock().record(now);
+            let now = self.progress.clock.now();
+            self.progress.lock().record(now);
         }
         done
     }
