@@ -133,8 +133,11 @@ async fn power_cuts_lose_no_acknowledged_write() {
         let seed = rng.next_u64();
         let writers = spawn_blocking(move || run_writers(&address, &shared, seed, stopped));
         let enough = history.acknowledged.load(SeqCst) + rng.range(1..1000);
-        eventually("writes", async || (history.acknowledged.load(SeqCst) >= enough).then_some(()))
-            .await;
+        // A slow machine may need any time for all writes, but not for the next one.
+        for next in history.acknowledged.load(SeqCst)..enough {
+            let is_done = async || (history.acknowledged.load(SeqCst) > next).then_some(());
+            eventually("the next write", is_done).await;
+        }
         (0..STORES).for_each(|index| fixture.cluster.kill_store(index));
         disk.cut_power();
         drop(stop);
