@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -176,6 +177,25 @@ async fn a_watch_that_is_far_behind_catches_up_in_bounded_memory() {
         assert!(next_commit(&mut watch).await.unwrap() == event, "the event at {}", event.at);
         assert!(watch.buffered_bytes() <= 4 << 20);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_watch_stops_reading_a_transaction_at_its_memory_limit() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (client, start) = connect(&cluster).await;
+    for key in ["b", "c", "d"] {
+        split(&client, key).await;
+    }
+    let written = commit(&client, &["a", "b", "c", "d"], vec![7; 100 << 10]).await;
+    let mut watch = client.watch_prefix("", start);
+    let largest = AtomicUsize::new(0);
+    let reserve = |bytes| largest.fetch_max(bytes, Ordering::Relaxed).max(bytes) < 150 << 10;
+    assert_eq!(watch.next_within(&reserve).await.unwrap(), None);
+    assert!(largest.into_inner() < 250 << 10, "the watch has read on");
+    assert!(next_commit(&mut watch).await.unwrap() == written, "the event is lost");
+
+    let inverted = client.watch("z", "a", start).next().await.unwrap_err();
+    assert!(matches!(inverted.cause(), Cause::Invalid(_)), "{inverted}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -48,6 +48,10 @@ pub use metrics::LimitMetrics;
 use pool::Pool;
 pub use service::{Admission, Bounded, RpcPolicy};
 
+/// The error of a watch whose next event gets no memory.
+pub const WATCH_OUT_OF_MEMORY: &str = "the next event exceeds the server's free memory for requests; resume the watch later. \
+    If that keeps failing, one transaction is too large for the limit: scan the range again, and watch from that scan";
+
 /// Maximum number of connections, even if the system allows more descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
 
@@ -327,6 +331,12 @@ impl Permit {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         fits
+    }
+
+    /// Replaces the bytes that the permit holds. If the limit does not allow the new ones, it holds none.
+    pub fn resize(&self, bytes: usize) -> bool {
+        self.release_bytes();
+        self.acquire_bytes(bytes)
     }
 
     /// Returns whether there is probably memory for a response, so that a read is not executed in vain.

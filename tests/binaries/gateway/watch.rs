@@ -4,15 +4,21 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
+use tinykv_client::Client;
 
 use super::Fixture;
 
-/// Returns the `data` of each event.
-fn events(fixture: &Fixture, target: &str, headers: &str) -> impl Iterator<Item = Value> + use<> {
+/// Returns the lines of a response.
+fn lines(fixture: &Fixture, target: &str, headers: &str) -> impl Iterator<Item = String> + use<> {
     let mut stream = TcpStream::connect(&fixture.address).unwrap();
     // HTTP/1.0 has no chunks.
     write!(stream, "GET {target} HTTP/1.0\r\n{headers}\r\n").unwrap();
-    let lines = BufReader::new(stream).lines().map(Result::unwrap);
+    BufReader::new(stream).lines().map(Result::unwrap)
+}
+
+/// Returns the `data` of each event.
+fn events(fixture: &Fixture, target: &str, headers: &str) -> impl Iterator<Item = Value> + use<> {
+    let lines = lines(fixture, target, headers);
     lines.filter_map(|line| Some(serde_json::from_str(line.strip_prefix("data: ")?).unwrap()))
 }
 
@@ -36,4 +42,32 @@ fn a_watch_continues_a_list_and_resumes_at_its_last_event() {
     fixture.get("/v1/watch?since=18446744073709551615").expect_problem(400, "invalid");
     fixture.gateway.terminate();
     assert!(watch.all(|event| event["at"].is_string()), "a signal ends the stream");
+}
+
+#[test]
+fn a_delayed_watch_starts_with_a_progress_mark() {
+    let mut fixture = Fixture::start(&[]);
+    let at = fixture.get("/v1/keys").json()["at"].clone();
+    fixture.cluster.kill_store(0);
+    let mut watch = events(&fixture, &format!("/v1/watch?since={}", at.as_str().unwrap()), "");
+    assert_eq!(watch.next().unwrap(), json!({"at": at, "changes": []}));
+    fixture.cluster.start_store(0);
+    fixture.put("/v1/keys/apple", "red");
+    assert!(watch.any(|event| event["changes"][0]["key"] == "apple"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_event_beyond_the_memory_limit_says_what_to_do() {
+    let fixture = Fixture::start(&["--set=limits.bytes=64MiB"]);
+    let client = Client::connect(fixture.cluster.address()).await.unwrap();
+    let since = client.scheduler().timestamp().await.unwrap();
+    let mut txn = client.begin().await.unwrap();
+    for key in ["a", "b", "c"] {
+        // JSON needs six bytes for this character.
+        txn.put(key, vec![1; 4 << 20]).unwrap();
+    }
+    txn.commit().await.unwrap();
+    let mut lines = lines(&fixture, &format!("/v1/watch?since={since}"), "");
+    let outcome = lines.find(|line| line.contains("\"detail\"") || line == "event: commit");
+    assert!(outcome.unwrap().contains("scan the range again"));
 }

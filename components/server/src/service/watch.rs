@@ -12,7 +12,7 @@ use proto::tinykvext::{
     AwaitChangesRequest, AwaitChangesResponse, KeyChange, ScanChangesRequest, ScanChangesResponse,
     WatchRequest, WatchResponse,
 };
-use server_common::limiter::Permit;
+use server_common::limiter::{Permit, WATCH_OUT_OF_MEMORY};
 use storage::txn::{Change, ScanChanges};
 use storage::watch::AwaitChanges;
 use storage::{RegionError, RequestContext};
@@ -116,15 +116,17 @@ impl Service {
     }
 }
 
-/// Returns the next event. The events that wait for a slow client count as memory in use.
+/// Returns the next event. The events that are being read, or wait for a slow client, count as memory in use.
 async fn next_response(watch: &mut Watch, memory: &Permit) -> Result<WatchResponse, Status> {
+    let out_of_memory = || Status::resource_exhausted(WATCH_OUT_OF_MEMORY);
     memory.release_bytes();
-    let event = watch.next().await.map_err(|error| status(&error))?;
+    let event = watch.next_within(&|bytes| memory.resize(bytes)).await;
+    let event = event.map_err(|error| status(&error))?.ok_or_else(out_of_memory)?;
     let timestamp = event.at.get();
     let changes = event.changes.into_iter().map(|(key, value)| key_change(key, value, timestamp));
     let response = WatchResponse { timestamp, changes: changes.collect() };
-    if !memory.acquire_bytes(watch.buffered_bytes() + response.encoded_len()) {
-        return Err(too_many_bytes());
+    if !memory.resize(watch.buffered_bytes() + response.encoded_len()) {
+        return Err(out_of_memory());
     }
     Ok(response)
 }

@@ -66,6 +66,15 @@ struct Part {
 /// A request that ends when its part may have changed.
 type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// Sets the memory of a watch to this many bytes, and returns whether its limit allows that.
+type Reserve<'a> = dyn Fn(usize) -> bool + Sync + 'a;
+
+/// How a round has ended.
+enum Round {
+    Done,
+    OutOfMemory,
+}
+
 /// The changes of a range, from [`Client::watch`]. It does nothing between the calls of [`Watch::next`].
 pub struct Watch<E = Network> {
     requests: Arc<Requests<E>>,
@@ -117,15 +126,24 @@ impl<E: Environment> Watch<E> {
     /// While a part of the range is unavailable, this keeps trying. The caller may drop the future, and loses no event.
     /// After [`Cause::HistoryLost`], scan the range again.
     pub async fn next(&mut self) -> Result<Event> {
+        Ok(self.next_within(&|_| true).await?.expect("there is no limit"))
+    }
+
+    /// Like [`next`](Self::next), for a server with a memory limit. While the watch reads, it passes the size of its
+    /// buffer to `reserve`. If that fails, it drops the buffer and returns `None`, and may be called again.
+    pub async fn next_within(&mut self, reserve: &Reserve<'_>) -> Result<Option<Event>> {
         let event = loop {
             if let Some(event) = self.window.pop() {
                 break event;
             }
-            match self.round().await {
-                Ok(()) if self.window.len() == 0 && self.requests.clock.now() >= self.mark_due => {
+            match self.round(reserve).await {
+                Ok(Round::OutOfMemory) => return Ok(None),
+                Ok(Round::Done)
+                    if self.window.len() == 0 && self.requests.clock.now() >= self.mark_due =>
+                {
                     break Event { at: Timestamp::new(self.since), changes: Vec::new() };
                 }
-                Ok(()) => {}
+                Ok(Round::Done) => {}
                 Err(error) if error.is_retryable() => {
                     self.requests.environment.sleep(RETRY_PAUSE).await;
                 }
@@ -133,7 +151,7 @@ impl<E: Environment> Watch<E> {
             }
         };
         self.mark_due = self.requests.clock.now() + self.requests.config.watch_progress;
-        Ok(event)
+        Ok(Some(event))
     }
 
     /// Returns the memory of the events that are read, and not delivered yet.
@@ -141,7 +159,11 @@ impl<E: Environment> Watch<E> {
         self.window.bytes()
     }
 
-    async fn round(&mut self) -> Result<()> {
+    async fn round(&mut self, reserve: &Reserve<'_>) -> Result<Round> {
+        if !is_before_end(&self.start, &self.end) {
+            let why = "the start of the range must be before its end".to_owned();
+            return Err(Error::without_attempts("watch", Cause::Invalid(why)));
+        }
         if !self.is_behind {
             self.wait().await?;
             self.is_behind = true;
@@ -152,7 +174,9 @@ impl<E: Environment> Watch<E> {
             return Err(Error::without_attempts("watch", Cause::Invalid(why)));
         }
         let until = now.min(self.since.saturating_add(self.span));
-        self.window = read(&self.requests, self.parts().await?, self.since, until).await?;
+        let window = read(&self.requests, self.parts().await?, self.since, until, reserve).await?;
+        let Some(window) = window else { return Ok(Round::OutOfMemory) };
+        self.window = window;
         let reached = self.window.until();
         self.is_behind = reached < now;
         // What exceeds the window is read in vain, so a watch that is far behind advances in steps.
@@ -165,7 +189,7 @@ impl<E: Environment> Watch<E> {
             1 => Duration::ZERO,
             2.. => BUSY_PAUSE,
         };
-        Ok(())
+        Ok(Round::Done)
     }
 
     /// Waits until the range may have changed, or a progress mark is due.
@@ -227,13 +251,14 @@ async fn divide<E: Environment>(
     Ok(parts)
 }
 
-/// Reads the changes after `since`. The window may end before `until`.
+/// Reads the changes after `since`. The window may end before `until`. Returns `None` if it gets no memory.
 async fn read<E: Environment>(
     requests: &Requests<E>,
     parts: Vec<Part>,
     since: u64,
     until: u64,
-) -> Result<Window> {
+    reserve: &Reserve<'_>,
+) -> Result<Option<Window>> {
     let mut window = Window::new(until);
     let mut ranges: Vec<_> = parts.into_iter().map(|part| (part.start, part.end)).collect();
     let mut reads = FuturesUnordered::new();
@@ -253,9 +278,12 @@ async fn read<E: Environment>(
             };
             reads.push(async move { (requests.scan_changes(request).await, end) });
         }
-        let Some((page, end)) = reads.next().await else { return Ok(window) };
+        let Some((page, end)) = reads.next().await else { return Ok(Some(window)) };
         let (response, next) = page?;
         window.add(response.changes, response.complete_until);
+        if !reserve(window.bytes()) {
+            return Ok(None);
+        }
         ranges.extend(next.map(|start| (start, end)));
     }
 }

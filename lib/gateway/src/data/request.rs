@@ -100,7 +100,7 @@ pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
 }
 
 /// Charges bytes to a permit. Fails at the memory limit.
-pub(crate) fn acquire(permit: &Permit, bytes: usize) -> Result<(), Problem> {
+fn acquire(permit: &Permit, bytes: usize) -> Result<(), Problem> {
     if permit.acquire_bytes(bytes) { Ok(()) } else { Err(Problem::busy()) }
 }
 
