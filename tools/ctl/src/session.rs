@@ -155,7 +155,6 @@ impl Session {
     }
 
     /// Runs a command that needs no cluster. Returns `None` for all other commands.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "`execute` matches every command")]
     pub(crate) fn run_locally(command: &Command, form: Form) -> Option<Result<Output>> {
         match command {
             Command::Offline { dir, region: None } => Some(offline::regions(dir, form)),
@@ -168,7 +167,34 @@ impl Session {
             Command::Cert(args) => Some(certificates::run(args)),
             Command::Restore(args) if args.check => Some(backup::check(args, form)),
             Command::Completion { shell } => Some(Ok(Output::Text(completion(*shell)))),
-            _ => None,
+            Command::Raw(_)
+            | Command::Txn(_)
+            | Command::Watch(_)
+            | Command::Regions(_)
+            | Command::Region(_)
+            | Command::Stores { .. }
+            | Command::Store(_)
+            | Command::Token(_)
+            | Command::RollingRestart(_)
+            | Command::Config(_)
+            | Command::Status
+            | Command::Members { .. }
+            | Command::Operators { .. }
+            | Command::Split { .. }
+            | Command::Merge { .. }
+            | Command::TransferLeader(_)
+            | Command::AddPeer(_)
+            | Command::RemovePeer(_)
+            | Command::MovePeer(_)
+            | Command::Check
+            | Command::Gc(_)
+            | Command::Locks(_)
+            | Command::SafePoint(_)
+            | Command::Backup(_)
+            | Command::Restore(_)
+            | Command::Export(_)
+            | Command::Import(_)
+            | Command::Proxy(_) => None,
         }
     }
 }
