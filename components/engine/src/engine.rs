@@ -80,7 +80,7 @@ pub trait Engine: Send + Sync {
 
     /// Starts or stops the background work that frees the space of deleted large values. The owner of the engine calls
     /// this every second, because only a later call stops the work.
-    fn steer_blob_gc(&self, _space: DiskSpace) -> Result<()> {
+    fn adjust_blob_gc(&self, _space: DiskSpace) -> Result<()> {
         Ok(())
     }
 

@@ -100,8 +100,8 @@ impl Engine for Instrumented {
         self.engine.reclaim()
     }
 
-    fn steer_blob_gc(&self, space: DiskSpace) -> Result<()> {
-        self.engine.steer_blob_gc(space)
+    fn adjust_blob_gc(&self, space: DiskSpace) -> Result<()> {
+        self.engine.adjust_blob_gc(space)
     }
 
     fn statistics(&self) -> Option<Statistics> {

@@ -211,7 +211,7 @@ impl Disk {
             let is_due = second == period.as_secs() || space == DiskSpace::Low;
             let engine = Arc::clone(&engine);
             let work = move || {
-                engine.steer_blob_gc(space)?;
+                engine.adjust_blob_gc(space)?;
                 if is_due { engine.reclaim() } else { Ok(()) }
             };
             if let Ok(Err(error)) = spawn_blocking(work).await {

@@ -46,7 +46,7 @@ pub(crate) struct NodeStatus {
     registry: Registry,
     limiter: Arc<Limiter>,
     certificate: ExpiryGauge,
-    calls: Gauge,
+    requests: Gauge,
     bytes: Gauge,
     limits: LimitMetrics,
     backend: OnceLock<(BackendStatus, Vec<EngineMetrics>)>,
@@ -62,7 +62,7 @@ impl NodeStatus {
         certificate: ExpiryGauge,
         registry: &Registry,
     ) -> Self {
-        let calls = registry.gauge("requests_in_flight", Unit::Count, "Requests in progress");
+        let requests = registry.gauge("requests_in_flight", Unit::Count, "Requests in progress");
         let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of requests in progress");
         let limits = LimitMetrics::new(registry);
         let registry = registry.clone();
@@ -74,7 +74,7 @@ impl NodeStatus {
             registry,
             limiter,
             certificate,
-            calls,
+            requests,
             bytes,
             limits,
             backend,
@@ -157,7 +157,7 @@ impl StatusSource for NodeStatus {
 
     fn measure(&self) {
         let number = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-        self.calls.set(number(self.limiter.requests()));
+        self.requests.set(number(self.limiter.requests()));
         self.bytes.set(number(self.limiter.bytes()));
         self.certificate.measure();
         self.limits.measure(&self.limiter);

@@ -13,7 +13,7 @@
 //! The wait is necessary because a compare-and-swap may have found the key alive just before, and is about to renew it.
 //!
 //! A put with an expiry also writes a record into the column family `expiry`, by which the leader finds the keys to
-//! delete. Other writes leave that record alone, so they cost nothing more. It is removed when it is due.
+//! delete. Other writes do not touch that record, so they cost nothing more. It is removed when it is due.
 
 use std::sync::Arc;
 

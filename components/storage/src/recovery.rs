@@ -8,7 +8,7 @@
 //!
 //! In TiKV, clients do this. But TinySQL and most of TiKV's clients cannot, and would wait for ever. The other keys are in
 //! other regions, so the store acts as a client of its cluster. It holds no latches meanwhile, and then runs the
-//! command again: the primary key still has the last word.
+//! command again: the primary key still decides the outcome.
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;

@@ -18,7 +18,7 @@ use crate::storage::Pending;
 /// How far a timestamp may be ahead of the scheduler's clock. Within this margin, the estimate suffices.
 pub(crate) const AHEAD_MAX_MS: u64 = 1000;
 
-/// The margin while the scheduler is unreachable. A store that is cut off from it must still commit in two phases.
+/// The margin while the scheduler is unreachable. A partitioned store must still commit in two phases.
 const AHEAD_UNVERIFIED_MAX_MS: u64 = 10 * 60 * 1000;
 
 /// The source of timestamps.

@@ -61,7 +61,7 @@ impl Blobs {
             DiskSpace::Enough => (40, self.tree.max(256 << 20)),
             DiskSpace::Low => (5, 32 << 20),
         };
-        // Hysteresis: once it runs, GC goes on to half of the limits.
+        // Hysteresis: once it runs, GC continues to half of the limits.
         let divisor = if is_running { 2 } else { 1 };
         let garbage_max = ((self.bytes + self.tree) / 100 * garbage_percent).max(GARBAGE_BYTES_MIN);
         let files_max = (self.bytes / SMALL_FILE_BYTES).max(SMALL_FILES_MAX);
@@ -80,7 +80,7 @@ pub(super) struct BlobGc(Mutex<[u64; Cf::ALL.len()]>);
 
 impl BlobGc {
     /// Starts, adjusts or stops GC. It runs in the background, so it does not delay the stop of a store.
-    pub(super) fn steer(&self, engine: &Rocks, space: DiskSpace) -> Result<()> {
+    pub(super) fn adjust(&self, engine: &Rocks, space: DiskSpace) -> Result<()> {
         let mut current = self.0.lock();
         for &cf in engine.opened.layout.cfs() {
             let blobs = Blobs {

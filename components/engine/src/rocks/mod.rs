@@ -295,9 +295,9 @@ impl Engine for Rocks {
         self.compact_deleted()
     }
 
-    fn steer_blob_gc(&self, space: DiskSpace) -> Result<()> {
+    fn adjust_blob_gc(&self, space: DiskSpace) -> Result<()> {
         self.poison.check()?;
-        self.blob_gc.steer(self, space)
+        self.blob_gc.adjust(self, space)
     }
 
     fn statistics(&self) -> Option<Statistics> {

@@ -108,7 +108,7 @@ impl Rocks {
         Ok(files)
     }
 
-    /// Whether blob files are much of the data. A few bytes of the tree may then stand for any amount of it.
+    /// Whether blob files are much of the data. A few bytes of the tree may then refer to any amount of it.
     fn has_many_blobs(&self, cf: Cf) -> bool {
         let tree = self.property(cf, properties::LIVE_SST_FILES_SIZE);
         self.blob_bytes(cf) >= LARGE_RANGE_BYTES.max(tree / 4)

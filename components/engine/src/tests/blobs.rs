@@ -33,7 +33,7 @@ fn settle(engine: &Rocks, space: DiskSpace) -> Statistics {
     let mut briefly = WaitForCompactOptions::default();
     briefly.set_timeout(10_000);
     for _ in 0..10_000 {
-        engine.steer_blob_gc(space).unwrap();
+        engine.adjust_blob_gc(space).unwrap();
         if engine.db().wait_for_compact(&briefly).is_ok() {
             return engine.statistics().unwrap();
         }

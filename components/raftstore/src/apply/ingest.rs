@@ -36,7 +36,7 @@ pub(crate) fn ingest_bulk(kv: &dyn Engine, batch: &mut WriteBatch, bytes_min: us
     let (bulk, rest) = parts.split_at(last + 1);
     for part in bulk {
         // A file among existing keys would need a flush, and compactions would rewrite it anyway.
-        if !is_vacant(kv, part)? {
+        if !is_range_empty(kv, part)? {
             return Ok(());
         }
     }
@@ -73,7 +73,7 @@ fn sorted_parts(batch: &WriteBatch) -> Option<Vec<Part>> {
 }
 
 /// Whether the engine has no key from the first to the last key of a part.
-fn is_vacant(kv: &dyn Engine, part: &Part) -> Result<bool> {
+fn is_range_empty(kv: &dyn Engine, part: &Part) -> Result<bool> {
     let (first, _) = &part.pairs[0];
     let (last, _) = &part.pairs[part.pairs.len() - 1];
     let end = [&last[..], &[0]].concat();

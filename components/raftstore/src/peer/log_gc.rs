@@ -33,13 +33,13 @@ const CHUNK_BYTES: u64 = 64 << 10;
 /// Maximum size of a log that is kept after a snapshot, as a multiple of `log-gc-size`.
 const LOG_KEPT_FACTOR: u64 = 8;
 
-/// How far a compaction may go.
+/// Which entries a compaction may remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
-    /// Over the entries that all peers have.
+pub(crate) enum CompactMode {
+    /// Only the entries that all peers have.
     Replicated,
-    /// Also over those that a peer needs, if they exceed the limits.
-    Limits,
+    /// Also those that a peer needs, if they exceed the limits.
+    EnforceLimits,
 }
 
 /// The log GC state of a peer.
@@ -132,7 +132,7 @@ impl LogGc {
         &self,
         node: &RawNode<PeerStorage>,
         config: &Config,
-        reach: Reach,
+        mode: CompactMode,
     ) -> Option<Admin> {
         let storage = node.storage();
         let applied = storage.applied_index();
@@ -145,7 +145,7 @@ impl LogGc {
         let is_too_long = applied - replicated >= config.log_gc_count
             || needed >= size_max
             || self.share.is_some_and(|share| needed > share);
-        let index = if is_too_long && reach == Reach::Limits {
+        let index = if is_too_long && mode == CompactMode::EnforceLimits {
             // A follower that waits for a snapshot needs the entries after it.
             let log_kept = self.log_kept.filter(|_| needed / LOG_KEPT_FACTOR < size_max);
             log_kept.map_or(applied, |(index, _)| index.clamp(replicated, applied))

@@ -10,7 +10,7 @@ use util::reply::Reply;
 use util::ticker::Schedule;
 
 use super::Peer;
-use super::log_gc::Reach;
+use super::log_gc::CompactMode;
 use crate::config::Ticks;
 use crate::context::{Context, Outgoing};
 use crate::message::{Admin, Command, CommandResult, Header};
@@ -171,15 +171,15 @@ impl Peer {
             return;
         }
         match task {
-            PeerTick::CompactLog => self.compact_log(context, Reach::Limits),
+            PeerTick::CompactLog => self.compact_log(context, CompactMode::EnforceLimits),
             PeerTick::CheckSize => self.check_size(context, out),
             PeerTick::Heartbeat => self.send_heartbeat(context, out),
         }
     }
 
     /// Proposes to compact the log, if that is worth an entry. This peer must be the leader.
-    pub(crate) fn compact_log(&mut self, context: &Context, reach: Reach) {
-        if let Some(compaction) = self.log_gc.compaction(&self.node, &context.config, reach) {
+    pub(crate) fn compact_log(&mut self, context: &Context, mode: CompactMode) {
+        if let Some(compaction) = self.log_gc.compaction(&self.node, &context.config, mode) {
             self.propose_own(context, compaction);
         }
     }

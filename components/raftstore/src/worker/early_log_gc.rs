@@ -7,7 +7,7 @@
 use super::hibernate::Hibernation;
 use super::peers::Peers;
 use crate::context::Context;
-use crate::peer::log_gc::Reach;
+use crate::peer::log_gc::CompactMode;
 
 /// GC begins after this fraction of `log-gc-size` was written: by default a fourteenth of a memtable.
 const LOG_SIZE_DIVISOR: u64 = 16;
@@ -32,7 +32,7 @@ impl EarlyLogGc {
         hibernation.for_each_awake(peers, |peer| {
             if peer.is_leader() {
                 // A follower that lags for a moment must not need a snapshot.
-                peer.compact_log(context, Reach::Replicated);
+                peer.compact_log(context, CompactMode::Replicated);
             }
         });
     }

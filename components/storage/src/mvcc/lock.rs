@@ -47,7 +47,7 @@ struct Unparsed<'a>(&'a [u8]);
 
 impl<'a> Unparsed<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8]> {
-        let start = self.0.len().checked_sub(len).ok_or_else(cut_off)?;
+        let start = self.0.len().checked_sub(len).ok_or_else(truncated)?;
         let (head, field) = self.0.split_at(start);
         self.0 = head;
         Ok(field)
@@ -62,8 +62,8 @@ impl<'a> Unparsed<'a> {
     }
 }
 
-fn cut_off() -> Error {
-    Error::corrupt("lock", "it is cut off")
+fn truncated() -> Error {
+    Error::corrupt("lock", "it is truncated")
 }
 
 impl Lock {
@@ -111,9 +111,9 @@ impl Lock {
         let (_, mut rest) = Self::split(record)?;
         let mut keys = Vec::new();
         while !rest.is_empty() {
-            let (len, after) = rest.split_first_chunk().ok_or_else(cut_off)?;
+            let (len, after) = rest.split_first_chunk().ok_or_else(truncated)?;
             let len = usize::from(u16::from_be_bytes(*len));
-            let (key, after) = after.split_at_checked(len).ok_or_else(cut_off)?;
+            let (key, after) = after.split_at_checked(len).ok_or_else(truncated)?;
             keys.push(Bytes::copy_from_slice(key));
             rest = after;
         }

@@ -1,7 +1,7 @@
 //! An index of the recent commits of one region, so that a watch need not scan its whole range.
 //!
 //! Within one term and one range, only this store proposes writes to the region. Each is added before it is proposed.
-//! So the index may have commits that never happened, but lacks none after its *floor*. The engine has the truth.
+//! So the index may have commits that never happened, but lacks none after its *floor*. The engine is the source of truth.
 
 use std::collections::BTreeSet;
 
