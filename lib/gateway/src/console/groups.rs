@@ -118,7 +118,8 @@ impl Group {
         let committed = committed.unwrap_or_default().max(self.committed);
         let mut changes = steps(&self.peers, &peers, [self.committed, committed]);
         if self.end != region.end {
-            changes.insert(0, format!("The region was split, and ends at {} now.", region.end));
+            let end = if region.end.is_empty() { "the last key" } else { &region.end };
+            changes.insert(0, format!("After a split or merge, the region ends at {end}."));
         }
         self.peers = peers;
         self.committed = committed;
@@ -402,7 +403,9 @@ mod tests {
         assert_eq!(sample(&mut groups, 2, "", 1), first);
         let split = first.change(&sample(&mut groups, 3, "m", 1)).expect("a split is a change");
         assert!(
-            split.contains(r#""at":3000,"changes":["The region was split, and ends at m now."]"#),
+            split.contains(
+                r#""at":3000,"changes":["After a split or merge, the region ends at m."]"#
+            ),
             "{split}"
         );
         for entry in 2..=MOMENTS_MAX {
