@@ -15,6 +15,7 @@ use proto::etcdserverpb::PutRequest;
 use proto::rpc::client::Client as Grpc;
 use security::Security;
 use tinykv_client::Client;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::Request;
@@ -67,10 +68,14 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         rounds[3].push(transactions(context, &cluster, 0).await?);
         rounds[4].push(transactions(context, &cluster, BUSY_WATCHERS).await?);
     }
-    let _watchers = watch_parts(&cluster, keys, IDLE_WATCHERS).await?;
-    let before = cluster.cpu()?;
-    sleep(context.arguments.watch).await;
-    rounds[5].push(cluster.cpu()?.saturating_sub(before).div_duration_f64(context.arguments.watch));
+    let mut watchers = watch_parts(&cluster, keys, IDLE_WATCHERS).await?;
+    watchers.starting.recv().await;
+    for _ in 0..context.arguments.rounds {
+        let period = context.arguments.watch;
+        let before = cluster.cpu()?;
+        sleep(period).await;
+        rounds[5].push(cluster.cpu()?.saturating_sub(before).div_duration_f64(period));
+    }
     Ok(report(&rounds))
 }
 
@@ -120,7 +125,7 @@ async fn median_ms(
 
 async fn latency(context: &Context<'_>, client: &Client, keys: u64) -> Result<f64> {
     let mut watch = client.watch(key(0), key(keys), client.scheduler().timestamp().await?);
-    let (sender, mut commits) = tokio::sync::mpsc::channel(1);
+    let (sender, mut commits) = mpsc::channel(1);
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
         while let Ok(event) = watch.next().await {
@@ -184,20 +189,31 @@ async fn transactions(context: &Context<'_>, cluster: &Cluster<'_>, watchers: u6
     Ok(rate)
 }
 
+/// Watchers that run until they are dropped.
+struct Watchers {
+    _tasks: JoinSet<()>,
+    /// Closes when each watcher has had its second event. Until then, the index of recent commits may be too new for it, so
+    /// it scans its range.
+    starting: mpsc::Receiver<()>,
+}
+
 /// Starts watchers of disjoint ranges, which share a client.
-async fn watch_parts(cluster: &Cluster<'_>, keys: u64, count: u64) -> Result<JoinSet<()>> {
+async fn watch_parts(cluster: &Cluster<'_>, keys: u64, count: u64) -> Result<Watchers> {
     let client = Client::connect(&cluster.address).await?;
     let now = client.scheduler().timestamp().await?;
     let mut tasks = JoinSet::new();
+    let (sender, starting) = mpsc::channel(1);
     for part in 0..count {
         let mut watch = client.watch(key(keys * part / count), key(keys * (part + 1) / count), now);
-        // The first round scans the range, which a running watch does not.
         watch.next().await?;
+        let sender = sender.clone();
         tasks.spawn(async move {
+            watch.next().await.expect("nothing removes the history");
+            drop(sender);
             loop {
                 watch.next().await.expect("nothing removes the history");
             }
         });
     }
-    Ok(tasks)
+    Ok(Watchers { _tasks: tasks, starting })
 }
