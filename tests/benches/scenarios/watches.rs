@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bench::cluster::{FAST_HEARTBEATS, Settings};
+use bench::cluster::Settings;
 use bench::keys::{Values, key};
 use bench::latency::Latencies;
 use bench::number::{float, spread};
@@ -46,7 +46,8 @@ struct EtcdRequest {
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let keys = context.arguments.puts;
     let scheduler = &["schedule.split-merge-interval=24h"];
-    let settings = Settings { stores: &FAST_HEARTBEATS, scheduler, ..Settings::default() };
+    // The default periods: heartbeats every second would be a third of the idle cost.
+    let settings = Settings { scheduler, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
     let etcd = context.start_etcd().await?;
     let starts = (1..REGIONS).map(|part| codec::boundary::at(&key(keys * part / REGIONS)).into());
