@@ -7,10 +7,11 @@
 //! ```text
 //!   read ── no value has an expiry ───────────────────────────────────────────────► respond
 //!        └─ get a timestamp ── none has expired ──────────────────────────────────► respond
-//!                           └─ wait for the swaps of these keys ── read again ────► respond
+//!                           └─ wait for the published swaps ── read again ────────► respond
 //! ```
 //!
 //! The wait is necessary because a compare-and-swap may have found the key alive just before, and is about to renew it.
+//! Like a [one-phase commit](crate::txn::one_phase), such a swap publishes its latch before it gets the time.
 //!
 //! A put with an expiry also writes a record into the column family `expiry`, by which the leader finds the keys to
 //! delete. Other writes do not touch that record, so they cost nothing more. It is removed when it is due.
@@ -20,13 +21,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use codec::expiry::{decode, encode, has_expired};
 use engine::{Cf, KeyRange, WriteBatch};
+use proto::RegionId;
 use proto::kvrpcpb::Context;
 use raftstore::{ReadDelegate, Router};
 
 use crate::budget::{RequestContext, Unlimited};
 use crate::error::{Error, Result};
 use crate::kv::Kv;
-use crate::mvcc::physical_ms;
+use crate::latches::{Keys, LatchGuard};
+use crate::mvcc::{TS_MAX, physical_ms};
 use crate::raw::{RawPair, RawScan};
 use crate::read_phase::Short;
 use crate::region_reader::RegionReader;
@@ -89,7 +92,7 @@ impl Kv {
             now_ms = self.expiry_time().await?;
         }
         if found.as_deref().is_some_and(|stored| has_expired(stored, now_ms)) {
-            self.await_swaps(vec![key.clone()]).await?;
+            self.await_swaps(context, Keys::One(&key)).await?;
             found = Box::pin(self.raw_get(context, cf, key)).await?;
         }
         Ok(found.filter(|stored| !has_expired(stored, now_ms)).map(|stored| {
@@ -108,6 +111,7 @@ impl Kv {
         let pairs = self.raw_batch_get(context, cf, keys.clone()).await?;
         let Some(now_ms) = self.find_expired(&pairs).await? else { return Ok(pairs) };
         drop(pairs);
+        self.await_swaps(context.region, Keys::Many(&keys)).await?;
         let mut pairs = self.raw_batch_get(context, cf, keys).await?;
         pairs.retain(|(_, stored)| !has_expired(stored, now_ms));
         Ok(pairs)
@@ -123,33 +127,45 @@ impl Kv {
     ) -> Result<Vec<RawPair>> {
         let Some(now_ms) = self.find_expired(&rows).await? else { return Ok(rows) };
         drop(rows);
+        // The second scan goes further than the first, so it may meet any key of the region.
+        self.await_swaps(context.region, Keys::Range(b"", b"")).await?;
         self.raw_batch_scan(context, cf, RawScan { now_ms, ..scan }).await
     }
 
-    /// Returns the value in a stored form, unless it has expired. The caller holds the latch of its key.
-    pub(crate) async fn live_value(&self, stored: Option<Bytes>) -> Result<Option<Bytes>> {
+    /// Returns the value that a swap finds in a stored form, unless it has expired. `latch` is that of its key.
+    pub(crate) async fn live_value(
+        &self,
+        context: &Context,
+        latch: &LatchGuard,
+        stored: Option<Bytes>,
+    ) -> Result<Option<Bytes>> {
         let Some(stored) = stored else { return Ok(None) };
-        let is_expired = expires(&stored) && has_expired(&stored, self.expiry_time().await?);
+        if !expires(&stored) {
+            return Ok(Some(plain(stored)));
+        }
+        latch.publish(RegionId::new(context.region_id), 0);
+        let is_expired = has_expired(&stored, self.expiry_time().await?);
         Ok((!is_expired).then(|| plain(stored)))
     }
 
-    /// Returns the time if one of the pairs has expired, after the swaps of such keys have ended.
+    /// Returns the time if one of the pairs has expired.
     async fn find_expired(&self, pairs: &[RawPair]) -> Result<Option<u64>> {
         if !pairs.iter().any(|(_, stored)| expires(stored)) {
             return Ok(None);
         }
         let now_ms = self.expiry_time().await?;
-        let expired = pairs.iter().filter(|(_, stored)| has_expired(stored, now_ms));
-        let keys: Vec<Bytes> = expired.map(|(key, _)| key.clone()).collect();
-        if keys.is_empty() {
-            return Ok(None);
-        }
-        self.await_swaps(keys).await?;
-        Ok(Some(now_ms))
+        Ok(pairs.iter().any(|(_, stored)| has_expired(stored, now_ms)).then_some(now_ms))
     }
 
-    async fn await_swaps(&self, keys: Vec<Bytes>) -> Result<()> {
-        drop(self.raw_latches.acquire(keys)?.await);
+    /// Waits for the swaps that may have found one of the keys alive. The caller already has its time, so the
+    /// swaps that are published later get a later one.
+    async fn await_swaps(&self, context: &Context, keys: Keys<'_>) -> Result<()> {
+        let region = RegionId::new(context.region_id);
+        if let Some(swaps) = self.raw_latches.commits(region, keys, TS_MAX) {
+            // A partitioned former leader never learns the outcome of its writes, so return its region error first.
+            self.storage().snapshot(context).await?;
+            swaps.await;
+        }
         Ok(())
     }
 }

@@ -152,7 +152,8 @@ impl Kv {
         let guard = self.raw_latches.acquire([key.clone()])?.await;
         guard.await_blind_writes(&key).await;
         let reader = self.storage().snapshot(context).await?;
-        let previous = self.live_value(self.raw_read(&reader, cf, key.clone()).await?).await?;
+        let stored = self.raw_read(&reader, cf, key.clone()).await?;
+        let previous = self.live_value(context, &guard, stored).await?;
         if previous.as_deref() == expected {
             let mut batch = WriteBatch::new();
             expiry::put(&mut batch, cf, key, value);

@@ -1,7 +1,8 @@
 //! The in-memory locks of a [one-phase commit](crate::txn::one_phase), or of a prewrite with async commit.
 //!
 //! Such a lock must stay until the outcome of the write is known, and so do latches. Therefore the commit only
-//! *publishes* its latches: from then on, readers wait for them too. A range delete does the same with its range.
+//! *publishes* its latches: from then on, readers wait for them too. A range delete does the same with its range, and
+//! so does the compare-and-swap of a raw key that [expires](crate::expiry).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -74,6 +74,26 @@ fn a_read_waits_for_a_swap_that_renews_its_key() {
 }
 
 #[test]
+fn a_scan_waits_for_a_swap_behind_its_first_page() {
+    let (store, kv) = Clocked::start();
+    let region = Context::default();
+    for (key, ttl) in [("expired", 1), ("lease", 1), ("permanent", 0)] {
+        put(&kv, key, ttl);
+    }
+    store.delays.store(true, Relaxed);
+    let renewal = ("lease".into(), value(&kv, "v", 9));
+    drop(waiting(kv.raw_compare_and_swap(&region, "", renewal, Some(b"v"))));
+    store.pass_ms(1000);
+    let scan = RawScan { ranges: vec![Default::default()], limit: 1, ..RawScan::default() };
+    let rows = wait(kv.raw_batch_scan(&region, "", scan.clone())).unwrap();
+    let rows = waiting(kv.live_rows((&region).into(), "", scan, rows));
+    let batch = waiting(kv.live_batch_get((&region).into(), "", keys(&[b"lease"])));
+    store.finish_write();
+    assert_eq!(wait(rows).unwrap()[0].0, "lease");
+    assert_eq!(wait(batch).unwrap().len(), 1);
+}
+
+#[test]
 fn only_expired_values_are_removed() {
     let (store, kv) = Clocked::start();
     let all = ["expired", "renewed", "permanent"];
