@@ -42,6 +42,10 @@ KNOWN = {
     "schedulerpb.StoreStats.hot_regions = 121: unused",
     # Our own, in the response to the registration of a store.
     "schedulerpb.ErrorType.STORE_OUTDATED = 100: unused",
+    # Our own, for watches and the time to live.
+    "kvrpcpb.RawGetResponse.ttl = 100: unused",
+    "tikvpb.Tikv.KvAwaitChanges",
+    "tikvpb.Tikv.KvScanChanges",
     # PD has dropped or renamed these since the course copied them.
     "schedulerpb.GetRegionResponse.slaves = 4: unused",
     "schedulerpb.ScanRegionsResponse.regions = 2: region_metas",
