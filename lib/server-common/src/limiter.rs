@@ -50,7 +50,7 @@ pub use service::{Admission, Bounded, RpcPolicy};
 
 /// The error of a watch whose next event gets no memory.
 pub const WATCH_OUT_OF_MEMORY: &str = "the next event exceeds the server's free memory for requests; resume the watch later. \
-    If that keeps failing, one transaction is too large for the limit: scan the range again, and watch from that scan";
+    If that keeps failing, the watches of one transaction need more than the limit: raise it, or scan the range again, and watch from that scan";
 
 /// Maximum number of connections, even if the system allows more descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
