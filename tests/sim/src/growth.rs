@@ -39,6 +39,8 @@ pub struct Phase {
     pub needless: u64,
     /// Transfers of leaders.
     pub transfers: u64,
+    /// The leaders of the store with the fewest, when the last snapshot had arrived.
+    pub fewest_leaders: u64,
     /// How much more data the fullest store has than the emptiest, in percent.
     pub imbalance_percent: u64,
     /// Regions that do not have three replicas on live stores in three zones.
@@ -47,7 +49,7 @@ pub struct Phase {
 
 impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Phase { seconds, moves, needless, transfers, imbalance_percent, misplaced } = self;
+        let Phase { seconds, moves, needless, transfers, imbalance_percent, misplaced, .. } = self;
         write!(f, "{} min, {moves} moves ({needless} needless), ", seconds / 60)?;
         write!(
             f,
@@ -155,7 +157,12 @@ impl Simulation {
         let mut busy = self.tick;
         let ticks_max = (100 + 3 * self.core.cluster.regions.len() as u64) * TICKS_PER_SECOND;
         while self.tick < (busy + QUIET_TICKS).min(began + ticks_max) {
+            let was_moving = !self.snapshots.is_empty();
             self.step();
+            if was_moving && self.snapshots.is_empty() {
+                let leaders = loads(self).into_iter().map(|load| load.leaders);
+                self.phase.fewest_leaders = leaders.min().unwrap_or(0);
+            }
             if self.core.controller.iter().next().is_some() {
                 busy = self.tick;
             }

@@ -1,8 +1,8 @@
 //! A cluster of many stores grows.
 
-/// Moving the data takes two minutes. Balancing leaders only from the stores with the most would take two more.
+/// A store has 15 leaders on average. If leaders were balanced only from the stores with the most, one would have nine.
 #[test]
-fn the_last_leaders_move_soon_after_the_data() {
+fn leaders_are_almost_balanced_when_the_data_has_moved() {
     let [_, growth] = sim::growth::run(40, 1200);
-    assert!(growth.seconds < 210 && growth.misplaced == 0, "{growth}");
+    assert!(growth.fewest_leaders >= 12 && growth.misplaced == 0, "{growth:?}");
 }
