@@ -57,6 +57,9 @@ impl Fixture<'_> {
         for name in NAMES.into_iter().filter(|name| (start..end).contains(name)) {
             self.model.erase(&key(name.into()));
         }
+        if kind != "raw" {
+            self.before_range_delete = self.timestamps.last().copied().unwrap_or(0);
+        }
         self.history.count("delete-range", true);
         self.compare().await;
     }

@@ -149,7 +149,8 @@ impl Fixture<'_> {
             Form::Full => (full, false),
             Form::At => {
                 let at = *self.rng.pick(&self.timestamps).unwrap();
-                (format!("{full} --at {at}"), at < self.safe_point)
+                let is_history_lost = at < self.safe_point || at <= self.before_range_delete;
+                (format!("{full} --at {at}"), is_history_lost)
             }
             Form::Since => {
                 let existing = self.backups.existing();

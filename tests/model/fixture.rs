@@ -112,6 +112,8 @@ pub(crate) struct Fixture<'a> {
     pub(crate) timestamps: Vec<u64>,
     /// The highest safe point that `gc` was asked for.
     pub(crate) safe_point: u64,
+    /// The timestamp of the last write before a transactional range delete, which removes history.
+    pub(crate) before_range_delete: u64,
     /// Only half of the runs merge regions and delete ranges, because these steps keep chains of backups short.
     pub(crate) is_aging: bool,
     /// The regions that were merged into others.
@@ -133,6 +135,7 @@ impl<'a> Fixture<'a> {
             regions: Vec::new(),
             timestamps: Vec::new(),
             safe_point: 0,
+            before_range_delete: 0,
             is_aging: seed.is_multiple_of(2),
             merged: Vec::new(),
         };
