@@ -162,9 +162,7 @@ impl Kv {
     async fn await_swaps(&self, context: &Context, keys: Keys<'_>) -> Result<()> {
         let region = RegionId::new(context.region_id);
         if let Some(swaps) = self.raw_latches.commits(region, keys, TS_MAX) {
-            // A partitioned former leader never learns the outcome of its writes, so return its region error first.
-            self.storage().snapshot(context).await?;
-            swaps.await;
+            self.await_as_leader(context, swaps).await?;
         }
         Ok(())
     }

@@ -114,10 +114,19 @@ impl Kv {
         if let Some(commits) = self.latches.commits(RegionId::new(context.region_id), keys, version)
         {
             util::mark!("a read waits for a one-phase commit");
-            // A partitioned former leader never learns the outcome of its writes, so return its region error first.
-            self.storage.snapshot(context).await?;
-            commits.await;
+            self.await_as_leader(context, commits).await?;
         }
+        Ok(())
+    }
+
+    /// A partitioned former leader never learns the outcome of its writes, so it returns its region error instead.
+    pub(crate) async fn await_as_leader(
+        &self,
+        context: &Context,
+        writes: impl Future<Output = ()>,
+    ) -> Result<()> {
+        self.storage.snapshot(context).await?;
+        writes.await;
         Ok(())
     }
 
