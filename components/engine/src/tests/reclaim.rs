@@ -118,21 +118,28 @@ fn strict_engine_opens_with_recycled_wal() {
 #[test]
 fn a_memtable_has_few_range_tombstones_however_they_are_batched() {
     for per_batch in [1, 1000] {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = open(dir.path(), Recovery::PointInTime);
-        put(&engine, 0..5001, 1);
-        engine.flush().unwrap();
-        let mut batch = WriteBatch::new();
-        for end in 1..=5000 {
-            batch.delete_range(CF, key(0), key(end));
-            if batch.len() == per_batch {
-                engine.write(&std::mem::take(&mut batch), Durability::Unsynced).unwrap();
-            }
-        }
-        let found = [4999, 5000].map(|number| engine.get(CF, &key(number)).unwrap().is_some());
-        assert_eq!(found, [false, true]);
-        let entries =
-            engine.db().property_int_value(NUM_ENTRIES_ACTIVE_MEM_TABLE).unwrap().unwrap();
-        assert!(entries <= 1024, "{entries} tombstones with batches of {per_batch}");
+        let kv = tombstones_after_trimming(Layout::Kv, Cf::Default, per_batch);
+        let raft = tombstones_after_trimming(Layout::Raft, Cf::Local, per_batch);
+        assert!(kv <= 128 && raft <= 1024, "{kv} and {raft} with batches of {per_batch}");
     }
+}
+
+/// Trims a queue key by key, and counts the entries of the memtable. `cf` is RocksDB's default column family.
+fn tombstones_after_trimming(layout: Layout, cf: Cf, per_batch: usize) -> u64 {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, mode) = (Config::default(), OpenMode::CreateIfMissing);
+    let engine = Rocks::open(dir.path(), layout, &config, mode, Recovery::PointInTime).unwrap();
+    let mut batch = WriteBatch::new();
+    (0..=5000).for_each(|number| batch.put(cf, key(number), vec![7]));
+    engine.write(&std::mem::take(&mut batch), Durability::Synced).unwrap();
+    engine.flush().unwrap();
+    for end in 1..=5000 {
+        batch.delete_range(cf, key(0), key(end));
+        if batch.len() == per_batch {
+            engine.write(&std::mem::take(&mut batch), Durability::Unsynced).unwrap();
+        }
+    }
+    let found = [4999, 5000].map(|number| engine.get(cf, &key(number)).unwrap().is_some());
+    assert_eq!(found, [false, true]);
+    engine.db().property_int_value(NUM_ENTRIES_ACTIVE_MEM_TABLE).unwrap().unwrap()
 }
