@@ -118,7 +118,9 @@ async fn hostile_clients_cannot_exhaust_memory_or_starve_others() {
     let seconds = std::env::var("ABUSE").ok().map(|seconds| seconds.parse::<u64>().unwrap());
     let only = std::env::var("ONLY").unwrap_or_default();
     let length = seconds.map_or(SHORT, Duration::from_secs);
-    let settings = Settings { store: vec!["memory=2GiB"], ..Settings::default() };
+    // All clients keep the epoch of the only region, so their load must not split it.
+    let store = vec!["memory=2GiB", "hot-regions.qps-threshold=0"];
+    let settings = Settings { store, ..Settings::default() };
     let mut cluster = Cluster::start(1, &settings);
     let target = Arc::new(Target::find(&cluster).await);
     target.fill().await;
@@ -149,7 +151,7 @@ async fn hostile_clients_cannot_exhaust_memory_or_starve_others() {
             scheduler >> 20
         );
         println!("{row}");
-        let is_fast = seconds.is_none() || during >= before / attack.slowdown();
+        let is_fast = seconds.is_none() || during > before / attack.slowdown();
         if store.max(scheduler) >= MEMORY_MAX || !is_fast {
             problems.push(row);
         }
