@@ -81,6 +81,9 @@ async fn an_almost_full_disk_rejects_data_accepts_deletes_and_recovers() {
     let index = fixture.cluster.add_store_in(disk.path().join("data"));
     let raw = fixture.client.raw();
     let value = incompressible(1 << 20);
+    // The store serves while it allocates its reserve, which must not count as free space.
+    let store = fixture.cluster.store(index);
+    eventually("a reserve", async || store.log().contains("reserve created").then_some(())).await;
     let before = disk.free();
     for number in 0..32 {
         raw.put(key(number), value.clone()).await.unwrap();
