@@ -315,7 +315,16 @@ impl Payload {
                 (OCTETS, Content::new(Some(value)))
             }
             Payload::Json(name) => (JSON, Content::new(Some(Ref::from_schema_name(name)))),
-            Payload::Events => ("text/event-stream", Content::new(Some(text()))),
+            Payload::Events => {
+                // Tools apply the schema to each event, not to the whole stream.
+                let event = ObjectBuilder::new()
+                    .property("event", text().enum_values(Some(["commit", "progress", "problem"])))
+                    .property("id", text().pattern(Some("^[0-9]+$")))
+                    .property("data", text().content_media_type(JSON))
+                    .required("event")
+                    .required("data");
+                ("text/event-stream", Content::new(Some(event)))
+            }
             Payload::Description => (JSON, Content::new(None::<Schema>)),
         }
     }
