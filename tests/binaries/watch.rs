@@ -1,4 +1,4 @@
-//! The promises of a watch, on real clusters.
+//! The guarantees of a watch, on real clusters.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
