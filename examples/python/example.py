@@ -1,16 +1,11 @@
+import json
 import os
+from urllib.request import Request, urlopen
 
-from tikv_client import TransactionClient
+gateway = os.getenv("GATEWAY", "http://127.0.0.1:2382")
 
-client = TransactionClient.connect([os.getenv("PD_ADDRS", "127.0.0.1:2379")])
+txn = {"put": [{"key": "apple", "value": "red"}, {"key": "banana", "value": "yellow"}]}
+urlopen(Request(f"{gateway}/v1/txn", json.dumps(txn).encode(), {"Content-Type": "application/json"}))
 
-txn = client.begin()
-txn.put(b"apple", b"red")
-txn.put(b"banana", b"yellow")
-txn.commit()
-
-snapshot = client.snapshot(client.current_timestamp(), pessimistic=False)
-for key, value in snapshot.scan(b"a", end=b"c", limit=10):
-    print(f"{key.decode()}: {value.decode()}", flush=True)
-
-os._exit(0)  # This version of the client can crash while Python shuts down.
+for pair in json.load(urlopen(f"{gateway}/v1/keys?start=a&end=c"))["pairs"]:
+    print(f"{pair['key']}: {pair['value']}")

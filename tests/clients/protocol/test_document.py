@@ -47,7 +47,6 @@ class Document(unittest.TestCase):
         pins = {
             "Go": ["examples/go/go.mod", "tests/clients/go/go.mod"],
             "Rust": ["examples/rust/Cargo.toml", "tests/clients/crate/Cargo.toml"],
-            "Python": ["examples/python/requirements.txt"],
             "Java": ["examples/java/pom.xml"],
         }
         for language, client, version, _ in rows("Clients"):
