@@ -46,10 +46,11 @@ class Document(unittest.TestCase):
     def test_each_version_is_the_one_that_is_tested(self):
         pins = {
             "Go": ["examples/go/go.mod", "tests/clients/go/go.mod"],
-            "Rust": ["examples/rust/Cargo.toml", "tests/clients/crate/Cargo.toml"],
+            "Rust": ["tests/clients/faults/rust/Cargo.toml", "tests/clients/crate/Cargo.toml"],
+            "Python": ["tests/clients/protocol/requirements.txt"],
             "Java": ["examples/java/pom.xml"],
         }
-        for language, client, version, _ in rows("Clients"):
+        for language, client, version, *_ in rows("Clients"):
             pattern = re.escape(code(client)[0]) + r"\D*" + re.escape(code(version)[0]) + r"\b"
             for path in pins.pop(language):
                 self.assertRegex((ROOT / path).read_text(), pattern)
