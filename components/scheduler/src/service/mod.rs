@@ -9,6 +9,7 @@ pub mod heartbeats;
 pub mod limits;
 pub mod pd;
 pub mod respond;
+mod routing;
 pub mod scheduler;
 pub mod status;
 

@@ -32,6 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::extension::caller;
 use super::respond::{self, RpcResult};
+use super::routing::{Lookup, probable_leader};
 use super::{ResponseStream, Service};
 use crate::cluster::region::RegionInfo;
 use crate::error::Error;
@@ -108,7 +109,8 @@ fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionRespo
         Ok((at, before))
     })?;
     let entries = found.into_iter().map(|(key, region)| {
-        let value = RegionResponse { region: Some(region.meta.clone()), leader: region.leader };
+        let leader = region.leader.or_else(|| probable_leader(state, &region.meta));
+        let value = RegionResponse { region: Some(region.meta.clone()), leader };
         RegionsByIdEntry { key: key.get(), value: Some(value) }
     });
     let regions_by_id = entries.collect();
@@ -152,21 +154,24 @@ impl Pd for Service {
     }
 
     async fn get_region(&self, request: Request<GetRegionRequest>) -> RpcResult<GetRegionResponse> {
-        Scheduler::get_region(self, request).await
+        let request = request.into_inner();
+        self.route(request.header.as_ref(), Lookup::At(&request.region_key)).await
     }
 
     async fn get_prev_region(
         &self,
         request: Request<GetRegionRequest>,
     ) -> RpcResult<GetRegionResponse> {
-        Scheduler::get_prev_region(self, request).await
+        let request = request.into_inner();
+        self.route(request.header.as_ref(), Lookup::Before(&request.region_key)).await
     }
 
     async fn get_region_by_id(
         &self,
         request: Request<GetRegionByIdRequest>,
     ) -> RpcResult<GetRegionResponse> {
-        Scheduler::get_region_by_id(self, request).await
+        let request = request.into_inner();
+        self.route(request.header.as_ref(), Lookup::Id(RegionId::new(request.region_id))).await
     }
 
     /// Responses can be large, so they have no queue: a request is read when the transport has room.
@@ -188,7 +193,12 @@ impl Pd for Service {
         &self,
         request: Request<ScanRegionsRequest>,
     ) -> RpcResult<ScanRegionsResponse> {
-        Scheduler::scan_regions(self, request).await
+        let mut response = Scheduler::scan_regions(self, request).await?;
+        let ScanRegionsResponse { regions, leaders, .. } = response.get_mut();
+        for (region, leader) in regions.iter().zip(leaders).filter(|(_, leader)| leader.id == 0) {
+            *leader = probable_leader(&self.state, region).unwrap_or_default();
+        }
+        Ok(response)
     }
 
     async fn scatter_region(

@@ -63,7 +63,7 @@ impl Service {
     }
 
     /// Handles a request that looks for a region.
-    fn find_region(
+    pub(super) fn find_region(
         &self,
         find: impl FnOnce(&Regions) -> Option<&Arc<RegionInfo>>,
     ) -> RpcResult<GetRegionResponse> {

@@ -1,11 +1,13 @@
 //! The RPCs of `pdpb.PD`, where they differ from those of the course.
 
+use std::time::Duration;
+
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
     AdvanceTxnSafePointRequest, GetGcStateRequest, QueryRegionRequest, QueryRegionResponse,
     ScatterRegionRequest, UpdateServiceGcSafePointRequest,
 };
-use proto::schedulerpb::{GetAllStoresRequest, GetStoreRequest};
+use proto::schedulerpb::{GetAllStoresRequest, GetRegionRequest, GetStoreRequest};
 use tonic::codegen::tokio_stream::{StreamExt as _, iter};
 use tonic::{Code, Status};
 
@@ -107,4 +109,26 @@ async fn requested_safe_point_respects_services_and_needs_a_round() {
     assert_eq!(state.gc_state.unwrap().txn_safe_point, 0);
     let endless = pd.update_service_gc_safe_point(hold(i64::MAX)).await.unwrap_err();
     assert!(endless.message().contains("a week at most"), "{endless}");
+}
+
+#[tokio::test]
+async fn a_lookup_waits_for_the_other_part_of_a_split() {
+    let mut fixture = with_regions().await;
+    let request = GetRegionRequest { header: fixture.header(), region_key: "z".into() };
+    let mut client = pd(&fixture);
+    let mut lookup = Box::pin(client.get_region(request));
+    let early = tokio::time::timeout(Duration::from_millis(200), &mut lookup).await;
+    assert!(early.is_err(), "{early:?}");
+    let heartbeats = fixture.heartbeats().await;
+    heartbeats.report(region(10, b"z", b"", &[2, 3])).await;
+    assert_eq!(lookup.await.unwrap().into_inner().leader.unwrap().store_id, 2);
+}
+
+#[tokio::test]
+async fn a_region_has_a_leader_before_its_first_heartbeat() {
+    let mut fixture = Fixture::new().await;
+    fixture.bootstrap(3).await;
+    let request = GetRegionRequest { header: fixture.header(), region_key: "a".into() };
+    let found = pd(&fixture).get_region(request).await.unwrap().into_inner();
+    assert!(found.region.unwrap().peers.contains(&found.leader.unwrap()));
 }
