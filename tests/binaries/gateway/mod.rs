@@ -58,3 +58,32 @@ fn a_signal_stops_a_gateway() {
     waiting.terminate();
     assert!(waiting.finish().0.success(), "it also stops while it waits for the scheduler");
 }
+
+#[test]
+fn every_endpoint_rejects_unknown_options_by_name() {
+    let fixture = Fixture::start(&[]);
+    let described = fixture.get("/v1/openapi.json").json();
+    for (path, methods) in described["paths"].as_object().unwrap() {
+        let path = path.replace(['{', '}'], "");
+        for (method, operation) in methods.as_object().unwrap() {
+            let known = operation["parameters"].to_string().to_lowercase();
+            let expect_rejection = |query: &str, headers: &[&str], body: &[u8], name: &str| {
+                let target = format!("{path}{query}");
+                let response = fixture.send(&method.to_uppercase(), &target, headers, body);
+                response.expect_problem(400, "invalid");
+                assert!(response.text().contains(name), "{method} {path}: {}", response.text());
+            };
+            let is_unknown = |name: &&str| !known.contains(&format!("\"{name}\""));
+            for name in ["serializable", "ttl", "at"].into_iter().filter(is_unknown) {
+                expect_rejection(&format!("?{name}=1"), &[], b"", name);
+            }
+            let headers = ["if-match", "if-none-match", "if-unmodified-since", "tinykv-ttl"];
+            for name in headers.into_iter().filter(is_unknown) {
+                expect_rejection("", &[&format!("{name}: *")], b"", name);
+            }
+            if operation["requestBody"].is_null() {
+                expect_rejection("", &[], br#"{"serializable": true}"#, "body");
+            }
+        }
+    }
+}

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
+use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName};
 use axum::http::{StatusCode, Uri};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use tinykv_client::{Raw, Swap};
@@ -141,10 +141,7 @@ pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<Sta
     let key = written(key, parameters)?;
     let _request = api.start()?;
     match kind {
-        Keys::Raw => {
-            check_unconditional(&headers)?;
-            api.client.raw().delete(key).await?;
-        }
+        Keys::Raw => api.client.raw().delete(key).await?,
         Keys::Transactional => {
             write(&api, &key, None, &Condition::of_write(&headers)?).await?;
         }
@@ -186,14 +183,4 @@ async fn swap(raw: &Raw, key: &Bytes, value: &Bytes, condition: &Condition) -> R
     }
     let detail = "other clients keep changing the key; send the request again";
     Err(Problem::new(StatusCode::CONFLICT, "conflict", detail))
-}
-
-/// Rejects the conditions that a raw delete cannot check.
-fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
-    if !headers.contains_key(IF_MATCH) && !headers.contains_key(IF_NONE_MATCH) {
-        return Ok(());
-    }
-    let detail =
-        "raw deletes have no conditions; leave out If-Match and If-None-Match, or use /v1/keys";
-    Err(Problem::invalid(detail))
 }

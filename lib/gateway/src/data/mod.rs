@@ -1,7 +1,8 @@
 //! The HTTP data API, which reads and writes keys.
 //!
 //! ```text
-//!   request ──► caller    the identity, and its quota
+//!   request ──► options   rejects those that the route does not know
+//!               caller    the identity, and its quota
 //!               request   memory for the body and for the response
 //!               text      keys and values in URLs and JSON
 //!               keys      a single key        condition: ETag and If-Match
@@ -17,6 +18,7 @@ mod condition;
 mod keys;
 mod list;
 mod openapi;
+mod options;
 mod request;
 mod session;
 mod text;
@@ -33,6 +35,7 @@ use axum::handler::Handler;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
+use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use security::Identity;
@@ -174,7 +177,8 @@ where
     T: 'static,
 {
     let filter = MethodFilter::try_from(doc.method.clone()).expect("it is a standard method");
-    (path, on(filter, handler), doc)
+    let check = map_request_with_state(Arc::new(doc.accepted()), options::check);
+    (path, on(filter, handler).route_layer(check), doc)
 }
 
 /// Returns the routes below `/v1`.

@@ -18,6 +18,7 @@ use utoipa::openapi::{
 
 use super::keys::{OCTETS, VALUE_BYTES_MAX};
 use super::list::Page;
+use super::options::Accepted;
 use super::session::{Begun, Committed};
 use super::txn::{Done, Entry, Text};
 use super::{JSON, table};
@@ -75,6 +76,19 @@ impl Doc {
         responses: (u16, &'static str, &'static [Payload]),
     ) -> Self {
         Doc { method, id, summary, takes: &[], body: None, responses }
+    }
+
+    /// Returns the options that the description names.
+    pub(super) fn accepted(&self) -> Accepted {
+        let names = |place: ParameterIn| {
+            let all = self.takes.iter().flat_map(|input| input.parameters());
+            all.filter(|it| it.parameter_in == place).map(|it| it.name).collect()
+        };
+        Accepted {
+            parameters: names(ParameterIn::Query),
+            headers: names(ParameterIn::Header),
+            has_body: self.body.is_some(),
+        }
     }
 
     pub(super) fn list(id: &'static str, summary: &'static str, takes: &'static [Input]) -> Self {

@@ -47,12 +47,16 @@ pub(crate) struct Parameters(Vec<(String, Vec<u8>)>);
 impl Parameters {
     /// Reads a query, in which `+` stands for a space.
     pub(crate) fn read(query: Option<&str>) -> Result<Self, Problem> {
-        let parts = query.unwrap_or_default().split('&').filter(|part| !part.is_empty());
-        let parameter = |part: &str| {
-            let (name, value) = part.split_once('=').unwrap_or((part, ""));
+        let parameter = |(name, value): (&str, &str)| {
             Ok((name.to_owned(), percent_decode(&value.replace('+', " "))?))
         };
-        parts.map(parameter).collect::<Result<_, _>>().map(Parameters)
+        Self::split(query).map(parameter).collect::<Result<_, _>>().map(Parameters)
+    }
+
+    /// Returns the names and the encoded values of a query.
+    pub(crate) fn split(query: Option<&str>) -> impl Iterator<Item = (&str, &str)> {
+        let parts = query.unwrap_or_default().split('&').filter(|part| !part.is_empty());
+        parts.map(|part| part.split_once('=').unwrap_or((part, "")))
     }
 
     /// Takes a parameter that has no base64 form.
