@@ -114,7 +114,7 @@ impl Hostile {
             if self.rng.chance(1, 3) { key.clone() } else { pick(&mut self.rng, &self.all_keys) };
         let secondaries =
             (0..self.rng.below(3)).map(|_| pick(&mut self.rng, &self.all_keys)).collect();
-        let async_commit = AsyncCommit { secondaries, lists_checked_keys: self.rng.chance(1, 2) };
+        let async_commit = AsyncCommit { secondaries };
         let mut options = PrewriteOptions {
             try_one_pc: self.rng.chance(1, 8),
             async_commit: self.rng.chance(1, 2).then_some(async_commit),
@@ -136,7 +136,6 @@ impl Hostile {
             awaits_prewrite: self.rng.chance(1, 2),
             resolving_pessimistic_lock: self.rng.chance(1, 4),
             force_sync_commit: self.rng.chance(1, 4),
-            caller_recovers: self.rng.chance(1, 4),
             caller_start_ts: self.timestamp(now),
         };
         let current_ts = pick(&mut self.rng, &[0, now, TS_MAX]);

@@ -78,7 +78,6 @@ fn undecided(check: &CheckStatus, result: &Result<TxnStatus>) -> Option<Undecide
     if let Ok(TxnStatus::Alive(lock)) = result
         && let PrimaryLock::Prewritten { locked, secondaries, .. } = &**lock
         && is_expired(locked)
-        && !check.options.caller_recovers
     {
         return Some(Undecided::AsyncPrimary(locked.clone(), secondaries.clone()));
     }

@@ -11,6 +11,9 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::config::Config;
 
+/// The name of this library in the header `user-agent`, by which stores recognise it.
+pub const PRODUCT: &str = "tinykv-client";
+
 /// The client sends a ping on an idle connection, and closes the connection if the server does not respond. A
 /// machine that lost its power does not close its connections.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -104,7 +107,9 @@ pub async fn connect(
     keepalive_interval: Duration,
     security: &Security,
 ) -> Result<Connection, DialError> {
+    let user_agent = format!("{PRODUCT}/{}", env!("CARGO_PKG_VERSION"));
     let endpoint = Endpoint::from_shared(url.to_owned())
+        .and_then(|endpoint| endpoint.user_agent(user_agent))
         .map_err(|error| DialError::Transport(error.to_string()))?
         .connect_timeout(timeout)
         .http2_keep_alive_interval(keepalive_interval)

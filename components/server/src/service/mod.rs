@@ -6,7 +6,7 @@
 //! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the RPC table in [`proto::calls`] |
 //! | `watch` | the changes of a region, and whole watches for clients without our library |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
-//! | `compat` | workarounds for particular clients of TiKV |
+//! | `dialect` | the differences between client libraries |
 //! | `batch` | the same RPCs, many in each message of one stream |
 //! | `read_pool` | the threads for reads that miss the block cache |
 //! | `store` | Raft messages and snapshots from other stores |
@@ -17,9 +17,9 @@
 
 mod admin;
 mod batch;
-mod compat;
 mod coprocessor;
 mod delete_range;
+mod dialect;
 mod limiter;
 mod raw;
 mod read_pool;
@@ -55,6 +55,7 @@ use crate::respond::{ErrorResponse, Protocol, RequestError, busy, standalone};
 use self::batch::Responses;
 use self::coprocessor::Slots;
 use self::delete_range::LastLockScan;
+pub use self::dialect::Dialect;
 pub use self::limiter::bounded;
 pub(crate) use self::read_pool::BlockingPool;
 pub use self::store::StoreHandle;
@@ -72,6 +73,8 @@ pub struct Service {
     metrics: RequestMetrics,
     limiter: Arc<Limiter>,
     last_lock_scan: LastLockScan,
+    /// That of the caller, after [`Service::for_caller`].
+    dialect: Dialect,
     log: Logger,
 }
 
@@ -93,7 +96,18 @@ impl Service {
         let disk = Arc::default();
         let plan_slots = Slots::new();
         let last_lock_scan = LastLockScan::default();
-        Service { kv, failure, plan_slots, store, disk, metrics, limiter, last_lock_scan, log }
+        Service {
+            kv,
+            failure,
+            plan_slots,
+            store,
+            disk,
+            metrics,
+            limiter,
+            last_lock_scan,
+            dialect: Dialect::Generic,
+            log,
+        }
     }
 
     /// Returns a service without a node, for simulations and tests. They use [`respond`](Self::respond).
@@ -110,9 +124,16 @@ impl Service {
         Service { disk, ..self }
     }
 
-    /// Returns a copy of the service whose log lines name the sender of a request.
+    /// Returns a copy of the service for clients with this dialect.
+    #[must_use]
+    pub fn with_dialect(&self, dialect: Dialect) -> Self {
+        Service { dialect, ..self.clone() }
+    }
+
+    /// Returns a copy of the service that speaks the dialect of a request's sender, and names the sender in its log.
     fn for_caller<T>(&self, request: &Request<T>) -> Arc<Self> {
-        let mut service = self.clone();
+        let user_agent = request.metadata().get("user-agent").and_then(|it| it.to_str().ok());
+        let mut service = self.with_dialect(Dialect::of(user_agent.unwrap_or_default()));
         if let Some(peer) = request.extensions().get::<security::Peer>() {
             let address = peer.address().to_string();
             let name = peer.identity().map(|identity| identity.name().to_owned());
@@ -239,7 +260,7 @@ impl Service {
         let Some(permit) = permit.filter(|permit| permit.acquire_slot()) else {
             return Ok(Response::new(C::busy(TOO_MANY_REQUESTS)));
         };
-        let named = C::LOGS_CALLER.then(|| self.for_caller(&request));
+        let named = C::NEEDS_CALLER.then(|| self.for_caller(&request));
         let service = named.as_deref().unwrap_or(self);
         service.execute(protocol, request.into_inner(), &permit).await.map(Response::new)
     }

@@ -25,7 +25,7 @@ use storage::{Abort, Error, KeyError, RequestContext};
 
 use super::read_pool::ResponseMemory;
 use super::txn::{pair, read_options};
-use super::{Service, check_pairs, compat, context};
+use super::{Dialect, Service, check_pairs, context};
 use crate::respond::{
     Protocol, RequestError, for_tikv, key_error, lock_info, pessimistic_lock_info,
 };
@@ -99,8 +99,7 @@ impl Service {
         let mut response = CheckTxnStatusResponse::default();
         let options = StatusOptions {
             awaits_prewrite: !request.rollback_if_not_exist,
-            resolving_pessimistic_lock: compat::accepts_undecided_status(&request, &context),
-            caller_recovers: compat::recovers_async_commits(&context),
+            resolving_pessimistic_lock: request.resolving_pessimistic_lock,
             force_sync_commit: request.force_sync_commit,
             caller_start_ts: request.caller_start_ts,
         };
@@ -110,7 +109,16 @@ impl Service {
             current_ts: request.current_ts,
             options,
         };
-        match self.kv.check_status(&context, check).await? {
+        let mut status = self.kv.check_status(&context, check.clone()).await?;
+        if matches!(status, TxnStatus::Abandoned { .. }) && !self.dialect.accepts_undecided_status()
+        {
+            let roll_back = CheckStatus { options: StatusOptions::default(), ..check };
+            let decided = self.kv.check_status(&context, roll_back).await?;
+            if decided != TxnStatus::NeverSeen {
+                status = decided;
+            }
+        }
+        match status {
             TxnStatus::Alive(lock) => {
                 response.lock_ttl = lock.ttl();
                 response.lock_info = Some(match *lock {
@@ -124,6 +132,10 @@ impl Service {
                 });
             }
             TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
+            // A pessimistic lock may name an outdated primary key, so the Go client must not cache this rollback.
+            TxnStatus::RolledBack if options.resolving_pessimistic_lock => {
+                response.set_action(Action::LockNotExistDoNothing);
+            }
             TxnStatus::RolledBack => {}
             TxnStatus::Expired => response.set_action(Action::TtlExpireRollback),
             TxnStatus::NeverSeen => response.set_action(Action::LockNotExistRollback),
@@ -167,7 +179,7 @@ impl Service {
             ms => Duration::from_millis(u64::try_from(ms).unwrap_or(0)),
         };
         let budget = ResponseMemory::new(permit);
-        let result = match acquire_locks(&request) {
+        let result = match acquire_locks(&request, self.dialect) {
             Ok(locks) => self.kv.lock(RequestContext::new(&context, &budget), locks, wait).await,
             Err(error) => Err(error),
         };
@@ -311,7 +323,7 @@ impl Service {
         let limit = if scan.limit == 0 { usize::MAX } else { scan.limit };
         // Pessimistic locks come first, so that a lock is not missed while a prewrite converts it.
         let mut by_key = BTreeMap::new();
-        if compat::resolves_scanned_pessimistic_locks(&context) {
+        if request.with_pessimistic_locks {
             let locks = self.kv.scan_pessimistic_locks(&context, &scan).await?;
             by_key.extend(locks.iter().map(|it| (it.key.clone(), pessimistic_lock_info(it))));
         }
@@ -327,10 +339,7 @@ fn invalid<T>(reason: impl Into<String>) -> storage::Result<T> {
 }
 
 fn prewrite(mut request: PrewriteRequest) -> storage::Result<Prewrite> {
-    let async_commit = AsyncCommit {
-        secondaries: std::mem::take(&mut request.secondaries),
-        lists_checked_keys: compat::lists_checked_keys(&request),
-    };
+    let async_commit = AsyncCommit { secondaries: std::mem::take(&mut request.secondaries) };
     let options = PrewriteOptions {
         try_one_pc: request.try_one_pc,
         async_commit: request.use_async_commit.then_some(async_commit),
@@ -412,7 +421,10 @@ fn assertions(request: &PrewriteRequest) -> BTreeMap<Bytes, bool> {
     checked.map(|it| (it.key.clone(), it.assertion() == Assertion::Exist)).collect()
 }
 
-fn acquire_locks(request: &PessimisticLockRequest) -> storage::Result<AcquireLocks> {
+fn acquire_locks(
+    request: &PessimisticLockRequest,
+    dialect: Dialect,
+) -> storage::Result<AcquireLocks> {
     let mutations = &request.mutations;
     if let Some(other) = mutations.iter().find(|it| it.op() != Op::PessimisticLock) {
         return invalid(format!("a pessimistic lock does not support the operation {}", other.op));
@@ -429,7 +441,7 @@ fn acquire_locks(request: &PessimisticLockRequest) -> storage::Result<AcquireLoc
         read: request.return_values || request.check_existence,
         only_if_exists: request.lock_only_if_exists,
         force,
-        may_be_relock: compat::may_lock_again(request),
+        may_be_relock: dialect.may_lock_again(request),
     })
 }
 

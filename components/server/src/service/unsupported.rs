@@ -38,8 +38,8 @@ pub(super) fn in_context(context: &Context) -> Option<&'static str> {
 
 /// A request whose own fields may ask for a missing feature.
 pub(super) trait Features {
-    /// Whether the handler logs the request with its caller.
-    const LOGS_CALLER: bool = false;
+    /// Whether the handler depends on the dialect of the caller, or logs its name.
+    const NEEDS_CALLER: bool = false;
 
     /// Returns why the request is rejected.
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
@@ -54,6 +54,8 @@ impl Features for tikvpb::PrewriteRequest {
 }
 
 impl Features for tikvpb::PessimisticLockRequest {
+    const NEEDS_CALLER: bool = true;
+
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
         in_mutations(&self.mutations)
     }
@@ -111,7 +113,6 @@ impl Features for kvrpcpb::RawDeleteRequest {}
 impl Features for kvrpcpb::RawScanRequest {}
 impl Features for tikvpb::BatchGetRequest {}
 impl Features for tikvpb::CommitRequest {}
-impl Features for tikvpb::CheckTxnStatusRequest {}
 impl Features for tikvpb::CheckSecondaryLocksRequest {}
 impl Features for tikvpb::CleanupRequest {}
 impl Features for tikvpb::ScanLockRequest {}
@@ -131,13 +132,17 @@ impl Features for tinykvext::ScanChangesRequest {}
 impl Features for tinykvext::AwaitChangesRequest {}
 
 impl Features for tikvpb::DeleteRangeRequest {
-    const LOGS_CALLER: bool = true;
+    const NEEDS_CALLER: bool = true;
 }
 
 impl Features for tikvpb::UnsafeDestroyRangeRequest {
-    const LOGS_CALLER: bool = true;
+    const NEEDS_CALLER: bool = true;
 }
 
 impl Features for tikvpb::RawDeleteRangeRequest {
-    const LOGS_CALLER: bool = true;
+    const NEEDS_CALLER: bool = true;
+}
+
+impl Features for tikvpb::CheckTxnStatusRequest {
+    const NEEDS_CALLER: bool = true;
 }

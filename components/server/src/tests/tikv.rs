@@ -17,7 +17,7 @@ use proto::tikvpb::{
 use storage::{Kv, Limits, Pending, Standalone, Timestamps};
 use tinykv_client::Rpc;
 
-use crate::service::Service;
+use crate::service::{Dialect, Service};
 
 /// The timestamp of every one-phase commit.
 const COMMIT: u64 = 50;
@@ -343,18 +343,58 @@ async fn cleanup_removes_only_expired_locks() {
     assert_eq!(node.get("a").await, Some(Bytes::new()));
 }
 
+#[test]
+fn the_user_agent_selects_the_dialect() {
+    for (user_agent, dialect) in [
+        ("tinykv-client/0.4.0 tonic/0.14.2", Dialect::Native),
+        ("grpc-go/1.79.3", Dialect::Go),
+        ("an-application/1 grpc-go/1.54.0", Dialect::Go),
+        ("grpc-java-netty/1.48.0", Dialect::Generic),
+        ("tonic/0.10.2", Dialect::Generic),
+        ("", Dialect::Generic),
+    ] {
+        assert_eq!(Dialect::of(user_agent), dialect, "{user_agent}");
+    }
+}
+
+const DIALECTS: [Dialect; 3] = [Dialect::Generic, Dialect::Go, Dialect::Native];
+
+/// The Rust client takes each response for a rollback. The Go client caches a rollback unless it has these actions.
 #[tokio::test]
-async fn the_rust_client_gets_a_real_rollback_of_an_expired_pessimistic_lock() {
-    let node = Node::new().await;
-    assert_eq!(node.ask(lock(&["a"], 60)).await.errors, []);
-    let check = CheckTxnStatusRequest {
-        caller_start_ts: 70,
-        current_ts: 1 << 40,
-        resolving_pessimistic_lock: true,
-        ..status("a", 60)
-    };
-    assert_eq!(node.ask(check).await.action(), Action::TtlExpireRollback);
-    assert_ne!(node.ask(locked_put("a", 60, 60)).await.errors, []);
+async fn a_foreign_client_gets_a_real_rollback_of_an_expired_pessimistic_lock() {
+    for dialect in DIALECTS {
+        let node = Node(Node::new().await.0.with_dialect(dialect));
+        assert_eq!(node.ask(lock(&["a"], 60)).await.errors, []);
+        let check = CheckTxnStatusRequest {
+            context: Some(Context { max_execution_duration_ms: 9, ..Context::default() }),
+            current_ts: 1 << 40,
+            rollback_if_not_exist: true,
+            resolving_pessimistic_lock: true,
+            ..status("a", 60)
+        };
+        assert_eq!(node.ask(check.clone()).await.action(), Action::TtlExpirePessimisticRollback);
+        assert_eq!(node.ask(check).await.action(), Action::LockNotExistDoNothing);
+        let can_commit = node.ask(locked_put("a", 60, 60)).await.errors.is_empty();
+        assert_eq!(can_commit, dialect == Dialect::Native);
+    }
+}
+
+#[tokio::test]
+async fn no_dialect_lets_a_second_lock_hide_a_lost_update() {
+    // The transaction has started before the commit of `old`.
+    let for_update = PessimisticLockRequest { for_update_ts: 60, ..lock(&["old"], 40) };
+    let rust = PessimisticLockRequest { return_values: false, ..for_update.clone() };
+    let go = PessimisticLockRequest { min_commit_ts: 61, ..rust.clone() };
+    for dialect in DIALECTS {
+        for (request, commits) in
+            [(&for_update, true), (&rust, false), (&go, dialect == Dialect::Go)]
+        {
+            let node = Node(Node::new().await.0.with_dialect(dialect));
+            assert_eq!(node.ask(request.clone()).await.errors, []);
+            let errors = node.ask(locked_put("old", 40, 60)).await.errors;
+            assert_eq!(errors.is_empty(), commits, "{dialect:?}: {request:?}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -367,14 +407,14 @@ async fn commit_after_an_unseen_one_phase_commit_succeeds() {
 }
 
 #[tokio::test]
-async fn only_the_go_client_sees_pessimistic_locks_in_a_lock_scan() {
+async fn a_lock_scan_lists_pessimistic_locks_only_on_request() {
     let node = Node::new().await;
     assert_eq!(node.ask(lock(&["a"], 60)).await.errors, []);
-    for (cluster_id, expected) in [(1, vec![LockType::Pessimistic]), (0, vec![])] {
-        let context =
-            Some(Context { cluster_id, max_execution_duration_ms: 9, ..Context::default() });
-        let found =
-            node.ask(ScanLockRequest { context, max_version: 99, ..Default::default() }).await;
+    for (with_pessimistic_locks, expected) in [(true, vec![LockType::Pessimistic]), (false, vec![])]
+    {
+        let found = node
+            .ask(ScanLockRequest { with_pessimistic_locks, max_version: 99, ..Default::default() })
+            .await;
         assert_eq!(found.locks.iter().map(LockInfo::lock_type).collect::<Vec<_>>(), expected);
     }
 }

@@ -82,8 +82,7 @@ fn two_phase(key: &[u8]) -> Prewrite {
 /// The same with async commit, and the secondary key `b`.
 fn asynchronous(key: &[u8]) -> Prewrite {
     let mut prewrite = two_phase(key);
-    prewrite.options.async_commit =
-        Some(AsyncCommit { secondaries: keys(&[b"b"]), lists_checked_keys: false });
+    prewrite.options.async_commit = Some(AsyncCommit { secondaries: keys(&[b"b"]) });
     prewrite.options.max_commit_ts = TS_MAX;
     prewrite
 }
@@ -127,7 +126,7 @@ fn one_ordinary_lock_makes_the_transaction_two_phase() {
 }
 
 #[test]
-fn a_request_that_writes_no_lock_neither_fetches_nor_declines() {
+fn a_request_that_only_checks_neither_fetches_nor_declines() {
     let store = Store::new();
     store.prewrite(asynchronous(b"a"));
     let mut retry = asynchronous(b"a");
@@ -142,11 +141,10 @@ fn a_request_that_writes_no_lock_neither_fetches_nor_declines() {
 fn a_checked_key_in_the_list_of_secondaries_is_locked() {
     let store = Store::new();
     store.prewrite(asynchronous(b"a"));
-    let mut check =
+    let check =
         Prewrite { mutations: vec![Mutation::CheckNotExists("b".into())], ..asynchronous(b"b") };
-    check.options.async_commit.as_mut().unwrap().lists_checked_keys = true;
-    store.prewrite(check);
-    assert_eq!(store.check("a", EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 200 });
+    assert_eq!(store.prewrite(check), locked_at(11));
+    assert_eq!(store.check("a", EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 100 });
 }
 
 #[test]

@@ -35,10 +35,8 @@ const SECONDARIES_BYTES_MAX: usize = 3 << 20;
 /// The options of a prewrite with async commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AsyncCommit {
-    /// All keys of the transaction that get a lock, except the primary key. Only the primary lock keeps them.
+    /// All keys of the transaction except the primary key. Only the primary lock keeps them.
     pub secondaries: Vec<Bytes>,
-    /// Whether the client also lists the keys that it only checks. They need locks then, or recovery would miss them.
-    pub lists_checked_keys: bool,
 }
 
 impl AsyncCommit {
@@ -94,13 +92,15 @@ impl Prewrite {
             // Not zero, which would mean that the store declines.
             EarlierLocks::None => self.start_ts + 1,
         };
-        // Recovery sees only what is in locks. So a request that writes none neither fetches a timestamp nor declines.
-        if free.unlocked.is_empty() {
-            return Ok(Some(Outcome::unchanged(Prewritten::AsyncLocked {
-                min_commit_ts: known_ts,
-            })));
-        }
-        let Some(ts) = self.publish(writer).await? else { return Ok(None) };
+        // Recovery must find the same commit timestamp as the client, and may not know of the keys that are only
+        // checked. So a request that locks no others neither fetches a timestamp nor declines.
+        let mut new_locks = free.unlocked.iter().map(|&(index, _)| &self.mutations[index]);
+        let ts = if new_locks.all(|it| it.only_checks() && *it.key() != self.primary) {
+            self.start_ts + 1
+        } else {
+            let Some(ts) = self.publish(writer).await? else { return Ok(None) };
+            ts
+        };
         let locks = self.lock(free, writer, Some(ts)).await?;
         Ok(Some(Outcome {
             writes: locks,

@@ -40,8 +40,6 @@ pub struct StatusOptions {
     pub resolving_pessimistic_lock: bool,
     /// Whether an async lock expires like an ordinary one, because the transaction has fallen back to two phases.
     pub force_sync_commit: bool,
-    /// Whether the client recovers an expired async commit by itself. Otherwise the store does.
-    pub caller_recovers: bool,
     /// The timestamp of a reader that does not want to wait: a live transaction must commit after it. Zero is none.
     pub caller_start_ts: u64,
 }

@@ -340,10 +340,10 @@ impl Prewrite {
         }
     }
 
-    /// Returns whether a mutation takes a lock.
+    /// Returns whether a mutation takes a lock. Some clients list the keys that they only check among the secondary keys
+    /// of an async commit. Without locks on these, recovery would roll back an acknowledged transaction.
     fn locks(&self, mutation: &Mutation) -> bool {
-        let async_commit = self.options.async_commit.as_ref();
-        !mutation.only_checks() || async_commit.is_some_and(|it| it.lists_checked_keys)
+        !mutation.only_checks() || self.options.async_commit.is_some()
     }
 
     /// Returns what to write after the keys were checked. This may wait for a timestamp, but reads nothing.

@@ -13,6 +13,7 @@ use proto::kvrpcpb::{Action, Context};
 use proto::metapb::{Peer, Region};
 use proto::tikvpb::batched_request::Request as AnyRequest;
 use proto::tikvpb::batched_response::Response as AnyResponse;
+use server::service::Dialect;
 use storage::{Pending, RegionError, Timestamps};
 use test_support::executor::Time;
 use tinykv_client::error::Cause;
@@ -137,6 +138,12 @@ impl Environment {
         let Some((service, incarnation)) = self.service_of(store) else {
             return Some(Err(Failure::Unreachable("the store is down".to_owned())));
         };
+        // A proxy may change the header by which the client names itself.
+        let service = service.with_dialect(match (store + incarnation) % 4 {
+            0 => Dialect::Generic,
+            1 => Dialect::Go,
+            _ => Dialect::Native,
+        });
         let environment = Rc::clone(&self);
         let call = async move {
             let text = if environment.is_recorded { format!("{request:?}") } else { String::new() };

@@ -52,7 +52,7 @@ impl Client {
             Delay(self.rng.below(40)).await;
         }
         let secondaries = mutations[1..].iter().map(|it| it.key().clone()).collect();
-        let async_commit = AsyncCommit { secondaries, lists_checked_keys: false };
+        let async_commit = AsyncCommit { secondaries };
         let options = PrewriteOptions {
             try_one_pc: self.rng.chance(1, 3),
             async_commit: self.rng.chance(2, 3).then_some(async_commit),
