@@ -136,6 +136,7 @@ impl Hostile {
             awaits_prewrite: self.rng.chance(1, 2),
             resolving_pessimistic_lock: self.rng.chance(1, 4),
             force_sync_commit: self.rng.chance(1, 4),
+            is_committing: false,
             caller_start_ts: self.timestamp(now),
         };
         let current_ts = pick(&mut self.rng, &[0, now, TS_MAX]);

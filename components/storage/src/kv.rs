@@ -22,6 +22,7 @@ use crate::budget::{Budget, RequestContext, Unlimited};
 use crate::error::{Abort, KeyError, Result};
 use crate::latches::{Keys, LatchGuard, Latches};
 use crate::limits::Limits;
+use crate::pushes::RejectedCommits;
 use crate::read_phase::{OfCommand, OfQuery, ReadExecutor, ReadPhase, ReadPool, Short, Source};
 use crate::recovery::Recovery;
 use crate::storage::{Changes, Reader, Storage};
@@ -46,6 +47,7 @@ pub struct Kv {
     /// Raw keys have their own latches, because they are independent of transactional keys with the same bytes.
     pub(crate) raw_latches: Arc<Latches>,
     pub(crate) locks: Arc<LockTable>,
+    pub(crate) rejected_commits: RejectedCommits,
     reads: ReadExecutor,
     limits: Limits,
 }
@@ -62,6 +64,7 @@ impl Kv {
             watched: Watched::new(limits.change_waiters),
             latches: Latches::new(limits.waiting_commands),
             raw_latches: Latches::new(limits.waiting_commands),
+            rejected_commits: RejectedCommits::default(),
             reads: ReadExecutor::new(Arc::clone(&locks), limits),
             locks,
             limits,

@@ -73,6 +73,7 @@ mod limits;
 mod lock_free;
 mod locking;
 pub mod mvcc;
+mod pushes;
 mod raw;
 mod read_phase;
 mod recovery;

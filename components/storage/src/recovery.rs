@@ -37,7 +37,12 @@ pub trait Recovery: Send + Sync {
 
 impl Kv {
     /// Returns the status of a transaction, and recovers it if necessary.
-    pub async fn check_status(&self, context: &Context, check: CheckStatus) -> Result<TxnStatus> {
+    pub async fn check_status(
+        &self,
+        context: &Context,
+        mut check: CheckStatus,
+    ) -> Result<TxnStatus> {
+        check.options.is_committing = self.rejected_commits.contains(check.lock_ts);
         let first = self.run(context, check.clone()).await;
         let Some((lock, recovery)) = undecided(&check, &first).zip(self.recovery.as_ref()) else {
             return first;

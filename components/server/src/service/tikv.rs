@@ -81,7 +81,7 @@ impl Service {
             start_ts: request.start_version,
             commit_ts: request.commit_version,
         };
-        match self.kv.run(&context, commit).await {
+        match self.kv.commit(&context, commit).await {
             // A client may have missed the response to its one-phase commit, and gone on in two phases.
             Err(Error::Key(error))
                 if matches!(*error, KeyError::Abort(Abort::Committed { .. })) => {}
@@ -102,6 +102,7 @@ impl Service {
             resolving_pessimistic_lock: request.resolving_pessimistic_lock,
             force_sync_commit: request.force_sync_commit,
             caller_start_ts: request.caller_start_ts,
+            ..StatusOptions::default()
         };
         let check = CheckStatus {
             primary: request.primary_key,

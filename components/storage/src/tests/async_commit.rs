@@ -62,7 +62,10 @@ impl Store {
 
     fn commit(&self, key: &[u8], commit_ts: u64) -> Result<()> {
         wait(
-            self.0.run(&Context::default(), Commit { keys: keys(&[key]), start_ts: 10, commit_ts }),
+            self.0.commit(
+                &Context::default(),
+                Commit { keys: keys(&[key]), start_ts: 10, commit_ts },
+            ),
         )
     }
 }
@@ -194,6 +197,24 @@ fn a_reader_pushes_only_a_transaction_that_can_commit_later() {
         assert_eq!(store.commit(b"a", 150).is_err(), can_be_pushed);
         assert_eq!(store.commit(b"a", 151).is_ok(), can_be_pushed);
     }
+}
+
+#[test]
+fn pushes_reject_a_commit_only_once() {
+    let store = Store::new();
+    let mut pushable = two_phase(b"a");
+    pushable.options.min_commit_ts = 11;
+    store.prewrite(pushable);
+    let passes = |reader_ts| {
+        let Ok(TxnStatus::Alive(lock)) = store.check("a", 150, reader_ts) else {
+            panic!("it is alive")
+        };
+        matches!(*lock, PrimaryLock::Prewritten { is_pushed: true, .. })
+    };
+    assert!(passes(120) && passes(130));
+    assert!(store.commit(b"a", 125).is_err());
+    assert!(passes(130) && !passes(150));
+    store.commit(b"a", 140).unwrap();
 }
 
 #[test]

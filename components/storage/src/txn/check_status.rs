@@ -42,6 +42,8 @@ pub struct StatusOptions {
     pub force_sync_commit: bool,
     /// The timestamp of a reader that does not want to wait: a live transaction must commit after it. Zero is none.
     pub caller_start_ts: u64,
+    /// Whether a push has already made a commit fail, so that the reader must not push further. The store sets this.
+    pub is_committing: bool,
 }
 
 /// The status of a transaction.
@@ -175,8 +177,10 @@ impl CheckStatus {
         // Only a client that sets `min_commit_ts` commits again with a later timestamp. A read of the newest
         // version has no snapshot to protect, so it needs no later commit.
         let can_pass = reader_ts == TS_MAX || (reader_ts != 0 && lock.min_commit_ts != 0);
-        let is_pushed = can_pass && !lock.is_async;
-        if is_pushed && reader_ts != TS_MAX && lock.min_commit_ts <= reader_ts {
+        let needs_push = reader_ts != TS_MAX && lock.min_commit_ts <= reader_ts;
+        let must_wait = lock.is_async || (needs_push && self.options.is_committing);
+        let is_pushed = can_pass && !must_wait;
+        if is_pushed && needs_push {
             lock.min_commit_ts = reader_ts + 1;
             txn.put_lock(&key, &lock);
         }

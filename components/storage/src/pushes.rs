@@ -1,0 +1,45 @@
+//! Keeps readers from starving a two-phase commit.
+//!
+//! A pushed transaction needs two round trips to commit with a new timestamp. If readers poll faster, they push it again
+//! each time. So once a commit was rejected, readers wait for the transaction. This is only in the leader's memory: a
+//! new leader allows one more push.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+use proto::kvrpcpb::Context;
+
+use crate::error::{Error, KeyError, Result};
+use crate::kv::Kv;
+use crate::txn::Commit;
+
+/// The number of transactions that a store remembers.
+const TRANSACTIONS_MAX: usize = 1024;
+
+/// The start timestamps of the last transactions whose commit was rejected because of a push.
+#[derive(Default)]
+pub(crate) struct RejectedCommits(Mutex<VecDeque<u64>>);
+
+impl RejectedCommits {
+    pub(crate) fn contains(&self, start_ts: u64) -> bool {
+        self.0.lock().contains(&start_ts)
+    }
+
+    fn insert(&self, start_ts: u64) {
+        let mut newest_first = self.0.lock();
+        newest_first.push_front(start_ts);
+        newest_first.truncate(TRANSACTIONS_MAX);
+    }
+}
+
+impl Kv {
+    /// Executes the commit of a transaction that readers can push.
+    pub async fn commit(&self, context: &Context, commit: Commit) -> Result<()> {
+        let result = self.run(context, commit).await;
+        let error = result.as_ref().err().and_then(Error::as_key_error);
+        if let Some(KeyError::CommitTsExpired { start_ts, .. }) = error {
+            self.rejected_commits.insert(*start_ts);
+        }
+        result
+    }
+}
