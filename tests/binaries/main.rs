@@ -8,6 +8,7 @@ mod ctl;
 mod expiry;
 mod gateway;
 mod gc;
+mod locks;
 mod playground;
 mod scheduler;
 mod server;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use proto::kvrpcpb::LockInfo;
+use proto::kvrpcpb::{LockInfo, LockType};
 use tinykv_client::Timestamp;
 use util::units::Period;
 
@@ -27,7 +27,7 @@ pub struct Locks {
     /// Finish the transactions that are committed, and roll back those that have expired.
     #[arg(long)]
     pub resolve: bool,
-    /// Also roll back live transactions. Their commits fail.
+    /// Also roll back live transactions, and release their pessimistic locks.
     #[arg(long, requires = "resolve")]
     pub force: bool,
 }
@@ -40,7 +40,7 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
     let mut start = Bytes::new();
     loop {
         // A lock has a future timestamp if it is from 0.2.0, or if its store could not reach the scheduler.
-        let (locks, next) = session.client.admin().scan_locks(start, u64::MAX).await?;
+        let (locks, next) = session.client.admin().scan_all_locks(start).await?;
         let now = session.client.scheduler().timestamp().await?;
         for lock in locks {
             let started_ms = Timestamp::new(lock.lock_version).physical_ms();
@@ -76,15 +76,17 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
     if count > ROWS_MAX {
         progress(Report::Notice(format!("the table shows {ROWS_MAX} of {count} locks")));
     }
-    Ok(Output::Table(Table { columns: &["key", "primary", "start", "age", "state"], rows }))
+    Ok(Output::Table(Table { columns: &["key", "primary", "start", "age", "kind", "state"], rows }))
 }
 
 fn row(session: &Session, lock: &LockInfo, age: Option<Period>, state: &str) -> Vec<Cell> {
+    let kind = if lock.lock_type() == LockType::Pessimistic { "pessimistic" } else { "prewrite" };
     vec![
         Cell::Key(session.form.write(&lock.key)),
         Cell::Key(session.form.write(&lock.primary_lock)),
         Cell::Number(lock.lock_version),
         age.map_or(Cell::Empty, |age| Cell::Text(age.to_string())),
+        Cell::Text(kind.to_owned()),
         Cell::Text(state.to_owned()),
     ]
 }
@@ -97,6 +99,9 @@ async fn resolve(
     force: bool,
 ) -> Result<&'static str> {
     let admin = session.client.admin();
+    if lock.lock_type() == LockType::Pessimistic {
+        return Ok(if admin.release_lock(lock, force).await? { "released" } else { LOCKED });
+    }
     let start_ts = lock.lock_version;
     // A store rejects a status check or a commit at a future timestamp. No reader has seen such a commit yet.
     let (is_alive, commit_ts) = if is_future(start_ts, now) {

@@ -53,12 +53,38 @@ impl Admin {
         start: Bytes,
         max_version: u64,
     ) -> Result<(Vec<LockInfo>, Bytes)> {
-        let request = ScanLockRequest {
-            start_key: start.clone(),
-            max_version,
-            limit: PAGE,
-            ..ScanLockRequest::default()
+        self.lock_page(start, ScanLockRequest { max_version, ..Default::default() }).await
+    }
+
+    /// Like [`scan_locks`](Self::scan_locks), for all transactions, and with their pessimistic locks. Only
+    /// [`release_lock`](Self::release_lock) may resolve those.
+    pub async fn scan_all_locks(&self, start: Bytes) -> Result<(Vec<LockInfo>, Bytes)> {
+        let all = ScanLockRequest {
+            max_version: u64::MAX,
+            with_pessimistic_locks: true,
+            ..Default::default()
         };
+        self.lock_page(start, all).await
+    }
+
+    /// Releases a pessimistic lock, and returns whether it has. Without `force`, the lock of a live transaction stays.
+    /// This decides nothing about the transaction, because the primary key in such a lock may be outdated.
+    pub async fn release_lock(&self, lock: &LockInfo, force: bool) -> Result<bool> {
+        let release = async |operation: &mut Operation| {
+            if force {
+                return self.requests.release_region(operation, lock).await.map(|()| true);
+            }
+            Ok(self.requests.resolve_ended(operation, vec![lock.clone()]).await?.is_empty())
+        };
+        self.requests.run(OPERATION, release).await
+    }
+
+    async fn lock_page(
+        &self,
+        start: Bytes,
+        which: ScanLockRequest,
+    ) -> Result<(Vec<LockInfo>, Bytes)> {
+        let request = ScanLockRequest { start_key: start.clone(), limit: PAGE, ..which };
         let (page, region) = self.send_to(start, request).await?;
         check_key_error(page.error).map_err(|cause| Error::without_attempts(OPERATION, cause))?;
         let last = page.locks.last().filter(|_| page.locks.len() >= PAGE as usize);

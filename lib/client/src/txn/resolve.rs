@@ -115,7 +115,7 @@ impl<E: Environment> Requests<E> {
     }
 
     /// Resolves the locks of finished transactions. Returns one lock of each live transaction, with its TTL.
-    pub(super) async fn resolve_ended(
+    pub(crate) async fn resolve_ended(
         &self,
         operation: &mut Operation,
         locks: Vec<LockInfo>,
@@ -222,7 +222,7 @@ impl<E: Environment> Requests<E> {
     }
 
     /// Removes all pessimistic locks of a transaction in the region of this lock.
-    async fn release_region(
+    pub(crate) async fn release_region(
         &self,
         operation: &mut Operation,
         lock: &LockInfo,
