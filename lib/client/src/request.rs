@@ -20,6 +20,7 @@
 //! | raw put, raw delete, compare-and-swap | no: it could overwrite a newer write | **the operation is undetermined** |
 //! | split, change of peers | no: if the first request succeeded, the second one is rejected | **the operation is undetermined** |
 
+use std::collections::BTreeSet;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,9 @@ use crate::txn::outcomes::TxnOutcomes;
 /// How long an operation first waits for the scheduler if it has a suspect route. The wait doubles each time, in case
 /// the scheduler is only slow.
 const SCHEDULER_WAIT: Duration = Duration::from_millis(250);
+
+/// Maximum number of failing regions that a client remembers. Those that were merged away never succeed again.
+const FAILING_MAX: usize = 100_000;
 
 /// One operation of a caller, with all its attempts.
 pub(crate) struct Operation {
@@ -131,6 +135,8 @@ pub(crate) struct Requests<E = Network> {
     pub(crate) txn_outcomes: TxnOutcomes,
     pub(crate) leases: Mutex<Leases>,
     regions: RegionCache,
+    /// The ids of the regions whose last request has failed.
+    failing: Mutex<BTreeSet<u64>>,
     rng: Mutex<Rng>,
 }
 
@@ -143,6 +149,7 @@ impl<E: Environment> Requests<E> {
             txn_outcomes: TxnOutcomes::default(),
             leases: Mutex::default(),
             regions: RegionCache::default(),
+            failing: Mutex::default(),
             rng: Mutex::new(rng),
         }
     }
@@ -258,6 +265,10 @@ impl<E: Environment> Requests<E> {
         let target = format!("store {} for region {}", route.peer.store_id, route.region.id);
         operation.record_failure(target, failure);
         self.update_caches(route, failure);
+        // Only a working leader reports a new epoch.
+        if !matches!(failure, Failure::EpochNotMatch { .. }) {
+            self.set_failing(route);
+        }
         let is_unknown = failure.outcome() == Outcome::Unknown && R::EFFECT.decides_outcome();
         operation.is_unknown |= is_unknown;
         if is_unknown && R::EFFECT == Effect::NonIdempotent {
@@ -357,7 +368,21 @@ impl<E: Environment> Requests<E> {
         };
         let mut response = self.environment.call(request, context).await?;
         check_region_error(R::take_region_error(&mut response))?;
+        self.failing.lock().remove(&route.region.id);
         Ok(response)
+    }
+
+    /// Whether the last request to a region has failed.
+    pub(crate) fn is_failing(&self, route: &Route) -> bool {
+        self.failing.lock().contains(&route.region.id)
+    }
+
+    fn set_failing(&self, route: &Route) {
+        let mut failing = self.failing.lock();
+        if failing.len() >= FAILING_MAX {
+            failing.pop_first();
+        }
+        failing.insert(route.region.id);
     }
 
     /// Updates the caches after a failed attempt.

@@ -1,8 +1,12 @@
 //! How clients and `status` behave when servers are down.
 
+use std::time::Duration;
+
 use proto::StoreId;
 use test_support::cluster::{Cluster, Settings, eventually};
-use tinykv_client::Client;
+use tinykv_client::{Client, Config};
+
+use crate::locks::ctl;
 
 async fn healthy() -> (Cluster, Client) {
     let store = vec!["raftstore.region-heartbeat-period=200ms"];
@@ -45,4 +49,51 @@ async fn status_detects_a_down_store_without_heartbeats() {
     assert!(gateway::serve_blocker(client.clone(), StoreId::new(stores[0].id)).await.is_some());
     cluster.start_store(index);
     eventually("health", async || survives(&client).await.then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn failed_commits_block_no_keys_of_healthy_regions() {
+    let settings = Settings {
+        scheduler: vec!["schedule.max-replicas=1"],
+        store: vec![
+            "raftstore.region-heartbeat-period=200ms",
+            "raftstore.store-heartbeat-period=200ms",
+        ],
+        ..Settings::default()
+    };
+    let mut cluster = Cluster::start(1, &settings);
+    ctl(&cluster, &["split", "m"]);
+    cluster.add_store();
+    let reader = Client::connect(cluster.address()).await.unwrap();
+    let region = reader.scheduler().region(b"").await.unwrap().unwrap().region;
+    let stores = reader.scheduler().stores(false).await.unwrap();
+    let [region, from, to] = [region.id, stores[0].id, stores[1].id].map(|id| id.to_string());
+    ctl(&cluster, &["move-peer", &region, &from, &to]);
+
+    let second = Duration::from_secs(1);
+    let config = Config {
+        store_timeout: second,
+        operation_total: 2 * second,
+        commit_total: second,
+        ..Config::default()
+    };
+    let connect = async || Client::connect_with(cluster.address(), config.clone()).await.unwrap();
+    let warned = connect().await;
+    let unaware = connect().await;
+    let fail_and_read = async |writer: &Client, healthy_key: &'static str| {
+        let mut txn = writer.begin().await.unwrap();
+        txn.put("a", "primary").unwrap();
+        txn.put(healthy_key, "secondary").unwrap();
+        assert!(!txn.commit().await.unwrap_err().is_undetermined());
+        let read = async || {
+            let txn = reader.begin().await.unwrap();
+            tokio::time::timeout(second, txn.get(healthy_key)).await.ok()
+        };
+        assert_eq!(eventually("a read of the healthy key", read).await.unwrap(), None);
+    };
+    cluster.store(1).pause();
+    warned.begin().await.unwrap().get("a").await.unwrap_err();
+    fail_and_read(&warned, "y").await;
+    cluster.kill_store(1);
+    fail_and_read(&unaware, "z").await;
 }

@@ -9,17 +9,22 @@
 //! So the prewrites decide the outcome. If one of them gets no response, the client asks for the status before it
 //! reports a failure, as after a [one-phase commit](super::one_phase). If a store declines, the client continues in two
 //! phases.
+//!
+//! An async lock can be resolved only while all regions of its transaction are available. So a transaction with a key in
+//! a failing region commits in two phases, and does not block the keys of healthy regions.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use proto::kvrpcpb::{KeyError, LockInfo};
+use proto::kvrpcpb::{KeyError, LockInfo, ResolveLockRequest, ResolveLockResponse};
 use proto::tikvpb::{Mutation, PrewriteRequest, PrewriteResponse};
 
 use super::commit::{Committer, Progress};
+use super::encode;
 use super::phase::{self, Phase, Prewrite};
 use crate::environment::Environment;
 use crate::error::{Cause, Result};
+use crate::request::Operation;
 use crate::timestamp::Timestamp;
 
 /// The limits on the keys, which the primary lock contains. They are those of TiKV's Go client.
@@ -68,8 +73,30 @@ impl Phase for AsyncPrewrite {
     }
 }
 
+/// Removes the locks of a transaction that can never commit. Unlike a rollback, this does not need the primary key.
+struct Discard {
+    start_ts: u64,
+}
+
+impl Phase for Discard {
+    type Item = Bytes;
+    type Request = ResolveLockRequest;
+
+    fn request(&self, items: &[Bytes]) -> ResolveLockRequest {
+        ResolveLockRequest {
+            start_version: self.start_ts,
+            keys: items.to_vec(),
+            ..Default::default()
+        }
+    }
+
+    fn on_response(&self, response: ResolveLockResponse) -> Vec<KeyError> {
+        response.error.into_iter().map(|error| *error).collect()
+    }
+}
+
 impl<E: Environment> Committer<E> {
-    /// Prewrites sorted writes with async commit, unless there are too many.
+    /// Prewrites sorted writes with async commit, unless there are too many, or one of their regions is failing.
     pub(super) async fn async_commit(&self, mutations: &[Mutation]) -> Result<Progress> {
         if self.keys.len() > KEYS_MAX
             || self.keys.iter().map(Bytes::len).sum::<usize>() > KEYS_BYTES_MAX
@@ -85,6 +112,9 @@ impl<E: Environment> Committer<E> {
         let total = self.requests.config.operation_total;
         let mut operation = self.requests.operation("commit");
         let prewrites = async {
+            if self.has_failing_region(&mut operation).await? {
+                return Ok(Progress::Nothing);
+            }
             phase::run(&self.requests, &mut operation, &prewrite, mutations.to_vec()).await?;
             operation.set_known();
             if prewrite.is_declined.load(Relaxed) {
@@ -95,7 +125,21 @@ impl<E: Environment> Committer<E> {
         let result = self.requests.within(total, Box::pin(prewrites).as_mut()).await;
         if !matches!(result, Some(Ok(_))) && !operation.is_unknown() {
             self.roll_back();
+            if matches!(result, None | Some(Err(Cause::Exhausted))) {
+                // No store has executed one of the prewrites, so no recovery can commit the transaction.
+                let discard = Discard { start_ts: self.prewrite.start.ts.get() };
+                phase::spawn(&self.requests, discard, self.keys.clone());
+            }
         }
         self.settle(operation, result).await
+    }
+
+    async fn has_failing_region(&self, operation: &mut Operation) -> Result<bool, Cause> {
+        for key in &self.keys {
+            if self.requests.is_failing(&self.requests.locate(operation, &encode(key)).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

@@ -296,6 +296,11 @@ pub(super) async fn run<P: Phase>(
             batches.swap(0, index);
             pending = batches.drain(1..).flat_map(|batch| batch.items).collect();
         }
+        if P::DECIDES_OUTCOME && batches.iter().any(|batch| requests.is_failing(&batch.route)) {
+            // Further locks could not be resolved without the failing regions.
+            let healthy = batches.extract_if(.., |batch| !requests.is_failing(&batch.route));
+            pending.extend(healthy.flat_map(|batch| batch.items));
+        }
         operation.set_in_flight(P::DECIDES_OUTCOME);
         let attempts = send_all(requests, phase, batches).await;
         operation.set_in_flight(false);
