@@ -1,18 +1,12 @@
 //! Raw keys with a time to live, on real clusters.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 use std::time::Duration;
 
-use test_support::cluster::{Cluster, Settings, binary, eventually};
+use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::{Client, Swap};
 
-fn ctl(cluster: &Cluster, arguments: &[&str]) -> String {
-    let mut command = Command::new(binary("tinykv-ctl"));
-    let output = command.args(["--scheduler", cluster.address()]).args(arguments).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
+use crate::locks::ctl;
 
 /// Returns the number of records in all column families of the first region.
 async fn records(client: &Client) -> u64 {

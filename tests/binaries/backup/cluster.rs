@@ -391,3 +391,26 @@ async fn interrupted_backup_resumes_at_its_timestamp() {
     restore_from(&client, &path, Options::default()).await.unwrap();
     assert_eq!(read(&client).await, pairs);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_delete_ends_a_backup_at_once_and_frees_its_safe_point() {
+    let home = tempfile::tempdir().unwrap();
+    let location = Location::local(&home.path().join("backup"));
+    let (_cluster, client) = start().await;
+    fill(&client).await;
+    let blocks_gc = async || {
+        let all = client.scheduler().service_safe_points().await.unwrap();
+        all.iter().any(|it| it.name.starts_with("backup-"))
+    };
+    let delete = async {
+        eventually("the start of the backup", async || blocks_gc().await.then_some(())).await;
+        client.delete_range("k2999", "l").await.unwrap();
+    };
+    // At this rate, the backup would take most of an hour.
+    let mut progress = |_| ();
+    let slow = save(&client, &location, Content::Present, Some(1000), &mut progress);
+    let (saved, ()) =
+        tokio::join!(tokio::time::timeout(std::time::Duration::from_mins(1), slow), delete);
+    assert!(matches!(saved, Ok(Err(Error::SnapshotLost(_)))), "{saved:?}");
+    assert!(!blocks_gc().await);
+}

@@ -54,7 +54,7 @@ async fn status_detects_a_down_store_without_heartbeats() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn failed_commits_block_no_keys_of_healthy_regions() {
     let settings = Settings {
-        scheduler: vec!["schedule.max-replicas=1"],
+        scheduler: vec!["replication.max-replicas=1"],
         store: vec![
             "raftstore.region-heartbeat-period=200ms",
             "raftstore.store-heartbeat-period=200ms",

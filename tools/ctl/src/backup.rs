@@ -80,6 +80,7 @@ impl From<Error> for CtlError {
                 CtlError { what: format!("lines {first} to {last}: {}", error.what), ..error }
                     .hint(hint)
             }
+            Error::SnapshotLost(_) => CtlError::failed(error.to_string()),
             Error::Corrupt(corrupt) => CtlError::failed(corrupt.to_string()).hint(IF_CORRUPT),
         }
     }

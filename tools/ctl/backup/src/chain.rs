@@ -80,9 +80,12 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
         let reason = match expected {
             Ok(_) => "there is another backup in its place".to_owned(),
             Err(Error::Rejected { what, .. }) => what,
-            Err(error @ (Error::Cluster(_) | Error::Lines { .. } | Error::Corrupt(_))) => {
-                error.to_string()
-            }
+            Err(
+                error @ (Error::Cluster(_)
+                | Error::Lines { .. }
+                | Error::SnapshotLost(_)
+                | Error::Corrupt(_)),
+            ) => error.to_string(),
         };
         let what = format!(
             "{location} contains only the changes since the backup {}, which is missing: {reason}",

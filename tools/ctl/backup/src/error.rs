@@ -24,6 +24,9 @@ pub enum Error {
     /// A data file is corrupt. The others can still be restored.
     #[error(transparent)]
     Corrupt(#[from] Box<Corrupt>),
+    /// Keys have vanished from the snapshot of a backup, so it cannot be continued.
+    #[error("{0} during the backup; run the backup again")]
+    SnapshotLost(&'static str),
     /// The operation is not possible in this directory or in this cluster.
     #[error("{what}; {advice}")]
     Rejected {

@@ -48,7 +48,10 @@ pub async fn import(
             Error::Cluster(error) => {
                 Error::Lines { first, last: lines.number, error: Box::new(error) }
             }
-            Error::Lines { .. } | Error::Corrupt(_) | Error::Rejected { .. } => error,
+            Error::Lines { .. }
+            | Error::SnapshotLost(_)
+            | Error::Corrupt(_)
+            | Error::Rejected { .. } => error,
         })?;
         match end {
             End::Full => progress(Report::Status(format!("{written} lines"))),

@@ -44,6 +44,7 @@ mod export;
 mod import;
 mod line;
 pub mod location;
+mod losses;
 pub mod manifest;
 pub mod mark;
 mod pages;

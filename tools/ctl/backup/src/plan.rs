@@ -49,7 +49,7 @@ pub(crate) struct Plan {
     /// A timestamp that identifies this run.
     run: u64,
     /// The counters of recoveries and range deletes when the run began.
-    losses: Losses,
+    pub(crate) losses: Losses,
     renewal: JoinSet<()>,
 }
 
@@ -179,17 +179,6 @@ impl Plan {
             return Some("a range was deleted after the earlier files".to_owned());
         }
         corrupt.first().map(ToString::to_string)
-    }
-
-    /// Fails if the cluster was recovered, or a range was deleted, during the run.
-    pub(crate) async fn check_losses(&self) -> Result<()> {
-        let losses = self.client.admin().losses().await?;
-        if losses == self.losses {
-            return Ok(());
-        }
-        let is_same = losses.recovery == self.losses.recovery;
-        let what = if is_same { "a range was deleted" } else { "the cluster was recovered" };
-        Err(Error::rejected(format!("{what} during the backup"), "run the backup again"))
     }
 
     /// Returns the state of the backup before its first file.

@@ -23,7 +23,7 @@ use crate::pages::{PAGE_BYTES, Pages, explain, size_of};
 use crate::plan::{Content, Plan};
 use crate::service_safe_point::RESUMABLE;
 use crate::throttle::Throttle;
-use crate::{Error, Manifest, Progress, Report, Result, mark, series};
+use crate::{Error, Manifest, Progress, Report, Result, losses, mark, series};
 
 /// Progress is reported after this many regions.
 const PROGRESS_EVERY: usize = 16;
@@ -89,7 +89,8 @@ async fn end(
     // If the location is unreachable now, the backup may be resumed later.
     let may_continue =
         || directory::state(location).map_or(true, |state| state == State::Incomplete);
-    if saved.is_err() && may_continue() {
+    let is_lost = matches!(saved, Err(Error::SnapshotLost(_)));
+    if saved.is_err() && !is_lost && may_continue() {
         progress(Report::Notice(
             "what is complete remains; continue this backup with --resume".to_owned(),
         ));
@@ -140,9 +141,9 @@ async fn fill(
         if checkpoint.manifest.raw_pairs() > 0 {
             mark::check_none(client).await?;
         }
-        plan.check_losses().await
+        Ok(())
     };
-    let read = read.await;
+    let read = losses::guard(client, plan.losses, read).await;
     let recorded = record(&checkpoint);
     if let Err(error) = read {
         return Err(explain(client, plan.oldest(), error, "backup").await);

@@ -47,7 +47,10 @@ fn sample() -> Vec<Vec<Pair>> {
 fn rejection<T: std::fmt::Debug>(result: crate::Result<T>) -> String {
     match result.unwrap_err() {
         Error::Rejected { what, advice } => format!("{what}; {advice}"),
-        error @ (Error::Cluster(_) | Error::Lines { .. } | Error::Corrupt(_)) => panic!("{error}"),
+        error @ (Error::Cluster(_)
+        | Error::Lines { .. }
+        | Error::SnapshotLost(_)
+        | Error::Corrupt(_)) => panic!("{error}"),
     }
 }
 
