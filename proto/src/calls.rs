@@ -103,6 +103,8 @@ macro_rules! for_each_rpc {
                 $crate::tinykvext::ScanChangesRequest => $crate::tinykvext::ScanChangesResponse;
             kv_await_changes as AwaitChanges, Wait:
                 $crate::tinykvext::AwaitChangesRequest => $crate::tinykvext::AwaitChangesResponse;
+            kv_read_values as ReadValues, Read:
+                $crate::tinykvext::ReadValuesRequest => $crate::tinykvext::ReadValuesResponse;
         }
     };
 }

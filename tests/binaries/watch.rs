@@ -2,17 +2,18 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
 use proto::tinykvext::WatchRequest;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use test_support::cluster::{Cluster, Settings, binary, eventually};
+use test_support::cluster::{Cluster, Settings, binary, eventually, status_page};
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Config, Event, Timestamp, Watch};
+use tinykv_client::{Client, Config, Event, MemoryQuota, Timestamp, Watch};
 use tonic::Code;
 
 use crate::gc::{channel, collect_garbage};
@@ -38,7 +39,7 @@ async fn commit(client: &Client, keys: &[&str], value: impl Into<Bytes>) -> Even
         txn.put(key.to_string(), value.clone()).unwrap();
         changes.push((Bytes::from(key.to_string()), Some(value.clone())));
     }
-    Event { at: txn.commit().await.unwrap().at().unwrap(), changes }
+    Event { at: txn.commit().await.unwrap().at().unwrap(), changes: changes.into() }
 }
 
 async fn next_commit(watch: &mut Watch) -> tinykv_client::Result<Event> {
@@ -140,23 +141,20 @@ async fn a_watch_never_skips_silently() {
     };
     let mut inside = client.watch_prefix("x/", start);
     let mut beside = client.watch_prefix("a/", start);
-    // The store knows where a range delete was once it has watched the region for a second.
-    loop {
-        let both = commit(&client, &["a/1", "x/1"], "v");
-        let (first, _, written) =
-            tokio::join!(next_commit(&mut inside), next_commit(&mut beside), both);
-        assert_eq!(first.unwrap().at, written.at);
-        if written.at.physical_ms() > start.physical_ms() + 3000 {
-            break;
-        }
-    }
+    let both = commit(&client, &["a/1", "x/1"], "v");
+    let (first, _, written) =
+        tokio::join!(next_commit(&mut inside), next_commit(&mut beside), both);
+    assert_eq!(first.unwrap().at, written.at);
     let (lost, deleted) = tokio::join!(next_commit(&mut inside), client.delete_range("x/", "x0"));
     deleted.unwrap();
     is_lost(lost, "range of keys was deleted");
     let written = commit(&client, &["a/2"], "v").await;
     assert_eq!(next_commit(&mut beside).await.unwrap(), written);
 
+    // The split also drops the index in memory.
     split(&client, "m").await;
+    next_commit(&mut client.watch_prefix("a/", start)).await.unwrap();
+    drop(beside);
     is_lost(next_commit(&mut client.watch_prefix("x/", start)).await, "range of keys was deleted");
     collect_garbage(&client).await;
     is_lost(next_commit(&mut client.watch_prefix("a/", written.at)).await, "safe point");
@@ -172,27 +170,98 @@ async fn a_watch_that_is_far_behind_catches_up_in_bounded_memory() {
         let keys = [format!("a{}", 255 - number), "z".to_owned()];
         written.push(commit(&client, &[&keys[0], &keys[1]], vec![number; 100 << 10]).await);
     }
-    let mut watch = client.watch_prefix("", start);
-    for event in written {
-        assert!(next_commit(&mut watch).await.unwrap() == event, "the event at {}", event.at);
-        assert!(watch.buffered_bytes() <= 4 << 20);
+    // The second quota has room for one transaction.
+    for (bytes, events) in [(4 << 20, 60), (201 << 10, 3)] {
+        let client = client.clone().with_watch_memory(MemoryQuota::new(bytes, None));
+        let mut watch = client.watch_prefix("", start);
+        for event in &written[..events] {
+            assert!(next_commit(&mut watch).await.unwrap() == *event, "the event at {}", event.at);
+        }
     }
 }
 
+/// Returns how many requests of a kind the only store has served.
+fn served(cluster: &Cluster, rpc: &str) -> u64 {
+    let metrics = status_page(cluster.status_addresses().last().unwrap(), "/metrics").unwrap();
+    let series = format!("_count{{call=\"{rpc}\"}} ");
+    metrics.lines().find_map(|line| line.split_once(&series)).unwrap().1.parse().unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_watch_stops_reading_a_transaction_at_its_memory_limit() {
+async fn late_watches_together_scan_once_and_read_each_value_once() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (client, start) = connect(&cluster).await;
+    let mut written = Vec::new();
+    for number in 0..12 {
+        written.push(commit(&client, &["hot"], vec![number; 1 << 20]).await.at);
+    }
+    let follow = async |mut watch: Watch| {
+        for at in &written {
+            assert_eq!(next_commit(&mut watch).await.unwrap().at, *at);
+        }
+    };
+    join_all((0..1000).map(|_| follow(client.watch_prefix("", start)))).await;
+    assert_eq!((served(&cluster, "kv_scan_changes"), served(&cluster, "kv_read_values")), (1, 12));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_backlog_is_read_without_the_quiet_regions() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (client, start) = connect(&cluster).await;
+    for key in 'b'..='u' {
+        split(&client, &key.to_string()).await;
+    }
+    let mut written = Vec::new();
+    for key in ["a"; 100].into_iter().chain(["z"]) {
+        written.push(commit(&client, &[key], "v").await);
+    }
+    // A window has room for 15 changes.
+    let mut watch =
+        client.with_watch_memory(MemoryQuota::new(16 << 10, None)).watch_prefix("", start);
+    for event in written {
+        assert_eq!(next_commit(&mut watch).await.unwrap(), event);
+    }
+    assert!(served(&cluster, "kv_scan_changes") < 4 * 21);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn idle_watches_do_not_delay_another_one() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (client, start) = connect(&cluster).await;
+    let mut idle = tokio::task::JoinSet::new();
+    // More than one connection carries.
+    for number in 0..1100 {
+        let mut watch = client.watch_prefix(format!("idle{number}"), start);
+        watch.next().await.unwrap();
+        idle.spawn(async move { watch.next().await });
+    }
+    let mut watch = client.watch_prefix("busy", start);
+    watch.next().await.unwrap();
+    let written = commit(&client, &["busy"], "v").await;
+    let delivered = tokio::time::timeout(Duration::from_secs(20), watch.next()).await;
+    assert_eq!(delivered.unwrap().unwrap(), written);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn competing_watches_wait_for_memory_unless_a_transaction_exceeds_it() {
     let cluster = Cluster::start(1, &Settings::default());
     let (client, start) = connect(&cluster).await;
     for key in ["b", "c", "d"] {
         split(&client, key).await;
     }
     let written = commit(&client, &["a", "b", "c", "d"], vec![7; 100 << 10]).await;
-    let mut watch = client.watch_prefix("", start);
-    let largest = AtomicUsize::new(0);
-    let reserve = |bytes| largest.fetch_max(bytes, Ordering::Relaxed).max(bytes) < 150 << 10;
-    assert_eq!(watch.next_within(&reserve).await.unwrap(), None);
-    assert!(largest.into_inner() < 250 << 10, "the watch has read on");
-    assert!(next_commit(&mut watch).await.unwrap() == written, "the event is lost");
+    let quota = MemoryQuota::new(500 << 10, None);
+    let limited = client.clone().with_watch_memory(Arc::clone(&quota));
+    let follow = async |end: char| {
+        let mut watch = limited.watch("", end.to_string(), start);
+        assert!(next_commit(&mut watch).await.unwrap() == written, "the event is lost");
+    };
+    join_all(('e'..='n').map(follow)).await;
+    assert_eq!(quota.used(), 0);
+
+    let too_small = client.clone().with_watch_memory(MemoryQuota::new(300 << 10, None));
+    let error = too_small.watch_prefix("", start).next().await.unwrap_err();
+    assert!(matches!(error.cause(), Cause::HistoryLost(_)), "{error}");
 
     let inverted = client.watch("z", "a", start).next().await.unwrap_err();
     assert!(matches!(inverted.cause(), Cause::Invalid(_)), "{inverted}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use test_support::cluster::eventually;
 use test_support::registers::Registers;
-use tinykv_client::Client;
+use tinykv_client::{Client, MemoryQuota};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use util::Rng;
@@ -84,7 +84,13 @@ impl Load {
         for number in 0..2 {
             load.spawn(source, format!("bank{number}"), workloads::bank);
         }
-        load.spawn(source, "mirror".to_owned(), workloads::mirror);
+        // The mirrors share feeds, and compete for so little memory that a late one needs several rounds.
+        let watcher = client.clone().with_watch_memory(MemoryQuota::new(256 << 10, None));
+        for late_ms in [0, 500, 2000] {
+            load.spawn((&watcher, rng), format!("mirror{late_ms}"), |task| {
+                workloads::mirror(task, late_ms)
+            });
+        }
         load.spawn(source, "expiring".to_owned(), workloads::expiring);
         for queue in Queue::ALL {
             load.spawn(source, queue.name.to_owned(), |task| queue.run(task));

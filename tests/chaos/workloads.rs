@@ -147,7 +147,9 @@ async fn transfer(mut txn: Transaction, from: usize, to: usize) -> Result<()> {
 
 /// Keeps a mirror of all accounts and rows with a watch, which it sometimes cuts and resumes. It scans again if the
 /// watch has lost its history, for example after a long outage.
-pub(crate) async fn mirror(mut task: Task) {
+///
+/// It pauses for up to `late_ms` before it resumes and in the middle of a watch, and so falls behind the other mirrors.
+pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
     // The transactional queue, which deletes ranges, follows this range.
     const END: &str = "t0";
     let client = task.client.clone();
@@ -158,12 +160,23 @@ pub(crate) async fn mirror(mut task: Task) {
     'scan: while task.pace(100).await {
         let Ok(mut at) = client.scheduler().timestamp().await else { continue };
         let Ok(mut mirror) = scan(at).await else { continue };
-        while task.pace(0).await {
+        loop {
+            let pause = task.rng.below(late_ms + 1);
+            if !task.pace(pause).await {
+                return;
+            }
             let mut watch = client.watch(PREFIXES[0], END, at);
             let cut = Instant::now() + Duration::from_millis(task.rng.range(100..3000));
             while let Ok(event) = timeout_at(cut, watch.next()).await {
                 let event = match event {
-                    Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => continue 'scan,
+                    Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => {
+                        let is_unrelated = error.to_string().contains("range of keys was deleted");
+                        assert!(
+                            !is_unrelated,
+                            "a delete beside the range has ended a watch: {error}"
+                        );
+                        continue 'scan;
+                    }
                     event => event.unwrap(),
                 };
                 assert!(
@@ -171,7 +184,7 @@ pub(crate) async fn mirror(mut task: Task) {
                     "{event:?} after {at}"
                 );
                 at = event.at;
-                for (key, value) in event.changes {
+                for (key, value) in event.changes.iter().cloned() {
                     match value {
                         Some(value) => mirror.insert(key, value),
                         None => mirror.remove(&key),
@@ -180,6 +193,9 @@ pub(crate) async fn mirror(mut task: Task) {
                 let balances =
                     (0..ACCOUNTS).map(|index| number_of(mirror.get(account(index).as_bytes())));
                 assert_eq!(balances.sum::<u64>(), BALANCE * ACCOUNTS as u64, "the mirror at {at}");
+                if task.rng.chance(1, 500) {
+                    task.pace(pause).await;
+                }
             }
             let Ok(scanned) = scan(at).await else { continue };
             mirror.retain(|key, value| is_mirrored(&(key.clone(), value.clone())));

@@ -121,7 +121,8 @@ impl Storage for Replicated {
             probe.record(RegionId::new(context.region_id), key);
         }
         // A replica that applies the deletes of garbage collection must reject older reads.
-        if batch.ops().iter().any(|op| matches!(op, Op::Delete { cf: Cf::Write, .. })) {
+        let deletes_records = |op: &Op| matches!(op, Op::Delete { cf: Cf::Write, .. });
+        if range_deleted_at.is_some() || batch.ops().iter().any(deletes_records) {
             raftstore::safe_point::put(&mut batch, self.router.safe_point());
         }
         if let Some(ts) = range_deleted_at {

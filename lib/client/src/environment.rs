@@ -10,13 +10,17 @@
 //!   Network: tokio and gRPC      the simulation
 //! ```
 
+use std::any::Any;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::StoreId;
 use proto::calls::{Effect, WAIT_MAX};
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region};
+use proto::tinykvext::{ReadValuesRequest, ScanChangesRequest};
 use tokio::runtime::Handle;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
@@ -27,6 +31,15 @@ use crate::rpc::{Rpc, exchange, unary};
 use crate::scheduler::SchedulerClient;
 use crate::stores::{Stores, Stub};
 use crate::timestamp::Timestamp;
+
+/// A connection carries at most 1,024 RPCs, and further ones would queue behind idle waits.
+const WAITS_PER_CONNECTION: usize = 1000;
+
+/// Maximum number of connections to a store for waits. By default, a store accepts hardly more waits than they carry.
+const WAIT_CONNECTIONS: usize = 4;
+
+/// Maximum number of concurrent reads at a store, for all watches that are catching up.
+const BULK_READS_MAX: usize = 2;
 
 /// The side effects of a client. Applications use [`Network`], which is the default.
 pub trait Environment: Send + Sync + 'static {
@@ -69,15 +82,40 @@ pub struct Network {
     pub(crate) scheduler: SchedulerClient,
     stores: Stores,
     /// Waits have connections of their own, because a connection carries a limited number of requests.
-    waits: Stores,
+    waits: [Stores; WAIT_CONNECTIONS],
+    /// So have long reads of watches, whose responses would delay all others.
+    bulk: Stores,
     store_timeout: Duration,
 }
 
 impl Network {
     pub(crate) fn new(scheduler: SchedulerClient, config: &Config) -> Self {
         let stores = Stores::new(scheduler.clone(), config.clone());
-        let waits = Stores::new(scheduler.clone(), Config { batched: false, ..config.clone() });
-        Network { scheduler, stores, waits, store_timeout: config.store_timeout }
+        let waits =
+            std::array::from_fn(|_| Stores::for_watches(&scheduler, config, WAITS_PER_CONNECTION));
+        let bulk = Stores::for_watches(&scheduler, config, BULK_READS_MAX);
+        Network { scheduler, stores, waits, bulk, store_timeout: config.store_timeout }
+    }
+
+    /// Returns a connection for a wait or a bulk read, with a slot on it. Only a bulk read queues for its slot.
+    async fn watch_connection(
+        &self,
+        store: StoreId,
+        effect: Effect,
+    ) -> Result<(Arc<Stub>, Option<OwnedSemaphorePermit>), Failure> {
+        if effect != Effect::Wait {
+            let stub = self.bulk.get(store).await?;
+            let slot = Arc::clone(&stub.slots).acquire_owned().await;
+            let slot = slot.map_err(|_| Failure::Busy("the connection has failed".to_owned()))?;
+            return Ok((stub, Some(slot)));
+        }
+        for connections in &self.waits {
+            let stub = connections.get(store).await?;
+            if let Ok(slot) = Arc::clone(&stub.slots).try_acquire_owned() {
+                return Ok((stub, Some(slot)));
+            }
+        }
+        Err(Failure::Busy("too many watches wait for changes".to_owned()))
     }
 
     /// Sends a store-level request (one without a region) once.
@@ -134,19 +172,31 @@ impl Environment for Network {
         request: &R,
         mut context: Context,
     ) -> Result<R::Response, Failure> {
-        let (stores, limit) = if R::EFFECT == Effect::Wait {
-            (&self.waits, self.store_timeout + WAIT_MAX)
+        let is_wait = R::EFFECT == Effect::Wait;
+        let limit = if is_wait {
+            self.store_timeout + WAIT_MAX
         } else {
-            (&self.stores, request.timeout(self.store_timeout))
+            request.timeout(self.store_timeout)
         };
         context.max_execution_duration_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
-        let stub = stores.get(StoreId::new(context.peer.unwrap_or_default().store_id)).await?;
+        let store = context.peer.unwrap_or_default().on_store();
+        let (stub, _slot) = if is_wait || is_bulk(request) {
+            Box::pin(self.watch_connection(store, R::EFFECT)).await?
+        } else {
+            (self.stores.get(store).await?, None)
+        };
         let exchanged = timeout(limit, exchange(&stub, request, &context)).await;
         exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(limit)))
     }
 
     fn forget_store(&self, store: StoreId) {
-        self.stores.forget(store);
-        self.waits.forget(store);
+        for connections in self.waits.iter().chain([&self.stores, &self.bulk]) {
+            connections.forget(store);
+        }
     }
+}
+
+fn is_bulk(request: &dyn Any) -> bool {
+    let scan = request.downcast_ref::<ScanChangesRequest>();
+    request.is::<ReadValuesRequest>() || scan.is_some_and(|scan| scan.is_catching_up)
 }

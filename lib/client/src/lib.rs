@@ -91,6 +91,7 @@ use std::sync::Arc;
 
 use util::Rng;
 use util::clock::{Clock, SystemClock};
+pub use util::memory::MemoryQuota;
 
 #[doc(hidden)]
 pub use crate::delete_range::Unlocked;
@@ -106,18 +107,20 @@ pub use rpc::Rpc;
 pub use scheduler::SchedulerClient;
 pub use timestamp::Timestamp;
 pub use txn::{ChangesPage, Committed, Options, Snapshot, Transaction, batch_len};
-pub use watch::{Event, Watch};
+pub use watch::{Changes, Event, Watch};
 
 use crate::request::Requests;
+use crate::watch::Watches;
 
-/// The client of a cluster. Clones share the connections and the caches.
+/// The client of a cluster. Clones share the connections, the caches and the reads of watches.
 pub struct Client<E = Network> {
     requests: Arc<Requests<E>>,
+    watches: Arc<Watches>,
 }
 
 impl<E> Clone for Client<E> {
     fn clone(&self) -> Self {
-        Client { requests: Arc::clone(&self.requests) }
+        Client { requests: Arc::clone(&self.requests), watches: Arc::clone(&self.watches) }
     }
 }
 
@@ -172,7 +175,8 @@ impl<E: Environment> Client<E> {
         clock: Arc<dyn Clock>,
         rng: Rng,
     ) -> Self {
-        Client { requests: Arc::new(Requests::new(environment, config, clock, rng)) }
+        let requests = Arc::new(Requests::new(environment, config, clock, rng));
+        Client { requests, watches: Watches::new(MemoryQuota::new(usize::MAX, None)) }
     }
 
     /// Starts a transaction. [`transact`](Client::transact) also runs it again after a conflict.

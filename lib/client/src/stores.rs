@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use proto::StoreId;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::addresses::Addresses;
 use crate::batch::Batches;
@@ -29,6 +29,8 @@ pub struct Stub {
     pub(crate) tikv: TikvClient,
     /// Administration and backups.
     pub(crate) ext: TinyKvExtClient,
+    /// The requests that a connection for watches may have in flight.
+    pub(crate) slots: Arc<Semaphore>,
     /// The batch stream, which starts with the first request. `None` if the settings disable batches.
     batches: Option<OnceLock<Batches>>,
 }
@@ -46,12 +48,21 @@ impl Stub {
 pub(crate) struct Stores {
     pub(crate) addresses: Addresses,
     config: Config,
+    slots: usize,
     known: Mutex<BTreeMap<StoreId, Arc<OnceCell<Arc<Stub>>>>>,
 }
 
 impl Stores {
     pub(crate) fn new(scheduler: SchedulerClient, config: Config) -> Self {
-        Stores { addresses: Addresses::new(scheduler), config, known: Mutex::default() }
+        Stores { addresses: Addresses::new(scheduler), config, slots: 0, known: Mutex::default() }
+    }
+
+    /// Returns a cache of connections for unary RPCs, each with this many [`Stub::slots`].
+    pub(crate) fn for_watches(scheduler: &SchedulerClient, config: &Config, slots: usize) -> Self {
+        Stores {
+            slots,
+            ..Stores::new(scheduler.clone(), Config { batched: false, ..config.clone() })
+        }
     }
 
     /// Returns the stubs of a store, and connects if necessary. Concurrent callers share one attempt to
@@ -63,7 +74,11 @@ impl Stores {
 
     /// Removes the connection to a store that has moved or does not respond.
     pub(crate) fn forget(&self, id: StoreId) {
-        self.known.lock().remove(&id);
+        let cell = self.known.lock().remove(&id);
+        if let Some(stub) = cell.as_deref().and_then(OnceCell::get) {
+            // Otherwise each queued request would run into its own timeout.
+            stub.slots.close();
+        }
     }
 
     async fn connect(&self, id: StoreId) -> Result<Arc<Stub>, Failure> {
@@ -72,6 +87,7 @@ impl Stores {
         let tikv = TikvClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let ext = TinyKvExtClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let batches = self.config.batched.then(OnceLock::new);
-        Ok(Arc::new(Stub { tikv, ext, batches }))
+        let slots = Arc::new(Semaphore::new(self.slots));
+        Ok(Arc::new(Stub { tikv, ext, slots, batches }))
     }
 }

@@ -66,7 +66,7 @@ fn tikv(method: &str) -> Option<Class> {
         | "RawCompareAndSwap"
         | "RawGetKeyTTL"
         | "Coprocessor" => Class::Data,
-        "KvScanChanges" | "KvAwaitChanges" => Class::Changes,
+        "KvScanChanges" | "KvAwaitChanges" | "KvReadValues" => Class::Changes,
         // The scheduler sends it for PD's SplitRegions.
         "SplitRegion" => Class::Splits,
         _ => return None,

@@ -39,6 +39,7 @@ use bytes::Bytes;
 use rustix::process::Resource::Nofile;
 use rustix::process::{Rlimit, getrlimit, setrlimit};
 use tokio::sync::{SemaphorePermit, watch};
+use util::memory::{MemoryQuota, ParentLimit};
 
 use connection::ConnectionPool;
 pub(crate) use connection::{ConnectionPermit, Watchdog};
@@ -47,10 +48,6 @@ pub use message::PART_BYTES;
 pub use metrics::LimitMetrics;
 use pool::Pool;
 pub use service::{Admission, Bounded, RpcPolicy};
-
-/// The error of a watch whose next event gets no memory.
-pub const WATCH_OUT_OF_MEMORY: &str = "the next event exceeds the server's free memory for requests; resume the watch later. \
-    If that keeps failing, the watches of one transaction need more than the limit: raise it, or scan the range again, and watch from that scan";
 
 /// Maximum number of connections, even if the system allows more descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
@@ -201,6 +198,12 @@ impl Limiter {
         self.pool(Resource::Memory).taken()
     }
 
+    /// Returns a quota for the events of all watches. They get half of the memory, so that other requests go on.
+    pub fn watch_quota(self: &Arc<Self>) -> Arc<MemoryQuota> {
+        let max = self.pool(Resource::Memory).max() / 2;
+        MemoryQuota::new(max, Some(Box::new(self.permit(None, None))))
+    }
+
     /// Asks the clients of all `BatchCommands` streams to end them, because the server stops.
     pub fn close(&self) {
         self.closed.send_replace(true);
@@ -333,12 +336,6 @@ impl Permit {
         fits
     }
 
-    /// Replaces the bytes that the permit holds. If the limit does not allow the new ones, it holds none.
-    pub fn resize(&self, bytes: usize) -> bool {
-        self.release_bytes();
-        self.acquire_bytes(bytes)
-    }
-
     /// Returns whether there is probably memory for a response, so that a read is not executed in vain.
     pub fn has_room(&self) -> bool {
         self.pool(self.memory).has_room(self.own(self.memory))
@@ -411,6 +408,16 @@ impl Permit {
     /// Returns the connection's usage of a resource.
     fn own(&self, resource: Resource) -> Option<&AtomicUsize> {
         self.quota.as_ref().map(|quota| quota.of(resource))
+    }
+}
+
+impl ParentLimit for Permit {
+    fn acquire(&self, bytes: usize) -> bool {
+        self.acquire_bytes(bytes)
+    }
+
+    fn release(&self, bytes: usize) {
+        Permit::release(self, bytes);
     }
 }
 

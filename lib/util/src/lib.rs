@@ -25,6 +25,7 @@ pub mod busy;
 pub mod clock;
 pub mod flags;
 pub mod log;
+pub mod memory;
 pub mod metrics;
 pub mod progress;
 pub mod reply;

@@ -4,7 +4,11 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes};
+use futures_util::stream::unfold;
+use http::header::CONTENT_TYPE;
+use http_body::Frame;
+use http_body_util::StreamBody;
 use prost::Message;
 use tonic::body::Body;
 use tonic::codegen::tokio_stream::{Stream, StreamExt};
@@ -139,6 +143,8 @@ where
 }
 
 /// Serves an RPC with one request and a stream of responses.
+///
+/// tonic would keep the buffer of the largest response until the stream ends, for each of thousands of watches.
 pub fn server_streaming<Q, A, S>(
     limits: Limits,
     request: http::Request<Body>,
@@ -149,14 +155,41 @@ where
     A: Message + 'static,
     S: Stream<Item = Result<A, Status>> + Send + 'static,
 {
-    streaming(limits, request, |request: Request<Streaming<Q>>| {
-        Box::pin(async move {
-            let (metadata, extensions, mut messages) = request.into_parts();
-            let message = messages.message().await?;
-            let message = message.ok_or_else(|| Status::internal("the request has no message"))?;
-            method(Request::from_parts(metadata, extensions, message)).await
-        })
-    })
+    let open = async move {
+        let (metadata, extensions, body) = Request::from_http(request).into_parts();
+        let mut messages =
+            Streaming::new_request(AsMessages::default(), body, None, limits.decoding);
+        let message = messages.message().await?;
+        let message = message.ok_or_else(|| Status::internal("the request has no message"))?;
+        let responses = method(Request::from_parts(metadata, extensions, message)).await?;
+        let frames = unfold(Some(Box::pin(responses.into_inner())), |responses| async {
+            let mut responses = responses?;
+            Some(match responses.next().await.unwrap_or_else(|| Err(Status::ok(""))) {
+                Ok(response) => (message_frame(&response), Some(responses)),
+                Err(status) => (status_frame(&status), None),
+            })
+        });
+        let mut response = http::Response::new(Body::new(StreamBody::new(frames.fuse())));
+        response.headers_mut().insert(CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+        Ok(response)
+    };
+    Box::pin(async { Ok(open.await.unwrap_or_else(Status::into_http)) })
+}
+
+fn message_frame(message: &impl Message) -> Result<Frame<Bytes>, Status> {
+    const UNCOMPRESSED: u8 = 0;
+    let length = message.encoded_len();
+    let mut bytes = Vec::with_capacity(1 + size_of::<u32>() + length);
+    bytes.put_u8(UNCOMPRESSED);
+    bytes.put_u32(length.try_into().map_err(|_| Status::out_of_range("a response exceeds 4 GiB"))?);
+    message.encode(&mut bytes).expect("a vector has room");
+    Ok(Frame::data(bytes.into()))
+}
+
+fn status_frame(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = http::HeaderMap::new();
+    status.add_header(&mut trailers)?;
+    Ok(Frame::trailers(trailers))
 }
 
 /// Serves an RPC with a stream in both directions.

@@ -395,7 +395,7 @@ async fn interrupted_backup_resumes_at_its_timestamp() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_range_delete_ends_a_backup_at_once_and_frees_its_safe_point() {
     let home = tempfile::tempdir().unwrap();
-    let location = Location::local(&home.path().join("backup"));
+    let location = Location::local(home.path().join("backup"));
     let (_cluster, client) = start().await;
     fill(&client).await;
     let blocks_gc = async || {

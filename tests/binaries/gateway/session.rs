@@ -37,7 +37,7 @@ fn a_transaction_lasts_over_several_requests() {
         ("PUT", "a", "If-Match: *"),
         ("DELETE", "a", "If-Match: *"),
     ] {
-        let response = fixture.send(method, &format!("{keys}/{key}"), &[condition], b"9");
+        let response = fixture.send(method, &format!("{keys}/{key}"), &[condition], b"");
         response.expect_problem(412, "condition-failed");
     }
 

@@ -62,12 +62,27 @@ async fn an_event_beyond_the_memory_limit_says_what_to_do() {
     let client = Client::connect(fixture.cluster.address()).await.unwrap();
     let since = client.scheduler().timestamp().await.unwrap();
     let mut txn = client.begin().await.unwrap();
-    for key in ["a", "b", "c"] {
-        // JSON needs six bytes for this character.
-        txn.put(key, vec![1; 4 << 20]).unwrap();
+    for key in 'a'..='i' {
+        txn.put(key.to_string(), vec![1; 4 << 20]).unwrap();
     }
     txn.commit().await.unwrap();
     let mut lines = lines(&fixture, &format!("/v1/watch?since={since}"), "");
     let outcome = lines.find(|line| line.contains("\"detail\"") || line == "event: commit");
     assert!(outcome.unwrap().contains("scan the range again"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn stalled_watches_of_a_large_event_delay_nobody() {
+    let fixture = Fixture::start(&["--set=limits.bytes=64MiB"]);
+    let client = Client::connect(fixture.cluster.address()).await.unwrap();
+    let target = format!("/v1/watch?since={}", client.scheduler().timestamp().await.unwrap());
+    let mut watches: Vec<_> = (0..20).map(|_| events(&fixture, &target, "")).collect();
+    assert!(watches.iter_mut().all(|watch| watch.next().is_some()));
+    // JSON needs six bytes for this character.
+    let value = "\u{1}".repeat(2 << 20);
+    for key in ["a", "b"] {
+        assert_eq!(fixture.put(&format!("/v1/keys/{key}"), &value).status, 204);
+        let event = watches[19].find(|event| event["changes"] != json!([])).unwrap();
+        assert!(event["changes"] == json!([{"key": key, "value": value}]), "{}", event["detail"]);
+    }
 }

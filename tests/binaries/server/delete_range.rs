@@ -167,9 +167,15 @@ async fn ctl_lists_locks_and_rolls_back_live_ones_only_by_force() {
     store.kv_commit(commit).await.unwrap();
     let locks = |options| locks(&cluster, options);
     assert!(locks("1h").is_empty());
-    assert_eq!(locks("0s"), ["b a locked", "c c locked", "d c locked"]);
-    assert_eq!(locks("0s --resolve"), ["b a committed", "c c locked", "d c locked"]);
-    assert_eq!(locks("0s --resolve --force"), ["c c rolled back", "d c rolled back"]);
+    assert_eq!(locks("0s"), ["b a prewrite locked", "c c prewrite locked", "d c prewrite locked"]);
+    assert_eq!(
+        locks("0s --resolve"),
+        ["b a prewrite committed", "c c prewrite locked", "d c prewrite locked"]
+    );
+    assert_eq!(
+        locks("0s --resolve --force"),
+        ["c c prewrite rolled back", "d c prewrite rolled back"]
+    );
     assert!(locks("0s").is_empty());
 }
 
@@ -199,8 +205,8 @@ async fn ctl_rolls_back_a_lock_at_a_future_timestamp() {
     kv.unwrap().write(&batch, Durability::Synced).unwrap();
     cluster.start_store(0);
 
-    assert_eq!(locks(&cluster, "1h --resolve"), ["a a locked"]);
-    assert_eq!(locks(&cluster, "1h --resolve --force"), ["a a rolled back"]);
+    assert_eq!(locks(&cluster, "1h --resolve"), ["a a prewrite locked"]);
+    assert_eq!(locks(&cluster, "1h --resolve --force"), ["a a prewrite rolled back"]);
     assert!(ctl(&cluster, "txn put a 2").contains("written"));
 }
 

@@ -65,10 +65,20 @@ async fn failed_commits_block_no_keys_of_healthy_regions() {
     ctl(&cluster, &["split", "m"]);
     cluster.add_store();
     let reader = Client::connect(cluster.address()).await.unwrap();
-    let region = reader.scheduler().region(b"").await.unwrap().unwrap().region;
     let stores = reader.scheduler().stores(false).await.unwrap();
-    let [region, from, to] = [region.id, stores[0].id, stores[1].id].map(|id| id.to_string());
-    ctl(&cluster, &["move-peer", &region, &from, &to]);
+    let move_region = async || {
+        let now = reader.scheduler().region(b"").await.unwrap()?.region;
+        if now.peers.iter().all(|peer| peer.store_id == stores[1].id) {
+            return Some(());
+        }
+        // This fails until the new store has sent a heartbeat, and during the move.
+        let _ = reader
+            .scheduler()
+            .move_peer(now.region_id(), stores[0].store_id(), stores[1].store_id())
+            .await;
+        None
+    };
+    eventually("the move", move_region).await;
 
     let second = Duration::from_secs(1);
     let config = Config {

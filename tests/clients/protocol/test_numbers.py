@@ -45,6 +45,7 @@ KNOWN = {
     # Our own, for watches and the time to live.
     "kvrpcpb.RawGetResponse.ttl = 100: unused",
     "tikvpb.Tikv.KvAwaitChanges",
+    "tikvpb.Tikv.KvReadValues",
     "tikvpb.Tikv.KvScanChanges",
     # PD has dropped or renamed these since the course copied them.
     "schedulerpb.GetRegionResponse.slaves = 4: unused",

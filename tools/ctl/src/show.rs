@@ -157,7 +157,7 @@ fn peer_row(
         Cell::Text(format!("{how} at {}", progress.match_index))
     });
     let hard = state.hard_state.unwrap_or_default();
-    let apply = state.apply_state.unwrap_or_default();
+    let apply = state.apply_state.clone().unwrap_or_default();
     let first = apply.truncated_state.unwrap_or_default().index + 1;
     let mut cells =
         vec![Cell::Number(peer.id), Cell::Number(peer.store_id), Cell::Text(role.to_owned())];

@@ -73,9 +73,7 @@ impl Applier {
     pub(crate) fn absorb(&mut self, source: &Applier) {
         assert!(source.region.is_frozen(), "the source is frozen on every store");
         assert_eq!(source.region.end_key, self.region.end_key, "the source keeps its range");
-        self.state.range_deletes += source.state.range_deletes;
-        self.state.range_deleted_at =
-            self.state.range_deleted_at.max(source.state.range_deleted_at);
+        crate::range_deletes::merge(&mut self.state, &source.state);
     }
 
     /// Returns the source, if a snapshot of this target shows that the merge is committed.

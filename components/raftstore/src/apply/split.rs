@@ -69,7 +69,8 @@ impl Applier {
     /// Returns the initial apply state of the right part. A watch must still notice the last range delete there.
     fn right_apply_state(&self) -> RaftApplyState {
         let range_deleted_at = self.state.range_deleted_at;
-        RaftApplyState { range_deleted_at, ..state::initial_apply_state() }
+        let deleted_ranges = self.state.deleted_ranges.clone();
+        RaftApplyState { range_deleted_at, deleted_ranges, ..state::initial_apply_state() }
     }
 }
 

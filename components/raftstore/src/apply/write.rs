@@ -138,6 +138,16 @@ impl<'a> Write<'a> {
         }
         rest.is_empty().then_some(Write { data, version, changes, safe_point, range_deleted_at })
     }
+
+    /// Returns the lowest and the highest key that the changes name.
+    fn bounds(&self) -> Option<(&'a [u8], &'a [u8])> {
+        let last = |change: &Change<'a>| match change.end {
+            Some([]) => &[u8::MAX; engine::MAX_KEY_BYTES],
+            end => end.unwrap_or(change.key),
+        };
+        let first = self.changes.iter().map(|change| change.key).min();
+        first.zip(self.changes.iter().map(last).max())
+    }
 }
 
 /// Returns the last key that an entry writes into a column family.
@@ -206,7 +216,12 @@ impl Applier {
             }
         }
         self.state.range_deletes += u64::from(has_txn_range);
-        self.state.range_deleted_at = self.state.range_deleted_at.max(write.range_deleted_at);
+        range_deletes::forget_until(&mut self.state, write.safe_point);
+        if write.range_deleted_at > 0
+            && let Some((first, last)) = write.bounds()
+        {
+            range_deletes::record(&mut self.state, first, last, write.range_deleted_at);
+        }
         if has_range {
             // The range may have contained anything, so the region is measured again.
             self.bytes_deleted += 1 << 40;

@@ -108,7 +108,7 @@ impl PeerStorage {
         raft_state.hard_state = Some(hard_state);
         let mut storage = Self::with(engines, region, raft_state, apply_state, 0);
         storage.applied_term = storage
-            .term(apply_state.applied_index)
+            .term(storage.apply_state.applied_index)
             .map_err(|error| Error::corrupt("log", id, error.to_string()))?;
         Ok(storage)
     }
@@ -176,7 +176,7 @@ impl PeerStorage {
 
     /// Returns the state with which an applier begins. From then on, only the applier counts range deletes.
     pub(crate) fn apply_state(&self) -> RaftApplyState {
-        self.apply_state
+        self.apply_state.clone()
     }
 
     /// Sets the applied index, after the changes are written.

@@ -253,6 +253,7 @@ fn installed_apply_state(snapshot: &Snapshot) -> RaftApplyState {
         truncated_state: Some(base_of(snapshot)),
         range_deletes: data.range_deletes,
         range_deleted_at: data.range_deleted_at,
+        deleted_ranges: data.deleted_ranges,
     }
 }
 

@@ -18,6 +18,8 @@ fn delete_from(cluster: &mut Cluster, start: &'static str) {
 /// Returns the number of range deletes, and the timestamp of the last one.
 fn count(cluster: &Cluster, store: u64, region: RegionId) -> (u64, u64) {
     let state = state::apply_state(&*cluster.machines[&store].kv.engine, region).unwrap().unwrap();
+    let places = state.deleted_ranges.unwrap_or_default().ranges;
+    assert_eq!(places.first().map_or(0, |it| it.deleted_at), state.range_deleted_at);
     (state.range_deletes, state.range_deleted_at)
 }
 

@@ -120,7 +120,7 @@ impl ApplyWorker {
     fn do_task(&mut self, task: &mut ApplyTask) -> Result<()> {
         match task {
             ApplyTask::Register { peer, region, state, term } => {
-                let applier = Applier::new(*peer, region.clone(), *state, *term);
+                let applier = Applier::new(*peer, region.clone(), std::mem::take(state), *term);
                 self.appliers.insert(applier.region_id(), applier);
             }
             ApplyTask::Entries { region, entries, proposals } => {

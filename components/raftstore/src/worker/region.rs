@@ -132,6 +132,7 @@ impl RegionWorker {
         data.safe_point = state::safe_point(&*self.engines.kv)?;
         data.range_deletes = applied.range_deletes;
         data.range_deleted_at = applied.range_deleted_at;
+        data.deleted_ranges = applied.deleted_ranges;
         let offer = self.snapshots.offer(key)?;
         let members = region.conf_state();
         Ok(Some((Snapshot::new(term, key.index, members, data.encode_to_vec()), offer)))

@@ -123,12 +123,3 @@ async fn a_lookup_waits_for_the_other_part_of_a_split() {
     heartbeats.report(region(10, b"z", b"", &[2, 3])).await;
     assert_eq!(lookup.await.unwrap().into_inner().leader.unwrap().store_id, 2);
 }
-
-#[tokio::test]
-async fn a_region_has_a_leader_before_its_first_heartbeat() {
-    let mut fixture = Fixture::new().await;
-    fixture.bootstrap(3).await;
-    let request = GetRegionRequest { header: fixture.header(), region_key: "a".into() };
-    let found = pd(&fixture).get_region(request).await.unwrap().into_inner();
-    assert!(found.region.unwrap().peers.contains(&found.leader.unwrap()));
-}

@@ -350,6 +350,10 @@ async fn a_restarted_scheduler_knows_the_regions_before_their_heartbeats() {
     let found = get_region(&fixture, &[3]).await;
     assert_eq!(found.region, Some(region(4, &[3], &[4], &[1, 2, 3])));
     assert_eq!(found.leader, None, "the leader is unknown until the next heartbeat");
+    let request = GetRegionRequest { header: fixture.header(), region_key: vec![3].into() };
+    let mut pd = proto::pdpb::pd_client::PdClient::new(fixture.channel.clone());
+    let found = pd.get_region(request).await.unwrap().into_inner();
+    assert!(found.leader.is_some(), "TiKV's clients would skip the region");
 }
 
 #[tokio::test]

@@ -147,7 +147,8 @@ error_responses! {
         tikvpb::DeleteRangeResponse, tikvpb::UnsafeDestroyRangeResponse,
         tinykvext::TransferLeaderResponse, tinykvext::ChangePeerResponse,
         tinykvext::ComputeHashResponse, tinykvext::ScanChangesResponse,
-        tinykvext::CountRangeDeletesResponse, tinykvext::AwaitChangesResponse
+        tinykvext::CountRangeDeletesResponse, tinykvext::AwaitChangesResponse,
+        tinykvext::ReadValuesResponse
     ];
     (_, other_error) => Ok(Self { other_error, ..Self::default() }), [proto::coprocessor::Response];
     // TiKV's Go client would mistake a raw pair with an error for a row.

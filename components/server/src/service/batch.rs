@@ -284,6 +284,7 @@ fn list_length(request: &AnyRequest) -> usize {
         AnyRequest::RawBatchPut(request) => request.pairs.len().max(request.ttls.len()),
         AnyRequest::RawBatchDelete(request) => request.keys.len(),
         AnyRequest::RawBatchScan(request) => request.ranges.len(),
+        AnyRequest::ReadValues(request) => request.changes.len(),
         AnyRequest::Get(_)
         | AnyRequest::Flush(_)
         | AnyRequest::BufferBatchGet(_)

@@ -60,6 +60,7 @@ pub use self::limiter::bounded;
 pub(crate) use self::read_pool::BlockingPool;
 pub use self::store::StoreHandle;
 use self::unsupported::Features;
+use self::watch::Watches;
 
 /// The state that all handlers share.
 #[derive(Clone)]
@@ -69,6 +70,8 @@ pub struct Service {
     plan_slots: Slots,
     /// The store of a cluster; `None` on a standalone node.
     store: Option<StoreHandle>,
+    /// Also `None` on a standalone node.
+    watches: Option<Watches>,
     disk: Arc<Disk>,
     metrics: RequestMetrics,
     limiter: Arc<Limiter>,
@@ -95,12 +98,14 @@ impl Service {
         let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
         let plan_slots = Slots::new();
+        let watches = store.as_ref().map(|store| Watches::new(&store.client, &limiter));
         let last_lock_scan = LastLockScan::default();
         Service {
             kv,
             failure,
             plan_slots,
             store,
+            watches,
             disk,
             metrics,
             limiter,

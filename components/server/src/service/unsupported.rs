@@ -101,6 +101,14 @@ impl Features for kvrpcpb::ScanRequest {
     }
 }
 
+impl Features for tinykvext::ScanChangesRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        // Such a client would take a deferred value for an empty one.
+        let is_old_watch = self.all_versions && self.list_until == 0;
+        is_old_watch.then_some("watches of version 0.3.0 are not supported; upgrade the client")
+    }
+}
+
 impl Features for kvrpcpb::GetRequest {}
 impl Features for kvrpcpb::PrewriteRequest {}
 impl Features for kvrpcpb::CommitRequest {}
@@ -128,7 +136,7 @@ impl Features for tikvpb::RawGetKeyTtlRequest {}
 impl Features for tikvpb::RawBatchDeleteRequest {}
 impl Features for tikvpb::RawScanRequest {}
 impl Features for tikvpb::RawBatchScanRequest {}
-impl Features for tinykvext::ScanChangesRequest {}
+impl Features for tinykvext::ReadValuesRequest {}
 impl Features for tinykvext::AwaitChangesRequest {}
 
 impl Features for tikvpb::DeleteRangeRequest {

@@ -6,26 +6,71 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt as _, try_unfold};
-use prost::Message as _;
 use proto::calls::WAIT_MAX;
 use proto::tinykvext::{
-    AwaitChangesRequest, AwaitChangesResponse, KeyChange, ScanChangesRequest, ScanChangesResponse,
-    WatchRequest, WatchResponse,
+    AwaitChangesRequest, AwaitChangesResponse, KeyChange, ReadValuesRequest, ReadValuesResponse,
+    ScanChangesRequest, ScanChangesResponse, WatchRequest, WatchResponse,
 };
-use server_common::limiter::{Permit, WATCH_OUT_OF_MEMORY};
-use storage::txn::{Change, ScanChanges};
+use server_common::limiter::{Limiter, Permit};
+use storage::txn::{AllVersions, Change, ReadValues, ScanChanges};
 use storage::watch::AwaitChanges;
 use storage::{RegionError, RequestContext};
 use tinykv_client::error::Cause;
-use tinykv_client::{Timestamp, Watch};
+use tinykv_client::{Client, Timestamp, Watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Status};
 
 use super::read_pool::ResponseMemory;
 use super::{Service, context};
-use crate::respond::{RequestError, lock_info, too_many_bytes};
+use crate::respond::{RequestError, lock_info, standalone};
 
 /// The stream of a `Watch` RPC.
 pub(super) type WatchResponses = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+
+/// A page for a watch that is up to date has this many bytes of values. That saves a round trip for most changes.
+const LIVE_VALUE_BYTES: usize = 64 << 10;
+
+/// The unit in which events take [`Watches::sending`]. Smaller events never wait.
+const SENDING_UNIT: usize = 16 << 10;
+
+/// The state that the streams of all `Watch` RPCs share.
+#[derive(Clone)]
+pub(super) struct Watches {
+    client: Client,
+    /// Each stream encodes a copy of an event. This limits the copies that wait for their clients.
+    sending: Arc<Semaphore>,
+    sending_max: u32,
+}
+
+impl Watches {
+    pub(super) fn new(client: &Client, limiter: &Arc<Limiter>) -> Self {
+        let quota = limiter.watch_quota();
+        let sending_max = units(quota.capacity() / 2);
+        let sending = Arc::new(Semaphore::new(sending_max as usize));
+        Watches { client: client.clone().with_watch_memory(quota), sending, sending_max }
+    }
+
+    /// Returns the next event, and a permit to keep until it is sent.
+    async fn next_response(
+        &self,
+        watch: &mut Watch,
+    ) -> Result<(WatchResponse, OwnedSemaphorePermit), Status> {
+        let event = watch.next().await.map_err(|error| status(&error))?;
+        let units = units(event.bytes()).min(self.sending_max);
+        let permit = Arc::clone(&self.sending).acquire_many_owned(units).await;
+        let timestamp = event.at.get();
+        let changes =
+            event.changes.iter().cloned().map(|(key, value)| key_change(key, value, timestamp));
+        Ok((
+            WatchResponse { timestamp, changes: changes.collect() },
+            permit.expect("it is never closed"),
+        ))
+    }
+}
+
+fn units(bytes: usize) -> u32 {
+    u32::try_from(bytes / SENDING_UNIT).unwrap_or(u32::MAX)
+}
 
 impl Service {
     pub(super) async fn kv_scan_changes(
@@ -40,23 +85,30 @@ impl Service {
             since: request.since,
             until: request.version,
             resolved: std::mem::take(&mut region.resolved_locks),
-            all_versions: request.all_versions,
+            all_versions: request.all_versions.then_some(AllVersions {
+                until: request.list_until,
+                value_bytes: if request.is_catching_up { 0 } else { LIVE_VALUE_BYTES },
+            }),
         };
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&region, &budget);
         let _scans = permit.begin_scan().await;
-        let found = if scan.all_versions {
+        let found = if request.all_versions {
             self.kv.watch_changes(context, scan).await?
         } else {
             Ok(self.kv.read(context, scan).await?)
         };
-        let change = |it: Change| key_change(it.key, it.value, it.commit_ts);
+        let change = |it: Change| KeyChange {
+            is_deferred: it.is_deferred,
+            ..key_change(it.key, it.value, it.commit_ts)
+        };
         Ok(match found {
             Ok(found) => ScanChangesResponse {
                 locks: found.locks.iter().map(lock_info).collect(),
                 changes: found.changes.into_iter().map(change).collect(),
                 next_key: found.next.unwrap_or_default(),
                 complete_until: found.until,
+                has_more: found.has_more,
                 ..ScanChangesResponse::default()
             },
             Err(lost) => ScanChangesResponse {
@@ -65,6 +117,20 @@ impl Service {
                 ..Default::default()
             },
         })
+    }
+
+    pub(super) async fn kv_read_values(
+        &self,
+        request: ReadValuesRequest,
+        permit: &Permit,
+    ) -> Result<ReadValuesResponse, RequestError> {
+        let context = context(request.context);
+        let read =
+            ReadValues(request.changes.into_iter().map(|it| (it.key, it.commit_ts)).collect());
+        let budget = ResponseMemory::new(permit);
+        let _scans = permit.begin_scan().await;
+        let values = self.kv.read(RequestContext::new(&context, &budget), read).await?;
+        Ok(ReadValuesResponse { values, ..ReadValuesResponse::default() })
     }
 
     pub(super) async fn kv_await_changes(
@@ -90,19 +156,21 @@ impl Service {
     /// Runs a watch as a client of the store's own cluster.
     pub(super) async fn serve_watch(
         &self,
-        mut request: Request<WatchRequest>,
+        request: Request<WatchRequest>,
     ) -> Result<WatchResponses, Status> {
-        let permit = request.extensions_mut().remove::<Arc<Permit>>().ok_or_else(too_many_bytes)?;
-        let client = &self.store()?.client;
+        let watches = self.watches.clone().ok_or_else(standalone)?;
+        let client = &watches.client;
         let WatchRequest { start_key, end_key, since } = request.into_inner();
         let since = match since {
             0 => client.scheduler().timestamp().await.map_err(|error| status(&error))?,
             since => Timestamp::new(since),
         };
         let watch = client.watch(start_key, end_key, since);
-        let responses = try_unfold((watch, permit.for_memory()), |(mut watch, memory)| async {
-            let response = next_response(&mut watch, &memory).await?;
-            Ok(Some((response, (watch, memory))))
+        let responses = try_unfold((watches, watch, None), |(watches, mut watch, sent)| async {
+            // The transport asks for the next message when the last one has left.
+            drop(sent);
+            let (response, sending) = watches.next_response(&mut watch).await?;
+            Ok(Some((response, (watches, watch, Some(sending)))))
         });
         // A stream that ends without a status would look like a watch without further changes.
         let stopping = async {
@@ -116,23 +184,14 @@ impl Service {
     }
 }
 
-/// Returns the next event. The events that are being read, or wait for a slow client, count as memory in use.
-async fn next_response(watch: &mut Watch, memory: &Permit) -> Result<WatchResponse, Status> {
-    let out_of_memory = || Status::resource_exhausted(WATCH_OUT_OF_MEMORY);
-    memory.release_bytes();
-    let event = watch.next_within(&|bytes| memory.resize(bytes)).await;
-    let event = event.map_err(|error| status(&error))?.ok_or_else(out_of_memory)?;
-    let timestamp = event.at.get();
-    let changes = event.changes.into_iter().map(|(key, value)| key_change(key, value, timestamp));
-    let response = WatchResponse { timestamp, changes: changes.collect() };
-    if !memory.resize(watch.buffered_bytes() + response.encoded_len()) {
-        return Err(out_of_memory());
-    }
-    Ok(response)
-}
-
 fn key_change(key: Bytes, value: Option<Bytes>, commit_ts: u64) -> KeyChange {
-    KeyChange { key, is_deleted: value.is_none(), value: value.unwrap_or_default(), commit_ts }
+    KeyChange {
+        key,
+        is_deleted: value.is_none(),
+        value: value.unwrap_or_default(),
+        commit_ts,
+        is_deferred: false,
+    }
 }
 
 fn status(error: &tinykv_client::Error) -> Status {

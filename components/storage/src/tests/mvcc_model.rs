@@ -202,8 +202,15 @@ impl Model {
                 let inside = versions.filter(move |(ts, _)| (since + 1..=version).contains(*ts));
                 inside.map(move |(ts, value)| change(key, *ts, value.clone()))
             };
-            let query =
-                ScanChanges { since, until: version, all_versions: true, ..Default::default() };
+            let query = ScanChanges {
+                since,
+                until: version,
+                all_versions: Some(crate::txn::AllVersions {
+                    until: version,
+                    value_bytes: usize::MAX,
+                }),
+                ..Default::default()
+            };
             let found = wait(builder.kv.read(&Context::default(), query)).unwrap();
             let expected: Vec<_> = keys.iter().flat_map(all_of).collect();
             assert_eq!(found.changes, if locks == 0 { expected } else { Vec::new() });
@@ -212,7 +219,7 @@ impl Model {
 }
 
 fn change(key: &'static [u8], commit_ts: u64, value: Option<Bytes>) -> Change {
-    Change { key: Bytes::from_static(key), commit_ts, value }
+    Change { is_deferred: false, key: Bytes::from_static(key), commit_ts, value }
 }
 
 /// Prewrites a transaction for each key, and returns what a reader knows about them, and the rows that it must find.

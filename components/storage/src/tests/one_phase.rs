@@ -186,7 +186,7 @@ fn readers_wait_for_abandoned_one_phase_commit() {
     assert_eq!(scans.map(|scan| wait(scan).unwrap().len()), [1, 1, 1]);
     assert_eq!(
         wait(backup).unwrap().changes,
-        [Change { key: "k".into(), commit_ts: 20, value: Some("v".into()) }]
+        [Change { is_deferred: false, key: "k".into(), commit_ts: 20, value: Some("v".into()) }]
     );
     let reader = wait(plan).unwrap();
     assert!(crate::mvcc::MvccReader::new(&*reader).value(b"k", 25).unwrap().is_some());

@@ -12,7 +12,9 @@ use super::clocked::Clocked;
 use super::fixture::{put, wait};
 use super::one_phase::waiting;
 use crate::Kv;
-use crate::txn::{DeleteRange, Get, Prewrite, PrewriteOptions, ScanChanges};
+use crate::txn::{
+    AllVersions, DeleteRange, Get, Prewrite, PrewriteOptions, ReadValues, ScanChanges,
+};
 use crate::watch::{AwaitChanges, HistoryLost, WatchPage};
 
 fn prewrite(store: &Clocked, kv: &Kv, key: &'static str, bytes: usize, try_one_pc: bool) {
@@ -50,7 +52,7 @@ fn page(kv: &Kv, since: u64, until: u64) -> WatchPage {
         end: "m".into(),
         since,
         until,
-        all_versions: true,
+        all_versions: Some(AllVersions { until, value_bytes: usize::MAX }),
         resolved: Vec::new(),
     };
     wait(kv.watch_changes(&Context::default(), scan)).unwrap()
@@ -118,7 +120,9 @@ fn the_index_is_used_only_if_it_has_all_commits() {
     store.term.store(3, Relaxed);
     assert_eq!(changed(&store, &kv, since), ["c", "d", "d", "e"]);
 
-    let since = open(&store, &kv);
+    // That read has opened a new index.
+    store.pass_ms(1001);
+    let since = store.ts();
     commit(&store, &kv, "evicted");
     (0..16_384).for_each(|_| commit(&store, &kv, "z"));
     assert_eq!(changed(&store, &kv, since), ["evicted"]);
@@ -142,6 +146,41 @@ fn the_changes_of_a_hot_key_come_in_several_pages() {
         }
         assert_eq!((pages.len(), pages.iter().sum()), (3, versions), "{pages:?}");
     }
+}
+
+#[test]
+fn a_read_opens_the_index() {
+    let (store, kv) = Clocked::start();
+    changed(&store, &kv, store.ts());
+    assert_eq!(ticks_until_woken(&kv, await_changes(&kv, store.ts())), (30, false));
+}
+
+#[test]
+fn a_page_defers_values_and_says_whether_later_changes_exist() {
+    let (store, kv) = Clocked::start();
+    let region = Context::default();
+    let since = open(&store, &kv);
+    for key in ["a", "b", "c", "d"] {
+        prewrite(&store, &kv, key, 600 << 10, true);
+    }
+    let all_versions = Some(AllVersions { until: store.ts(), value_bytes: 1000 });
+    let list = || {
+        let scan = ScanChanges { since, until: store.ts(), all_versions, ..ScanChanges::default() };
+        wait(kv.watch_changes(&region, scan)).unwrap().unwrap()
+    };
+    assert!(!list().has_more);
+    commit(&store, &kv, "later");
+    let found = list();
+    assert!(found.has_more);
+    assert_eq!(found.changes.iter().map(|it| it.is_deferred).collect::<Vec<_>>(), [true; 4]);
+
+    let read = ReadValues(found.changes.into_iter().map(|it| (it.key, it.commit_ts)).collect());
+    let sizes =
+        || wait(kv.read(&region, read.clone())).unwrap().iter().map(Bytes::len).collect::<Vec<_>>();
+    assert_eq!(sizes(), [600 << 10; 2]);
+    let range = DeleteRange { start: "b".into(), end: "c".into(), version: store.ts() };
+    wait(kv.delete_range(&region, range)).unwrap();
+    assert_eq!(sizes(), [600 << 10]);
 }
 
 #[test]

@@ -80,7 +80,7 @@ pub use read_options::ReadOptions;
 pub use resolve_lock::ResolveLock;
 pub use rollback::Rollback;
 pub use scan::Scan;
-pub use scan_changes::{Change, ChangesFound, ScanChanges};
+pub use scan_changes::{AllVersions, Change, ChangesFound, ReadValues, ScanChanges};
 pub use scan_locks::{LocksFound, ScanLocks};
 
 use crate::budget::Budget;

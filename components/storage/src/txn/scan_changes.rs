@@ -20,11 +20,13 @@ use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
 
 use super::resolve_lock::find_locks;
-use super::{Keys, Query, View};
+use super::{KEYS_PER_YIELD, Keys, Query, View};
 use crate::error::{Error, Locked, Result};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::reader::value_is_missing;
-use crate::mvcc::{Write, WriteKind, decode_user_key, encode_key, encode_user_key, split_key};
+use crate::mvcc::{
+    TS_MAX, Write, WriteKind, decode_user_key, encode_key, encode_user_key, split_key,
+};
 use crate::yield_now::YieldNow;
 
 /// The number of keys that one request reads, with or without a change.
@@ -36,7 +38,10 @@ pub const CHANGES_PAGE_BYTES: usize = 4 << 20;
 /// The same for a watch, which reads many regions at a time.
 const VERSIONS_PAGE_BYTES: usize = 256 << 10;
 
-/// The maximum number of changes of one key in a response.
+/// The same for deferred values.
+const VALUES_PAGE_BYTES: usize = 1 << 20;
+
+/// The maximum number of changes of one key, or of deferred values, in a response.
 const VERSIONS_MAX: usize = 1024;
 
 /// The maximum number of locks in a response.
@@ -61,8 +66,17 @@ pub struct ScanChanges {
     pub until: u64,
     /// The start timestamps of transactions that commit after `until`. Their locks are ignored.
     pub resolved: Vec<u64>,
-    /// Whether every change of a key is returned, and not only the newest one.
-    pub all_versions: bool,
+    /// If set, every change of a key is returned, and not only the newest one.
+    pub all_versions: Option<AllVersions>,
+}
+
+/// The options of a watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AllVersions {
+    /// Later changes are left out, but the page says whether there are any.
+    pub until: u64,
+    /// A page has this many bytes of values from outside the commit records. Further ones are deferred.
+    pub value_bytes: usize,
 }
 
 /// A committed put or delete.
@@ -74,6 +88,8 @@ pub struct Change {
     pub commit_ts: u64,
     /// The new value, or `None` for a delete.
     pub value: Option<Bytes>,
+    /// Whether the value is left empty, for a later [`ReadValues`].
+    pub is_deferred: bool,
 }
 
 /// A page of changes.
@@ -85,6 +101,8 @@ pub struct ChangesFound {
     pub changes: Vec<Change>,
     /// The changes are complete up to this timestamp. If a key has too many, it is lower than requested.
     pub until: u64,
+    /// Whether the keys of this page may have changes after `until`.
+    pub has_more: bool,
     /// The key at which the next request continues, or `None` at the end of the region.
     pub next: Option<Bytes>,
 }
@@ -93,7 +111,7 @@ impl Query for ScanChanges {
     type Output = ChangesFound;
 
     fn check(&self, limits: &Limits) -> Result<()> {
-        if self.since > self.until {
+        if self.since > self.listed_until() {
             return Err(Error::invalid("the end timestamp is before the start timestamp"));
         }
         limits.check_count(self.resolved.len())?;
@@ -124,7 +142,7 @@ impl ScanChanges {
     ) -> Result<ChangesFound> {
         let first = encode_user_key(&self.start);
         view.reader.check(&first)?;
-        let mut found = ChangesFound { until: self.until, ..ChangesFound::default() };
+        let mut found = ChangesFound { until: self.listed_until(), ..ChangesFound::default() };
         // An old lock may belong to a transaction that is committed already.
         let is_blocking = |lock: &crate::mvcc::Lock| {
             lock.blocks_read_at(self.until) && !self.resolved.contains(&lock.ts)
@@ -145,6 +163,7 @@ impl ScanChanges {
         let mut cursor = view.reader.cursor(Cf::Write, KeyRange::new(&first, &end))?;
         let mut candidates = candidates.map(BTreeSet::iter);
         let mut size = ResponseSize::new(&view.limits, view.budget);
+        let mut value_bytes = self.all_versions.map_or(usize::MAX, |it| it.value_bytes);
         let mut user = Vec::new();
         for count in 0.. {
             let is_valid = match &mut candidates {
@@ -164,6 +183,7 @@ impl ScanChanges {
             if (count + 1).is_multiple_of(SEARCH_KEYS_PER_YIELD) {
                 YieldNow::default().await;
             }
+            found.has_more |= split_key(cursor.key())?.1 > found.until;
             let records = self.records(cursor.as_mut(), &user, &mut found.until).await?;
             for (position, (commit_ts, record)) in records.into_iter().enumerate() {
                 if position > 0 && size.bytes() >= self.page_bytes() {
@@ -171,16 +191,21 @@ impl ScanChanges {
                     break;
                 }
                 let key = Bytes::from(decode_user_key(&user)?);
-                let value = read_value(view, &key, &record)?;
-                size.add(&key, value.as_deref().unwrap_or_default())?;
-                found.changes.push(Change { key, commit_ts, value });
+                let change = read_change(view, key, commit_ts, &record, &mut value_bytes)?;
+                size.add(&change.key, change.value.as_deref().unwrap_or_default())?;
+                found.changes.push(change);
             }
         }
+        found.has_more |= found.until < self.listed_until();
         Ok(found)
     }
 
+    fn listed_until(&self) -> u64 {
+        self.all_versions.map_or(self.until, |it| it.until.min(self.until))
+    }
+
     fn page_bytes(&self) -> usize {
-        if self.all_versions { VERSIONS_PAGE_BYTES } else { CHANGES_PAGE_BYTES }
+        if self.all_versions.is_some() { VERSIONS_PAGE_BYTES } else { CHANGES_PAGE_BYTES }
     }
 
     /// Returns the puts and deletes of a key up to `until`, the oldest first, each with its commit timestamp. The cursor
@@ -203,7 +228,7 @@ impl ScanChanges {
             }
             if matches!(Write::parse(cursor.value())?.kind, WriteKind::Put | WriteKind::Delete) {
                 records.push_front((ts, cursor.value().to_vec()));
-                if !self.all_versions {
+                if self.all_versions.is_none() {
                     break;
                 }
             }
@@ -239,14 +264,82 @@ fn seek_candidate<'a>(
     Ok(false)
 }
 
-/// Returns the value of a put, or `None` for a delete.
-fn read_value(view: &View<'_>, key: &Bytes, record: &[u8]) -> Result<Option<Bytes>> {
+/// Returns the change of a commit record. A value from outside the record is deferred unless it fits into `value_bytes`.
+fn read_change(
+    view: &View<'_>,
+    key: Bytes,
+    commit_ts: u64,
+    record: &[u8],
+    value_bytes: &mut usize,
+) -> Result<Change> {
     let (write, short_value) = Write::parse_with_value(record)?;
     if write.kind == WriteKind::Delete || short_value.is_some() {
-        return Ok(short_value.map(Bytes::copy_from_slice));
+        let value = short_value.map(Bytes::copy_from_slice);
+        return Ok(Change { key, commit_ts, value, is_deferred: false });
     }
-    let value = view.reader.get(Cf::Default, &encode_key(key, write.start_ts))?;
-    value.map(Some).ok_or_else(|| value_is_missing(write.start_ts))
+    if *value_bytes > 0 {
+        let value = long_value(view, &key, write)?;
+        *value_bytes = value_bytes.saturating_sub(value.len());
+        if *value_bytes > 0 {
+            return Ok(Change { key, commit_ts, value: Some(value), is_deferred: false });
+        }
+    }
+    Ok(Change { key, commit_ts, value: Some(Bytes::new()), is_deferred: true })
+}
+
+fn long_value(view: &View<'_>, key: &[u8], put: Write) -> Result<Bytes> {
+    let value = view.reader.get(Cf::Default, &encode_key(key, put.start_ts))?;
+    value.ok_or_else(|| value_is_missing(put.start_ts))
+}
+
+/// Reads the values of deferred changes, by their keys and commit timestamps. The result ends when it is large enough,
+/// or before a change that GC or a range delete has removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadValues(pub Vec<(Bytes, u64)>);
+
+impl Query for ReadValues {
+    type Output = Vec<Bytes>;
+
+    fn check(&self, limits: &Limits) -> Result<()> {
+        limits.check_count(self.0.len())?;
+        self.0.iter().try_for_each(|(key, _)| limits.check_key(key))
+    }
+
+    /// A commit record that still exists is valid, however old.
+    fn version(&self) -> u64 {
+        TS_MAX
+    }
+
+    /// The changes are committed, so no write in flight matters.
+    fn reads(&self) -> (Keys<'_>, u64) {
+        (Keys::Many(&[]), 0)
+    }
+
+    async fn execute(&self, view: &View<'_>) -> Result<Vec<Bytes>> {
+        let mut size = ResponseSize::new(&view.limits, view.budget);
+        let mut values = Vec::new();
+        for (key, commit_ts) in self.0.iter().take(VERSIONS_MAX) {
+            view.reader.check(&encode_user_key(key))?;
+            let Some(record) = view.reader.get(Cf::Write, &encode_key(key, *commit_ts))? else {
+                break;
+            };
+            let (put @ Write { kind: WriteKind::Put, .. }, None) =
+                Write::parse_with_value(&record)?
+            else {
+                break;
+            };
+            let value = long_value(view, key, put)?;
+            size.add(b"", &value)?;
+            values.push(value);
+            if size.bytes() >= VALUES_PAGE_BYTES {
+                break;
+            }
+            if values.len().is_multiple_of(KEYS_PER_YIELD) {
+                YieldNow::default().await;
+            }
+        }
+        Ok(values)
+    }
 }
 
 /// Moves to the first record of the next key.

@@ -19,6 +19,7 @@ pub(crate) use self::watched::Watched;
 use crate::budget::{RequestContext, Unlimited};
 use crate::error::{Abort, KeyError, Result};
 use crate::kv::Kv;
+use crate::mvcc::encode_user_key;
 use crate::read_phase::{ReadPhase, Short};
 use crate::txn::{ChangesFound, Query as _, ScanChanges, View};
 
@@ -71,6 +72,8 @@ impl Kv {
             }
         };
         let region = RegionId::new(context.region.region_id);
+        // A watch that is catching up sends no waits, and will need the index. This read does not.
+        let _ = self.watched.open_index(region, reader.stamp(), &self.oracle).await;
         let candidates = self.watched.candidates(region, reader.stamp(), &scan);
         Ok(self.read_phase(WatchRead { scan, candidates }, &reader, context.budget).await?.1)
     }
@@ -80,8 +83,9 @@ impl Kv {
         self.limits().check_start(&request.start)?;
         self.limits().check_start(&request.end)?;
         let stamp = self.storage().snapshot(context).await?.stamp();
-        let mut wait = self.watched.register(RegionId::new(context.region_id), stamp, &request)?;
-        let opened_at = if wait.is_open { None } else { Some(self.oracle.next().await?) };
+        let region = RegionId::new(context.region_id);
+        self.watched.open_index(region, stamp, &self.oracle).await?;
+        let mut wait = self.watched.register(region, stamp, &request)?;
         // A lock that this snapshot misses finds the waiter.
         let reader = self.storage().snapshot(context).await?;
         let AwaitChanges { start, end, since, .. } = request;
@@ -90,7 +94,7 @@ impl Kv {
         });
         let (_, has_lock) = self.read_phase(find_lock, &reader, &Unlimited).await?;
         drop(reader);
-        wait.catch_up(since, opened_at, has_lock);
+        wait.catch_up(since, has_lock);
         Ok((&mut wait.response).await.0)
     }
 }
@@ -98,24 +102,27 @@ impl Kv {
 /// The read phase of a watch.
 struct WatchRead {
     scan: ScanChanges,
-    candidates: Option<Candidates>,
+    candidates: Candidates,
 }
 
 impl ReadPhase for WatchRead {
     type Output = WatchPage;
 
     async fn read(&self, view: &View<'_>) -> Result<Self::Output> {
-        let candidates = self.candidates.as_ref();
-        // The region knows when its last range delete was. Only the index knows where.
-        if candidates.is_none_or(|it| it.has_range_delete) {
-            let deleted_at = view.reader.range_deletes()?.last_ts;
+        let Candidates { keys, excludes_range_deletes } = &self.candidates;
+        // The index is exact, but new in each term. The region's record survives, but may cover too much.
+        if !excludes_range_deletes {
+            let ScanChanges { start, end, .. } = &self.scan;
+            let start = encode_user_key(start);
+            let end = if end.is_empty() { Vec::new() } else { encode_user_key(end) };
+            let deleted_at = view.reader.range_deletes()?.last_in(KeyRange::new(&start, &end));
             if deleted_at > self.scan.since {
                 return Ok(Err(HistoryLost::RangeDelete(deleted_at)));
             }
         }
-        if candidates.is_some_and(|it| !it.keys.is_empty()) {
+        if keys.as_ref().is_some_and(|keys| !keys.is_empty()) {
             util::mark!("a watch reads only the keys of recent commits");
         }
-        self.scan.search(view, candidates.map(|it| &it.keys)).await.map(Ok)
+        self.scan.search(view, keys.as_ref()).await.map(Ok)
     }
 }

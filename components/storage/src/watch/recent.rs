@@ -40,11 +40,13 @@ impl Record {
     }
 }
 
-/// What may have changed in a range.
+/// What the index knows about a range.
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
-    pub(super) keys: BTreeSet<Bytes>,
-    pub(super) has_range_delete: bool,
+    /// The keys that may have changed, or `None` for all.
+    pub(super) keys: Option<BTreeSet<Bytes>>,
+    /// Whether it is certain that no range delete has touched it.
+    pub(super) excludes_range_deletes: bool,
 }
 
 /// The index.
@@ -56,6 +58,8 @@ pub(super) struct RecentCommits {
     opened_at: Option<u64>,
     /// The highest timestamp of a record that was evicted.
     evicted: u64,
+    /// The same for range deletes.
+    evicted_range_delete: u64,
 }
 
 impl RecentCommits {
@@ -81,6 +85,9 @@ impl RecentCommits {
         {
             self.bytes -= oldest.bytes();
             self.evicted = self.evicted.max(oldest.ts);
+            if oldest.end.is_some() {
+                self.evicted_range_delete = self.evicted;
+            }
         }
     }
 
@@ -96,25 +103,25 @@ impl RecentCommits {
             || self.after(since, range).next().is_some()
     }
 
-    /// Returns what may have changed in a range, or `None` if `since` is below the floor.
-    pub(super) fn candidates(
-        &self,
-        since: u64,
-        until: u64,
-        range: KeyRange<'_>,
-    ) -> Option<Candidates> {
-        // Stores accept commit timestamps that are slightly ahead of the scheduler.
-        let floor = (self.opened_at? + (AHEAD_MAX_MS << LOGICAL_BITS)).max(self.evicted);
-        if since < floor {
-            return None;
-        }
-        let mut found = Candidates::default();
+    /// Returns what may have changed in a range after `since`.
+    pub(super) fn candidates(&self, since: u64, until: u64, range: KeyRange<'_>) -> Candidates {
+        let reaches_back = |opened_at: &u64| since >= self.evicted_range_delete.max(*opened_at);
+        let Some(opened_at) = self.opened_at.filter(reaches_back) else {
+            return Candidates::default();
+        };
+        // Stores accept commit timestamps that are slightly ahead of the scheduler. That of a range delete never is.
+        let floor = (opened_at + (AHEAD_MAX_MS << LOGICAL_BITS)).max(self.evicted);
+        let mut keys = (since >= floor).then(BTreeSet::new);
+        let mut excludes_range_deletes = true;
         for record in self.after(since, range) {
-            found.has_range_delete |= record.end.is_some();
-            if record.end.is_none() && record.ts <= until {
-                found.keys.insert(record.key.clone());
+            if record.end.is_some() {
+                excludes_range_deletes = false;
+            } else if record.ts <= until
+                && let Some(keys) = &mut keys
+            {
+                keys.insert(record.key.clone());
             }
         }
-        Some(found)
+        Candidates { keys, excludes_range_deletes }
     }
 }

@@ -13,13 +13,14 @@ use super::recent::{Candidates, RecentCommits, Record};
 use crate::error::{RegionError, Result};
 use crate::mvcc::{Write, WriteKind, decode_user_key, split_key};
 use crate::storage::{Stamp, Storage};
+use crate::timestamps::Oracle;
 use crate::txn::{DeleteRange, ScanChanges};
 use crate::waits::WAIT_TICK;
 
 /// The memory of all indexes. Each region gets an equal share.
 const INDEX_BYTES_TOTAL: usize = 32 << 20;
 
-/// A region without waiters stays watched for this many ticks.
+/// A region without waiters and reads stays watched for this many ticks.
 const IDLE_TICKS: u64 = 600;
 
 /// A waiter is woken this many ticks after a lock in its range. The transaction may have committed in another region,
@@ -61,7 +62,9 @@ struct WatchedRegion {
     stamp: Stamp,
     recent: RecentCommits,
     waiters: BTreeMap<u64, Waiter>,
-    /// The last tick at which it had a waiter.
+    /// Distinguishes it from earlier and later indexes of the region.
+    id: u64,
+    /// The last tick at which it had a waiter or a read.
     used_at: u64,
 }
 
@@ -78,6 +81,25 @@ impl State {
     fn index_bytes_max(&self) -> usize {
         INDEX_BYTES_TOTAL / self.regions.len().max(1)
     }
+
+    /// Returns a region, which is watched from now on. `stamp` is that of a snapshot of it.
+    fn region(&mut self, region: RegionId, stamp: Stamp) -> &mut WatchedRegion {
+        self.last_id += 1;
+        let State { last_id: id, now, .. } = *self;
+        let new = || WatchedRegion {
+            stamp,
+            recent: RecentCommits::default(),
+            waiters: BTreeMap::new(),
+            id,
+            used_at: now,
+        };
+        let watched = self.regions.entry(region).or_insert_with(new);
+        if !watched.stamp.has_same_writer(stamp) {
+            *watched = new();
+        }
+        watched.used_at = now;
+        watched
+    }
 }
 
 /// The watched regions of a store.
@@ -89,6 +111,25 @@ pub(crate) struct Watched {
 impl Watched {
     pub(crate) fn new(waits_max: usize) -> Self {
         Watched { state: Mutex::default(), waits_max }
+    }
+
+    /// Makes sure that a region has an index with a floor. `stamp` is that of a snapshot of the region.
+    pub(super) async fn open_index(
+        &self,
+        region: RegionId,
+        stamp: Stamp,
+        oracle: &Oracle,
+    ) -> Result<()> {
+        let id = match self.state.lock().region(region, stamp) {
+            watched if watched.recent.is_open() => return Ok(()),
+            watched => watched.id,
+        };
+        let now = oracle.next().await?;
+        // A later index may have missed commits after this timestamp.
+        if let Some(watched) = self.state.lock().regions.get_mut(&region).filter(|it| it.id == id) {
+            watched.recent.open(now);
+        }
+        Ok(())
     }
 
     /// Adds a waiter. `stamp` is that of a snapshot of the region.
@@ -105,24 +146,14 @@ impl Watched {
         state.waits += 1;
         state.last_id += 1;
         let State { last_id: id, now, .. } = *state;
-        let new = || WatchedRegion {
-            stamp,
-            recent: RecentCommits::default(),
-            waiters: BTreeMap::new(),
-            used_at: now,
-        };
-        let watched = state.regions.entry(region).or_insert_with(new);
-        if !watched.stamp.has_same_writer(stamp) {
-            *watched = new();
-        }
+        let watched = state.region(region, stamp);
         let ticks = request.timeout.as_millis() / WAIT_TICK.as_millis();
         let deadline = now.saturating_add(u64::try_from(ticks).unwrap_or(u64::MAX));
         let (reply, response) = Reply::new();
         let start = request.start.clone();
         let end = request.end.clone();
         watched.waiters.insert(id, Waiter { start, end, deadline, has_lock: false, reply });
-        watched.used_at = now;
-        Ok(Wait { watched: self, region, id, is_open: watched.recent.is_open(), response })
+        Ok(Wait { watched: self, region, id, response })
     }
 
     /// Returns what a scan has to read, if the index knows. `stamp` is that of its snapshot, which was taken before.
@@ -131,10 +162,11 @@ impl Watched {
         region: RegionId,
         stamp: Stamp,
         scan: &ScanChanges,
-    ) -> Option<Candidates> {
+    ) -> Candidates {
         let state = self.state.lock();
-        let watched = state.regions.get(&region).filter(|it| it.stamp.has_same_writer(stamp))?;
-        watched.recent.candidates(scan.since, scan.until, KeyRange::new(&scan.start, &scan.end))
+        let watched = state.regions.get(&region).filter(|it| it.stamp.has_same_writer(stamp));
+        let range = KeyRange::new(&scan.start, &scan.end);
+        watched.map(|it| it.recent.candidates(scan.since, scan.until, range)).unwrap_or_default()
     }
 
     /// Adds the commits of a batch to the index. Drop the result after the write.
@@ -239,22 +271,16 @@ pub(super) struct Wait<'a> {
     watched: &'a Watched,
     region: RegionId,
     id: u64,
-    /// Whether the index has its first timestamp.
-    pub(super) is_open: bool,
     pub(super) response: ResponseFuture<MayHaveChanged>,
 }
 
 impl Wait<'_> {
-    /// Wakes the waiter if it has missed a change. `opened_at` and `has_lock` were determined after its registration.
-    pub(super) fn catch_up(&self, since: u64, opened_at: Option<u64>, has_lock: bool) {
+    /// Wakes the waiter if it has missed a change. `has_lock` was determined after its registration.
+    pub(super) fn catch_up(&self, since: u64, has_lock: bool) {
         let mut state = self.watched.state.lock();
         let now = state.now;
         let Some(watched) = state.regions.get_mut(&self.region) else { return };
-        // Without its waiter, the index may be a later one.
         let Some(waiter) = watched.waiters.get_mut(&self.id) else { return };
-        if let Some(ts) = opened_at {
-            watched.recent.open(ts);
-        }
         if watched.recent.may_have_changed(since, waiter.range()) {
             watched.waiters.remove(&self.id);
         } else if has_lock {

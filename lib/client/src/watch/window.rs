@@ -1,30 +1,41 @@
 //! The changes of one round, which arrive in key order and leave in the order of their timestamps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proto::tinykvext::KeyChange;
+use util::memory::Charge;
 
-use super::Event;
+use super::event::{CHANGE_BYTES, Changes, Event};
 use crate::timestamp::Timestamp;
 use crate::txn::into_pair;
 
-/// Maximum size of the changes. A single transaction may be larger, because it is delivered as a whole.
-const BYTES_MAX: usize = 4 << 20;
+/// A request for values chooses among this many of the oldest deferred changes.
+const READ_AHEAD_CHANGES: usize = 4096;
 
-/// The memory of a change in addition to its key and value.
-const CHANGE_BYTES: usize = 128;
+/// The approximate size of such a request.
+const REQUEST_BYTES: usize = 128 << 10;
+
+/// The commit timestamp and the key of a change.
+type Version = (u64, Bytes);
 
 /// The changes up to a timestamp. If they are too many, the newest ones are dropped and the timestamp is lowered.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     until: u64,
-    commits: BTreeMap<u64, Vec<(Bytes, Option<Bytes>)>>,
+    changes: BTreeMap<Version, Option<Bytes>>,
+    /// The changes whose values are not read yet.
+    deferred: BTreeSet<Version>,
     bytes: usize,
 }
 
-fn size((key, value): &(Bytes, Option<Bytes>)) -> usize {
+fn size(((_, key), value): (&Version, &Option<Bytes>)) -> usize {
     CHANGE_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len)
+}
+
+/// Returns the lower bound of the versions after a timestamp.
+fn after(ts: u64) -> Version {
+    (ts.saturating_add(1), Bytes::new())
 }
 
 impl Window {
@@ -40,38 +51,88 @@ impl Window {
         self.bytes
     }
 
-    /// Returns the number of transactions.
-    pub(super) fn len(&self) -> usize {
-        self.commits.len()
+    pub(super) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
     }
 
-    /// Adds a page that is complete up to a timestamp.
-    pub(super) fn add(&mut self, changes: Vec<KeyChange>, complete_until: u64) {
+    fn oldest(&self) -> Option<u64> {
+        self.changes.keys().next().map(|(ts, _)| *ts)
+    }
+
+    /// Returns the size of the oldest transaction, as far as it is known.
+    pub(super) fn oldest_bytes(&self) -> usize {
+        self.changes.range(..after(self.oldest().unwrap_or(0))).map(size).sum()
+    }
+
+    /// Returns the timestamp up to which all changes have left.
+    pub(super) fn delivered_until(&self) -> u64 {
+        self.oldest().map_or(self.until, |oldest| oldest - 1)
+    }
+
+    /// Adds a page that is complete up to a timestamp. The oldest transaction may exceed `bytes_max`.
+    pub(super) fn add(&mut self, changes: Vec<KeyChange>, complete_until: u64, bytes_max: usize) {
         self.until = self.until.min(complete_until);
         for change in changes.into_iter().filter(|change| change.commit_ts <= self.until) {
-            let commit = self.commits.entry(change.commit_ts).or_default();
             // Copies, because a slice would keep its whole response in memory.
-            let (key, value) = into_pair(change);
-            let change =
-                (Bytes::copy_from_slice(&key), value.as_deref().map(Bytes::copy_from_slice));
-            self.bytes += size(&change);
-            commit.push(change);
+            let version = (change.commit_ts, Bytes::copy_from_slice(&change.key));
+            if change.is_deferred {
+                self.deferred.insert(version.clone());
+            }
+            let value = into_pair(change).1.as_deref().map(Bytes::copy_from_slice);
+            self.bytes += size((&version, &value));
+            self.changes.insert(version, value);
         }
-        while let Some((&newest, changes)) = self.commits.last_key_value()
-            && (newest > self.until || (self.bytes > BYTES_MAX && self.commits.len() > 1))
+        while let Some(last @ (&(newest, _), _)) = self.changes.last_key_value()
+            && (newest > self.until || (self.bytes > bytes_max && self.oldest() < Some(newest)))
         {
-            self.bytes -= changes.iter().map(size).sum::<usize>();
-            self.commits.remove(&newest);
+            self.bytes -= size(last);
+            self.changes.pop_last();
             self.until = self.until.min(newest - 1);
         }
+        self.deferred.split_off(&after(self.until));
     }
 
-    /// Removes the oldest transaction.
-    pub(super) fn pop(&mut self) -> Option<Event> {
-        let (at, mut changes) = self.commits.pop_first()?;
-        self.bytes -= changes.iter().map(size).sum::<usize>();
-        changes.sort_unstable_by(|left, right| left.0.cmp(&right.0));
-        Some(Event { at: Timestamp::new(at), changes })
+    /// Returns a key of the oldest transaction whose value is not read yet.
+    pub(super) fn first_deferred(&self) -> Option<Bytes> {
+        let (ts, key) = self.deferred.first()?;
+        (self.oldest() == Some(*ts)).then(|| key.clone())
+    }
+
+    /// Returns the first deferred changes in a region. Without `reads_ahead`, only those of the oldest transaction.
+    pub(super) fn deferred(
+        &self,
+        reads_ahead: bool,
+        is_in_region: impl Fn(&[u8]) -> bool,
+    ) -> Vec<KeyChange> {
+        let last_ts = if reads_ahead { self.until } else { self.oldest().unwrap_or(0) };
+        let mut bytes = 0;
+        let oldest = self.deferred.range(..after(last_ts)).take(READ_AHEAD_CHANGES);
+        let chosen = oldest.filter(|(_, key)| is_in_region(key)).take_while(|(_, key)| {
+            bytes += CHANGE_BYTES + key.len();
+            bytes <= REQUEST_BYTES
+        });
+        chosen
+            .cloned()
+            .map(|(commit_ts, key)| KeyChange { key, commit_ts, ..KeyChange::default() })
+            .collect()
+    }
+
+    /// Completes a deferred change.
+    pub(super) fn set_value(&mut self, change: &KeyChange, value: &[u8]) {
+        let version = (change.commit_ts, change.key.clone());
+        self.deferred.remove(&version);
+        self.bytes += value.len();
+        self.changes.insert(version, Some(Bytes::copy_from_slice(value)));
+    }
+
+    /// Removes the oldest transaction if it has all its values. It takes its share of `memory`.
+    pub(super) fn pop(&mut self, memory: &mut Charge) -> Option<Event> {
+        let at = self.oldest().filter(|_| self.first_deferred().is_none())?;
+        let oldest = self.changes.extract_if(..after(at), |_, _| true);
+        let changes = oldest.map(|((_, key), value)| (key, value)).collect();
+        let event = Event { at: Timestamp::new(at), changes: Changes::new(changes, Some(memory)) };
+        self.bytes -= event.bytes();
+        Some(event)
     }
 }
 
@@ -83,13 +144,15 @@ mod tests {
         KeyChange {
             key: key.into(),
             value: vec![0; mib << 20].into(),
-            is_deleted: false,
             commit_ts,
+            ..KeyChange::default()
         }
     }
 
     fn events(mut window: Window) -> Vec<(u64, usize)> {
-        let events: Vec<_> = std::iter::from_fn(|| window.pop()).collect();
+        let mut memory = util::memory::MemoryQuota::new(usize::MAX, None).charge();
+        assert!(memory.grow_to(window.bytes()));
+        let events: Vec<_> = std::iter::from_fn(|| window.pop(&mut memory)).collect();
         assert_eq!(window.bytes(), 0);
         events.iter().map(|event| (event.at.get(), event.changes.len())).collect()
     }
@@ -97,22 +160,22 @@ mod tests {
     #[test]
     fn a_full_window_keeps_whole_transactions_and_the_oldest_ones() {
         let mut window = Window::new(100);
-        window.add(vec![put("a", 30, 2), put("b", 10, 1), put("c", 20, 0)], 100);
-        window.add(vec![put("d", 10, 2)], 100);
-        window.add(vec![put("e", 30, 0), put("f", 20, 0)], 100);
+        window.add(vec![put("a", 30, 2), put("b", 10, 1), put("c", 20, 0)], 100, 4 << 20);
+        window.add(vec![put("d", 10, 2)], 100, 4 << 20);
+        window.add(vec![put("e", 30, 0), put("f", 20, 0)], 100, 4 << 20);
         assert_eq!(window.until(), 29);
         assert_eq!(events(window), [(10, 2), (20, 2)]);
 
         let mut window = Window::new(100);
-        window.add(vec![put("a", 10, 3), put("b", 10, 3)], 100);
+        window.add(vec![put("a", 10, 3), put("b", 10, 3)], 100, 4 << 20);
         assert_eq!((window.until(), events(window)), (100, vec![(10, 2)]));
     }
 
     #[test]
     fn an_incomplete_page_lowers_the_whole_window() {
         let mut window = Window::new(100);
-        window.add(vec![put("a", 10, 0), put("a", 50, 0)], 100);
-        window.add(vec![put("b", 60, 0), put("c", 20, 0)], 40);
+        window.add(vec![put("a", 10, 0), put("a", 50, 0)], 100, 4 << 20);
+        window.add(vec![put("b", 60, 0), put("c", 20, 0)], 40, 4 << 20);
         assert_eq!((window.until(), events(window)), (40, vec![(10, 1), (20, 1)]));
     }
 }

@@ -149,6 +149,7 @@ arms! {
     raw_get_key_ttl(tikvpb::RawGetKeyTtlRequest) -> tikvpb::RawGetKeyTtlResponse;
     kv_scan_changes(proto::tinykvext::ScanChangesRequest) -> proto::tinykvext::ScanChangesResponse;
     kv_await_changes(proto::tinykvext::AwaitChangesRequest) -> proto::tinykvext::AwaitChangesResponse;
+    kv_read_values(proto::tinykvext::ReadValuesRequest) -> proto::tinykvext::ReadValuesResponse;
     coprocessor(coprocessor::Request) -> coprocessor::Response;
 }
 

@@ -101,7 +101,7 @@ fn describe(region: &Region, states: &[Option<RaftStateResponse>]) -> Vec<Peer> 
             State::PreCandidate | State::Candidate => Role::Candidate,
         };
         let hard = state.hard_state.unwrap_or_default();
-        let apply = state.apply_state.unwrap_or_default();
+        let apply = state.apply_state.clone().unwrap_or_default();
         let voted = region.peers.iter().position(|peer| *peer == PeerId::new(hard.vote));
         Peer {
             store: *store,

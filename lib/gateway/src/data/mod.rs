@@ -58,6 +58,7 @@ pub(crate) struct Api {
     client: Client,
     caller: Caller,
     sessions: Arc<Sessions>,
+    encoder: Arc<watch::Encoder>,
 }
 
 impl FromRequestParts<Api> for Api {
@@ -185,14 +186,16 @@ where
 pub(crate) fn routes(client: Client, config: &Config) -> Router {
     let requests = config.limits.requests as usize;
     let bytes = config.limits.bytes.as_usize();
-    let caller = Caller::new(Limiter::with_streams(requests, bytes, session::OPEN_MAX));
+    let limiter = Limiter::with_streams(requests, bytes, session::OPEN_MAX);
+    let client = client.with_watch_memory(limiter.watch_quota());
+    let caller = Caller::new(limiter);
     let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);
     table()
         .into_iter()
         .fold(Router::new(), add)
         .method_not_allowed_fallback(reject_method)
         .route("/v1/{*path}", any(reject_path))
-        .with_state(Api { client, caller, sessions: Arc::default() })
+        .with_state(Api { client, caller, sessions: Arc::default(), encoder: Arc::default() })
 }
 
 /// Returns the routes of a port that serves no data.

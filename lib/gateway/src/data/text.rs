@@ -8,10 +8,11 @@
 //! ```
 
 use axum::body::Bytes;
-use codec::text::{Text, decode_base64, encode};
+use codec::text::{Text, decode_base64, encode, encode_base64};
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 
+use super::to_json;
 use crate::problem::Problem;
 
 /// Reads URL-safe base64. `name` is the field or parameter, for the error.
@@ -114,6 +115,43 @@ pub(crate) struct Pair {
     pub(crate) value: Option<Bytes>,
 }
 
+impl Pair {
+    /// Returns the JSON object in pieces, each with at most `max` bytes of the value.
+    pub(crate) fn into_pieces(self, max: usize) -> impl Iterator<Item = Vec<u8>> {
+        let Pair { key, mut value } = self;
+        let long_value = value.take_if(|value| value.len() > max);
+        let mut rest = long_value.unwrap_or_default();
+        let is_text = str::from_utf8(&rest).is_ok();
+        let head = if rest.is_empty() {
+            to_json(&Pair { key, value })
+        } else {
+            let key = match encode(&key) {
+                Text::Plain(key) => format!(r#""key":{}"#, serde_json::Value::from(key)),
+                Text::Base64(key) => format!(r#""key_base64":"{key}""#),
+            };
+            format!(r#"{{{key},"value{}":""#, if is_text { "" } else { "_base64" }).into_bytes()
+        };
+        let next_piece = move || {
+            // Base64 needs groups of three bytes, and text whole characters.
+            let is_boundary =
+                |&end: &usize| !is_text || rest.get(end).is_none_or(|byte| byte >> 6 != 0b10);
+            let end = (1..=rest.len().min(max / 3 * 3)).rfind(is_boundary)?;
+            let bytes = rest.split_to(end);
+            let mut piece = if is_text {
+                let quoted = to_json(&str::from_utf8(&bytes).expect("it has whole characters"));
+                quoted[1..quoted.len() - 1].to_vec()
+            } else {
+                encode_base64(&bytes).into_bytes()
+            };
+            if rest.is_empty() {
+                piece.extend(br#""}"#);
+            }
+            Some(piece)
+        };
+        std::iter::once(head).chain(std::iter::from_fn(next_piece))
+    }
+}
+
 impl Serialize for Pair {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(2))?;
@@ -152,6 +190,23 @@ mod tests {
         let mut parameters = Parameters::read(Some("key_base64=*&limit=x")).unwrap();
         assert!(parameters.take_key("key").unwrap_err().detail.starts_with("key_base64 is not"));
         assert!(parameters.take_number("limit").is_err());
+    }
+
+    #[test]
+    fn the_pieces_of_a_pair_are_its_json() {
+        let text = Bytes::from("a\"\n\u{e4}\u{20ac}\u{1f34e}".repeat(9));
+        let all = [Bytes::new(), [&text[..], b"\xff"].concat().into(), text];
+        for key in &all {
+            for value in all.iter().cloned().map(Some).chain([None]) {
+                let pair = Pair { key: key.clone(), value };
+                for max in 6..120 {
+                    assert_eq!(
+                        pair.clone().into_pieces(max).flatten().collect::<Vec<_>>(),
+                        to_json(&pair)
+                    );
+                }
+            }
+        }
     }
 
     #[test]

@@ -1,16 +1,22 @@
 //! Serves a watch as server-sent events. The id of an event is its timestamp, so a browser resumes by itself.
+//!
+//! Watches share their events, and each stream encodes them chunk by chunk, as fast as its client reads. So a stream
+//! needs little memory of its own, however large a transaction is.
 
 use std::convert::Infallible;
+use std::iter::once;
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::body::{Body, Bytes};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse as _, Response};
-use futures_util::stream::{StreamExt as _, once, unfold};
-use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
-use server_common::limiter::{Permit, WATCH_OUT_OF_MEMORY};
-use tinykv_client::Watch;
+use futures_util::stream::unfold;
+use server_common::limiter::Permit;
+use tinykv_client::{Event, Watch};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Api;
@@ -21,13 +27,14 @@ use crate::problem::Problem;
 /// How long the status of the response waits for the first event, which may be an error.
 const FIRST_EVENT_MAX: Duration = Duration::from_secs(3);
 
-/// The data of an event.
-#[derive(Serialize)]
-struct Data {
-    /// A string, because JavaScript would round the number.
-    at: String,
-    changes: Vec<Box<RawValue>>,
-}
+/// A stream without events gets a comment this often, so that proxies keep it open.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
+
+/// The approximate size of a chunk, and of what a stream has waiting for its client.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The rest of an event's text.
+type Pieces = Box<dyn Iterator<Item = Vec<u8>> + Send>;
 
 /// Starts a watch. An error before the first event is the response; a later one is the last event.
 pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
@@ -43,47 +50,120 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
     let permit = api.caller.admit_request()?;
     let since = api.timestamp(since).await?;
     let mut watch = api.client.watch(start, end, since);
-    let first = match timeout(FIRST_EVENT_MAX, next_event(&mut watch, &permit)).await {
+    let first = match timeout(FIRST_EVENT_MAX, watch.next()).await {
         Ok(event) => event?,
         // A lock or an election delays the watch. After an error status, a browser would not reconnect.
-        Err(_) => encode(tinykv_client::Event { at: since, changes: Vec::new() }, &permit)?,
+        Err(_) => Event::progress(since),
     };
-    let later = unfold(Some((watch, permit)), |state| async {
-        let (mut watch, permit) = state?;
-        Some(match next_event(&mut watch, &permit).await {
-            Ok(event) => (event, Some((watch, permit))),
-            Err(problem) => (Event::default().event("problem").data(problem.to_json()), None),
-        })
+    let stream = EventStream {
+        watch: Some(watch),
+        is_large: first.bytes() > CHUNK_BYTES,
+        pieces: Some(pieces(first)),
+        encoder: api.encoder,
+        unsent: Arc::new(Semaphore::new(CHUNK_BYTES)),
+        _permit: permit,
+    };
+    let chunks = unfold(stream, |mut stream| async {
+        Some((Ok::<_, Infallible>(stream.next_chunk().await?), stream))
     });
-    let events = once(std::future::ready(first)).chain(later).map(Ok::<_, Infallible>);
-    Ok(Sse::new(events).keep_alive(KeepAlive::new()).into_response())
+    let headers = [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")];
+    Ok((headers, Body::from_stream(chunks)).into_response())
 }
 
-/// Returns the next event. The events that are being read, or wait for a slow client, count as memory in use.
-async fn next_event(watch: &mut Watch, permit: &Permit) -> Result<Event, Problem> {
-    permit.release_bytes();
-    let event = watch.next_within(&|bytes| permit.resize(bytes)).await?;
-    let event = event.filter(|_| permit.resize(watch.buffered_bytes()));
-    encode(event.ok_or_else(out_of_memory)?, permit)
+/// The body of a response.
+struct EventStream {
+    /// `None` after an error.
+    watch: Option<Watch>,
+    /// The event that is being sent.
+    pieces: Option<Pieces>,
+    is_large: bool,
+    encoder: Arc<Encoder>,
+    /// The bytes that may still wait for the client.
+    unsent: Arc<Semaphore>,
+    _permit: Permit,
 }
 
-fn encode(event: tinykv_client::Event, permit: &Permit) -> Result<Event, Problem> {
-    let name = if event.changes.is_empty() { "progress" } else { "commit" };
-    let at = event.at.to_string();
-    let mut changes = Vec::new();
-    // JSON may be six times as long as a value, so each change is charged before the next one is encoded.
-    for (key, value) in event.changes {
-        let change = to_raw_value(&Pair { key, value }).expect("all map keys are strings");
-        if !permit.acquire_bytes(change.get().len()) {
-            return Err(out_of_memory());
-        }
-        changes.push(change);
+impl EventStream {
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        // Waits for the client before anything more is encoded.
+        drop(self.unsent.acquire().await);
+        let pieces = match self.pieces.take() {
+            Some(pieces) => pieces,
+            None => self.next_event().await?,
+        };
+        let (text, rest) =
+            if self.is_large { self.encoder.chunk(pieces).await } else { chunk(pieces) };
+        self.pieces = rest;
+        let bytes = u32::try_from(text.len().min(self.unsent.available_permits()))
+            .expect("a chunk is small");
+        let permit =
+            Arc::clone(&self.unsent).try_acquire_many_owned(bytes).expect("they are available");
+        Some(Bytes::from_owner(Chunk { text, _permit: permit }))
     }
-    let data = Data { at: at.clone(), changes };
-    let data = serde_json::to_string(&data).expect("all map keys are strings");
-    Ok(Event::default().event(name).id(at).data(data))
+
+    async fn next_event(&mut self) -> Option<Pieces> {
+        let text = match timeout(KEEP_ALIVE, self.watch.as_mut()?.next()).await {
+            Ok(Ok(event)) => {
+                self.is_large = event.bytes() > CHUNK_BYTES;
+                return Some(pieces(event));
+            }
+            Ok(Err(error)) => {
+                self.watch = None;
+                format!("event: problem\ndata: {}\n\n", Problem::from(error).to_json())
+            }
+            Err(_) => ":\n\n".to_owned(),
+        };
+        Some(Box::new(once(text.into_bytes())))
+    }
 }
 
-fn out_of_memory() -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", WATCH_OUT_OF_MEMORY)
+/// Text that waits for the client.
+struct Chunk {
+    text: Vec<u8>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
+/// Encodes the large events of all streams, one chunk at a time and outside the runtime. Otherwise each step of another
+/// request would wait for a chunk of every stream.
+#[derive(Default)]
+pub(super) struct Encoder(Mutex<()>);
+
+impl Encoder {
+    async fn chunk(&self, pieces: Pieces) -> (Vec<u8>, Option<Pieces>) {
+        let _guard = self.0.lock().await;
+        match spawn_blocking(|| chunk(pieces)).await {
+            Ok(encoded) => encoded,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is stopping.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// Returns the next chunk, and the pieces that may follow it.
+fn chunk(mut pieces: Pieces) -> (Vec<u8>, Option<Pieces>) {
+    let mut text = Vec::new();
+    while text.len() < CHUNK_BYTES / 2 {
+        let Some(piece) = pieces.next() else { return (text, None) };
+        text.extend(piece);
+    }
+    (text, Some(pieces))
+}
+
+fn pieces(Event { at, changes }: Event) -> Pieces {
+    let name = if changes.is_empty() { "progress" } else { "commit" };
+    // The timestamp is a string, because JavaScript would round the number.
+    let head = format!("event: {name}\nid: {at}\ndata: {{\"at\":\"{at}\",\"changes\":[");
+    let list = (0..changes.len()).flat_map(move |index| {
+        let (key, value) = changes[index].clone();
+        let comma = (index > 0).then(|| b",".to_vec());
+        comma.into_iter().chain(Pair { key, value }.into_pieces(CHUNK_BYTES))
+    });
+    Box::new(once(head.into_bytes()).chain(list).chain(once(b"]}\n\n".to_vec())))
 }

@@ -31,7 +31,7 @@
 //! 5. Every snapshot of all accounts has the same sum.
 //! 6. Garbage collection and range deletes remove no record that is newer than their timestamps.
 //!    After a last round, only the newest value of each account remains.
-//! 7. A watch delivers exactly the committed transactions, in order. In half of the runs, a `watcher` follows the accounts.
+//! 7. A watch delivers exactly the committed transactions, in order. In half of the runs, `watcher`s follow the accounts.
 //!
 //! The limits of the [`store`](crate::store) simulation apply here too.
 
@@ -185,7 +185,7 @@ impl Bank {
             self.environment.begin_request(attack);
         }
         if self.rng.fork("watcher").chance(1, 2) {
-            self.start_watcher();
+            self.start_watchers();
         }
         let length = self.simulation.params.length / FAULT_PHASES;
         for _ in 0..FAULT_PHASES {
@@ -281,7 +281,7 @@ impl Bank {
         self.environment.executor.spawn(Owner::Process(self.processes), run);
     }
 
-    fn start_watcher(&mut self) {
+    fn start_watchers(&mut self) {
         let environment = Rc::clone(&self.environment);
         let election = environment.election;
         let config = Config {
@@ -292,8 +292,16 @@ impl Bank {
         let link = environment.link(Owner::Request);
         let clock = Arc::clone(&environment.time);
         let client = Client::with_environment(link, config, clock, self.rng.fork("watch client"));
-        let watcher = Watcher { environment, client, accounts: self.accounts.clone() };
-        self.environment.begin_request(watcher.run());
+        // The watchers share feeds. With little memory, each round has room for one transaction, and feeds wait for memory.
+        let mut rng = self.rng.fork("watchers");
+        let memory = *rng.pick(&[2 << 10, 16 << 10, usize::MAX]).expect("not empty");
+        let client = client.with_watch_memory(tinykv_client::MemoryQuota::new(memory, None));
+        for _ in 0..rng.range(1..4) {
+            let environment = Rc::clone(&environment);
+            let watcher =
+                Watcher { environment, client: client.clone(), accounts: self.accounts.clone() };
+            self.environment.begin_request(watcher.run());
+        }
     }
 
     /// Returns an application with a process of its own.

@@ -284,7 +284,7 @@ impl Versions {
         let mut expected = commits.into_iter();
         for event in &watched.events {
             let next = expected.next();
-            let is_next = next == Some((event.at.get(), event.changes.clone()));
+            let is_next = next == Some((event.at.get(), event.changes.to_vec()));
             WATCHED.require(is_next, || format!("{event:?} instead of {next:?}"))?;
         }
         let missing = expected.next();

@@ -76,7 +76,7 @@ impl Watcher {
             let is_cut = environment.fault(1, 3);
             let limit = if is_cut { environment.delay() } else { Duration::from_hours(1) };
             if let Some(event) = environment.time.within(limit, watch.next()).await {
-                self.apply(event?, &mut mirror, watched);
+                self.apply(&event?, &mut mirror, watched);
             }
             if is_cut && environment.chance(1, 2) {
                 environment.update_counts(|counts| counts.resumed += 1);
@@ -87,14 +87,14 @@ impl Watcher {
     }
 
     /// Checks the sum after each transaction, and records the mirror as a read at each progress mark.
-    fn apply(&self, event: Event, mirror: &mut BTreeMap<Bytes, Bytes>, watched: &mut Watched) {
+    fn apply(&self, event: &Event, mirror: &mut BTreeMap<Bytes, Bytes>, watched: &mut Watched) {
         let mut history = self.environment.history.borrow_mut();
         let at = event.at.get();
         if at < watched.until {
             history.report_violation(&WATCHED, format!("{event:?} follows {}", watched.until));
         }
         watched.until = at;
-        for (key, value) in event.changes.clone() {
+        for (key, value) in event.changes.iter().cloned() {
             match value {
                 Some(value) => mirror.insert(key, value),
                 None => mirror.remove(&key),
@@ -111,14 +111,15 @@ impl Watcher {
             }
         } else {
             history.counts.watched += 1;
-            watched.events.push(event);
+            // A copy, which does not count against the memory quota.
+            watched.events.push(Event { at: event.at, changes: event.changes.to_vec().into() });
         }
     }
 
-    /// A watch may end only below the safe point, or after a range delete.
+    /// A watch may end only below the safe point. The range deletes are beside its range.
     fn check_error(&self, since: u64, error: &Error) {
         let garbage = self.environment.garbage.borrow();
-        let may_be_lost = since < garbage.safe_point || garbage.deleted > 0;
+        let may_be_lost = since < garbage.safe_point;
         if !may_be_lost || !matches!(error.cause(), Cause::HistoryLost(_)) {
             let detail = format!("the watch from {since} has failed: {error}");
             self.environment.history.borrow_mut().report_violation(&WATCHED, detail);

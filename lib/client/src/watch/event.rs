@@ -1,0 +1,84 @@
+//! What a watch delivers.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use util::memory::Charge;
+
+use crate::timestamp::Timestamp;
+
+/// The memory of a change in addition to its key and value.
+pub(super) const CHANGE_BYTES: usize = 128;
+
+/// One transaction, or without changes a *progress mark*.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// The commit timestamp. All changes up to it have been delivered, so a new watch can resume here.
+    pub at: Timestamp,
+    /// The changed keys in order, each with its value, or `None` if it is deleted.
+    pub changes: Changes,
+}
+
+impl Event {
+    /// Returns a progress mark.
+    pub fn progress(at: Timestamp) -> Self {
+        Event { at, changes: Vec::new().into() }
+    }
+
+    /// Returns the approximate memory of the changes.
+    pub fn bytes(&self) -> usize {
+        self.changes.0.bytes
+    }
+}
+
+type Change = (Bytes, Option<Bytes>);
+
+/// The changes of an event. Clones share them.
+#[derive(Clone)]
+pub struct Changes(Arc<Shared>);
+
+struct Shared {
+    changes: Vec<Change>,
+    bytes: usize,
+    _memory: Option<Charge>,
+}
+
+impl Changes {
+    /// Takes the memory for the changes out of `memory`.
+    pub(super) fn new(changes: Vec<Change>, memory: Option<&mut Charge>) -> Self {
+        let size =
+            |(key, value): &Change| CHANGE_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
+        let bytes = changes.iter().map(size).sum();
+        Changes(Arc::new(Shared { changes, bytes, _memory: memory.map(|it| it.split_off(bytes)) }))
+    }
+}
+
+impl From<Vec<Change>> for Changes {
+    fn from(changes: Vec<Change>) -> Self {
+        Changes::new(changes, None)
+    }
+}
+
+impl Deref for Changes {
+    type Target = [Change];
+
+    fn deref(&self) -> &[Change] {
+        &self.0.changes
+    }
+}
+
+impl PartialEq for Changes {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for Changes {}
+
+impl fmt::Debug for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.changes.fmt(f)
+    }
+}

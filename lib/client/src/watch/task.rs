@@ -1,0 +1,155 @@
+//! The task that fills a feed.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::select;
+use util::clock::Instant;
+
+use super::feed::{Feeds, Handle};
+use super::part::parts;
+use super::reader::{Batch, RETRY_PAUSE, ReadError, Reader};
+use super::waits::Waits;
+use super::{Event, NAME, Range};
+use crate::Client;
+use crate::environment::Environment;
+use crate::error::{Cause, Error, Result};
+use crate::timestamp::Timestamp;
+
+/// The pause after a round with several transactions. The next round then gets more for the same cost.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
+
+/// The pause after a round without changes, so that wrong hints cannot cause a busy loop.
+const EMPTY_PAUSE: Duration = Duration::from_millis(10);
+
+/// How often a task looks for room in its feed.
+const POLL_PERIOD: Duration = Duration::from_millis(10);
+
+struct Task<E> {
+    client: Client<E>,
+    range: Range,
+    feed: Handle,
+    reader: Reader<E>,
+    waits: Waits,
+    head: u64,
+    /// The pause before the next wait.
+    pause: Duration,
+    mark_due: Instant,
+}
+
+/// Starts the task of a new feed. It ends with the feed.
+pub(super) fn spawn<E: Environment>(client: &Client<E>, range: Range, feed: Handle) {
+    let mut demand = feed.demand.clone();
+    let task = Task {
+        client: client.clone(),
+        reader: Reader::new(client.clone(), range.clone(), feed.since),
+        range,
+        waits: Waits::default(),
+        head: feed.since,
+        feed,
+        pause: Duration::ZERO,
+        mark_due: client.requests.clock.now() + client.requests.config.watch_progress,
+    };
+    client.requests.environment.spawn(async move {
+        let ended = async { while demand.changed().await.is_ok() {} };
+        select(pin!(ended), Box::pin(task.run())).await;
+    });
+}
+
+impl<E: Environment> Task<E> {
+    async fn run(mut self) {
+        loop {
+            let head = self.head;
+            let is_wanted = self.feed.demand.wait_for(|demand| demand.after >= head).await.is_ok();
+            if !is_wanted {
+                return;
+            }
+            while !self.make_room(self.client.watches.buffer_bytes()) {
+                self.client.requests.environment.sleep(POLL_PERIOD).await;
+            }
+            if self.reader.is_up_to_date() {
+                self.await_change().await;
+            }
+            let result = self.read().await.map(|batch| self.advance(batch));
+            let has_failed = result.is_err();
+            self.with_feeds(|feeds, now| feeds.publish(&self.feed, result, now));
+            if has_failed {
+                return;
+            }
+        }
+    }
+
+    fn with_feeds<T>(&self, change: impl FnOnce(&mut Feeds, Instant) -> T) -> Option<T> {
+        let now = self.client.requests.clock.now();
+        self.client.watches.ranges.lock().get_mut(&self.range).map(|feeds| change(feeds, now))
+    }
+
+    fn make_room(&self, bytes_max: usize) -> bool {
+        self.with_feeds(|feeds, now| feeds.make_room(&self.feed, bytes_max, now)).unwrap_or(true)
+    }
+
+    /// Waits until the range may have changed, or a progress mark is due.
+    async fn await_change(&mut self) {
+        let Task {
+            client: Client { requests, .. }, range, feed, waits, head, pause, mark_due, ..
+        } = self;
+        if !pause.is_zero() {
+            requests.environment.sleep(*pause).await;
+        }
+        // The next round reports an error that lasts.
+        let Ok(parts) = parts(requests, range.clone()).await else { return };
+        let changed = pin!(waits.any_change(requests, parts, *head));
+        let requested =
+            pin!(async { feed.demand.wait_for(|it| it.progress_at > *head).await.is_ok() });
+        requests
+            .within(mark_due.since(requests.clock.now()), pin!(select(changed, requested)))
+            .await;
+    }
+
+    /// Returns the next events, and waits for their memory if necessary.
+    async fn read(&mut self) -> Result<Batch> {
+        loop {
+            let bytes = match self.reader.next().await {
+                Ok(batch) => return Ok(batch),
+                Err(ReadError::Failed(error)) => return Err(error),
+                Err(ReadError::OutOfMemory { needed }) => needed,
+            };
+            let capacity = self.client.watches.memory.capacity();
+            if bytes > capacity {
+                let why =
+                    format!("a transaction exceeds the {capacity} bytes of memory for watches");
+                return Err(Error::without_attempts(NAME, Cause::HistoryLost(why)));
+            }
+            // Feeds that kept a part of their transactions would wait for each other. This one starts again with all
+            // the memory that it is known to need, so each attempt gets further.
+            self.reader = Reader::new(self.client.clone(), self.range.clone(), self.head);
+            loop {
+                self.client.requests.environment.sleep(RETRY_PAUSE).await;
+                if self.make_room(0) && self.reader.reserve(bytes) {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Notes a batch, and adds a progress mark if one is due.
+    fn advance(&mut self, mut batch: Batch) -> Batch {
+        let requests = &self.client.requests;
+        self.pause = match batch.events.len() {
+            0 => EMPTY_PAUSE,
+            1 => Duration::ZERO,
+            2.. => BUSY_PAUSE,
+        };
+        if batch.events.is_empty()
+            && batch.until > self.head
+            && requests.clock.now() >= self.mark_due
+        {
+            batch.events.push(Event::progress(Timestamp::new(batch.until)));
+        }
+        if !batch.events.is_empty() {
+            self.mark_due = requests.clock.now() + requests.config.watch_progress;
+        }
+        self.head = batch.until;
+        batch
+    }
+}
