@@ -26,11 +26,17 @@ async fn expired_keys_disappear_and_their_records_are_removed() {
     assert_eq!(brief.compare_and_swap("b", None, "v").await.unwrap(), Swap::Done);
     brief.put("c", "brief").await.unwrap();
     raw.put("c", "permanent").await.unwrap();
+    // These leave stale records, which are not due for a day.
+    for key in ["d", "e"] {
+        raw.with_ttl(Duration::from_hours(24)).put(key, "long").await.unwrap();
+    }
+    raw.delete("d").await.unwrap();
+    raw.put("e", "permanent").await.unwrap();
     let only_c = async || {
-        (raw.scan("", "", 2).await.unwrap() == [("c".into(), "permanent".into())]).then_some(())
+        (raw.scan("", "e", 2).await.unwrap() == [("c".into(), "permanent".into())]).then_some(())
     };
     eventually("the expiry", only_c).await;
-    eventually("the removal", async || (records(&client).await == 1).then_some(())).await;
+    eventually("the removal", async || (records(&client).await == 2).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

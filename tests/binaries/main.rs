@@ -13,5 +13,6 @@ mod playground;
 mod scheduler;
 mod server;
 mod settings;
+mod space;
 mod waits;
 mod watch;

@@ -15,6 +15,9 @@ pub struct Config {
     pub write_buffer_total: ByteSize,
     /// Number of threads for flushes and compactions. `0` means one thread per core, and at least 2.
     pub background_jobs: u32,
+    /// Size from which a value is stored in a blob file, where compactions do not rewrite it. Smaller values compress
+    /// better in the blocks of SST files, and a scan reads them faster.
+    pub blob_size_min: ByteSize,
     /// The engine with the data of clients.
     pub kv: RocksConfig,
     /// The engine with the Raft log.
@@ -60,6 +63,7 @@ impl Default for Config {
             block_cache: ByteSize::mib(256),
             write_buffer_total: ByteSize::mib(256),
             background_jobs: 0,
+            blob_size_min: ByteSize::new(512),
             kv: RocksConfig::default(),
             raft: RocksConfig::default(),
         }

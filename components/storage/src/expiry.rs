@@ -14,7 +14,8 @@
 //! Like a [one-phase commit](crate::txn::one_phase), such a swap publishes its latch before it gets the time.
 //!
 //! A put with an expiry also writes a record into the column family `expiry`, by which the leader finds the keys to
-//! delete. Other writes do not touch that record, so they cost nothing more. It is removed when it is due.
+//! delete. Other writes do not touch that record, so they cost nothing more. It is removed when it is due, or when the
+//! leader finds it *stale*: its key is deleted, or has become permanent.
 
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use engine::{Cf, KeyRange, WriteBatch};
 use proto::RegionId;
 use proto::kvrpcpb::Context;
 use raftstore::{ReadDelegate, Router};
+use util::Rng;
 
 use crate::budget::{RequestContext, Unlimited};
 use crate::error::{Error, Result};
@@ -41,6 +43,9 @@ const PAGE_RECORDS: usize = 1024;
 
 /// The size of the keys at which a step ends early, so that their deletes fit into a log entry.
 const PAGE_BYTES: usize = 128 << 10;
+
+/// The same for the values that a search for stale records reads.
+const PAGE_VALUE_BYTES: usize = 4 << 20;
 
 /// Returns the stored form of a value that expires `ttl_secs` after `now_ms`. A time to live of zero means never.
 pub fn stored_form(value: Bytes, ttl_secs: u64, now_ms: u64) -> Bytes {
@@ -217,24 +222,36 @@ impl Kv {
     }
 }
 
-/// Returns the keys of one page whose records are due, and the start of the next page.
+/// Returns the keys of one page whose records are due or stale, and the start of the next page.
 fn find_due(reader: &dyn Reader, start: &[u8], now_ms: u64) -> Result<(Vec<Bytes>, Option<Bytes>)> {
     let mut cursor = reader.cursor(Cf::Expiry, KeyRange::new(start, b""))?;
-    let mut due = Vec::new();
-    let mut bytes = 0;
+    let mut records = Vec::new();
+    let mut key_bytes = 0;
     cursor.seek_to_first()?;
-    for _ in 0..PAGE_RECORDS {
-        if !cursor.is_valid() || bytes >= PAGE_BYTES {
-            break;
-        }
+    while cursor.is_valid() && records.len() < PAGE_RECORDS && key_bytes < PAGE_BYTES {
         let (key, expires_ms) = cursor.entry();
-        if expires_ms <= &now_ms.to_be_bytes()[..] {
-            bytes += key.len();
-            due.push(Bytes::copy_from_slice(key));
-        }
+        key_bytes += key.len();
+        records.push((Bytes::copy_from_slice(key), expires_ms <= &now_ms.to_be_bytes()[..]));
         cursor.next()?;
     }
-    Ok((due, cursor.is_valid().then(|| Bytes::copy_from_slice(cursor.key()))))
+    // Only its value shows whether a record is stale. So a page is searched only if a random sample is.
+    let Some((sample, _)) = Rng::new(now_ms).pick(&records) else { return Ok((Vec::new(), None)) };
+    let has_stale = !reader.get(Cf::Raw, sample)?.as_deref().is_some_and(expires);
+    let mut found = Vec::new();
+    let mut value_bytes = 0;
+    for (key, is_due) in records {
+        if value_bytes >= PAGE_VALUE_BYTES {
+            return Ok((found, Some(key)));
+        }
+        if is_due {
+            found.push(key);
+        } else if has_stale {
+            let stored = reader.get(Cf::Raw, &key)?.unwrap_or_default();
+            value_bytes += stored.len();
+            found.extend((!expires(&stored)).then_some(key));
+        }
+    }
+    Ok((found, cursor.is_valid().then(|| Bytes::copy_from_slice(cursor.key()))))
 }
 
 /// Returns the deletes of the keys that have expired, and of the records that no value needs.

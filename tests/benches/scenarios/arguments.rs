@@ -110,7 +110,7 @@ pub(super) struct Arguments {
           value_parser = clap::value_parser!(u64).range(8..=1_000_000_000))]
     pub(super) keys: u64,
 
-    /// Scenarios `memory`, `aging` and `watches`: number of keys to write.
+    /// Scenarios `memory`, `aging` and `watches`: number of keys to write. Scenario `bytes`: their maximum.
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(super) puts: u64,
@@ -119,6 +119,15 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "MIB", default_value_t = 768,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(super) load_mib: u64,
+
+    /// Scenario `bytes`: the sizes of the values.
+    #[arg(
+        long,
+        value_name = "BYTES",
+        value_delimiter = ',',
+        default_value = "100,256,496,512,1008,1024,4096,16384,262144,1945600,4194304"
+    )]
+    pub(super) value_sizes: Vec<usize>,
 
     /// Scenario `snapshot`: size of the region, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 96,

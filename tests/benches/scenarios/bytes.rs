@@ -1,85 +1,104 @@
-//! Measures how often a store writes each byte that clients put, in random order of the keys.
-
-use std::time::Duration;
+//! Measures how often a store writes each byte that transactions put, in random order of the keys, and how fast it then
+//! scans them. `TINYKV_ENGINE_BLOB_SIZE_MIN` changes the threshold for blob files.
 
 use bench::cluster::{FAST_HEARTBEATS, Settings};
-use bench::number::float;
+use bench::keys::key;
+use bench::number::{float, spread};
 use bench::wait::INTERVAL;
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use tinykv_client::Client;
+use util::Rng;
 
 use super::cluster::Cluster;
 use super::context::{Context, Result};
-use super::report::{Report, Table, Target, shown};
-
-/// The sizes of the values, each with the target for all bytes written.
-const SIZES: [(usize, f64); 2] = [(1 << 10, 4.5), (16 << 10, 3.0)];
+use super::report::{Report, Table, shown};
 
 /// There are so many keys that hardly any is overwritten.
 const KEYS: u64 = 1_000_000_000;
 
+/// The size of all puts in flight, and of each scan.
+const BATCH_BYTES: usize = 16 << 20;
+
 /// The length of a key.
 const KEY_BYTES: usize = 16;
 
-const WRITTEN: [&str; 6] = [
+const WRITTEN: [&str; 7] = [
     "tinykv_engine_raft_disk_written_bytes_total{by=\"wal\"}",
     "tinykv_engine_raft_disk_written_bytes_total{by=\"flush\"}",
     "tinykv_engine_raft_disk_written_bytes_total{by=\"compaction\"}",
     "tinykv_engine_kv_disk_written_bytes_total{by=\"wal\"}",
     "tinykv_engine_kv_disk_written_bytes_total{by=\"flush\"}",
     "tinykv_engine_kv_disk_written_bytes_total{by=\"compaction\"}",
+    "tinykv_engine_kv_disk_written_bytes_total{by=\"ingest\"}",
 ];
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let mut table = Table::new(&[
         "value bytes",
-        "MiB/s",
+        "MiB",
         "Raft WAL",
         "Raft flush",
         "Raft compaction",
         "kv WAL",
         "kv flush",
         "kv compaction",
+        "kv ingestion",
+        "total",
+        "scan, MiB/s",
     ]);
-    let mut figures = Vec::new();
-    for (value_bytes, target) in SIZES {
-        let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
-        let cluster = context.start_cluster(settings).await?;
-        let begin = context.clock.now();
-        let loaded = load(context, &cluster, value_bytes).await?;
-        let rate = float(loaded >> 20) / context.clock.now().since(begin).as_secs_f64();
+    for &value_bytes in &context.arguments.value_sizes {
+        // Each replica writes the same, so one store is enough.
+        let scheduler = &["replication.max-replicas=1"];
+        let settings = Settings { scheduler, stores: &FAST_HEARTBEATS, ..Settings::default() };
+        let cluster = context.start_wrapped(vec![Vec::new()], settings).await?;
+        let loaded = load(context, &cluster.client, value_bytes).await?;
         context
             .wait_for(INTERVAL, "compactions to end", async || is_settled(&cluster).await)
             .await?;
         let mut factors = Vec::new();
         for series in WRITTEN {
-            let bytes = cluster.counts(series).await?;
-            factors.push(float(bytes.iter().sum::<u64>() / bytes.len() as u64) / float(loaded));
+            factors.push(float(cluster.counts(series).await?[0]) / float(loaded));
         }
-        let cells = [rate].into_iter().chain(factors.iter().copied()).map(shown);
-        table.row([value_bytes.to_string()].into_iter().chain(cells));
-        figures.push((value_bytes, factors.iter().sum(), target));
+        factors.push(factors.iter().sum());
+        factors.push(scan_rate(context, &cluster.client, value_bytes).await?);
+        let sizes = [value_bytes.to_string(), (loaded >> 20).to_string()];
+        table.row(sizes.into_iter().chain(factors.into_iter().map(shown)));
     }
-    Ok(figures.into_iter().fold(Report::new(table), |report, (value_bytes, factor, target)| {
-        let what = format!("bytes written / bytes loaded, values of {value_bytes} bytes");
-        report.figure(what, factor, Target::AtMost(target))
-    }))
+    Ok(Report::new(table))
 }
 
 /// Puts values until the cluster has enough, and returns the bytes of all keys and values.
-async fn load(context: &Context<'_>, cluster: &Cluster<'_>, value_bytes: usize) -> Result<u64> {
-    let system = cluster.system(value_bytes, true).await?;
-    let mut loaded = 0;
-    let mut seed = 0;
-    while loaded < context.arguments.load_mib << 20 {
-        let mut clients = Vec::new();
-        for _ in 0..context.arguments.clients {
-            clients.push(system.session().await?);
+async fn load(context: &Context<'_>, client: &Client, value_bytes: usize) -> Result<u64> {
+    let arguments = context.arguments;
+    let pair_bytes = (KEY_BYTES + value_bytes) as u64;
+    let clients = (BATCH_BYTES as u64 / pair_bytes).clamp(1, arguments.clients.into());
+    let puts_each = arguments.puts.min((arguments.load_mib << 20) / pair_bytes).div_ceil(clients);
+    let write = async |mut rng: Rng| {
+        for _ in 0..puts_each {
+            let key = key(rng.below(KEYS));
+            let noise = std::iter::repeat_with(|| rng.next_u64().to_le_bytes()).flatten();
+            let value: Bytes = noise.take(value_bytes).collect();
+            client.transact(async |txn| txn.put(&key, &value)).await?;
         }
-        seed += 1;
-        let title = format!("{} MiB loaded", loaded >> 20);
-        let puts = context.put_seeded(clients, KEYS, Duration::from_secs(2), seed, &title).await?;
-        loaded += puts.counts.done * (KEY_BYTES + value_bytes) as u64;
+        Result::<()>::Ok(())
+    };
+    try_join_all((0..clients).map(Rng::new).map(write)).await?;
+    Ok(clients * puts_each * pair_bytes)
+}
+
+/// Returns the median MiB/s of scans. Each reads another part, which is not in the block cache.
+async fn scan_rate(context: &Context<'_>, client: &Client, value_bytes: usize) -> Result<f64> {
+    const SCANS: u64 = 5;
+    let mut rates = Vec::new();
+    for part in 0..SCANS {
+        let begin = context.clock.now();
+        let txn = client.begin().await?;
+        let rows = txn.scan(key(KEYS / SCANS * part), "", BATCH_BYTES / value_bytes).await?;
+        let mib = float((rows.len() * (KEY_BYTES + value_bytes)) as u64) / float(1 << 20);
+        rates.push(mib / context.clock.now().since(begin).as_secs_f64());
     }
-    Ok(loaded)
+    Ok(spread(rates).median)
 }
 
 async fn is_settled(cluster: &Cluster<'_>) -> Option<()> {

@@ -116,20 +116,8 @@ impl Context<'_> {
         length: Duration,
         title: &str,
     ) -> Result<Measurement> {
-        self.put_seeded(clients, keys, length, 1, title).await
-    }
-
-    /// Like [`put`](Self::put). Each seed chooses other keys.
-    pub(super) async fn put_seeded<S: Perform>(
-        &self,
-        clients: Vec<S>,
-        keys: u64,
-        length: Duration,
-        seed: u64,
-        title: &str,
-    ) -> Result<Measurement> {
         let generator = Arc::new(Generator::new(Workload::Put, None, keys, 1));
-        let shape = Shape { rate: None, warm_up: Duration::ZERO, length, seed };
+        let shape = Shape { rate: None, warm_up: Duration::ZERO, length, seed: 1 };
         Ok(drive::run(clients, generator, &shape, Arc::clone(&self.clock), title).await?)
     }
 

@@ -59,10 +59,9 @@ async fn watches_receive_events_beside_etcd() {
 
 #[tokio::test]
 async fn bytes_counts_the_writes_of_both_engines() {
-    let text = report_of("bytes --clients=2 --load-mib=1").await;
+    let text = report_of("bytes --clients=2 --load-mib=1 --value-sizes=16384").await;
     let row = text.lines().find(|row| row.starts_with("| 16384 |")).expect("a row");
     let cells: Vec<f64> = row.split('|').filter_map(|cell| cell.trim().parse().ok()).collect();
     let [_, _, raft_wal, _, _, kv_wal, ..] = cells[..] else { panic!("{text}") };
-    // A follower may still be behind.
-    assert!((0.6..1.5).contains(&raft_wal) && (0.6..1.5).contains(&kv_wal), "{text}");
+    assert!((1.0..1.5).contains(&raft_wal) && (1.0..1.5).contains(&kv_wal), "{text}");
 }

@@ -8,14 +8,15 @@
 //! compaction, even if there is no garbage. So [`BlobGc`] enables it only while it is needed.
 
 use parking_lot::Mutex;
+use rocksdb::statistics::Ticker;
 use rocksdb::{Cache, DBCompressionType, Options, properties};
 
 use super::Rocks;
 use super::failure::on_write;
 use crate::{Cf, DiskSpace, Result};
 
-/// Minimum size of a value in a blob file. Smaller values compress better in blocks, and a scan reads them faster.
-const BLOB_BYTES_MIN: u64 = 1 << 10;
+/// An engine is idle if it has written less than this to its WAL between two calls of `reclaim`.
+const IDLE_WAL_BYTES: u64 = 1 << 20;
 
 /// A step of GC rewrites at least one file, and must fit on an almost full disk.
 const FILE_BYTES_MAX: u64 = 32 << 20;
@@ -29,9 +30,14 @@ const SMALL_FILES_MAX: u64 = 128;
 const SMALL_FILE_BYTES: u64 = 1 << 20;
 
 /// Enables blob files in a column family.
-pub(super) fn enable(options: &mut Options, cache: &Cache, compression: DBCompressionType) {
+pub(super) fn enable(
+    options: &mut Options,
+    cache: &Cache,
+    compression: DBCompressionType,
+    size_min: u64,
+) {
     options.set_enable_blob_files(true);
-    options.set_min_blob_size(BLOB_BYTES_MIN);
+    options.set_min_blob_size(size_min);
     options.set_blob_file_size(FILE_BYTES_MAX);
     options.set_blob_compression_type(compression);
     // Without a cache, each read of a large value would count as a miss, and go to the read pool.
@@ -54,11 +60,12 @@ struct Blobs {
 impl Blobs {
     /// Returns into how many parts GC divides the files, or 0 if no GC is needed. Compactions move the values of the
     /// oldest part.
-    fn parts(self, space: DiskSpace, is_running: bool) -> u64 {
+    fn parts(self, space: DiskSpace, is_idle: bool, is_running: bool) -> u64 {
         // The new files exist beside the old ones, so a full disk needs small steps. Otherwise a step has at least the
         // size of the tree, because it may rewrite all of the tree.
         let (garbage_percent, step) = match space {
-            DiskSpace::Enough => (40, self.tree.max(256 << 20)),
+            // GC rewrites the live values, so under load it waits for much garbage.
+            DiskSpace::Enough => (if is_idle { 8 } else { 40 }, self.tree.max(256 << 20)),
             DiskSpace::Low => (5, 32 << 20),
         };
         // Hysteresis: once it runs, GC continues to half of the limits.
@@ -74,23 +81,39 @@ impl Blobs {
     }
 }
 
-/// The current [`Blobs::parts`] of each column family.
+/// Decides when GC runs.
 #[derive(Default)]
-pub(super) struct BlobGc(Mutex<[u64; Cf::ALL.len()]>);
+pub(super) struct BlobGc(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The current [`Blobs::parts`] of each column family.
+    parts: [u64; Cf::ALL.len()],
+    wal_written: u64,
+    is_idle: bool,
+}
 
 impl BlobGc {
+    /// Notes whether the engine was idle since the last call.
+    pub(super) fn note_load(&self, engine: &Rocks) {
+        let mut state = self.0.lock();
+        let wal_written = engine.opened.options.get_ticker_count(Ticker::WalFileBytes);
+        state.is_idle = wal_written - state.wal_written < IDLE_WAL_BYTES;
+        state.wal_written = wal_written;
+    }
+
     /// Starts, adjusts or stops GC. It runs in the background, so it does not delay the stop of a store.
     pub(super) fn adjust(&self, engine: &Rocks, space: DiskSpace) -> Result<()> {
-        let mut current = self.0.lock();
+        let State { parts: current, is_idle, .. } = &mut *self.0.lock();
         for &cf in engine.opened.layout.cfs() {
             let blobs = Blobs {
                 files: engine.property(cf, "rocksdb.num-blob-files"),
                 bytes: engine.blob_bytes(cf),
-                garbage: engine.property(cf, "rocksdb.live-blob-file-garbage-size"),
+                garbage: engine.blob_garbage(cf),
                 tree: engine.property(cf, properties::LIVE_SST_FILES_SIZE),
             };
             let before = current[cf.index()];
-            let parts = blobs.parts(space, before > 0);
+            let parts = blobs.parts(space, *is_idle, before > 0);
             if parts == before {
                 continue;
             }
@@ -110,6 +133,11 @@ impl BlobGc {
 }
 
 impl Rocks {
+    /// Returns the bytes in blob files to which no entry refers any more.
+    pub(super) fn blob_garbage(&self, cf: Cf) -> u64 {
+        self.property(cf, "rocksdb.live-blob-file-garbage-size")
+    }
+
     /// Returns the size of the blob files, with their garbage.
     pub(super) fn blob_bytes(&self, cf: Cf) -> u64 {
         self.property(cf, "rocksdb.live-blob-file-size")
@@ -135,7 +163,7 @@ mod tests {
             (129, 100, 0, DiskSpace::Enough, false, 1),
         ] {
             let blobs = Blobs { files, bytes: mib << 20, garbage: garbage << 20, tree: 0 };
-            assert_eq!(blobs.parts(space, is_running), parts, "{blobs:?}");
+            assert_eq!(blobs.parts(space, false, is_running), parts, "{blobs:?}");
         }
     }
 }

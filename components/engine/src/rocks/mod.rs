@@ -14,6 +14,7 @@ mod read_only;
 mod reclaim;
 mod snapshot;
 mod sst;
+mod sweep;
 mod synced;
 
 use std::fs::{self, File};
@@ -59,6 +60,7 @@ pub struct Rocks {
     deleted: Mutex<reclaim::DeletedRanges>,
     /// The number of calls of [`Engine::reclaim`].
     reclaims: AtomicU64,
+    sweeps: Mutex<[sweep::Sweep; Cf::ALL.len()]>,
     blob_gc: BlobGc,
     /// Guards [`SORTED_FILE`].
     sorted_file: Mutex<()>,
@@ -92,6 +94,7 @@ impl Rocks {
             poison: Poison::default(),
             deleted: Mutex::default(),
             reclaims: AtomicU64::default(),
+            sweeps: Mutex::default(),
             blob_gc: BlobGc::default(),
             sorted_file: Mutex::default(),
             ingested_bytes: AtomicU64::default(),
@@ -292,6 +295,7 @@ impl Engine for Rocks {
 
     fn reclaim(&self) -> Result<()> {
         self.poison.check()?;
+        self.blob_gc.note_load(self);
         self.compact_deleted()
     }
 

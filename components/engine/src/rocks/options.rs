@@ -134,7 +134,12 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
             options.set_level_zero_file_num_compaction_trigger(16);
             options.set_level_zero_slowdown_writes_trigger(64);
             options.set_level_zero_stop_writes_trigger(96);
-            blobs::enable(&mut options, cache, compression(engine.compression));
+            blobs::enable(
+                &mut options,
+                cache,
+                compression(engine.compression),
+                config.blob_size_min.get(),
+            );
         }
         Cf::Write | Cf::Expiry | Cf::Local => {}
     }

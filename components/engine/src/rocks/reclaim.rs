@@ -9,10 +9,10 @@
 //! | thousands of consecutive keys | RocksDB itself, which marks such files (`options.rs`) |
 //! | half of a small column family | a compaction of the whole column family |
 //! | a large range | a compaction of the range |
-//! | large values | a compaction of the tree from time to time, if it is small, and then the GC of `blobs.rs` |
+//! | anything else in the kv engine, also by an overwrite | `sweep.rs` |
 //!
-//! Scattered deletes among much live data wait for the usual compactions, and so do ranges that were deleted just before
-//! a restart. No file is dropped without a compaction, because a snapshot may still read it.
+//! The GC of `blobs.rs` then frees the values in blob files.
+//! No file is dropped without a compaction, because a snapshot may still read it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -36,8 +36,12 @@ const COMPACTIONS_MAX: usize = 16;
 /// Maximum number of ranges that are remembered. Further ranges wait for the usual compactions.
 const RANGES_MAX: usize = 8192;
 
-/// A tree with many blobs is compacted at this rate, in bytes for each call.
-const TREE_BYTES_PER_CALL: u64 = 16 << 20;
+/// Maximum number of SST files, if they have less than `TINY_FILE_BYTES` on average.
+const TINY_FILES_MAX: usize = 32;
+const TINY_FILE_BYTES: usize = 256 << 10;
+
+/// Overwrites of raw keys leave no tombstones, so their memtable is flushed once in this many calls.
+const CALLS_PER_FLUSH: u64 = 8;
 
 /// The ranges that are deleted and not compacted yet. RocksDB does not tell where they are.
 #[derive(Default)]
@@ -78,19 +82,26 @@ impl Rocks {
         let deleted = std::mem::take(&mut *self.deleted());
         let call = self.reclaims.fetch_add(1, Ordering::Relaxed);
         let cfs = self.layout().cfs();
-        if deleted.needs_flush || cfs.iter().any(|&cf| self.has_tombstones_in_memory(cf)) {
+        let has_raw_writes = |&cf: &Cf| {
+            cf == Cf::Raw && self.property(cf, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE) > 0
+        };
+        let is_due = (call + 1).is_multiple_of(CALLS_PER_FLUSH) && cfs.iter().any(has_raw_writes);
+        if is_due || deleted.needs_flush || cfs.iter().any(|&cf| self.has_tombstones_in_memory(cf))
+        {
             self.flush()?;
         }
         for &cf in cfs {
             let ends = deleted.ends.iter().filter(|((of, _), _)| *of == cf);
             let ranges: Vec<_> = ends.map(|((_, start), end)| KeyRange::new(start, end)).collect();
             let files = self.files(cf)?;
-            if self.is_small_and_half_deleted(cf, &files, &ranges)?
-                || self.may_hide_garbage(cf, &files, call)
-            {
+            if self.is_small_and_half_deleted(cf, &files, &ranges)? || has_many_tiny_files(&files) {
                 self.compact(cf, KeyRange::ALL, BottommostLevelCompaction::ForceOptimized);
             } else {
                 self.compact_large(cf, &ranges)?;
+            }
+            // Locks and Raft logs are short-lived, so the rules above suffice for them.
+            if !matches!(cf, Cf::Lock | Cf::Local) {
+                self.sweeps.lock()[cf.index()].run(self, cf)?;
             }
         }
         Ok(())
@@ -102,7 +113,7 @@ impl Rocks {
         counts.into_iter().any(|name| self.property(cf, name) > 0)
     }
 
-    fn files(&self, cf: Cf) -> Result<Vec<LiveFile>> {
+    pub(super) fn files(&self, cf: Cf) -> Result<Vec<LiveFile>> {
         let mut files = self.db().live_files().map_err(|error| on_read(self.path(), &error))?;
         files.retain(|file| file.column_family_name == physical_name(self.layout(), cf));
         Ok(files)
@@ -112,16 +123,6 @@ impl Rocks {
     fn has_many_blobs(&self, cf: Cf) -> bool {
         let tree = self.property(cf, properties::LIVE_SST_FILES_SIZE);
         self.blob_bytes(cf) >= LARGE_RANGE_BYTES.max(tree / 4)
-    }
-
-    /// A blob counts as garbage only when a compaction has brought its reference together with a newer entry.
-    fn may_hide_garbage(&self, cf: Cf, files: &[LiveFile], call: u64) -> bool {
-        let tree: u64 = files.iter().map(|file| file.size as u64).sum();
-        let is_one_run = files.iter().all(|file| file.level > 0 && file.level == files[0].level);
-        !is_one_run
-            && tree <= SMALL_CF_BYTES
-            && call.is_multiple_of(tree / TREE_BYTES_PER_CALL + 1)
-            && self.has_many_blobs(cf)
     }
 
     fn is_small_and_half_deleted(
@@ -159,7 +160,12 @@ impl Rocks {
     }
 
     /// If a compaction fails, RocksDB reports the error at the next write.
-    fn compact(&self, cf: Cf, range: KeyRange<'_>, last_level: BottommostLevelCompaction) {
+    pub(super) fn compact(
+        &self,
+        cf: Cf,
+        range: KeyRange<'_>,
+        last_level: BottommostLevelCompaction,
+    ) {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(last_level);
@@ -167,4 +173,10 @@ impl Rocks {
         let end = Some(explicit_end(range));
         self.db().compact_range_cf_opt(self.opened.handle(cf), start, end, &options);
     }
+}
+
+/// RocksDB never joins files that do not overlap, and GC can merge only the blob files of one SST file.
+fn has_many_tiny_files(files: &[LiveFile]) -> bool {
+    let bytes: usize = files.iter().map(|file| file.size).sum();
+    files.len() > TINY_FILES_MAX.max(bytes / TINY_FILE_BYTES)
 }

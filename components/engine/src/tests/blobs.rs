@@ -93,17 +93,27 @@ fn the_space_of_large_values_is_reclaimed() {
 }
 
 #[test]
-fn a_full_disk_gets_back_less_garbage_too() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path(), Layout::Kv);
-    put(&engine, Cf::Raw, 0..KEYS, 1);
-    engine.flush().unwrap();
-    // These leave no tombstone.
-    let mut batch = WriteBatch::new();
-    (0..KEYS).step_by(4).for_each(|key| batch.put(Cf::Raw, vec![key], vec![]));
-    engine.write(&batch, Durability::Unsynced).unwrap();
-    let left = [DiskSpace::Enough, DiskSpace::Low].map(|space| settle(&engine, space).blob_bytes);
-    assert_eq!(left.map(|bytes| bytes / VALUE_BYTES as u64), [200, 150]);
+fn a_full_disk_or_an_idle_engine_gets_back_less_garbage_too() {
+    for later in [DiskSpace::Low, DiskSpace::Enough] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path(), Layout::Kv);
+        put(&engine, Cf::Raw, 0..KEYS, 1);
+        engine.flush().unwrap();
+        // These leave no tombstone.
+        let mut batch = WriteBatch::new();
+        (0..KEYS).step_by(4).for_each(|key| batch.put(Cf::Raw, vec![key], vec![]));
+        engine.write(&batch, Durability::Unsynced).unwrap();
+        let left = [DiskSpace::Enough, later].map(|space| {
+            if space == DiskSpace::Low {
+                // The engine is not idle.
+                let mut load = WriteBatch::new();
+                load.put(Cf::Local, "load", vec![0; 2 << 20]);
+                engine.write(&load, Durability::Unsynced).unwrap();
+            }
+            settle(&engine, space).blob_bytes
+        });
+        assert_eq!(left.map(|bytes| bytes / VALUE_BYTES as u64), [200, 150]);
+    }
 }
 
 #[test]
