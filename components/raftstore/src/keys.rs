@@ -48,7 +48,7 @@ pub const VOTE_GUARD: &[u8] = &[LOCAL, 0x04];
 /// The [safe point](crate::safe_point) of the store.
 pub const SAFE_POINT: &[u8] = b"\x01gc-safe-point";
 
-/// The timestamp of a [range delete](crate::range_deletes). This key exists only in log entries.
+/// The timestamp and the bounds of a [range delete](crate::range_deletes). This key exists only in log entries.
 pub const RANGE_DELETED_AT: &[u8] = b"\x01range-deleted-at";
 
 /// The copy from which lost metadata of the scheduler is rebuilt.

@@ -8,7 +8,8 @@
 //! few ranges. They may cover too much, and never too little.
 
 use bytes::Bytes;
-use engine::{Cf, KeyRange, WriteBatch};
+use codec::varint;
+use engine::{Cf, KeyRange, Op, WriteBatch};
 use prost::Message as _;
 use proto::raft_serverpb::{DeletedRange, DeletedRanges, RaftApplyState};
 use proto::region::is_before_end;
@@ -20,6 +21,7 @@ const RANGES_MAX: usize = 16;
 
 /// Only this many bytes of a key are recorded.
 const PREFIX_BYTES: usize = 128;
+const LAST_PREFIX: &[u8] = &[u8::MAX; PREFIX_BYTES];
 
 /// The range deletes of a region.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -66,12 +68,16 @@ fn places(state: &RaftApplyState) -> DeletedRanges {
     state.deleted_ranges.clone().unwrap_or(anywhere)
 }
 
-/// Records a delete of keys from `first` to `last`, inclusive.
-pub(crate) fn record(state: &mut RaftApplyState, first: &[u8], last: &[u8], deleted_at: u64) {
+fn range(first: &[u8], last: &[u8], deleted_at: u64) -> DeletedRange {
     let first = Bytes::copy_from_slice(prefix(first));
     let last = Bytes::copy_from_slice(prefix(last));
-    add(state, DeletedRanges { floor: 0, ranges: vec![DeletedRange { first, last, deleted_at }] });
-    state.range_deleted_at = state.range_deleted_at.max(deleted_at);
+    DeletedRange { first, last, deleted_at }
+}
+
+/// Records the place and the time of a range delete.
+pub(crate) fn record(state: &mut RaftApplyState, range: &DeletedRange) {
+    add(state, DeletedRanges { floor: 0, ranges: vec![range.clone()] });
+    state.range_deleted_at = state.range_deleted_at.max(range.deleted_at);
 }
 
 /// Adds the range deletes of a region that is merged into this one.
@@ -112,15 +118,29 @@ fn closeness(left: &DeletedRange, right: &DeletedRange) -> usize {
     left.last.iter().zip(&right.first).take_while(|(left, right)| left == right).count()
 }
 
-/// Adds the timestamp of a range delete to the batch of a [`Command::Write`](crate::Command::Write).
+/// Adds the timestamp and the bounds of a range delete to its batch, for a [`Command::Write`](crate::Command::Write). A
+/// replica could not derive the bounds, because the entry may contain other writes too.
 pub fn put_ts(batch: &mut WriteBatch, ts: u64) {
-    batch.put(Cf::Local, keys::RANGE_DELETED_AT, ts.to_be_bytes().to_vec());
+    let keys = batch.ops().iter().flat_map(|op| match op {
+        Op::Put { .. } => vec![],
+        Op::Delete { key, .. } => vec![prefix(key)],
+        Op::DeleteRange { start, end, .. } if end.is_empty() => vec![prefix(start), LAST_PREFIX],
+        Op::DeleteRange { start, end, .. } => vec![prefix(start), prefix(end)],
+    });
+    let mut value = ts.to_be_bytes().to_vec();
+    for bound in [keys.clone().min(), keys.max()] {
+        varint::encode_compact(&mut value, bound.unwrap_or_default());
+    }
+    batch.put(Cf::Local, keys::RANGE_DELETED_AT, value);
 }
 
-/// Returns the timestamp in a record of the column family `local`, if it is one.
-pub(crate) fn parse_ts(key: &[u8], value: &[u8]) -> Option<u64> {
-    let bytes = value.try_into().ok()?;
-    (key == keys::RANGE_DELETED_AT).then_some(u64::from_be_bytes(bytes))
+/// Returns the range delete in a record of the column family `local`, if it is one.
+pub(crate) fn parse(key: &[u8], value: &[u8]) -> Option<DeletedRange> {
+    let (ts, mut bounds) = value.split_first_chunk().filter(|_| key == keys::RANGE_DELETED_AT)?;
+    // The entries of version 0.3.0 have no bounds.
+    let first = varint::decode_compact(&mut bounds).unwrap_or_default();
+    let last = varint::decode_compact(&mut bounds).unwrap_or(LAST_PREFIX);
+    Some(range(first, last, u64::from_be_bytes(*ts)))
 }
 
 #[cfg(test)]
@@ -135,7 +155,7 @@ mod tests {
         for ts in 100..200 {
             for queue in ["a", "queue"] {
                 let key = format!("{queue}/{ts}");
-                record(&mut state, key.as_bytes(), key.as_bytes(), ts);
+                record(&mut state, &range(key.as_bytes(), key.as_bytes(), ts));
             }
         }
         assert_eq!(places(&state).ranges.len(), RANGES_MAX);
@@ -157,7 +177,7 @@ mod tests {
             let mut source = RaftApplyState::default();
             for &(keys, ts, is_source) in &deletes {
                 let [first, _, last] = sorted(keys);
-                record(if is_source { &mut source } else { &mut state }, &first, &last, ts);
+                record(if is_source { &mut source } else { &mut state }, &range(&first, &last, ts));
             }
             forget_until(&mut source, safe_point);
             merge(&mut state, &source);

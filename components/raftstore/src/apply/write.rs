@@ -14,6 +14,7 @@
 use bytes::Bytes;
 use codec::varint;
 use engine::{Cf, Op, WriteBatch};
+use proto::raft_serverpb::DeletedRange;
 
 use super::entry::{self, WRITE};
 use super::{Applier, ApplyContext, Executed, check_key, malformed};
@@ -116,8 +117,8 @@ struct Write<'a> {
     changes: Vec<Change<'a>>,
     /// The highest [safe point](crate::safe_point) in the entry, or zero.
     safe_point: u64,
-    /// The timestamp of the [range delete](range_deletes) in the entry, or zero.
-    range_deleted_at: u64,
+    /// The [range deletes](range_deletes) of transactional keys in the entry.
+    deleted_ranges: Vec<DeletedRange>,
 }
 
 impl<'a> Write<'a> {
@@ -125,28 +126,18 @@ impl<'a> Write<'a> {
         let (version, mut rest) = entry::split_version(data)?;
         let mut changes = Vec::new();
         let mut safe_point = 0;
-        let mut range_deleted_at = 0;
+        let mut deleted_ranges = Vec::new();
         while let Some(change) = Change::take(&mut rest) {
             if change.cf != Cf::Local {
                 changes.push(change);
                 continue;
             }
-            match range_deletes::parse_ts(change.key, change.value?) {
-                Some(ts) => range_deleted_at = ts,
+            match range_deletes::parse(change.key, change.value?) {
+                Some(range) => deleted_ranges.push(range),
                 None => safe_point = safe_point::parse(change.key, change.value?)?.max(safe_point),
             }
         }
-        rest.is_empty().then_some(Write { data, version, changes, safe_point, range_deleted_at })
-    }
-
-    /// Returns the lowest and the highest key that the changes name.
-    fn bounds(&self) -> Option<(&'a [u8], &'a [u8])> {
-        let last = |change: &Change<'a>| match change.end {
-            Some([]) => &[u8::MAX; engine::MAX_KEY_BYTES],
-            end => end.unwrap_or(change.key),
-        };
-        let first = self.changes.iter().map(|change| change.key).min();
-        first.zip(self.changes.iter().map(last).max())
+        rest.is_empty().then_some(Write { data, version, changes, safe_point, deleted_ranges })
     }
 }
 
@@ -217,10 +208,8 @@ impl Applier {
         }
         self.state.range_deletes += u64::from(has_txn_range);
         range_deletes::forget_until(&mut self.state, write.safe_point);
-        if write.range_deleted_at > 0
-            && let Some((first, last)) = write.bounds()
-        {
-            range_deletes::record(&mut self.state, first, last, write.range_deleted_at);
+        for range in &write.deleted_ranges {
+            range_deletes::record(&mut self.state, range);
         }
         if has_range {
             // The range may have contained anything, so the region is measured again.

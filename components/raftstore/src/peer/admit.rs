@@ -137,7 +137,7 @@ fn check_batch(region: &Region, batch: &WriteBatch) -> Result<(), RegionError> {
     batch.ops().iter().try_for_each(|op| match op {
         Op::Put { cf: Cf::Local, key, value } if safe_point::parse(key, value).is_some() => Ok(()),
         Op::Put { cf: Cf::Local, key, value }
-            if crate::range_deletes::parse_ts(key, value).is_some() =>
+            if crate::range_deletes::parse(key, value).is_some() =>
         {
             Ok(())
         }
