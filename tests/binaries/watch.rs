@@ -217,7 +217,7 @@ async fn a_backlog_is_read_without_the_quiet_regions() {
     }
     // A window has room for 15 changes.
     let mut watch =
-        client.with_watch_memory(MemoryQuota::new(16 << 10, None)).watch_prefix("", start);
+        client.with_watch_memory(MemoryQuota::new(32 << 10, None)).watch_prefix("", start);
     for event in written {
         assert_eq!(next_commit(&mut watch).await.unwrap(), event);
     }

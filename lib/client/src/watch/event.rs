@@ -10,7 +10,7 @@ use util::memory::Charge;
 use crate::timestamp::Timestamp;
 
 /// The memory of a change in addition to its key and value.
-pub(super) const CHANGE_BYTES: usize = 128;
+pub(super) const CHANGE_BYTES: usize = 256;
 
 /// One transaction, or without changes a *progress mark*.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -76,6 +76,7 @@ pub(super) enum Next {
 struct Feed {
     floor: u64,
     head: u64,
+    has_published: bool,
     /// Each with the time of its arrival.
     events: VecDeque<(Event, Instant)>,
     bytes: usize,
@@ -93,6 +94,11 @@ impl Feed {
             None => ms(since) <= ms(self.head) + LAG_MAX_MS,
         };
         self.floor <= since && will_reach
+    }
+
+    /// Cursors prefer the feed that is furthest ahead. Among new feeds, the earliest one reads for all.
+    fn rank(&self) -> (bool, u64) {
+        (self.has_published, if self.has_published { self.head } else { u64::MAX - self.head })
     }
 
     fn event_after(&self, since: u64) -> Option<Event> {
@@ -143,7 +149,7 @@ impl Feeds {
         // All cursors prefer the same feed, so feeds that overlap become one.
         let usable =
             self.by_id.iter().filter(|(id, it)| it.serves(cursor.since, cursor.feed == Some(**id)));
-        let Some((&id, _)) = usable.max_by_key(|(id, it)| (it.head, Reverse(**id))) else {
+        let Some((&id, _)) = usable.max_by_key(|(id, it)| (it.rank(), Reverse(**id))) else {
             return Next::Start(self.start(cursor));
         };
         self.attach(cursor, Some(id));
@@ -174,10 +180,19 @@ impl Feeds {
         let since = cursor.since;
         let (demand, receiver) = watch::channel(Demand::default());
         let events = VecDeque::new();
-        let feed =
-            Feed { floor: since, head: since, events, bytes: 0, error: None, cursors: 0, demand };
+        let feed = Feed {
+            floor: since,
+            head: since,
+            has_published: false,
+            events,
+            bytes: 0,
+            error: None,
+            cursors: 0,
+            demand,
+        };
         self.by_id.insert(id, feed);
         self.attach(cursor, Some(id));
+        self.changed.notify_waiters();
         Handle { id, since, demand: receiver }
     }
 
@@ -217,6 +232,7 @@ impl Feeds {
         match result {
             Ok(Batch { events, until }) => {
                 feed.head = until;
+                feed.has_published = true;
                 feed.bytes += events.iter().map(size).sum::<usize>();
                 feed.events.extend(events.into_iter().map(|event| (event, now)));
             }
@@ -287,6 +303,16 @@ mod tests {
         publish(&mut feeds, &own, &[20, 30], 32);
         assert_eq!(drain(&mut feeds, &mut slow), [20, 30, 40]);
         assert!(own.demand.has_changed().is_err(), "the second feed has ended");
+    }
+
+    #[test]
+    fn cursors_that_resume_together_share_the_earliest_feed() {
+        let mut feeds = Feeds::default();
+        let mut late = feeds.open(50);
+        let mut early = feeds.open(10);
+        let abandoned = start(&mut feeds, &mut late);
+        start(&mut feeds, &mut early);
+        assert!(drain(&mut feeds, &mut late).is_empty() && abandoned.demand.has_changed().is_err());
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::feed::{Feeds, Handle};
 use super::part::parts;
 use super::reader::{Batch, RETRY_PAUSE, ReadError, Reader};
 use super::waits::Waits;
-use super::{Event, NAME, Range};
+use super::{BUFFER_BYTES, Event, NAME, Range};
 use crate::Client;
 use crate::environment::Environment;
 use crate::error::{Cause, Error, Result};
@@ -120,8 +120,9 @@ impl<E: Environment> Task<E> {
                     format!("a transaction exceeds the {capacity} bytes of memory for watches");
                 return Err(Error::without_attempts(NAME, Cause::HistoryLost(why)));
             }
-            // Feeds that kept a part of their transactions would wait for each other. This one starts again with all
-            // the memory that it is known to need, so each attempt gets further.
+            // Feeds that kept a part of their transactions would wait for each other. This one starts again with more
+            // memory than it is known to need, so that few feeds run at a time, and finish.
+            let bytes = (2 * bytes).max(BUFFER_BYTES).min(capacity / 2).max(bytes);
             self.reader = Reader::new(self.client.clone(), self.range.clone(), self.head);
             loop {
                 self.client.requests.environment.sleep(RETRY_PAUSE).await;

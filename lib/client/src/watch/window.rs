@@ -14,7 +14,7 @@ use crate::txn::into_pair;
 const READ_AHEAD_CHANGES: usize = 4096;
 
 /// The approximate size of such a request.
-const REQUEST_BYTES: usize = 128 << 10;
+const REQUEST_BYTES: usize = 256 << 10;
 
 /// The commit timestamp and the key of a change.
 type Version = (u64, Bytes);

@@ -294,7 +294,7 @@ impl Bank {
         let client = Client::with_environment(link, config, clock, self.rng.fork("watch client"));
         // The watchers share feeds. With little memory, each round has room for one transaction, and feeds wait for memory.
         let mut rng = self.rng.fork("watchers");
-        let memory = *rng.pick(&[2 << 10, 16 << 10, usize::MAX]).expect("not empty");
+        let memory = *rng.pick(&[4 << 10, 32 << 10, usize::MAX]).expect("not empty");
         let client = client.with_watch_memory(tinykv_client::MemoryQuota::new(memory, None));
         for _ in 0..rng.range(1..4) {
             let environment = Rc::clone(&environment);
