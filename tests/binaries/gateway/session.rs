@@ -7,7 +7,7 @@ use super::Fixture;
 impl Fixture {
     /// Begins a transaction, and returns its path.
     fn begin(&self) -> String {
-        let begun = self.send("POST", "/v1/txns", &[], b"");
+        let begun = self.send("POST", "/v1/txns", &[], b"{}");
         assert_eq!(begun.status, 201, "{begun:?}");
         format!("/v1/txns/{}", begun.json()["id"].as_str().expect("the id is text"))
     }

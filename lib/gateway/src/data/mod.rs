@@ -94,7 +94,7 @@ impl Api {
             None => Ok(now),
             Some(at) if at <= now => Ok(at),
             Some(_) => Err(Problem::invalid(
-                "`at` is in the future; use the timestamp of an earlier response",
+                "the timestamp is in the future; use that of an earlier response",
             )),
         }
     }

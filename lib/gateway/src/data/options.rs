@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 
-use axum::body::HttpBody as _;
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::HeaderName;
+use tokio::time::timeout;
 
+use super::request::STALL_TIMEOUT;
 use super::text::Parameters;
 use crate::problem::Problem;
 
@@ -22,7 +24,7 @@ pub(super) struct Accepted {
 /// Passes a request on if the route accepts all its options.
 pub(super) async fn check(
     State(accepted): State<Arc<Accepted>>,
-    request: Request,
+    mut request: Request,
 ) -> Result<Request, Problem> {
     let reject = |what: String| {
         Err(Problem::invalid(format!(
@@ -41,10 +43,17 @@ pub(super) async fn check(
             return reject(format!("the header {name}"));
         }
     }
-    if !accepted.has_body && !request.body().is_end_stream() {
+    if !accepted.has_body && has_content(std::mem::take(request.body_mut())).await {
         return reject("a body".to_owned());
     }
     Ok(request)
+}
+
+/// Whether a body may contain an option. Many libraries send an empty chunk or an empty object with each POST.
+async fn has_content(body: Body) -> bool {
+    const EMPTY_BYTES_MAX: usize = 16;
+    let received = timeout(STALL_TIMEOUT, to_bytes(body, EMPTY_BYTES_MAX)).await;
+    !matches!(received, Ok(Ok(bytes)) if matches!(bytes.trim_ascii(), b"" | b"{}"))
 }
 
 /// Whether a header changes what a request means. Libraries and proxies add many others, which must pass.

@@ -19,7 +19,7 @@ use super::caller::Caller;
 use crate::problem::Problem;
 
 /// How long the gateway waits for the next part of a body.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How much of an oversized body the gateway reads and discards. Most clients read the response only after they
 /// have sent the whole body.
