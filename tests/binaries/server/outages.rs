@@ -106,4 +106,9 @@ async fn failed_commits_block_no_keys_of_healthy_regions() {
     fail_and_read(&warned, "y").await;
     cluster.kill_store(1);
     fail_and_read(&unaware, "z").await;
+
+    let mut holder = reader.begin().await.unwrap();
+    holder.lock_keys(["z"]).await.unwrap();
+    let locks = ctl(&cluster, &["--timeout=2s", "locks", "--older-than=0s"]);
+    assert!(locks.contains("pessimistic"), "the locks of healthy regions are listed: {locks}");
 }

@@ -37,10 +37,25 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
     let mut rows = Vec::new();
     let mut count = 0;
     let mut failures = 0;
+    let mut is_complete = true;
     let mut start = Bytes::new();
     loop {
         // A lock has a future timestamp if it is from 0.2.0, or if its store could not reach the scheduler.
-        let (locks, next) = session.client.admin().scan_all_locks(start).await?;
+        let (locks, next) = match session.client.admin().scan_all_locks(start.clone()).await {
+            Ok(page) => page,
+            // The locks of the other regions matter most while one is down.
+            Err(error) if error.is_retryable() => {
+                let found = session.client.scheduler().region(&codec::boundary::at(&start)).await?;
+                let region = found.ok_or(error)?.region;
+                progress(Report::Notice(format!(
+                    "region {} is unavailable, so its locks are missing",
+                    region.id
+                )));
+                is_complete = false;
+                (Vec::new(), codec::boundary::first_key(&region.end_key).into())
+            }
+            Err(error) => return Err(error.into()),
+        };
         let now = session.client.scheduler().timestamp().await?;
         for lock in locks {
             let started_ms = Timestamp::new(lock.lock_version).physical_ms();
@@ -72,6 +87,9 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
     }
     if failures > 0 {
         return Err(CtlError::failed(format!("{failures} of {count} locks could not be resolved")));
+    }
+    if args.resolve && !is_complete {
+        return Err(CtlError::failed("the locks of unavailable regions could not be resolved"));
     }
     if count > ROWS_MAX {
         progress(Report::Notice(format!("the table shows {ROWS_MAX} of {count} locks")));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proto::StoreId;
 use proto::kvrpcpb::{LockInfo, ResolveLockRequest};
 use proto::metapb::Region;
-use proto::tikvpb::{CheckTxnStatusResponse, ScanLockRequest};
+use proto::tikvpb::{CheckTxnStatusResponse, PessimisticRollbackRequest, ScanLockRequest};
 use proto::tinykvext::{ListLockFreeRequest, LockFreeReplica};
 use tokio::time::timeout;
 
@@ -70,10 +70,16 @@ impl Admin {
     /// Releases a pessimistic lock, and returns whether it has. Without `force`, the lock of a live transaction stays.
     /// This decides nothing about the transaction, because the primary key in such a lock may be outdated.
     pub async fn release_lock(&self, lock: &LockInfo, force: bool) -> Result<bool> {
+        if force {
+            let request = PessimisticRollbackRequest {
+                context: None,
+                start_version: lock.lock_version,
+                for_update_ts: u64::MAX,
+                keys: vec![lock.key.clone()],
+            };
+            return Ok(self.send_to(lock.key.clone(), request).await?.0.errors.is_empty());
+        }
         let release = async |operation: &mut Operation| {
-            if force {
-                return self.requests.release_region(operation, lock).await.map(|()| true);
-            }
             Ok(self.requests.resolve_ended(operation, vec![lock.clone()]).await?.is_empty())
         };
         self.requests.run(OPERATION, release).await

@@ -222,7 +222,7 @@ impl<E: Environment> Requests<E> {
     }
 
     /// Removes all pessimistic locks of a transaction in the region of this lock.
-    pub(crate) async fn release_region(
+    async fn release_region(
         &self,
         operation: &mut Operation,
         lock: &LockInfo,
