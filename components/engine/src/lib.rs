@@ -82,8 +82,8 @@ pub use testing::memory::Memory;
 /// number must also read the messages of the previous number. Then a cluster can be upgraded store by store. A version
 /// that cannot do so skips a number.
 ///
-/// Version 0.1.0 has the number 2, and 0.2.0 has 10. Builds from before this number report 0.
-pub const FORMAT: u32 = 16;
+/// Version 0.1.0 has the number 2, 0.2.0 has 10, and 0.3.0 has 16. Builds from before this number report 0.
+pub const FORMAT: u32 = 18;
 
 /// The oldest format whose data this version reads. Opening a directory for writing upgrades it to [`FORMAT`].
 pub const OLDEST_FORMAT: u32 = 10;
