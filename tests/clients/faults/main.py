@@ -16,13 +16,14 @@ from urllib.request import urlopen
 
 CACHE = Path(os.environ["CACHE"])
 CLUSTER = Path(os.environ["CLUSTER"])
+PAGE = (Path(__file__).resolve().parents[3] / "docs/compatibility.md").read_text()
 MODES = ["optimistic", "pessimistic", "async", "raw"]
 CLIENTS = {
     "ours, over HTTP": ([sys.executable, "writer.py"], ["http"]),
     "Go": ([CACHE / "go-writer"], MODES),
     "Java": (["java", "Writer"], ["raw"]),
     "Rust": ([CACHE / "target/debug/rust-writer"], MODES),
-    "Python": ([sys.executable, "writer.py"], ["optimistic"]),
+    "Python": ([sys.executable, "writer.py"], ["optimistic", "pessimistic"]),
 }
 # Longer than the retries of the Rust client.
 OUTAGE_SECONDS = 12
@@ -30,7 +31,8 @@ numbers = itertools.count()
 
 
 class Writer:
-    def __init__(self, client, mode):
+    def __init__(self, client, mode, scheduler=os.environ["PD_ADDRS"]):
+        self.environment = os.environ | {"PD_ADDRS": scheduler}
         self.client = client
         self.mode = mode
         self.acknowledged = []
@@ -41,7 +43,7 @@ class Writer:
     def start(self):
         command = [*CLIENTS[self.client][0], self.mode]
         pipe = subprocess.PIPE
-        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=True)
+        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=True, env=self.environment)
         self.is_ready = self.read("ready")
 
     def read(self, *words):
@@ -52,11 +54,14 @@ class Writer:
         if not self.is_ready:
             return self.start()
         number = next(numbers)
-        keys = [f"{prefix}{number:08}" for prefix in prefixes]
+        self.write_keys([f"{prefix}{number:08}" for prefix in prefixes])
+
+    def write_keys(self, keys):
         print(*keys, file=self.process.stdin, flush=True)
-        outcome = self.acknowledged if self.read("ok", "failed") == "ok" else self.failed
-        outcome.append(keys)
+        is_acknowledged = self.read("ok", "failed") == "ok"
+        (self.acknowledged if is_acknowledged else self.failed).append(keys)
         self.is_ready = self.read("ready")
+        return is_acknowledged
 
     def run(self):
         while not self.is_stopped:
@@ -161,8 +166,7 @@ def run(fault):
 
 
 def main():
-    page = (Path(__file__).resolve().parents[3] / "docs/compatibility.md").read_text()
-    section = page.split("\n## Under faults\n")[1].split("\n## ")[0]
+    section = PAGE.split("\n## Under faults\n")[1].split("\n## ")[0]
     heading, _, *rows = [line.strip("| ").split(" | ") for line in section.splitlines() if line.startswith("|")]
     documented = {row[0]: dict(zip(heading, row)) for row in rows}
     assert documented.keys() == CLIENTS.keys()
@@ -184,4 +188,5 @@ def main():
     assert ("Rust", "scheduler outage") in losses
 
 
-main()
+if __name__ == "__main__":
+    main()

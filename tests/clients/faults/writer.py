@@ -19,7 +19,7 @@ def post():
 
 
 def commit():
-    txn = client.begin()
+    txn = client.begin(pessimistic=sys.argv[1] == "pessimistic")
     for key in next_keys():
         txn.put(key.encode(), key.encode())
     txn.commit()
