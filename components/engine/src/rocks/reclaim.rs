@@ -36,9 +36,10 @@ const COMPACTIONS_MAX: usize = 16;
 /// Maximum number of ranges that are remembered. Further ranges wait for the usual compactions.
 const RANGES_MAX: usize = 8192;
 
-/// Maximum number of SST files, if they have less than `TINY_FILE_BYTES` on average.
+/// Maximum number of SST files, if they have less than `TINY_FILE_BYTES` on average. That is below any
+/// valid `file-size`, so the compaction is not repeated.
 const TINY_FILES_MAX: usize = 32;
-const TINY_FILE_BYTES: usize = 256 << 10;
+const TINY_FILE_BYTES: usize = 32 << 10;
 
 /// Overwrites of raw keys leave no tombstones, so their memtable is flushed once in this many calls.
 const CALLS_PER_FLUSH: u64 = 8;

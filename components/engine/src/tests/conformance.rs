@@ -399,7 +399,7 @@ fn checkpoint_is_independent(case: &Case<'_>) {
 }
 
 fn approximate_size_is_close(case: &Case<'_>) {
-    const VALUE_BYTES: u64 = 1000;
+    const VALUE_BYTES: u64 = 500; // The estimate leaves out blob files.
     let mut random = util::Rng::new(1);
     for key in 0..400_u32 {
         let mut batch = WriteBatch::new();
