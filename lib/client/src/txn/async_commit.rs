@@ -11,7 +11,8 @@
 //! phases.
 //!
 //! An async lock can be resolved only while all regions of its transaction are available. So a transaction with a key in
-//! a failing region commits in two phases, and does not block the keys of healthy regions.
+//! a failing region commits in two phases, also if its own prewrite is the first to be rejected, and does not block the
+//! keys of healthy regions.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -37,13 +38,21 @@ struct AsyncPrewrite {
     secondaries: Vec<Bytes>,
     commit_ts: AtomicU64,
     is_declined: AtomicBool,
+    /// The remaining keys get ordinary locks, so no recovery can commit the transaction.
+    has_fallen_back: AtomicBool,
 }
 
 impl Phase for AsyncPrewrite {
     type Item = Mutation;
     type Request = PrewriteRequest;
 
-    const DECIDES_OUTCOME: bool = true;
+    fn decides_outcome(&self) -> bool {
+        !self.has_fallen_back.load(Relaxed)
+    }
+
+    fn fall_back(&self) {
+        self.has_fallen_back.store(true, Relaxed);
+    }
 
     fn size(&self, item: &Mutation) -> usize {
         self.prewrite.size(item)
@@ -54,6 +63,9 @@ impl Phase for AsyncPrewrite {
     }
 
     fn request(&self, items: &[Mutation]) -> PrewriteRequest {
+        if !self.decides_outcome() {
+            return self.prewrite.request(items);
+        }
         let has_primary = items.iter().any(|item| item.key == self.prewrite.primary);
         PrewriteRequest {
             use_async_commit: true,
@@ -108,6 +120,7 @@ impl<E: Environment> Committer<E> {
             secondaries: self.keys[1..].to_vec(),
             commit_ts: AtomicU64::new(0),
             is_declined: AtomicBool::new(false),
+            has_fallen_back: AtomicBool::new(false),
         };
         let total = self.requests.config.operation_total;
         let mut operation = self.requests.operation("commit");
@@ -117,7 +130,7 @@ impl<E: Environment> Committer<E> {
             }
             phase::run(&self.requests, &mut operation, &prewrite, mutations.to_vec()).await?;
             operation.set_known();
-            if prewrite.is_declined.load(Relaxed) {
+            if prewrite.is_declined.load(Relaxed) || !prewrite.decides_outcome() {
                 return Ok(Progress::Prewritten);
             }
             Ok(Progress::Committed(Timestamp::new(prewrite.commit_ts.load(Relaxed))))
@@ -126,7 +139,7 @@ impl<E: Environment> Committer<E> {
         if !matches!(result, Some(Ok(_))) && !operation.is_unknown() {
             self.roll_back();
             if matches!(result, None | Some(Err(Cause::Exhausted))) {
-                // No store has executed one of the prewrites, so no recovery can commit the transaction.
+                // One of the keys never gets an async lock, so no recovery can commit the transaction.
                 let discard = Discard { start_ts: self.prewrite.start.ts.get() };
                 phase::spawn(&self.requests, discard, self.keys.clone());
             }

@@ -89,8 +89,11 @@ pub(super) trait Phase: Send + Sync + 'static {
     type Request: Rpc;
 
     /// Whether the transaction is committed once all requests of the phase have succeeded.
-    const DECIDES_OUTCOME: bool = false;
-
+    fn decides_outcome(&self) -> bool {
+        false
+    }
+    /// Leaves the outcome to a later phase. The caller knows of a request that no store has executed.
+    fn fall_back(&self) {}
     /// Returns how many bytes the store writes for a key.
     fn size(&self, item: &Self::Item) -> usize {
         item.key().len() + KEY_BYTES
@@ -296,12 +299,14 @@ pub(super) async fn run<P: Phase>(
             batches.swap(0, index);
             pending = batches.drain(1..).flat_map(|batch| batch.items).collect();
         }
-        if P::DECIDES_OUTCOME && batches.iter().any(|batch| requests.is_failing(&batch.route)) {
+        if phase.decides_outcome() && batches.iter().any(|batch| requests.is_failing(&batch.route))
+        {
             // Further locks could not be resolved without the failing regions.
             let healthy = batches.extract_if(.., |batch| !requests.is_failing(&batch.route));
             pending.extend(healthy.flat_map(|batch| batch.items));
         }
-        operation.set_in_flight(P::DECIDES_OUTCOME);
+        let is_all_known = !operation.is_unknown();
+        operation.set_in_flight(phase.decides_outcome());
         let attempts = send_all(requests, phase, batches).await;
         operation.set_in_flight(false);
         let mut locks = Vec::new();
@@ -311,11 +316,17 @@ pub(super) async fn run<P: Phase>(
                 Ok(errors) if errors.is_empty() => continue,
                 Ok(errors) => locks.extend(locks_of(errors)?),
                 Err(failure) => {
-                    if P::DECIDES_OUTCOME && failure.outcome() == Outcome::Unknown {
+                    if phase.decides_outcome() && failure.outcome() == Outcome::Unknown {
                         operation.set_unknown();
                     }
                     pause =
                         Some(requests.handle_failure::<P::Request>(operation, &route, &failure)?);
+                    let is_missing = is_all_known && failure.outcome() == Outcome::NotDone;
+                    if phase.decides_outcome() && is_missing && requests.is_failing(&route) {
+                        // Otherwise a timeout during any retry would leave the outcome unknown.
+                        phase.fall_back();
+                        operation.set_known();
+                    }
                 }
             }
             pending.extend(items);

@@ -84,3 +84,17 @@ async fn the_outcome_is_unknown_without_a_status_or_below_the_safe_point() {
         assert_eq!(*commit(client).await.unwrap_err().cause(), Cause::Undetermined);
     }
 }
+
+#[tokio::test]
+async fn async_commit_with_a_rejected_prewrite_is_never_undetermined() {
+    let cluster = MockCluster::start(1).await;
+    cluster.split(encode(b"m"));
+    let client = cluster.client_with(crate::mock_cluster::short_timeouts()).await;
+    let busy = proto::errorpb::Error { message: "busy".to_owned(), ..Default::default() };
+    cluster.fault("kv_prewrite", Fault::Reject(Box::new(busy)));
+    for _ in 0..1000 {
+        cluster.fault("kv_prewrite", Fault::NoResponse);
+        cluster.fault("kv_check_txn_status", Fault::NoResponse);
+    }
+    assert!(!commit(client).await.unwrap_err().is_undetermined());
+}
