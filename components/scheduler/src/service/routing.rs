@@ -2,10 +2,11 @@
 //!
 //! After its start the scheduler knows no leaders, and after a split it may know only one part. TiKV's Rust and Python
 //! clients *skip* the keys that they cannot route, whether they get an incomplete response or an error, and then report
-//! success. So a lookup waits for the heartbeat that completes it.
+//! success. So a lookup waits for the heartbeat that completes it, and then guesses. A store corrects a wrong guess.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use proto::metapb::{Peer, Region};
 use proto::schedulerpb::{GetRegionResponse, RequestHeader};
 
@@ -17,7 +18,7 @@ use crate::state::State;
 /// How long a lookup waits for the leader of a known region. The Rust client gives up after two seconds.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
 
-/// How long it waits for the region of a key, which may need several elections.
+/// How long it waits if it cannot even guess, which may need several elections.
 const REGION_WAIT: Duration = Duration::from_secs(10);
 
 const POLL_PERIOD: Duration = Duration::from_millis(10);
@@ -60,6 +61,11 @@ impl Service {
                 }
             })?;
             let GetRegionResponse { region, leader, .. } = response.get_mut();
+            if let (None, Lookup::At(key)) = (&region, &lookup)
+                && waited >= LEADER_WAIT
+            {
+                *region = guess(&self.state.core().cluster.regions, key);
+            }
             match region {
                 Some(region) if leader.is_some() || waited >= LEADER_WAIT => {
                     *leader = leader.or_else(|| probable_leader(&self.state, region));
@@ -71,6 +77,19 @@ impl Service {
             waited += POLL_PERIOD;
         }
     }
+}
+
+/// Returns a route for a key in a gap: the neighbour as it may have been before its last split. Its epoch is stale, so
+/// the store responds with the present regions.
+fn guess(regions: &Regions, key: &[u8]) -> Option<Region> {
+    let mut region = if let Some(right) = regions.scan(key, b"").next() {
+        Region { start_key: Bytes::copy_from_slice(key), ..right.meta.clone() }
+    } else {
+        Region { end_key: Bytes::new(), ..regions.scan(b"", b"").last()?.meta.clone() }
+    };
+    let epoch = region.region_epoch.as_mut()?;
+    epoch.version = epoch.version.saturating_sub(1);
+    Some(region)
 }
 
 /// Returns the voter whose store has sent the last heartbeat. If it is a follower, it redirects the client.

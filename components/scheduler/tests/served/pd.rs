@@ -123,3 +123,11 @@ async fn a_lookup_waits_for_the_other_part_of_a_split() {
     heartbeats.report(region(10, b"z", b"", &[2, 3])).await;
     assert_eq!(lookup.await.unwrap().into_inner().leader.unwrap().store_id, 2);
 }
+
+#[tokio::test]
+async fn a_key_in_a_lasting_gap_gets_a_route() {
+    let fixture = with_regions().await;
+    let request = GetRegionRequest { header: fixture.header(), region_key: "z".into() };
+    let found = pd(&fixture).get_region(request).await.unwrap().into_inner();
+    assert!(found.region.unwrap().contains(b"z") && found.leader.is_some());
+}
