@@ -35,6 +35,14 @@ impl Dialect {
         self == Dialect::Native
     }
 
+    /// Whether this is a read of TiKV's Rust or Python client, which locks the key again at each read and each write.
+    pub(super) fn locks_again_at_write(self, request: &PessimisticLockRequest) -> bool {
+        self != Dialect::Native
+            && request.return_values
+            && request.min_commit_ts == 0
+            && request.wake_up_mode() != WakeUpMode::ForceLock
+    }
+
     /// Whether the client may have read the key under an earlier lock, and does not read it again. If that lock was
     /// lost, this one must not hide the commits since.
     pub(super) fn may_lock_again(self, request: &PessimisticLockRequest) -> bool {

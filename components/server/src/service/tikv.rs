@@ -443,6 +443,7 @@ fn acquire_locks(
         only_if_exists: request.lock_only_if_exists,
         force,
         may_be_relock: dialect.may_lock_again(request),
+        is_for_read: dialect.locks_again_at_write(request),
     })
 }
 

@@ -386,13 +386,19 @@ async fn no_dialect_lets_a_second_lock_hide_a_lost_update() {
     let rust = PessimisticLockRequest { return_values: false, ..for_update.clone() };
     let go = PessimisticLockRequest { min_commit_ts: 61, ..rust.clone() };
     for dialect in DIALECTS {
-        for (request, commits) in
-            [(&for_update, true), (&rust, false), (&go, dialect == Dialect::Go)]
-        {
+        for (requests, commits) in [
+            (&[&for_update, &rust, &for_update][..], true),
+            // The put came first, under a lock that is lost.
+            (&[&for_update], dialect == Dialect::Native),
+            (&[&rust], false),
+            (&[&go], dialect == Dialect::Go),
+        ] {
             let node = Node(Node::new().await.0.with_dialect(dialect));
-            assert_eq!(node.ask(request.clone()).await.errors, []);
+            for &request in requests {
+                assert_eq!(node.ask(request.clone()).await.errors, []);
+            }
             let errors = node.ask(locked_put("old", 40, 60)).await.errors;
-            assert_eq!(errors.is_empty(), commits, "{dialect:?}: {request:?}");
+            assert_eq!(errors.is_empty(), commits, "{dialect:?}: {requests:?}");
         }
     }
 }

@@ -39,6 +39,9 @@ pub struct AcquireLocks {
     /// Whether the client may have read a key under an earlier lock that was lost. If so, all commits since the start
     /// of the transaction still conflict at the prewrite.
     pub may_be_relock: bool,
+    /// The client only reads the keys now, and sends another request at each write. A write without one was buffered
+    /// under an earlier lock that is lost, so it must conflict with the commits since.
+    pub is_for_read: bool,
 }
 
 /// The state of a key when it was locked.
@@ -106,8 +109,13 @@ impl Command for AcquireLocks {
             let primary = self.primary.clone();
             let for_update_ts = self.for_update_ts.max(commit_ts);
             let lock = PessimisticLock { primary, start_ts, ttl, for_update_ts };
+            let held = view.locks.entry(view.reader, key);
+            let is_for_read = self.is_for_read && held.as_ref().is_none_or(|it| it.is_for_read);
             // These locks are never persisted, so they need not wait for a write.
             view.locks.put(key.clone(), lock, if self.may_be_relock { 0 } else { commit_ts });
+            if is_for_read || held.is_some() {
+                view.locks.set_for_read(key.clone(), is_for_read);
+            }
         }
         Ok(Outcome::unchanged(response))
     }

@@ -25,7 +25,7 @@ pub use release::ReleaseLocks;
 pub(crate) use table::LockChange;
 pub use table::{LockTable, PessimisticLock, StagedLocks};
 
-use super::{Prewrite, View};
+use super::{Mutation, Prewrite, View};
 use crate::error::{KeyError, Locked, PessimisticallyLocked, Retryable};
 use crate::mvcc::{TS_MAX, Write};
 
@@ -76,9 +76,14 @@ impl Locking {
         let Some(entry) = view.locks.entry(view.reader, key) else { return Ok(unlocked) };
         let lock = entry.lock;
         let key = key.clone();
+        let is_written = |it: &Mutation| *it.key() == key && !matches!(it, Mutation::Lock(_));
+        let is_write_older =
+            entry.is_for_read && entry.checked_ts > 0 && prewrite.mutations.iter().any(is_written);
         let known_ts = match self {
             Locking::Course | Locking::Optimistic => None,
-            Locking::Pessimistic(keys) => keys.get(&key).copied(),
+            Locking::Pessimistic(keys) => {
+                keys.get(&key).map(|ts| if is_write_older { 0 } else { *ts })
+            }
         };
         if lock.start_ts == start_ts {
             let checked_ts = entry.checked_ts.min(known_ts.unwrap_or(0)).max(seen_ts);

@@ -43,6 +43,8 @@ pub(super) struct Entry {
     pub(super) lock: PessimisticLock,
     /// The transaction has seen the commits of the key up to this timestamp.
     pub(super) checked_ts: u64,
+    /// Whether the client has announced no write under this lock, although it announces each.
+    pub(super) is_for_read: bool,
     leadership: Leadership,
     /// [`Entries::added`] before this lock.
     position: u64,
@@ -74,6 +76,7 @@ pub struct StagedLocks<'a> {
 #[derive(Debug)]
 pub(crate) enum LockChange {
     Put { key: Bytes, lock: PessimisticLock, checked_ts: u64 },
+    SetForRead { key: Bytes, is_for_read: bool },
     Remove { key: Bytes },
     Release(ReleaseLocks),
 }
@@ -110,6 +113,11 @@ impl<'a> StagedLocks<'a> {
         self.changes.lock().push(LockChange::Put { key, lock, checked_ts });
     }
 
+    /// Stages a change of [`Entry::is_for_read`].
+    pub(super) fn set_for_read(&self, key: Bytes, is_for_read: bool) {
+        self.changes.lock().push(LockChange::SetForRead { key, is_for_read });
+    }
+
     /// Stages the removal of a lock.
     pub(crate) fn remove(&self, key: Bytes) {
         self.changes.lock().push(LockChange::Remove { key });
@@ -133,6 +141,9 @@ impl LockTable {
                 LockChange::Put { key, lock, checked_ts } => {
                     self.put(reader, &key, lock, checked_ts);
                 }
+                LockChange::SetForRead { key, is_for_read } => {
+                    self.entries().by_key.entry(key).and_modify(|it| it.is_for_read = is_for_read);
+                }
                 LockChange::Release(release) => {
                     self.release(release.start_ts, release.for_update_ts, || release.keys);
                 }
@@ -151,6 +162,7 @@ impl LockTable {
     ) {
         let mut entries = self.entries();
         let leadership = Leadership::of(reader);
+        let mut is_for_read = false;
         if let Some(old) = entries.remove(key)
             && (old.leadership, old.lock.start_ts) == (leadership, lock.start_ts)
         {
@@ -160,12 +172,13 @@ impl LockTable {
             }
             lock.ttl = ttl;
             checked_ts = old.checked_ts;
+            is_for_read = old.is_for_read;
         }
         let bytes = size(key, &lock);
         let position = entries.added;
         // A slice of the request would keep the whole message in memory.
         lock.primary = Bytes::copy_from_slice(&lock.primary);
-        let entry = Entry { lock, checked_ts, leadership, position };
+        let entry = Entry { lock, checked_ts, is_for_read, leadership, position };
         entries.by_key.insert(Bytes::copy_from_slice(key), entry);
         entries.bytes += bytes;
         entries.added += bytes as u64;
