@@ -23,6 +23,11 @@ pub fn encode_user_key(user_key: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Encodes the start or the end of a range. An empty one is unbounded, and stays empty.
+pub fn encode_bound(user_key: &[u8]) -> Vec<u8> {
+    if user_key.is_empty() { Vec::new() } else { encode_user_key(user_key) }
+}
+
 /// Returns the key of one version.
 pub fn encode_key(user_key: &[u8], ts: u64) -> Vec<u8> {
     let mut out = Vec::new();

@@ -60,7 +60,7 @@ pub mod scanner;
 pub mod txn;
 pub mod write;
 
-pub use key::{TS_MAX, decode_user_key, encode_key, encode_user_key, split_key};
+pub use key::{TS_MAX, decode_user_key, encode_bound, encode_key, encode_user_key, split_key};
 pub use lock::{LOGICAL_BITS, Lock, physical_ms};
 pub use reader::MvccReader;
 pub use scanner::{Direction, Row, Scanner, Step, StepRef};

@@ -20,7 +20,9 @@ use engine::{Cf, Cursor, KeyRange, WriteBatch};
 use super::{KEYS_PER_YIELD, Outcome, check_write_ts};
 use crate::error::{Error, Result};
 use crate::limits::Limits;
-use crate::mvcc::{Write, WriteKind, decode_user_key, encode_key, encode_user_key, split_key};
+use crate::mvcc::{
+    Write, WriteKind, decode_user_key, encode_bound, encode_key, encode_user_key, split_key,
+};
 use crate::storage::Reader;
 use crate::yield_now::YieldNow;
 
@@ -60,7 +62,7 @@ impl DeleteRange {
     pub(crate) async fn execute(&self, reader: &dyn Reader) -> Result<Outcome<Deleted>> {
         let start = encode_user_key(&self.start);
         reader.check(&start)?;
-        let end = if self.end.is_empty() { Vec::new() } else { encode_user_key(&self.end) };
+        let end = encode_bound(&self.end);
         let mut locks = reader.cursor(Cf::Lock, KeyRange::new(&self.start, &self.end))?;
         let mut records = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;
         let mut versions = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;

@@ -25,7 +25,7 @@ use crate::error::{Error, Locked, Result};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::reader::value_is_missing;
 use crate::mvcc::{
-    TS_MAX, Write, WriteKind, decode_user_key, encode_key, encode_user_key, split_key,
+    TS_MAX, Write, WriteKind, decode_user_key, encode_bound, encode_key, encode_user_key, split_key,
 };
 use crate::yield_now::YieldNow;
 
@@ -159,7 +159,7 @@ impl ScanChanges {
             return Ok(found);
         }
         let end = found.next.as_ref().unwrap_or(&self.end);
-        let end = if end.is_empty() { Vec::new() } else { encode_user_key(end) };
+        let end = encode_bound(end);
         let mut cursor = view.reader.cursor(Cf::Write, KeyRange::new(&first, &end))?;
         let mut candidates = candidates.map(BTreeSet::iter);
         let mut size = ResponseSize::new(&view.limits, view.budget);

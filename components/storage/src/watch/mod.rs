@@ -19,7 +19,7 @@ pub(crate) use self::watched::Watched;
 use crate::budget::{RequestContext, Unlimited};
 use crate::error::{Abort, KeyError, Result};
 use crate::kv::Kv;
-use crate::mvcc::encode_user_key;
+use crate::mvcc::{encode_bound, encode_user_key};
 use crate::read_phase::{ReadPhase, Short};
 use crate::txn::{ChangesFound, Query as _, ScanChanges, View};
 
@@ -114,7 +114,7 @@ impl ReadPhase for WatchRead {
         if !excludes_range_deletes {
             let ScanChanges { start, end, .. } = &self.scan;
             let start = encode_user_key(start);
-            let end = if end.is_empty() { Vec::new() } else { encode_user_key(end) };
+            let end = encode_bound(end);
             let deleted_at = view.reader.range_deletes()?.last_in(KeyRange::new(&start, &end));
             if deleted_at > self.scan.since {
                 return Ok(Err(HistoryLost::RangeDelete(deleted_at)));

@@ -35,7 +35,7 @@ mod writes;
 use bytes::Bytes;
 use engine::{Cf, KeyRange};
 
-use super::key::{decode_user_key, encode_user_key};
+use super::key::{decode_user_key, encode_bound};
 use crate::error::{Locked, Result};
 use crate::storage::Reader;
 
@@ -164,8 +164,8 @@ impl<'a> Scanner<'a> {
         version: u64,
         direction: Direction,
     ) -> Result<Self> {
-        let first = if start.is_empty() { Vec::new() } else { encode_user_key(start) };
-        let last = if end.is_empty() { Vec::new() } else { encode_user_key(end) };
+        let first = encode_bound(start);
+        let last = encode_bound(end);
         let encoded = KeyRange::new(&first, &last);
         let writes = Writes::new(reader.cursor(Cf::Write, encoded)?, direction)?;
         let values = Values { reader, cursor: reader.cursor(Cf::Default, encoded)? };
