@@ -85,6 +85,11 @@ pub const NOT_DONE: &str = "tinykv-not-done";
 /// send the write again after a region error or a status.
 pub const OUTCOME_UNKNOWN: &str = "outcome unknown";
 
+/// Returns whether a setting of the schedulers is stored for the whole cluster, by the RPC `PutSetting`.
+pub fn is_cluster_setting(name: &str) -> bool {
+    ["gc.", "schedule.", "replication."].iter().any(|section| name.starts_with(section))
+}
+
 #[cfg(test)]
 mod tests;
 

@@ -179,7 +179,7 @@ pub fn bootstrap_store(
                 found: ident.store_id,
                 found_cluster: ident.cluster_id,
                 expected: format!("cluster {cluster}"),
-                hint: "choose an empty directory, or the scheduler of that cluster",
+                hint: "keep the directory, which may have the last copy of its data, and start the schedulers of its cluster",
             });
         }
         None => {

@@ -1,7 +1,6 @@
 //! Opens the metadata at the start: in the scheduler's own engine, or in etcd.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use security::Security;
@@ -15,20 +14,22 @@ use crate::error::{Error, NodeError};
 use crate::etcd::maintenance::{self, Maintenance};
 use crate::etcd::members::Members;
 use crate::etcd::supervisor::Supervisor;
-use crate::etcd::{EtcdClient, EtcdMetadataStore, GrpcEtcd, access, bootstrap};
+use crate::etcd::{EtcdClient, GrpcEtcd, access, bootstrap};
 use crate::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END, KeySpace};
-use crate::metadata::{Backend, EngineMetadataStore, MetadataStore};
+use crate::metadata::{Backend, EngineMetadataStore};
 use crate::node::Environment;
 use crate::service::etcd::Forwarder;
 
-/// Timeout of the scheduler's own requests to etcd.
-const ETCD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of the scheduler's own requests to etcd. It may be long, because no failover waits for it.
+const ETCD_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A member of an external etcd is down if it does not report its status in this time.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The open metadata.
 pub(crate) struct Metadata {
     pub(crate) cluster_id: u64,
-    pub(crate) store: Arc<dyn MetadataStore>,
-    pub(crate) region_storage: Option<EngineMetadataStore>,
+    /// `None` if the metadata is in the engine.
     pub(crate) etcd: Option<Connections>,
     pub(crate) members: Members,
     /// The certificates for etcd.
@@ -43,7 +44,6 @@ pub(crate) struct Connections {
     pub(crate) own: EtcdClient<GrpcEtcd>,
     /// The client for forwarded requests, whose timeouts are those of their clients.
     pub(crate) forwarder: Forwarder,
-    pub(crate) guard: Arc<AtomicI64>,
 }
 
 impl Metadata {
@@ -66,7 +66,7 @@ impl Metadata {
             None if !config.etcd_endpoints.is_empty() => {
                 (config.etcd_endpoints.clone(), Backend::External)
             }
-            None => return Self::open_local(config, storage, offered),
+            None => return Self::open_local(config, &storage, offered),
         };
         let logger = &environment.logger;
         let to_etcd = Security::of_etcd(
@@ -101,31 +101,28 @@ impl Metadata {
             }
             let mut each = Vec::new();
             for url in urls.chunks(1) {
-                each.push((url.concat(), connect(url, Some(ETCD_TIMEOUT))?));
+                each.push((url.concat(), connect(url, Some(STATUS_TIMEOUT))?));
             }
             Members::External(each)
         };
         check_owner(&storage, cluster_id, backend)?;
-        let store = Arc::new(EtcdMetadataStore::new(own.clone()));
         let forwarder = Forwarder::new(connect(&urls, None)?, config.etcd.quota.as_usize());
-        let etcd = Some(Connections { own, forwarder, guard: store.guard() });
-        Ok(Metadata { cluster_id, store, region_storage: None, etcd, members, to_etcd, tasks })
+        let etcd = Some(Connections { own, forwarder });
+        Ok(Metadata { cluster_id, etcd, members, to_etcd, tasks })
     }
 
     fn open_local(
         config: &Config,
-        storage: EngineMetadataStore,
+        storage: &EngineMetadataStore,
         cluster_id: u64,
     ) -> Result<Self, NodeError> {
         if storage.owner()?.is_none() && bootstrap::has_log(config) {
             let why = "the data directory contains an etcd; start with the settings that it was created with";
             return Err(Error::invalid(why).into());
         }
-        check_owner(&storage, cluster_id, Backend::Local)?;
+        check_owner(storage, cluster_id, Backend::Local)?;
         Ok(Metadata {
             cluster_id,
-            store: Arc::new(storage.clone()),
-            region_storage: Some(storage),
             etcd: None,
             members: Members::None,
             to_etcd: Security::default(),

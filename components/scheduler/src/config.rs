@@ -42,7 +42,7 @@ pub struct Config {
     /// start waits until all of these schedulers run.
     pub initial_cluster: Vec<String>,
     /// Client URLs of schedulers whose cluster this one joins at its first start. If `initial-cluster` names only this
-    /// scheduler, it forms a new cluster unless one of these runs.
+    /// scheduler, it forms a new cluster once all of these run and have none.
     pub join: Vec<String>,
     /// URL on which this scheduler's etcd serves those of the others. Empty means the advertised URL.
     pub peer_urls: String,
@@ -53,8 +53,8 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// URLs of an external etcd, for operators who run their own.
     pub etcd_endpoints: Vec<String>,
-    /// Only with etcd: time after which a leading scheduler is replaced if it does not renew its lease. A
-    /// shorter lease replaces a failed scheduler sooner.
+    /// Only with etcd: time after which a leading scheduler is replaced if it writes nothing. The lease grows
+    /// to at most 8 s while writes are slow.
     pub lease: Period,
     /// Length of the window of timestamps that the scheduler reserves on disk in advance. A longer window means fewer
     /// writes. After a restart, timestamps continue after the window.
@@ -105,7 +105,7 @@ pub struct Etcd {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Replication {
-    /// Number of replicas of each region. Applies only when a new cluster is created.
+    /// Number of replicas of each region. It applies to a new cluster; `tinykv-ctl config set` changes it later.
     pub max_replicas: u32,
 }
 

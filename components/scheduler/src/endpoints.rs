@@ -59,6 +59,12 @@ impl Endpoints {
         assert!(!members.is_empty(), "there must be at least one etcd endpoint");
         Ok(Endpoints { members, chosen: 0, current: Arc::default() })
     }
+
+    /// Sends further requests to the next member.
+    pub fn switch_member(&self) {
+        let next = (self.current.load(Ordering::Relaxed) + 1) % self.members.len();
+        self.current.store(next, Ordering::Relaxed);
+    }
 }
 
 impl Service<http::Request<Body>> for Endpoints {

@@ -57,9 +57,19 @@ pub enum Error {
     /// The metadata cannot be written or read.
     #[error("the scheduler's metadata cannot be written: {0}")]
     Metadata(String),
+    /// The metadata in etcd does not match its checksum.
+    #[error("the metadata in etcd is corrupt; see docs/operations/recover.md")]
+    MetadataDamaged,
     /// The storage engine failed.
     #[error(transparent)]
     Engine(#[from] engine::Error),
+}
+
+/// A request to etcd has failed.
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        Error::Metadata(status.to_string())
+    }
 }
 
 impl Error {
@@ -82,8 +92,8 @@ pub enum NodeError {
     Scheduler(#[from] Error),
     /// The data directory belongs to another cluster, or its metadata is elsewhere.
     #[error(
-        "the data directory belongs to {found}, not to {wanted}; choose another one with \
-         -data-dir, or start with the settings that it was created with"
+        "the data directory belongs to {found}, not to {wanted}; keep it, and start with \
+         the settings that it was created with"
     )]
     Foreign {
         /// The cluster that owns the directory.

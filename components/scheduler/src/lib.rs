@@ -57,12 +57,14 @@ pub mod member;
 pub mod metadata;
 pub mod metadata_writer;
 pub mod metrics;
+mod monitor;
 pub mod node;
 pub mod rebuild;
 pub mod schedule;
 pub mod service;
 pub mod state;
 pub mod tick_worker;
+pub mod time;
 pub mod tso;
 pub mod waits;
 

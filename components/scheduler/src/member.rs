@@ -6,9 +6,11 @@
 //! sends the response. A process that was suspended in between (by SIGSTOP, by swapping, or with the whole
 //! machine) then finds that its lease has expired, and does not respond.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use parking_lot::RwLock;
+use proto::metapb::{Store, StoreState};
 use proto::schedulerpb::Member;
 use proto::tinykvext::{MemberState, MemberStatus};
 use util::Rng;
@@ -52,6 +54,20 @@ struct State {
     leader: Option<Member>,
     /// This scheduler's lease.
     lease: Lease,
+    /// The addresses of the stores.
+    stores: Vec<String>,
+    /// The names of the running schedulers whose client port this one does not reach.
+    unreachable: BTreeSet<String>,
+    last_read: Option<MetadataRead>,
+}
+
+/// A read of the metadata in etcd.
+#[derive(Clone, Copy, Debug)]
+pub struct MetadataRead {
+    /// When it ended.
+    pub at: Instant,
+    /// Whether the checksums matched.
+    pub is_intact: bool,
 }
 
 /// How long this scheduler is the leader.
@@ -84,8 +100,9 @@ impl Membership {
     }
 
     /// Returns the leader, if it is known.
-    pub fn leader(&self) -> Option<Member> {
-        self.state.read().leader.clone()
+    pub fn leader(&self, now: Instant) -> Option<Member> {
+        let leader = self.state.read().leader.clone();
+        leader.filter(|leader| leader.client_urls != self.me.client_urls || self.is_leader(now))
     }
 
     /// Returns whether this scheduler is the leader at `now`.
@@ -116,12 +133,54 @@ impl Membership {
         self.state.write().members = members;
     }
 
+    /// Returns the addresses of the stores.
+    pub fn stores(&self) -> Vec<String> {
+        self.state.read().stores.clone()
+    }
+
+    /// Sets the stores, and skips removed ones.
+    pub fn set_stores<'a>(&self, stores: impl IntoIterator<Item = &'a Store>) {
+        let members = stores.into_iter().filter(|store| store.state() != StoreState::Tombstone);
+        self.state.write().stores = members.map(|store| store.address.clone()).collect();
+    }
+
+    /// Returns the names of the running schedulers that this one does not reach.
+    pub fn unreachable(&self) -> BTreeSet<String> {
+        self.state.read().unreachable.clone()
+    }
+
+    /// Records whether this scheduler reaches another one.
+    pub fn set_reachable(&self, name: &str, is_reachable: bool) {
+        let unreachable = &mut self.state.write().unreachable;
+        if is_reachable {
+            unreachable.remove(name);
+        } else {
+            unreachable.insert(name.to_owned());
+        }
+    }
+
+    /// Returns the last read of the metadata to which etcd has responded.
+    pub fn last_read(&self) -> Option<MetadataRead> {
+        self.state.read().last_read
+    }
+
+    /// Records a read of the metadata.
+    pub fn set_last_read(&self, read: MetadataRead) {
+        self.state.write().last_read = Some(read);
+    }
+
+    /// Returns whether the other schedulers and the stores have been read from etcd.
+    pub fn is_loaded(&self) -> bool {
+        let state = self.state.read();
+        state.last_read.is_some() && !state.etcd_members.is_empty()
+    }
+
     /// Sets the members of etcd.
     pub fn set_etcd_members(&self, members: Vec<MemberStatus>) {
         self.state.write().etcd_members = members;
     }
 
-    /// Returns the state of all schedulers and members of etcd. A scheduler keeps its lease only while the member that
+    /// Returns the state of all schedulers and members of etcd. A scheduler stays registered only while the member that
     /// it supervises works, so both are up if it runs.
     pub fn statuses(&self) -> Vec<MemberStatus> {
         let state = self.state.read();
@@ -149,12 +208,13 @@ mod tests {
         let me = Member { name: "me".to_owned(), ..Member::default() };
         let membership = Membership::new(me.clone());
         let at = |seconds| Instant::from_start(Duration::from_secs(seconds));
-        assert!(!membership.is_leader(at(0)) && membership.leader().is_none());
+        assert!(!membership.is_leader(at(0)) && membership.leader(at(0)).is_none());
         membership.become_leader(Lease::Until(at(3)));
         assert!(membership.is_leader(at(2)) && !membership.is_leader(at(3)));
-        assert_eq!(membership.leader(), Some(me));
+        assert_eq!(membership.leader(at(0)), Some(me));
+        assert_eq!(membership.leader(at(3)), None);
         membership.become_follower(None);
-        assert!(!membership.is_leader(at(0)) && membership.leader().is_none());
+        assert!(!membership.is_leader(at(0)) && membership.leader(at(0)).is_none());
         membership.become_leader(Lease::Unlimited);
         assert!(membership.is_leader(at(1_000_000)));
     }

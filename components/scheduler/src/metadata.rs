@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `cluster_id` | 8 bytes: the cluster id that every request carries |
 //! | `timestamp` | 8 bytes: the end of the window of timestamps, in milliseconds since 1970 |
+//! | `time` | `tinykvext.TimeRecord`: the expiry clock, and the lead of the timestamps |
+//! | `settings/<name>` | text: the value of a setting for all schedulers |
 //! | `alloc_id` | 8 bytes: the end of the reserved batch of ids |
 //! | `gc/safe_point` | 8 bytes: the GC safe point |
 //! | `gc/requested` | 8 bytes: the highest safe point that a client has requested |
@@ -20,6 +22,7 @@
 //! can find regions before all leaders have sent a heartbeat. A region that is lost in a crash returns with its
 //! next heartbeat.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -27,7 +30,7 @@ use engine::{Cf, Durability, Engine, KeyRange, WriteBatch};
 use prost::Message;
 use proto::RegionId;
 use proto::metapb::{Cluster, Region, Store};
-use proto::tinykvext::{Hold, Token};
+use proto::tinykvext::{Hold, TimeRecord, Token};
 
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
@@ -37,6 +40,10 @@ use crate::error::{Error, Result};
 pub enum Record {
     /// The end of the window of timestamps.
     Timestamp(u64),
+    /// The expiry clock, and the lead of the timestamps.
+    Time(TimeRecord),
+    /// The name and the value of a setting. An empty value removes the record.
+    Setting(String, String),
     /// The end of the reserved batch of ids.
     Ids(u64),
     /// The GC safe point. No transaction reads versions below it.
@@ -59,21 +66,27 @@ pub enum Record {
 pub(crate) const RECORDS_MAX: usize = 100;
 
 const TIMESTAMP: &str = "timestamp";
+const TIME: &str = "time";
+const SETTINGS: &str = "settings/";
+/// This setting has no record of its own, because it is a part of that of the cluster.
+pub(crate) const MAX_REPLICAS: &str = "replication.max-replicas";
 const IDS: &str = "alloc_id";
 const SAFE_POINT: &str = "gc/safe_point";
 const REQUESTED: &str = "gc/requested";
 const SERVICE_SAFE_POINTS: &str = "gc/services/";
 /// Version 0.2.0 kept all service safe points in this record.
 pub(crate) const LEGACY_SERVICE_SAFE_POINTS: &str = "gc/named_holds";
-pub(crate) const CLUSTER: &str = "raft";
+const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
-pub(crate) const TOKENS: &str = "tokens/";
+const TOKENS: &str = "tokens/";
 
 impl Record {
     /// Returns the name of the record.
     pub fn name(&self) -> String {
         match self {
             Record::Timestamp(_) => TIMESTAMP.to_owned(),
+            Record::Time(_) => TIME.to_owned(),
+            Record::Setting(name, _) => format!("{SETTINGS}{name}"),
             Record::Ids(_) => IDS.to_owned(),
             Record::SafePoint(_) => SAFE_POINT.to_owned(),
             Record::Requested(_) => REQUESTED.to_owned(),
@@ -96,6 +109,9 @@ impl Record {
             | Record::SafePoint(number)
             | Record::Requested(number) => Bytes::copy_from_slice(&number.to_be_bytes()),
             Record::ServiceSafePoint(point) => point.encode_to_vec().into(),
+            Record::Time(time) => time.encode_to_vec().into(),
+            Record::Setting(_, value) if value.is_empty() => return None,
+            Record::Setting(_, value) => value.clone().into(),
             Record::Cluster(cluster) => cluster.encode_to_vec().into(),
             Record::Store(store) => store.encode_to_vec().into(),
             Record::Token(token) => token.encode_to_vec().into(),
@@ -109,6 +125,10 @@ impl Record {
 pub struct Loaded {
     /// The end of the last window of timestamps, or 0.
     pub timestamp: u64,
+    /// The expiry clock, and the lead of the timestamps.
+    pub time: TimeRecord,
+    /// The settings for all schedulers.
+    pub settings: BTreeMap<String, String>,
     /// The end of the last batch of ids, or 0.
     pub ids: u64,
     /// The GC safe point.
@@ -134,6 +154,11 @@ impl Loaded {
         let number = || (&value[..]).try_get_u64().map_err(|_| bad());
         match name {
             TIMESTAMP => self.timestamp = number()?,
+            TIME => self.time = TimeRecord::decode(value).map_err(|_| bad())?,
+            name if name.starts_with(SETTINGS) => {
+                let value = std::str::from_utf8(value).map_err(|_| bad())?;
+                self.settings.insert(name[SETTINGS.len()..].to_owned(), value.to_owned());
+            }
             IDS => self.ids = number()?,
             SAFE_POINT => self.safe_point = number()?,
             REQUESTED => self.requested = number()?,
@@ -148,7 +173,10 @@ impl Loaded {
             name if name.starts_with(SERVICE_SAFE_POINTS) => {
                 self.service_safe_points.insert(Hold::decode(value).map_err(|_| bad())?);
             }
-            CLUSTER => self.cluster = Some(Cluster::decode(value).map_err(|_| bad())?),
+            CLUSTER => {
+                let cluster = self.cluster.insert(Cluster::decode(value).map_err(|_| bad())?);
+                self.settings.insert(MAX_REPLICAS.to_owned(), cluster.max_peer_count.to_string());
+            }
             name if name.starts_with(STORES) => {
                 self.stores.push(Store::decode(value).map_err(|_| bad())?);
             }
@@ -364,6 +392,8 @@ mod tests {
             ids,
             safe_point,
             requested: 8,
+            time: TimeRecord::default(),
+            settings: [(MAX_REPLICAS.to_owned(), "3".to_owned())].into(),
             service_safe_points,
             has_legacy_record: false,
             cluster,

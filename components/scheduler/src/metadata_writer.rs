@@ -6,12 +6,14 @@
 //! In each tick, the thread also reserves timestamps and ids in advance, so that no client waits for the disk.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::StoreId;
 use proto::metapb::{Cluster, Store};
 use proto::tinykvext::{Hold, StoreChange, Token};
-use server_common::Failure;
+use server_common::{Failure, LiveSettings};
 use slog::{Logger, info, warn};
+use util::clock::Instant;
 use util::reply::{Abandoned, Reply};
 use util::worker::Runner;
 
@@ -20,13 +22,21 @@ use crate::error::{Error, Result};
 use crate::gc::Rounds;
 use crate::id::Ids;
 use crate::metadata::{
-    EngineMetadataStore, LEGACY_SERVICE_SAFE_POINTS, MetadataStore, RECORDS_MAX, Record,
+    EngineMetadataStore, LEGACY_SERVICE_SAFE_POINTS, MAX_REPLICAS, MetadataStore, RECORDS_MAX,
+    Record,
 };
 use crate::state::State;
+use crate::time::LeaderTime;
 use crate::tso::Time;
 
 /// Number of ticks between two searches for empty stores and expired tokens: one second.
 const TICKS_PER_CHECK: u64 = 20;
+
+/// How often a leader saves the time. With etcd, each write also renews its lease.
+const SAVE_INTERVAL: Duration = Duration::from_millis(400);
+
+/// Maximum length of the name and the value of a setting together.
+const SETTING_BYTES_MAX: usize = 200;
 
 /// The result of a task.
 #[derive(Debug)]
@@ -50,6 +60,8 @@ pub enum Task {
     PutToken(Token, Reply<Done<()>>),
     /// Changes the settings of the cluster.
     PutCluster(Cluster, Reply<Done<()>>),
+    /// Changes a setting of all schedulers. An empty value removes the stored one.
+    PutSetting(String, String, Reply<Done<()>>),
     /// Requests a GC round up to this safe point, and returns the highest request that service safe points have
     /// allowed.
     RequestSafePoint(u64, Reply<Done<u64>>),
@@ -77,6 +89,9 @@ pub struct MetadataWriter {
     replicas: u32,
     is_leader: bool,
     ticks: u64,
+    /// When the last save of the time began.
+    time_saved: Instant,
+    settings: LiveSettings,
     logger: Logger,
 }
 
@@ -98,8 +113,16 @@ impl MetadataWriter {
             replicas,
             is_leader: false,
             ticks: 0,
+            time_saved: Instant::default(),
+            settings: LiveSettings::default(),
             logger,
         }
+    }
+
+    /// Makes the writer apply the stored settings to these.
+    #[must_use]
+    pub fn with_settings(self, settings: LiveSettings) -> Self {
+        MetadataWriter { settings, ..self }
     }
 
     /// Loads the metadata of the last leader, and reserves timestamps and ids after those that it reserved.
@@ -109,7 +132,9 @@ impl MetadataWriter {
             self.become_follower();
         }
         let loaded = self.metadata_store.load()?;
-        let time = self.time();
+        let time_of_day = self.state.time_of_day();
+        let time = time_of_day.earliest();
+        self.settings.set_overrides(loaded.settings);
         if loaded.has_legacy_record {
             let points = loaded.service_safe_points.valid(time.wall_ms / 1000).cloned();
             let mut records: Vec<_> = points.map(Record::ServiceSafePoint).collect();
@@ -119,7 +144,8 @@ impl MetadataWriter {
         let mut ids = Ids::after(loaded.ids);
         let ids_end = ids.next_batch(1).expect("nothing is reserved yet");
         let window = self.state.tso().first_window(loaded.timestamp, time);
-        self.save(&[Record::Timestamp(window), Record::Ids(ids_end)])?;
+        *self.state.leader_time() = LeaderTime::new(loaded.time, time_of_day);
+        self.save_time_with(vec![Record::Timestamp(window), Record::Ids(ids_end)])?;
         ids.extended(ids_end);
         let regions = self
             .region_storage
@@ -141,6 +167,7 @@ impl MetadataWriter {
         self.is_leader = true;
         let time = self.time();
         self.state.tso().opened(loaded.timestamp, window, time);
+        self.state.observe_lead();
         info!(self.logger, "leading"; "timestamps-from" => loaded.timestamp.max(time.wall_ms));
         Ok(())
     }
@@ -154,7 +181,7 @@ impl MetadataWriter {
     }
 
     fn time(&self) -> Time {
-        Time::of(self.state.clock.as_ref())
+        self.state.time_of_day().earliest()
     }
 
     fn save(&self, records: &[Record]) -> Result<()> {
@@ -215,7 +242,7 @@ impl MetadataWriter {
 
     fn put_token(&self, token: Token) -> Result<()> {
         self.check_leader()?;
-        self.state.core().cluster.tokens.check(&token, self.time().wall_ms / 1000)?;
+        self.state.core().cluster.tokens.check(&token, self.state.wall_secs())?;
         self.save(&[Record::Token(token.clone())])?;
         info!(self.logger, "a token is added or changed";
             "name" => &token.name, "role" => &token.role, "ends" => token.ends);
@@ -236,6 +263,32 @@ impl MetadataWriter {
         }
         self.save(&[Record::Cluster(cluster)])?;
         self.state.core().cluster.meta = Some(cluster);
+        let mut settings = self.settings.overrides();
+        settings.insert(MAX_REPLICAS.to_owned(), cluster.max_peer_count.to_string());
+        self.settings.set_overrides(settings);
+        Ok(())
+    }
+
+    fn put_setting(&self, name: String, value: String) -> Result<()> {
+        self.check_leader()?;
+        if name.len() + value.len() > SETTING_BYTES_MAX || !proto::is_cluster_setting(&name) {
+            return Err(Error::invalid(
+                "only the settings gc.*, schedule.* and replication.* are stored",
+            ));
+        }
+        info!(self.logger, "changing a setting of the cluster"; "name" => &name, "value" => &value);
+        if name == MAX_REPLICAS {
+            let count = value.parse().map_err(|_| Error::invalid(format!("{name} needs a number")));
+            return self.put_cluster(Cluster { id: self.state.cluster_id, max_peer_count: count? });
+        }
+        let mut settings = self.settings.overrides();
+        settings.insert(name.clone(), value.clone());
+        settings.retain(|_, value| !value.is_empty());
+        self.settings
+            .check_overrides(&settings)
+            .map_err(|error| Error::invalid(error.to_string()))?;
+        self.save(&[Record::Setting(name, value)])?;
+        self.settings.set_overrides(settings);
         Ok(())
     }
 
@@ -295,7 +348,7 @@ impl MetadataWriter {
         let (safe_point, service_safe_points) = {
             let core = self.state.core();
             core.cluster.meta()?;
-            let now = self.time().wall_ms / 1000;
+            let now = self.state.wall_secs();
             let changed = core.cluster.service_safe_points.with(point.clone(), seconds, now)?;
             (core.cluster.safe_point, changed)
         };
@@ -319,10 +372,30 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn reserve_timestamps(&self) -> Result<()> {
-        let Some(end) = self.state.tso().next_window(self.time()) else { return Ok(()) };
-        self.save(&[Record::Timestamp(end)])?;
-        self.state.tso().extended(end);
+    fn reserve_timestamps(&mut self) -> Result<()> {
+        self.state.observe_lead();
+        let time = self.time();
+        let window = self.state.tso().next_window(time);
+        if window.is_some() || time.now.since(self.time_saved) >= SAVE_INTERVAL {
+            self.save_time_with(window.map(Record::Timestamp).into_iter().collect())?;
+        }
+        if let Some(end) = window {
+            self.state.tso().extended(end);
+        }
+        Ok(())
+    }
+
+    /// Saves the next window of the expiry clock, in one write with `records`.
+    fn save_time_with(&mut self, mut records: Vec<Record>) -> Result<()> {
+        let time = self.state.time_of_day();
+        let record = self.state.leader_time().record(time);
+        let end_ms = record.expiry_end_ms;
+        records.push(Record::Time(record));
+        self.save(&records)?;
+        self.time_saved = time.now;
+        self.state.leader_time().expiry.extended(end_ms);
+        let took = self.state.clock.now().since(time.now);
+        self.state.tso().set_save_time(took);
         Ok(())
     }
 
@@ -373,6 +446,9 @@ impl Runner for MetadataWriter {
             }
             Task::PutToken(token, reply) => reply.respond(Done(self.put_token(token))),
             Task::PutCluster(cluster, reply) => reply.respond(Done(self.put_cluster(cluster))),
+            Task::PutSetting(name, value, reply) => {
+                reply.respond(Done(self.put_setting(name, value)))
+            }
             Task::RequestSafePoint(wanted, reply) => {
                 reply.respond(Done(self.request_safe_point(wanted)));
             }
@@ -400,7 +476,7 @@ impl Runner for MetadataWriter {
             return;
         }
         if self.ticks.is_multiple_of(TICKS_PER_CHECK) {
-            let tokens = self.state.core().cluster.tokens.valid(self.time().wall_ms / 1000);
+            let tokens = self.state.core().cluster.tokens.valid(self.state.wall_secs());
             self.state.accept_tokens(&tokens);
         }
         if let Err(error) = self.reserve_ahead() {

@@ -10,7 +10,7 @@ use security::{ExpiryGauge, Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{LimitMetrics, Limiter, peer_layer};
 use server_common::pages::Pages;
-use server_common::{About, Failure, LiveSettings, listen, listen_address};
+use server_common::{About, Diagnostics, Failure, LiveSettings, listen, listen_address};
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -27,16 +27,18 @@ use crate::core::Core;
 use crate::error::NodeError;
 use crate::etcd::bootstrap::Bootstrap;
 use crate::etcd::supervisor::Supervisor;
-use crate::etcd::{Candidate, GrpcEtcd};
+use crate::etcd::{Candidate, EtcdMetadataStore, GrpcEtcd};
 use crate::gc::driver::Driver;
 use crate::key_space::KeySpace;
 use crate::member::{Lease, Membership, advertised_url, own_member};
-use crate::metadata::Record;
+use crate::metadata::{EngineMetadataStore, MetadataStore, Record};
 use crate::metadata_writer::MetadataWriter;
 use crate::metrics::SchedulerMetrics;
+use crate::monitor;
 use crate::service::Service;
 use crate::service::etcd::{Etcd, KeyStore, Local};
 use crate::service::limits::{self, limited};
+use crate::service::starting::{Starting, set_activity};
 use crate::service::status::SchedulerStatus;
 use crate::state::State;
 use crate::tick_worker::{NoTask, TickWorker};
@@ -116,6 +118,8 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         info!(logger, "status port open"; "addr" => %addr);
     }
     info!(logger, "serving"; "addr" => %running.addr);
+    let diagnostics = running.diagnostics.clone();
+    runtime.spawn(diagnostics.count_start(&config.data_dir()));
     let supervisor = running.supervisor.take();
     let own = running.service.state.membership.me().client_urls.concat();
     let security = running.security.clone();
@@ -133,6 +137,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     if failure.reason().is_none() {
         served?;
         ended?;
+        diagnostics.reset_starts();
     }
     stopped(&failure, logger)
 }
@@ -173,6 +178,7 @@ pub struct Running {
     pages: Option<(TcpListener, Pages)>,
     etcd: Etcd,
     settings: LiveSettings,
+    diagnostics: Diagnostics,
     security: Security,
     limiter: Arc<Limiter>,
     candidate: Option<Candidate<GrpcEtcd>>,
@@ -199,9 +205,10 @@ pub(crate) async fn create_metadata(
         let created = etcd.own.create_metadata(records).await;
         return created.map_err(|error| NodeError::Etcd(error.to_string()));
     }
-    let is_new = metadata.store.load()?.cluster.is_none();
+    let store = EngineMetadataStore::new(Arc::clone(&environment.engine));
+    let is_new = store.load()?.cluster.is_none();
     if is_new {
-        metadata.store.save(records)?;
+        store.save(records)?;
     }
     Ok(is_new)
 }
@@ -226,16 +233,29 @@ impl Running {
     /// Starts all parts. When the function returns, the port is open.
     pub async fn start(config: &Config, environment: Environment) -> Result<Self, NodeError> {
         let security = open_security(config, &environment)?;
-        let bootstrap = Bootstrap::prepare(config, &environment, &security).await?;
         let (listener, addr) = listen(config.client_addr(), "-client-urls").await?;
         let status = match listen_address(&config.status_addr) {
             Some(addr) => Some(listen(addr, "-status-addr").await?),
             None => None,
         };
         let url = advertised_url(config, addr);
-        let supervisor = bootstrap.map(|it| it.start(&url, &environment)).transpose()?;
-        let metadata = Metadata::open(config, &environment, &security, supervisor.as_ref()).await?;
         let registry = Registry::new("tinyscheduler");
+        let limiter = limits::limiter(&config.limits);
+        let diagnostics =
+            Diagnostics::new(Arc::clone(&environment.clock), &monitor::PROBLEMS, &registry);
+        diagnostics.watch_certificate(security.clone());
+
+        let starting = Starting::serve(
+            transport(),
+            &listener,
+            &diagnostics,
+            &security,
+            &limiter,
+            &environment.logger,
+        )?;
+        let (metadata, supervisor) =
+            open_metadata(config, &environment, &security, &diagnostics, &url).await?;
+        starting.finish().await;
         let me = own_member(config, url, metadata.cluster_id);
         let state =
             new_state(config, &environment, &security, (metadata.cluster_id, me), &registry);
@@ -245,37 +265,30 @@ impl Running {
 
         let failure = Arc::clone(&environment.failure);
         let alarm = Alarm::new(move |panicked| failure.report(&panicked.to_string()));
-        let mut writer = MetadataWriter::new(
-            Arc::clone(&state),
-            (metadata.store, metadata.region_storage),
-            Arc::clone(&environment.failure),
-            config.replication.max_replicas,
-            environment.logger.clone(),
-        );
-        let backend = if let Some(etcd) = &metadata.etcd {
-            KeyStore::Forwarded(etcd.forwarder.clone())
-        } else {
-            writer.become_leader()?;
-            state.membership.become_leader(Lease::Unlimited);
-            let space = KeySpace::open(Arc::clone(&environment.engine))?;
-            KeyStore::Local(Local::new(space, Arc::clone(&environment.failure)))
-        };
+        let shared = metadata.etcd.as_ref().map(|etcd| {
+            Arc::new(EtcdMetadataStore::new(
+                etcd.own.clone(),
+                Arc::clone(&state),
+                config.lease.get(),
+            ))
+        });
+        let writer = new_writer(config, &environment, &state, shared.clone())?;
+        let described = Arc::clone(&state);
+        diagnostics.set_source(move || monitor::describe(&described));
         let (writer, writer_thread) =
             Worker::spawn_ticking("metadata", WRITER_QUEUE, WRITER_TICK, &alarm, writer)?;
         let ticker = TickWorker::new(Arc::clone(&state), environment.logger.clone());
         let (ticker, ticker_thread) =
             Worker::spawn_ticking("ticker", 1, CORE_TICK, &alarm, ticker)?;
         let workers = vec![ticker_thread, writer_thread];
-        let candidate = metadata.etcd.map(|etcd| Candidate {
-            client: etcd.own,
+        let candidate = shared.map(|store| Candidate {
+            store,
             state: Arc::clone(&state),
             writer: writer.clone(),
-            guard: etcd.guard,
-            ttl: config.lease.get(),
+            settings: settings.clone(),
             logger: environment.logger.clone(),
         });
-        let etcd = Etcd::new(Arc::clone(&state), backend);
-        let limiter = limits::limiter(&config.limits);
+        let etcd = Etcd::new(Arc::clone(&state), key_store(&metadata, &environment)?);
         let status_addr = status.as_ref().map(|(_, addr)| *addr);
         let pages = status.map(|(listener, _)| {
             let about = environment.about.clone();
@@ -284,6 +297,7 @@ impl Running {
                 state: Arc::clone(&state),
                 limiter: Arc::clone(&limiter),
                 certificate: ExpiryGauge::new(security.clone(), &registry).and(metadata.to_etcd),
+                diagnostics: diagnostics.clone(),
                 metrics: LimitMetrics::new(&registry),
             };
             (listener, Pages::new(Arc::new(status), registry, about, security.clone(), logger))
@@ -296,6 +310,7 @@ impl Running {
             pages,
             etcd,
             settings,
+            diagnostics,
             security,
             limiter,
             candidate,
@@ -318,6 +333,11 @@ impl Running {
         let mut elections = JoinSet::new();
         let mut background = self.background;
         background.spawn(service.members.clone().watch(Arc::clone(&service.state)));
+        background.spawn(monitor::run(
+            Arc::clone(&service.state),
+            self.candidate.is_some(),
+            logger.clone(),
+        ));
         if let Some(candidate) = self.candidate {
             elections.spawn(candidate.run(stopping.clone()));
         }
@@ -336,6 +356,7 @@ impl Running {
         let routes = transport()
             .layer(peer_layer())
             .layer(Guard::new(&security, logger.clone()))
+            .add_service(limited(self.diagnostics.server(), &limiter))
             .add_service(limited(service.extension(), &limiter))
             .add_service(limited(settings.into_server(logger.clone()), &limiter))
             .add_service(limited(service.scheduler(), &limiter))
@@ -364,6 +385,62 @@ impl Running {
         let _ = tokio::time::timeout(DRAIN_MAX, elections.join_next()).await;
         (outcome, self.workers)
     }
+}
+
+/// Starts etcd if the scheduler supervises one, and waits for the metadata.
+async fn open_metadata(
+    config: &Config,
+    environment: &Environment,
+    security: &Security,
+    diagnostics: &Diagnostics,
+    url: &str,
+) -> Result<(Metadata, Option<Supervisor>), NodeError> {
+    let bootstrap = Bootstrap::prepare(config, environment, security, diagnostics).await?;
+    set_activity(diagnostics, "waits for a majority of etcd", false);
+    let supervisor = bootstrap.map(|it| it.start(url, environment)).transpose()?;
+    let metadata = Metadata::open(config, environment, security, supervisor.as_ref()).await?;
+    diagnostics.watch_certificate(metadata.to_etcd.clone());
+    Ok((metadata, supervisor))
+}
+
+/// Returns the metadata writer. Without `shared` metadata in etcd, it already leads.
+fn new_writer(
+    config: &Config,
+    environment: &Environment,
+    state: &Arc<State>,
+    shared: Option<Arc<EtcdMetadataStore<GrpcEtcd>>>,
+) -> Result<MetadataWriter, NodeError> {
+    let create = |store: Arc<dyn MetadataStore>, regions| {
+        let failure = Arc::clone(&environment.failure);
+        let replicas = config.replication.max_replicas;
+        MetadataWriter::new(
+            Arc::clone(state),
+            (store, regions),
+            failure,
+            replicas,
+            environment.logger.clone(),
+        )
+        .with_settings(environment.about.settings.clone())
+    };
+    if let Some(shared) = shared {
+        state.clocks().set_voters(None);
+        return Ok(create(shared, None));
+    }
+    let local = EngineMetadataStore::new(Arc::clone(&environment.engine));
+    monitor::prepare_single(state, &local.load()?.stores);
+    let mut writer = create(Arc::new(local.clone()), Some(local));
+    writer.become_leader()?;
+    state.membership.become_leader(Lease::Unlimited);
+    Ok(writer)
+}
+
+/// Returns where the keys of etcd's API are.
+fn key_store(metadata: &Metadata, environment: &Environment) -> Result<KeyStore, NodeError> {
+    if let Some(etcd) = &metadata.etcd {
+        return Ok(KeyStore::Forwarded(etcd.forwarder.clone()));
+    }
+    let space = KeySpace::open(Arc::clone(&environment.engine))?;
+    Ok(KeyStore::Local(Local::new(space, Arc::clone(&environment.failure))))
 }
 
 /// Applies the settings that can change at runtime.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use proto::schedulerpb::{RegionHeartbeatResponse, ResponseHeader, Timestamp};
+use proto::schedulerpb::{ExpiryTime, RegionHeartbeatResponse, ResponseHeader, Timestamp};
 use proto::tinykvext::Token;
 use proto::{RegionId, StoreId};
 use security::Security;
@@ -27,6 +27,7 @@ use crate::gc;
 use crate::member::Membership;
 use crate::metrics::SchedulerMetrics;
 use crate::schedule::controller::Command;
+use crate::time::{ClockQuorum, LeaderTime, TimeOfDay};
 use crate::tso::{Time, Tso, TsoError};
 use proto::metapb::Region;
 
@@ -51,6 +52,8 @@ pub struct State {
     pub security: Security,
     core: Mutex<Core>,
     tso: Mutex<Tso>,
+    clocks: Mutex<ClockQuorum>,
+    leader_time: Mutex<LeaderTime>,
     gc_config: Mutex<gc::Config>,
     /// Each store uses the stream of its last heartbeat.
     streams: Mutex<BTreeMap<StoreId, CommandStream>>,
@@ -96,6 +99,8 @@ impl State {
             security,
             core: Mutex::new(core),
             tso: Mutex::new(tso),
+            clocks: Mutex::new(ClockQuorum::single()),
+            leader_time: Mutex::default(),
             gc_config: Mutex::default(),
             streams: Mutex::default(),
             unsaved: Mutex::default(),
@@ -110,6 +115,34 @@ impl State {
     /// Locks the timestamp oracle.
     pub fn tso(&self) -> MutexGuard<'_, Tso> {
         self.tso.lock()
+    }
+
+    /// Locks the clocks of all servers.
+    pub fn clocks(&self) -> MutexGuard<'_, ClockQuorum> {
+        self.clocks.lock()
+    }
+
+    /// Locks the expiry clock and the history of the timestamps.
+    pub fn leader_time(&self) -> MutexGuard<'_, LeaderTime> {
+        self.leader_time.lock()
+    }
+
+    /// Returns the time on which most machines agree.
+    pub fn time_of_day(&self) -> TimeOfDay {
+        let own = Time::of(self.clock.as_ref());
+        self.clocks().read(own)
+    }
+
+    /// Returns the time for tokens and service safe points. They cannot wait for a majority of the clocks.
+    pub fn wall_secs(&self) -> u64 {
+        self.time_of_day().agreed().map_or_else(|| self.clock.wall().as_secs(), |ms| ms / 1000)
+    }
+
+    /// Adds the present lead of the timestamps to their history.
+    pub fn observe_lead(&self) {
+        let time = self.time_of_day();
+        let Some(physical) = self.tso().physical(time.earliest()) else { return };
+        self.leader_time().history.observe(time.agreed(), physical);
     }
 
     /// Locks the settings of the garbage collection.
@@ -149,11 +182,21 @@ impl State {
 
     /// Takes timestamps, and then checks that this scheduler is still the leader.
     pub fn take_timestamps(&self, count: u32) -> std::result::Result<Timestamp, TsoError> {
-        let timestamp = self.tso().take(count, Time::of(self.clock.as_ref()))?;
+        Ok(self.take_timestamps_and_time(count)?.0)
+    }
+
+    /// Like [`take_timestamps`](Self::take_timestamps), and also reads the expiry clock.
+    pub fn take_timestamps_and_time(
+        &self,
+        count: u32,
+    ) -> std::result::Result<(Timestamp, Option<ExpiryTime>), TsoError> {
+        let time = self.time_of_day();
+        let timestamp = self.tso().take(count, time.earliest())?;
+        let expiry_time = self.leader_time().expiry.read(time);
         if !self.membership.is_leader(self.clock.now()) {
             return Err(TsoError::Closed);
         }
-        Ok(timestamp)
+        Ok((timestamp, expiry_time))
     }
 
     /// Adds the effect of a heartbeat to the regions that wait to be written.

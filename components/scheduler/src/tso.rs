@@ -18,6 +18,8 @@
 //!
 //! # The physical part
 //!
+//! The wall clock is the [time of day](crate::time) on which most machines agree.
+//!
 //! - If the wall clock is ahead, timestamps follow it up to the end of the window.
 //! - If the wall clock is behind, timestamps advance at the pace of the monotonic clock. That happens when the
 //!   clock was set back, or when the predecessor's window ends in the future. If timestamps stopped advancing
@@ -57,6 +59,9 @@ const AHEAD_MS_MAX: u64 = 50;
 /// timestamps ahead of the clock.
 const SMALL_REQUEST_MAX: u64 = 1024;
 
+/// A save that takes longer was stalled, and says nothing about the next one.
+const SAVE_TIME_MAX: Duration = Duration::from_secs(4);
+
 /// The first physical part that does not fit into a timestamp, in the year 4199.
 const PHYSICAL_END: u64 = 1 << (u64::BITS - LOGICAL_BITS);
 
@@ -72,7 +77,9 @@ pub struct Time {
 impl Time {
     /// Reads a clock.
     pub fn of(clock: &dyn Clock) -> Time {
-        Time { now: clock.now(), wall_ms: ms(clock.wall()) }
+        // In this order, a suspension in between makes the wall clock seem behind, which is harmless.
+        let wall_ms = ms(clock.wall());
+        Time { now: clock.now(), wall_ms }
     }
 }
 
@@ -104,6 +111,8 @@ pub enum TsoError {
 #[derive(Debug)]
 pub struct Tso {
     ahead_ms: u64,
+    /// How much longer a window is, because saving it is slow.
+    margin_ms: u64,
     window: Option<Window>,
 }
 
@@ -124,7 +133,7 @@ impl Tso {
     /// Creates an oracle without a window. Each window will end `ahead` in the future. A long window needs
     /// fewer writes, and leaves a larger gap in the timestamps after a crash.
     pub fn new(ahead: Duration) -> Self {
-        Tso { ahead_ms: ms(ahead).max(2), window: None }
+        Tso { ahead_ms: ms(ahead).max(2), margin_ms: 0, window: None }
     }
 
     /// Starts the term of a new leader, and returns the end of its first window. The caller saves this end and
@@ -147,8 +156,13 @@ impl Tso {
         let window = self.window.as_ref()?;
         let physical = window.current_ms(time).max(window.physical);
         let left = window.end.saturating_sub(physical);
-        let end = physical.saturating_add(self.ahead_ms).min(PHYSICAL_END);
-        (left <= self.ahead_ms / 2 && end > window.end).then_some(end)
+        let end = physical.saturating_add(self.ahead_ms + self.margin_ms).min(PHYSICAL_END);
+        (left <= self.ahead_ms / 2 + self.margin_ms && end > window.end).then_some(end)
+    }
+
+    /// Sets how long the last save took. A window must last for its own save, another write, and the next save.
+    pub fn set_save_time(&mut self, time: Duration) {
+        self.margin_ms = 3 * ms(time.min(SAVE_TIME_MAX));
     }
 
     /// Extends the window, after its new end was saved.

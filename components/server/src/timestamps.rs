@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::schedulerpb::ExpiryTime;
 use slog::{Logger, warn};
 use storage::{Pending, RegionError, Timestamps};
 use tinykv_client::SchedulerClient;
@@ -27,6 +28,8 @@ pub(crate) struct CommitTimestamps {
     paused_until: Mutex<Instant>,
     /// The physical part of the last timestamp, and when it arrived. Before the first one, the wall clock.
     last: Mutex<(u64, Instant)>,
+    /// The same for the expiry clock.
+    last_expiry: Mutex<(u64, Instant)>,
     log: Logger,
 }
 
@@ -35,36 +38,57 @@ impl CommitTimestamps {
         let _inside = runtime.enter();
         let client = scheduler.client.with_own_connection(WAIT_MAX);
         let cut_off = scheduler.cut_off();
-        let last = Mutex::new((whole_ms(SystemClock.wall()), SystemClock.now()));
-        CommitTimestamps { client, cut_off, paused_until: Mutex::default(), last, log }
+        let wall = (whole_ms(SystemClock.wall()), SystemClock.now());
+        let [last, last_expiry] = [wall; 2].map(Mutex::new);
+        CommitTimestamps { client, cut_off, paused_until: Mutex::default(), last, last_expiry, log }
+    }
+
+    async fn request(&self) -> storage::Result<(u64, Option<ExpiryTime>)> {
+        let is_paused = SystemClock.now() < *self.paused_until.lock();
+        if !is_paused && !self.cut_off.is_on() {
+            let response = self.client.timestamp_and_time().await;
+            let now = SystemClock.now();
+            let error = match response {
+                Ok((timestamp, time)) => {
+                    *self.last.lock() = (timestamp.physical_ms(), now);
+                    return Ok((timestamp.get(), time));
+                }
+                Err(error) => error,
+            };
+            if std::mem::replace(&mut *self.paused_until.lock(), now + PAUSE) <= now {
+                warn!(self.log, "no timestamp from the scheduler; commits need two phases"; "error" => %error);
+            }
+        }
+        Err(RegionError::Busy("the store gets no timestamp from the scheduler").into())
     }
 }
 
 impl Timestamps for CommitTimestamps {
     fn next(&self) -> Pending<'_, u64> {
-        Box::pin(async {
-            let is_paused = SystemClock.now() < *self.paused_until.lock();
-            if !is_paused && !self.cut_off.is_on() {
-                let error = match self.client.timestamp().await {
-                    Ok(timestamp) => {
-                        *self.last.lock() = (timestamp.physical_ms(), SystemClock.now());
-                        return Ok(timestamp.get());
-                    }
-                    Err(error) => error,
-                };
-                let now = SystemClock.now();
-                if std::mem::replace(&mut *self.paused_until.lock(), now + PAUSE) <= now {
-                    warn!(self.log, "no timestamp from the scheduler; commits need two phases"; "error" => %error);
-                }
-            }
-            Err(RegionError::Busy("the store gets no timestamp from the scheduler").into())
-        })
+        Box::pin(async { Ok(self.request().await?.0) })
     }
 
     fn now_ms(&self) -> u64 {
-        let (physical_ms, at) = *self.last.lock();
-        physical_ms + whole_ms(SystemClock.now().since(at))
+        extrapolate(*self.last.lock())
     }
+
+    fn expiry_time(&self) -> Pending<'_, ExpiryTime> {
+        Box::pin(async {
+            let (_, time) = self.request().await?;
+            let time =
+                time.ok_or(RegionError::Busy("the scheduler is not sure of the time yet"))?;
+            *self.last_expiry.lock() = (time.earliest_ms, SystemClock.now());
+            Ok(time)
+        })
+    }
+
+    fn expiry_estimate_ms(&self) -> u64 {
+        extrapolate(*self.last_expiry.lock())
+    }
+}
+
+fn extrapolate((then_ms, at): (u64, Instant)) -> u64 {
+    then_ms + whole_ms(SystemClock.now().since(at))
 }
 
 fn whole_ms(duration: Duration) -> u64 {

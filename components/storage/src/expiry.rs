@@ -1,6 +1,6 @@
 //! Raw keys that expire.
 //!
-//! The expiry is part of the [stored form](codec::expiry) of a value. Its clock is the scheduler's, which never goes
+//! The expiry is part of the [stored form](codec::expiry) of a value. Its clock is the scheduler's expiry clock, which never goes
 //! back, so a key that has expired stays so under every later leader. Only a request that meets an expiry asks for the
 //! time:
 //!
@@ -28,10 +28,10 @@ use raftstore::{ReadDelegate, Router};
 use util::Rng;
 
 use crate::budget::{RequestContext, Unlimited};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::kv::Kv;
 use crate::latches::{Keys, LatchGuard};
-use crate::mvcc::{TS_MAX, physical_ms};
+use crate::mvcc::TS_MAX;
 use crate::raw::{RawPair, RawScan};
 use crate::read_phase::Short;
 use crate::region_reader::RegionReader;
@@ -78,10 +78,12 @@ pub(crate) fn put(batch: &mut WriteBatch, cf: Cf, key: Bytes, stored: Bytes) {
 impl Kv {
     /// Returns the time by which keys expire.
     pub async fn expiry_time(&self) -> Result<u64> {
-        match self.oracle.next_or(0).await? {
-            0 => Err(Error::invalid("a standalone node has no clock for a time to live")),
-            now => Ok(physical_ms(now)),
-        }
+        Ok(self.oracle.expiry_time().await?.earliest_ms)
+    }
+
+    /// Returns the time from which a new time to live counts.
+    pub async fn ttl_start(&self) -> Result<u64> {
+        Ok(self.oracle.expiry_time().await?.latest_ms)
     }
 
     /// Returns the value of a key, and its remaining seconds, rounded up. Zero means that it never expires.
@@ -188,7 +190,7 @@ impl Kv {
         start: Bytes,
     ) -> Result<Option<Bytes>> {
         let reader: Arc<dyn Reader> = Arc::new(RegionReader::new(router.read_stale(delegate)?));
-        let estimate_ms = self.oracle.estimate_ms();
+        let estimate_ms = self.oracle.expiry_estimate_ms();
         let find = Short(move |view: &View<'_>| find_due(view.reader, &start, estimate_ms));
         let (_, (due, next)) = self.read_phase(find, &reader, &Unlimited).await?;
         drop(reader);

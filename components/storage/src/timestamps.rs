@@ -10,6 +10,8 @@
 
 use std::sync::Arc;
 
+use proto::schedulerpb::ExpiryTime;
+
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::mvcc::physical_ms;
@@ -29,6 +31,19 @@ pub trait Timestamps: Send + Sync {
 
     /// Estimates the physical part of the next timestamp, without a request.
     fn now_ms(&self) -> u64;
+
+    /// Like [`next`](Self::next), for the clock by which raw keys expire. Timestamps will do if they never run ahead.
+    fn expiry_time(&self) -> Pending<'_, ExpiryTime> {
+        Box::pin(async {
+            let now_ms = physical_ms(self.next().await?);
+            Ok(ExpiryTime { earliest_ms: now_ms, latest_ms: now_ms })
+        })
+    }
+
+    /// Estimates that clock, without a request.
+    fn expiry_estimate_ms(&self) -> u64 {
+        self.now_ms()
+    }
 }
 
 /// The timestamps of a store, if it has any.
@@ -52,9 +67,15 @@ impl Oracle {
         self.0.as_ref().ok_or_else(|| Error::invalid(why))?.next().await
     }
 
-    /// Estimates the time without a request. A standalone node has none.
-    pub(crate) fn estimate_ms(&self) -> u64 {
-        self.0.as_ref().map_or(0, |timestamps| timestamps.now_ms())
+    /// Returns the time by which raw keys expire.
+    pub(crate) async fn expiry_time(&self) -> Result<ExpiryTime> {
+        let why = "a standalone node has no clock for a time to live";
+        self.0.as_ref().ok_or_else(|| Error::invalid(why))?.expiry_time().await
+    }
+
+    /// Estimates that time without a request. A standalone node has none.
+    pub(crate) fn expiry_estimate_ms(&self) -> u64 {
+        self.0.as_ref().map_or(0, |timestamps| timestamps.expiry_estimate_ms())
     }
 
     /// Fails if the scheduler cannot have issued `ts`.

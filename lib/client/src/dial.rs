@@ -3,6 +3,7 @@
 //! The scheduler has its own code for an external etcd (`scheduler::endpoints`), because etcd closes
 //! connections that send keepalive pings without an RPC in flight.
 
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -87,6 +88,13 @@ pub(crate) fn url(address: &str) -> Result<String, DialError> {
         Ok(_) => Err(invalid(format!("the port is missing, as in {host}:2379"))),
         Err(error) => Err(invalid(error.to_string())),
     }
+}
+
+/// Returns the machine of a URL or an address. All loopback addresses are `localhost`.
+pub fn host(url: &str) -> &str {
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) { "localhost" } else { host }
 }
 
 /// A connection to a scheduler or a store.

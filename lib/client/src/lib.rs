@@ -71,6 +71,7 @@ mod batch;
 mod batch_get;
 mod config;
 mod delete_range;
+pub mod diagnostics;
 pub mod dial;
 mod environment;
 pub mod error;

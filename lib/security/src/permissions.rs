@@ -16,7 +16,9 @@ pub fn class(path: &str) -> Option<Class> {
         "pdpb.PD" => pd(method),
         "tinykvext.SchedulerExt" => scheduler_extension(method),
         "tinykvext.Settings" => settings(method),
-        "grpc.health.v1.Health" | "grpc.reflection.v1.ServerReflection" => Some(Class::Status),
+        "tinykvext.Diagnostics"
+        | "grpc.health.v1.Health"
+        | "grpc.reflection.v1.ServerReflection" => Some(Class::Status),
         _ => etcd(service.strip_prefix("etcdserverpb.")?, method),
     }
 }
@@ -114,12 +116,14 @@ fn pd(method: &str) -> Option<Class> {
 
 fn scheduler_extension(method: &str) -> Option<Class> {
     Some(match method {
-        "ListStores" | "ListTokens" | "ListHolds" | "GcStatus" | "ListMembers" => Class::Status,
+        "ListStores" | "ListTokens" | "ListHolds" | "GcStatus" | "ListMembers" | "ResolveTime" => {
+            Class::Status
+        }
         // A joining scheduler adds itself. It becomes a voter only with a certificate of etcd's CA.
         "AddMember" => Class::Ids,
         "GcHeartbeat" | "ExchangeWaits" => Class::Registration,
         "ChangeStore" | "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold"
-        | "RemoveMember" => Class::Administration,
+        | "RemoveMember" | "PutSetting" => Class::Administration,
         _ => return None,
     })
 }

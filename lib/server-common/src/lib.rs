@@ -17,6 +17,7 @@
 //! of a scheduler have nothing in common.
 
 pub mod arguments;
+mod diagnostics;
 mod entry;
 mod failure;
 pub mod http;
@@ -31,6 +32,7 @@ mod process;
 mod serving;
 mod signals;
 
+pub use diagnostics::{Diagnostics, problem};
 pub use entry::{About, entry};
 pub use failure::Failure;
 pub use listener::Listener;

@@ -1,8 +1,9 @@
 //! Online configuration: the settings of a running process, and the RPCs that read and change them.
 //!
 //! A component that can apply a new value at runtime registers a callback for it. All other settings need a restart. A
-//! change lasts until the process ends.
+//! change lasts until the process ends. Values from the metadata of the cluster override all others.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ pub struct LiveSettings(Arc<Mutex<Live>>);
 
 struct Live {
     settings: Settings,
+    overrides: BTreeMap<String, String>,
     /// Returns an error if the settings are invalid.
     check: fn(&Settings) -> Result<(), ArgumentsError>,
     /// The callbacks, each with the name prefix that it is called for.
@@ -37,7 +39,33 @@ struct Live {
 
 impl Default for Live {
     fn default() -> Self {
-        Live { settings: Settings::default(), check: |_| Ok(()), appliers: Vec::new() }
+        Live {
+            settings: Settings::default(),
+            overrides: BTreeMap::new(),
+            check: |_| Ok(()),
+            appliers: Vec::new(),
+        }
+    }
+}
+
+impl Live {
+    fn effective(&self) -> Settings {
+        let mut settings = self.settings.clone();
+        for (name, value) in &self.overrides {
+            // Another version may have stored a setting that this one does not have.
+            let _ = settings.set(name, value, Origin::Cluster);
+        }
+        settings
+    }
+
+    /// Calls the callbacks of these settings.
+    fn apply(&self, changed: &[&str]) {
+        let settings = self.effective();
+        for (names, apply) in &self.appliers {
+            if changed.iter().any(|name| name.starts_with(names)) {
+                apply(&settings);
+            }
+        }
     }
 }
 
@@ -58,7 +86,7 @@ pub enum ChangeError {
 impl LiveSettings {
     pub(crate) fn new<C: Config>(settings: Settings) -> Self {
         let check = |settings: &Settings| validated::<C>(settings).map(drop);
-        LiveSettings(Arc::new(Mutex::new(Live { settings, check, appliers: Vec::new() })))
+        LiveSettings(Arc::new(Mutex::new(Live { settings, check, ..Live::default() })))
     }
 
     /// Calls a function after each change of a setting whose name begins with `names`. The function must not use these
@@ -79,22 +107,46 @@ impl LiveSettings {
         let mut live = self.0.lock();
         let mut settings = live.settings.clone();
         settings.set(name, value, Origin::Change).map_err(ArgumentsError::from)?;
-        let appliers = live.appliers.iter().filter(|(names, _)| name.starts_with(names));
-        let appliers: Vec<_> = appliers.map(|(_, apply)| apply).collect();
-        if appliers.is_empty() {
+        if !live.appliers.iter().any(|(names, _)| name.starts_with(names)) {
             return Err(ChangeError::Fixed(name.to_owned()));
         }
         (live.check)(&settings)?;
-        for apply in appliers {
-            apply(&settings);
-        }
         live.settings = settings;
+        live.apply(&[name]);
         Ok(())
+    }
+
+    /// Checks that the settings would be valid with these values of the cluster.
+    pub fn check_overrides(
+        &self,
+        overrides: &BTreeMap<String, String>,
+    ) -> Result<(), ArgumentsError> {
+        let live = self.0.lock();
+        let mut settings = live.settings.clone();
+        for (name, value) in overrides {
+            settings.set(name, value, Origin::Cluster)?;
+        }
+        (live.check)(&settings)
+    }
+
+    /// Returns the values of the cluster.
+    pub fn overrides(&self) -> BTreeMap<String, String> {
+        self.0.lock().overrides.clone()
+    }
+
+    /// Replaces the values of the cluster.
+    pub fn set_overrides(&self, overrides: BTreeMap<String, String>) {
+        let mut live = self.0.lock();
+        if live.overrides != overrides {
+            let old = std::mem::replace(&mut live.overrides, overrides);
+            let names = old.keys().chain(live.overrides.keys());
+            live.apply(&names.map(String::as_str).collect::<Vec<_>>());
+        }
     }
 
     /// Returns the settings as a configuration file, with the origin of each value.
     pub fn describe(&self) -> String {
-        self.0.lock().settings.describe()
+        self.0.lock().effective().describe()
     }
 
     /// Returns the gRPC service, which logs each change.

@@ -41,6 +41,8 @@ pub enum Origin {
     Flag(String),
     /// A change at runtime.
     Change,
+    /// The metadata of the cluster.
+    Cluster,
 }
 
 impl fmt::Display for Origin {
@@ -50,6 +52,7 @@ impl fmt::Display for Origin {
             Origin::File(path) => write!(f, "from {}", path.display()),
             Origin::Environment(name) => write!(f, "from the environment: {name}"),
             Origin::Flag(name) => write!(f, "from the flag {name}"),
+            Origin::Cluster => write!(f, "set for the cluster"),
             Origin::Change => write!(f, "set at runtime"),
         }
     }

@@ -3,8 +3,9 @@
 //! | the data directory | etcd |
 //! |---|---|
 //! | has etcd's log | restarts; the settings `initial-cluster` and `join` do not matter |
-//! | is empty, and a scheduler of `join` runs | joins as a learner |
-//! | is empty otherwise | forms the cluster of `initial-cluster` once all of them run, or waits for a scheduler of `join` |
+//! | is empty, and a scheduler of `join` has a cluster | joins as a learner |
+//! | is empty, and *all* schedulers of `join` say that theirs are, too | forms the cluster of `initial-cluster` once all of them run |
+//! | is empty otherwise | waits: a scheduler that does not respond may have the cluster |
 //! | is that of a single scheduler | forms a cluster of one, which then gets the metadata |
 //!
 //! A member that has lost its log never starts under its old id, because it would have forgotten its votes.
@@ -20,8 +21,9 @@ use proto::etcdserverpb::StatusRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::tinykvext::MemberStatus;
 use security::Security;
-use server_common::listen;
+use server_common::{Diagnostics, listen};
 use slog::{Discard, Logger, info, o};
+use tinykv_client::diagnostics::{InfoError, ServerClient};
 use tinykv_client::{SchedulerClient, dial};
 use tokio::time::timeout;
 use util::Rng;
@@ -33,12 +35,14 @@ use crate::error::{Error, NodeError};
 use crate::metadata::{Backend, EngineMetadataStore};
 use crate::node::Environment;
 use crate::rebuild::first_listening;
+use crate::service::starting::set_activity;
+use crate::tso::ms;
 
-/// With these timeouts, etcd replaces its leader before the lease of a healthy scheduler ends.
+/// An election takes two syncs in a row, so this timeout suffices for syncs of 600 ms.
 const FLAGS: [&str; 8] = [
     "--data-dir=data",
-    "--heartbeat-interval=50",
-    "--election-timeout=400",
+    "--heartbeat-interval=100",
+    "--election-timeout=1500",
     "--pre-vote",
     "--snapshot-count=10000",
     "--enable-grpc-gateway=false",
@@ -58,6 +62,9 @@ pub(crate) const PEERS: &str = "peers";
 /// Timeout of one attempt to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How far the clock of the scheduler that forms a cluster may be from those of most others, in milliseconds.
+const CLOCK_OFFSET_MAX_MS: u64 = 2000;
+
 /// An etcd that is ready to start.
 pub(crate) struct Bootstrap {
     command: Command,
@@ -70,12 +77,12 @@ pub(crate) fn has_log(config: &Config) -> bool {
 }
 
 impl Bootstrap {
-    /// Waits until the members of etcd are known, if the scheduler supervises one. The scheduler must not listen yet: others take an open port as
-    /// evidence that a cluster exists.
+    /// Waits until the members of etcd are known, if the scheduler supervises one.
     pub(crate) async fn prepare(
         config: &Config,
         environment: &Environment,
         security: &Security,
+        diagnostics: &Diagnostics,
     ) -> Result<Option<Self>, NodeError> {
         if !config.supervises_etcd() {
             return Ok(None);
@@ -98,7 +105,7 @@ impl Bootstrap {
         if has_log(config) {
             command.arg(initial_cluster(&[config.own_member()]));
         } else {
-            command.args(first_start(config, environment, security, backend).await?);
+            command.args(first_start(config, environment, security, diagnostics, backend).await?);
         }
         Ok(Some(Bootstrap { command, directory }))
     }
@@ -186,9 +193,9 @@ async fn check_is_last(config: &Config) -> Result<(), NodeError> {
     // The list is missing if the scheduler has never served.
     let peers = fs::read_to_string(config.etcd_dir().join(PEERS)).unwrap_or_default();
     match first_listening(peers.lines()).await {
-        Some(url) => {
-            Err(rejected(format!("a scheduler still runs at {url}; stop it, and delete its data")))
-        }
+        Some(url) => Err(rejected(format!(
+            "a scheduler still runs at {url}; stop it, and move its data away"
+        ))),
         None => Ok(()),
     }
 }
@@ -198,6 +205,7 @@ async fn first_start(
     config: &Config,
     environment: &Environment,
     security: &Security,
+    diagnostics: &Diagnostics,
     backend: Option<Backend>,
 ) -> Result<Vec<String>, NodeError> {
     // A missing etcd is reported before the wait for the others.
@@ -205,9 +213,11 @@ async fn first_start(
     let is_alone = config.initial_cluster.len() <= 1;
     let may_form = config.join.is_empty() || !config.initial_cluster.is_empty();
     let mut rng = Rng::new(environment.clock.seed());
+    set_activity(diagnostics, "waits for the other schedulers", backend.is_none());
     loop {
-        let running = first_listening(config.join.iter().map(String::as_str)).await;
-        let forms = may_form && running.is_none();
+        let (running, obstacle) =
+            survey(config, environment, security, diagnostics.incarnation()).await;
+        let forms = may_form && running.is_none() && obstacle.is_none();
         match backend {
             Some(Backend::Local) if running.is_some() || !is_alone => {
                 return Err(rejected(
@@ -228,15 +238,45 @@ async fn first_start(
             Some(_) | None => {}
         }
         let reason = match running {
-            None => "no scheduler of -join runs".to_owned(),
+            None => obstacle.unwrap_or_else(|| "no scheduler of -join has a cluster".to_owned()),
             Some(url) => match add_member(config, url, security, rng.fork("join")).await {
                 Ok(members) => return join_flags(config, &members),
                 Err(error) => error.to_string(),
             },
         };
+        set_activity(diagnostics, &format!("waits to join: {reason}"), backend.is_none());
         info!(environment.logger, "waiting to join the other schedulers"; "reason" => reason);
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Asks the schedulers of `join`. Returns the URL of one that has a cluster, and why no new one may be formed otherwise.
+async fn survey<'a>(
+    config: &'a Config,
+    environment: &Environment,
+    security: &Security,
+    own: u64,
+) -> (Option<&'a str>, Option<String>) {
+    let mut obstacle = None;
+    let mut running = Vec::new();
+    let mut wrong_clocks = 0;
+    for url in &config.join {
+        match ServerClient::new(url, security).info().await {
+            Ok(info) if info.incarnation == own => {}
+            Ok(info) if info.is_blank => {
+                let offset_ms = info.wall_ms.abs_diff(ms(environment.clock.wall()));
+                wrong_clocks += usize::from(offset_ms > CLOCK_OFFSET_MAX_MS);
+            }
+            Ok(info) => running.push((!info.servers.is_empty(), url.as_str())),
+            Err(InfoError::Rejected(_)) => running.push((false, url.as_str())),
+            Err(error) => obstacle = Some(format!("{url} does not respond ({error})")),
+        }
+    }
+    if wrong_clocks > config.join.len() / 2 {
+        obstacle = Some("the clock of this machine differs from those of most others".to_owned());
+    }
+    // A scheduler that knows no servers is still starting, and cannot add a member.
+    (running.into_iter().max().map(|(_, url)| url), obstacle)
 }
 
 /// Waits until every member of `initial-cluster` has listened at its peer URL.

@@ -1,233 +1,168 @@
-//! The election of the leading scheduler, with a lease and a key in etcd.
+//! The election of the leading scheduler. The [parent module](super) explains why it is safe.
+//!
+//! | a scheduler | as a follower | as the leader |
+//! |---|---|---|
+//! | cannot write | is not elected | is replaced when its lease ends |
+//! | reads corrupt metadata | does not campaign | steps down |
+//! | is unreachable for most others | does not campaign | resigns |
+//! | does not know the time of day | lets the others go first | continues by its monotonic clock |
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use parking_lot::Mutex;
-use prost::Message;
-use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, TxnRequest,
-};
-use proto::schedulerpb::Member;
+use proto::tinykvext::Term;
+use server_common::LiveSettings;
 use slog::{Logger, info, warn};
-use tonic::Status;
 use util::clock::Instant;
 use util::shutdown::Stopping;
 use util::worker::Tasks;
 
-use super::{Etcd, EtcdClient, MEMBERS, RpcResult, created_at, first_range, get, put};
-use crate::member::Lease;
-use crate::metadata::TOKENS;
-use crate::metadata_writer::{Done, Task};
-use crate::service::ask;
+use super::registration::Registration;
+use super::snapshot::{Changes, Snapshot};
+use super::{Etcd, EtcdMetadataStore};
+use crate::error::{Error, Result};
+use crate::member::MetadataRead;
+use crate::metadata::Loaded;
+use crate::metadata_writer::Task;
+use crate::service::{ask, record};
 use crate::state::State;
 
-/// How often a follower checks for a leader, and a leader checks its key. Also the pause after a session that
-/// failed.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a scheduler reads the metadata.
+const READ_INTERVAL: Duration = Duration::from_millis(150);
+
+/// After this time, a second read goes to another member. The first may be lost, or only slow.
+const HEDGE_DELAY: Duration = Duration::from_secs(2);
+
+/// How much longer a scheduler waits before it campaigns, if it does not know the time of day.
+const CLOCKS_WAIT: Duration = Duration::from_secs(2);
 
 /// Campaigns for the leadership as long as the process runs.
 pub struct Candidate<E> {
-    /// The client of etcd.
-    pub client: EtcdClient<E>,
+    /// The metadata, which the writer shares.
+    pub store: Arc<EtcdMetadataStore<E>>,
     /// The state, which contains the membership.
     pub state: Arc<State>,
     /// The queue of the metadata writer, which starts and ends the work of a leader.
     pub writer: Tasks<Task>,
-    /// The create revision of the leader key. The metadata can be written while it is set.
-    pub guard: Arc<AtomicI64>,
-    /// The time to live of the lease.
-    pub ttl: Duration,
+    /// The settings, to which a follower applies the stored ones.
+    pub settings: LiveSettings,
     /// The log.
     pub logger: Logger,
 }
 
-/// Returns how long a lease lasts for which etcd granted this number of seconds. etcd grants only whole
-/// seconds.
-fn granted(seconds: i64, wanted: Duration) -> Duration {
-    wanted.min(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
-}
-
-/// A lease, and the time until which it is valid.
-#[derive(Clone, Copy)]
-struct Session {
-    lease: i64,
-    /// The time before the last renewal was sent.
-    renewed: Instant,
-    ends: Instant,
-    is_leader: bool,
-}
-
 impl<E: Etcd> Candidate<E> {
-    /// Runs one session after the other.
+    /// Runs until the process stops, and then resigns.
     pub async fn run(self, stopping: Stopping) {
-        let etcd = &self.client.etcd;
-        while !stopping.is_asked() {
-            let mut lease = 0;
-            let result = tokio::select! {
-                result = self.run_session(&mut lease) => result,
-                () = stopping.asked() => Ok(()),
-            };
-            self.step_down().await;
-            // Only now may another scheduler become the leader. The revocation spares it the wait until the
-            // lease expires.
-            let _ = etcd.revoke(LeaseRevokeRequest { id: lease }).await;
-            if let Err(error) = result {
-                warn!(self.logger, "etcd session ended"; "error" => %error);
-                let pause = etcd.pause(CHECK_INTERVAL);
-                tokio::select! { () = pause => {}, () = stopping.asked() => {} }
-            }
-        }
-    }
-
-    fn now(&self) -> Instant {
-        self.state.clock.now()
-    }
-
-    /// Runs a session: requests a lease, and keeps it until an error ends the session.
-    async fn run_session(&self, lease: &mut i64) -> RpcResult<()> {
-        let sent = self.now();
-        let ttl = i64::try_from(self.ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
-        let grant = self.client.etcd.grant(LeaseGrantRequest { ttl, id: 0 }).await?;
-        *lease = grant.id;
-        let ends = sent + granted(grant.ttl, self.ttl);
-        let session =
-            Mutex::new(Session { lease: grant.id, renewed: sent, ends, is_leader: false });
-        // On a busy machine, a renewal behind the other requests would come too late.
+        let mut registration = Registration::new(&self.store.client, &self.state.membership);
         tokio::select! {
             biased;
-            ended = self.keep_lease(&session) => ended,
-            ended = self.run_election(&session) => ended,
+            () = stopping.asked() => {}
+            () = registration.keep(&self.logger) => {}
+            () = self.watch() => {}
         }
+        tokio::join!(self.resign("the scheduler stops"), registration.end());
     }
 
-    async fn keep_lease(&self, session: &Mutex<Session>) -> RpcResult<()> {
+    async fn watch(&self) {
+        let etcd = &self.store.client.etcd;
+        let mut seen = None;
         loop {
-            let now = self.now();
-            let Session { renewed, ends, .. } = *session.lock();
-            if now >= ends {
-                return Err(Status::unavailable("the lease could not be renewed in time"));
-            }
-            if now.since(renewed) >= self.ttl / 4 {
-                // The next iteration tries again, as long as the lease is valid.
-                match self.renew(session).await {
-                    Ok(()) => {}
-                    Err(error) if error.code() == tonic::Code::NotFound => return Err(error),
-                    Err(error) => warn!(self.logger, "cannot renew the lease"; "error" => %error),
+            if let Err(error) = self.step(&mut seen).await {
+                warn!(self.logger, "cannot take part in the election"; "error" => %error);
+                if matches!(error, Error::MetadataDamaged) {
+                    let at = self.state.clock.now();
+                    self.state.membership.set_last_read(MetadataRead { at, is_intact: false });
+                    etcd.switch_member();
+                    self.resign("its metadata is corrupt").await;
+                }
+                if self.store.term().is_none() {
+                    self.state.membership.become_follower(None);
                 }
             }
-            self.client.etcd.pause(self.ttl / 12).await;
+            etcd.pause(READ_INTERVAL).await;
         }
     }
 
-    /// Registers this scheduler, and campaigns or checks its leadership.
-    async fn run_election(&self, session: &Mutex<Session>) -> RpcResult<()> {
-        let lease = session.lock().lease;
-        let me = self.state.membership.me();
-        let value = Bytes::from(me.encode_to_vec());
-        let register = put(&self.client.member_key(&me.name), value.clone(), lease);
-        self.client.execute(vec![register]).await?;
-        loop {
-            let is_leader = session.lock().is_leader;
-            if is_leader {
-                self.check_key().await?;
-            } else {
-                self.campaign(session, &value).await?;
+    /// Reads the metadata, and acts on it. `seen` is the last term record, with the time of its first read.
+    async fn step(&self, seen: &mut Option<(Term, Instant)>) -> Result<()> {
+        let snapshot = self.read().await?;
+        let now = self.state.clock.now();
+        let membership = &self.state.membership;
+        let loaded = snapshot.load()?;
+        membership.set_members(snapshot.members.clone());
+        membership.set_stores(&loaded.stores);
+        membership.set_last_read(MetadataRead { at: now, is_intact: true });
+        let is_isolated = snapshot.is_isolated(&membership.me().name);
+        match self.store.term() {
+            Some(own) if own != snapshot.term.number => self.resign("it was replaced").await,
+            Some(_) if is_isolated => self.resign("the other schedulers do not reach it").await,
+            Some(_) => {}
+            None => {
+                seen.take_if(|(term, _)| *term != snapshot.term);
+                let (_, since) = seen.get_or_insert_with(|| (snapshot.term.clone(), now));
+                let wait = snapshot.lease().saturating_add(self.wait_for_clocks(&loaded));
+                membership.become_follower(snapshot.term.leader.clone());
+                self.state.accept_tokens(&loaded.tokens);
+                self.settings.set_overrides(loaded.settings);
+                if !is_isolated && now.since(*since) >= wait {
+                    self.campaign(snapshot).await?;
+                }
             }
-            if let Ok(members) = self.client.read_all(MEMBERS).await {
-                self.state.membership.set_members(members);
-            }
-            // A leader has the tokens in its core.
-            if self.state.security.is_on()
-                && !is_leader
-                && let Ok(tokens) = self.client.read_all(TOKENS).await
-            {
-                self.state.accept_tokens(&tokens);
-            }
-            self.client.etcd.pause(CHECK_INTERVAL.min(self.ttl / 6)).await;
-        }
-    }
-
-    async fn renew(&self, session: &Mutex<Session>) -> RpcResult<()> {
-        let sent = self.now();
-        let request = LeaseKeepAliveRequest { id: session.lock().lease };
-        let response = self.client.etcd.renew(request).await?;
-        if response.ttl <= 0 {
-            return Err(Status::not_found("the lease has expired"));
-        }
-        let mut session = session.lock();
-        session.renewed = sent;
-        session.ends = sent + granted(response.ttl, self.ttl);
-        if session.is_leader {
-            self.state.membership.become_leader(Lease::Until(session.ends));
         }
         Ok(())
     }
 
-    /// Creates the leader key, unless it exists. If it exists, the scheduler that it names is the leader.
-    async fn campaign(&self, session: &Mutex<Session>, me: &Bytes) -> RpcResult<()> {
-        let lease = session.lock().lease;
-        let name = self.client.leader_key();
-        let term = self.client.term_key();
-        let compare = vec![created_at(&name, 0), created_at(&term, 0)];
-        let success = [&name, &term].map(|key| put(key, me.clone(), lease)).into();
-        let request = TxnRequest { compare, success, failure: vec![get(&name)] };
-        let response = self.client.etcd.txn(request).await?;
-        if !response.succeeded {
-            let value = first_range(&response).first();
-            let leader = value.and_then(|kv| Member::decode(kv.value.clone()).ok());
-            self.state.membership.become_follower(leader);
+    async fn read(&self) -> Result<Snapshot> {
+        let client = &self.store.client;
+        let hedge = async {
+            client.etcd.pause(HEDGE_DELAY).await;
+            client.etcd.switch_member();
+            client.snapshot().await
+        };
+        tokio::select! {
+            biased;
+            snapshot = client.snapshot() => snapshot,
+            Ok(snapshot) = hedge => Ok(snapshot),
+        }
+    }
+
+    fn wait_for_clocks(&self, loaded: &Loaded) -> Duration {
+        match self.state.time_of_day().bounds {
+            Some(_) => Duration::ZERO,
+            // A new cluster has no time from which it could continue.
+            None if loaded.timestamp == 0 => Duration::MAX,
+            None => CLOCKS_WAIT,
+        }
+    }
+
+    async fn campaign(&self, snapshot: Snapshot) -> Result<()> {
+        if !self.store.campaign(snapshot).await? {
             return Ok(());
         }
-        let created = response.header.map_or(0, |header| header.revision);
-        self.guard.store(created, Ordering::SeqCst);
-        let started = ask(&self.writer, Task::BecomeLeader).await.map(|Done(done)| done);
-        match started {
-            Some(Ok(())) => {}
-            Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
-            None => return Err(Status::unavailable("the metadata writer is busy")),
+        if let Err(error) = record(&self.writer, Task::BecomeLeader).await {
+            self.resign("it cannot begin its term").await;
+            return Err(error);
         }
-        let mut session = session.lock();
-        session.is_leader = true;
-        self.state.membership.become_leader(Lease::Until(session.ends));
-        info!(self.logger, "elected"; "revision" => created);
+        self.store.serve();
+        info!(self.logger, "elected"; "term" => self.store.term());
         Ok(())
     }
 
-    /// Checks that the leader key is still ours. If an administrator has deleted it, another scheduler can
-    /// become the leader, although our lease is valid.
-    async fn check_key(&self) -> RpcResult<()> {
-        let request = get(&self.client.leader_key());
-        // Without a response, the lease limits how long this scheduler remains the leader.
-        let Ok(response) = self.client.execute(vec![request]).await else { return Ok(()) };
-        let created = first_range(&response).first().map(|kv| kv.create_revision);
-        if created == Some(self.guard.load(Ordering::SeqCst)) {
-            return Ok(());
-        }
-        Err(Status::aborted("the leader key has been deleted"))
-    }
-
-    async fn step_down(&self) {
-        self.state.membership.become_follower(None);
-        if self.guard.swap(0, Ordering::SeqCst) != 0 {
-            info!(self.logger, "stepping down");
-        }
-        // If the metadata writer rejects the task, the process is stopping.
+    /// Ends the term of this scheduler, if it has one.
+    async fn resign(&self, reason: &str) {
+        let Some(number) = self.store.term() else { return };
+        self.store.step_down();
+        info!(self.logger, "stepping down"; "reason" => reason);
+        // If the queue is full, the writer ends this term at the beginning of its next one.
         let _ = ask(&self.writer, Task::BecomeFollower).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lease_is_not_counted_for_longer_than_it_was_granted() {
-        let [second, wanted] = [1000, 1900].map(Duration::from_millis);
-        assert_eq!(granted(1, wanted), second);
-        assert_eq!(granted(2, wanted), wanted);
-        assert_eq!(granted(-1, wanted), Duration::ZERO);
+        // This only spares the successor the wait for the end of the lease.
+        let client = &self.store.client;
+        if let Ok(mut snapshot) = client.snapshot().await
+            && snapshot.term.number == number
+        {
+            let _ = client
+                .write(&mut snapshot, Term { number, ..Term::default() }, Changes::new())
+                .await;
+        }
     }
 }

@@ -54,6 +54,10 @@ impl Etcd for GrpcEtcd {
         self.leases().lease_revoke(request).await.map(drop)
     }
 
+    fn switch_member(&self) {
+        self.endpoints.switch_member();
+    }
+
     async fn pause(&self, time: Duration) {
         tokio::time::sleep(time).await;
     }

@@ -1,55 +1,57 @@
-//! The scheduler's metadata in etcd.
-//!
-//! A write that has timed out may still reach etcd after a later one, and would revert a record. So each write has a
-//! sequence number, and etcd accepts only a higher number than the last one.
+//! The scheduler's metadata in etcd, and the lease that its writes renew.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
-};
-use tonic::Status;
+use proto::etcdserverpb::{PutRequest, RequestOp};
+use proto::tinykvext::Term;
+use util::clock::Instant;
 
-use super::{Etcd, EtcdClient, RpcResult, created_at, first_range, get_prefix, put};
+use super::snapshot::{Changes, Snapshot, changes};
+use super::{Etcd, EtcdClient};
 use crate::error::{Error, Result};
 use crate::key_space::Pair;
-use crate::metadata::{CLUSTER, Loaded, MetadataStore, RECORDS_MAX, Record};
+use crate::member::Lease;
+use crate::metadata::{Loaded, MetadataStore, RECORDS_MAX, Record};
 use crate::rebuild::records_after;
+use crate::state::State;
+use crate::tso::ms;
 
-/// The name of the key with the number of the last write.
-const SEQUENCE: &str = "sequence";
+/// A lease must last for the write that grants it and for the next one. So it grows to this multiple of their latency.
+const WRITES_PER_LEASE: u32 = 3;
 
+/// The limit of that growth, and so of a failover.
+const SLOW_LEASE_MAX: Duration = Duration::from_secs(8);
+
+/// The writes before the first election.
 impl<E: Etcd> EtcdClient<E> {
-    /// Writes records in their order. Returns `false` if the cluster is bootstrapped, or a scheduler leads.
-    pub(crate) async fn create_metadata(&self, records: &[Record]) -> RpcResult<bool> {
-        let root = &self.root;
-        let absent = [self.term_key(), format!("{root}{CLUSTER}")];
-        for part in records.chunks(RECORDS_MAX) {
-            let compare = absent.iter().map(|name| created_at(name, 0)).collect();
-            let puts = part.iter().map(|record| self.write(record));
-            let request = TxnRequest { compare, success: puts.collect(), failure: Vec::new() };
-            if !self.etcd.txn(request).await?.succeeded {
-                return Ok(false);
-            }
+    /// Writes records in their order. Returns `false` if the cluster is bootstrapped, or a scheduler runs.
+    pub(crate) async fn create_metadata(&self, records: &[Record]) -> Result<bool> {
+        let snapshot = self.snapshot().await?;
+        if snapshot.load()?.cluster.is_some() || !snapshot.members.is_empty() {
+            return Ok(false);
         }
+        self.write_without_leader(snapshot, records.chunks(RECORDS_MAX).map(changes).collect())
+            .await?;
         Ok(true)
     }
 
-    /// Copies the records and the keys of clients from a single scheduler. No scheduler may lead yet. An interrupted
-    /// copy may be older, so this overwrites it.
+    /// Copies the records and the keys of clients from a single scheduler. An interrupted copy may be older, so this
+    /// overwrites it.
     pub(crate) async fn import(
         &self,
         records: Vec<(String, Bytes)>,
         keys: Vec<Pair>,
-    ) -> RpcResult<()> {
-        let records =
-            records.into_iter().map(|(name, value)| (format!("{}{name}", self.root).into(), value));
-        let puts = records.chain(keys).map(|(key, value)| {
+    ) -> Result<()> {
+        let records: Vec<_> =
+            records.into_iter().map(|(name, value)| (name, Some(value))).collect();
+        let parts =
+            records.chunks(RECORDS_MAX).map(|part| part.iter().cloned().collect()).collect();
+        self.write_without_leader(self.snapshot().await?, parts).await?;
+        let puts = keys.into_iter().map(|(key, value)| {
             let put = PutRequest { key, value, ..PutRequest::default() };
             RequestOp { request: Some(Request::RequestPut(put)) }
         });
@@ -61,105 +63,161 @@ impl<E: Etcd> EtcdClient<E> {
 
     /// Skips the timestamps and ids that lost members may have issued without this one knowing.
     pub(crate) async fn jump_ahead(&self, wall: Duration) -> Result<()> {
-        let failed = |status: Status| Error::Metadata(status.to_string());
-        let response = self.execute(vec![get_prefix(&self.root)]).await;
-        let loaded = self.parse(&response.map_err(failed)?)?;
+        let snapshot = self.snapshot().await?;
+        let loaded = snapshot.load()?;
         let records = records_after(loaded.timestamp, loaded.ids, wall);
-        let puts = records.iter().map(|record| self.write(record)).collect();
-        self.execute(puts).await.map(drop).map_err(failed)
+        self.write_without_leader(snapshot, vec![changes(&records)]).await
     }
 
-    /// Returns the records in a response to a read of all keys of the cluster.
-    fn parse(&self, response: &TxnResponse) -> Result<Loaded> {
-        let mut loaded = Loaded::default();
-        for kv in first_range(response) {
-            if let Some(name) = kv.key.strip_prefix(self.root.as_bytes())
-                && let Ok(name) = std::str::from_utf8(name)
-            {
-                loaded.add(name, &kv.value)?;
+    async fn write_without_leader(
+        &self,
+        mut snapshot: Snapshot,
+        parts: Vec<Changes>,
+    ) -> Result<()> {
+        let term = Term {
+            number: snapshot.term.number + 1,
+            lease_ms: snapshot.term.lease_ms,
+            ..Term::default()
+        };
+        for part in parts {
+            if !self.write(&mut snapshot, term.clone(), part).await? {
+                return Err(Error::Metadata(
+                    "another scheduler leads; stop it, and try again".to_owned(),
+                ));
             }
         }
-        Ok(loaded)
-    }
-
-    /// Returns the operation that writes or removes a record.
-    fn write(&self, record: &Record) -> RequestOp {
-        let name = format!("{}{}", self.root, record.name());
-        let Some(value) = record.value() else {
-            let delete = DeleteRangeRequest { key: name.into(), ..DeleteRangeRequest::default() };
-            return RequestOp { request: Some(Request::RequestDeleteRange(delete)) };
-        };
-        put(&name, value, 0)
+        Ok(())
     }
 }
 
 /// Metadata in etcd. Only the leader can access it.
 pub struct EtcdMetadataStore<E> {
-    client: EtcdClient<E>,
-    /// The create revision of the leader key, or 0 if this scheduler is not the leader.
-    guard: Arc<AtomicI64>,
-    sequence: AtomicU64,
+    pub(super) client: EtcdClient<E>,
+    state: Arc<State>,
+    lease_min: Duration,
+    leadership: Mutex<Leadership>,
+    /// The metadata as the writer has loaded and changed it. Only that thread locks it.
+    written: Mutex<Snapshot>,
+}
+
+/// What the election and the metadata writer share.
+#[derive(Default)]
+struct Leadership {
+    /// The metadata at the election, while this scheduler holds that term.
+    elected: Option<Snapshot>,
+    /// Whether the writer has loaded it.
+    is_serving: bool,
+    lease_end: Instant,
+    /// The highest recent latency of a write.
+    latency: Duration,
+}
+
+impl Leadership {
+    fn term(&self) -> Option<u64> {
+        self.elected.as_ref().map(|snapshot| snapshot.term.number)
+    }
 }
 
 impl<E: Etcd> EtcdMetadataStore<E> {
-    /// Creates a handle for the metadata of the client's cluster.
-    pub fn new(client: EtcdClient<E>) -> Self {
-        EtcdMetadataStore { client, guard: Arc::default(), sequence: AtomicU64::new(0) }
+    /// Creates a handle for the metadata of the client's cluster. A lease lasts at least `lease_min`.
+    pub fn new(client: EtcdClient<E>, state: Arc<State>, lease_min: Duration) -> Self {
+        EtcdMetadataStore {
+            client,
+            state,
+            lease_min,
+            leadership: Mutex::default(),
+            written: Mutex::default(),
+        }
     }
 
-    /// Returns the create revision of the leader key, which the election sets.
-    pub fn guard(&self) -> Arc<AtomicI64> {
-        Arc::clone(&self.guard)
+    fn lease(&self) -> Duration {
+        let for_slow_writes =
+            (self.leadership.lock().latency * WRITES_PER_LEASE).min(SLOW_LEASE_MAX);
+        // The record has whole milliseconds.
+        Duration::from_millis(ms(for_slow_writes.max(self.lease_min)))
     }
 
-    fn guarded(&self, also: Option<Compare>, success: Vec<RequestOp>) -> Result<TxnResponse> {
-        let guard = self.guard.load(Ordering::SeqCst);
-        if guard == 0 {
+    /// Writes as the leader of a term, and measures the latency.
+    async fn write(
+        &self,
+        snapshot: &mut Snapshot,
+        number: u64,
+        lease: Duration,
+        changes: Changes,
+    ) -> Result<bool> {
+        let leader = Some(self.state.membership.me().clone());
+        let term = Term { number, leader, lease_ms: ms(lease), ..Term::default() };
+        let sent = self.state.clock.now();
+        let is_written = self.client.write(snapshot, term, changes).await?;
+        let took = self.state.clock.now().since(sent);
+        let latency = &mut self.leadership.lock().latency;
+        *latency = took.min(SLOW_LEASE_MAX / 2).max(*latency * 7 / 8);
+        Ok(is_written)
+    }
+
+    /// Returns the term that this scheduler holds. Its lease may have lapsed.
+    pub(super) fn term(&self) -> Option<u64> {
+        self.leadership.lock().term()
+    }
+
+    /// Begins the next term, unless the metadata has changed since the snapshot. Its lease must be over.
+    pub(super) async fn campaign(&self, mut snapshot: Snapshot) -> Result<bool> {
+        let number = snapshot.term.number + 1;
+        let is_elected = self.write(&mut snapshot, number, self.lease(), Changes::new()).await?;
+        self.leadership.lock().elected = is_elected.then_some(snapshot);
+        Ok(is_elected)
+    }
+
+    /// Lets the lease take effect, after the metadata writer has begun the term.
+    pub(super) fn serve(&self) {
+        let mut leadership = self.leadership.lock();
+        leadership.is_serving = true;
+        self.state.membership.become_leader(Lease::Until(leadership.lease_end));
+    }
+
+    /// Ends the lease, and rejects further writes.
+    pub(super) fn step_down(&self) {
+        let mut leadership = self.leadership.lock();
+        *leadership = Leadership { latency: leadership.latency, ..Leadership::default() };
+        self.state.membership.become_follower(None);
+    }
+
+    /// Changes the end of the lease. Fails if this scheduler no longer holds the term.
+    fn change_lease(&self, term: u64, change: impl FnOnce(Instant) -> Instant) -> Result<()> {
+        let mut leadership = self.leadership.lock();
+        if leadership.term() != Some(term) {
             return Err(Error::NotLeader);
         }
-        let compare = vec![created_at(&self.client.leader_key(), guard)];
-        let compare = compare.into_iter().chain(also).collect();
-        let request = TxnRequest { compare, success, failure: Vec::new() };
-        let etcd = &self.client.etcd;
-        let response = etcd.wait(etcd.txn(request));
-        let response = response.map_err(|status| Error::Metadata(status.to_string()))?;
-        if response.succeeded { Ok(response) } else { Err(Error::NotLeader) }
+        leadership.lease_end = change(leadership.lease_end);
+        if leadership.is_serving {
+            self.state.membership.become_leader(Lease::Until(leadership.lease_end));
+        }
+        Ok(())
     }
 }
 
 impl<E: Etcd> MetadataStore for EtcdMetadataStore<E> {
     fn load(&self) -> Result<Loaded> {
-        let root = &self.client.root;
-        // Every comparison with the value of a missing key fails.
-        let sequence = format!("{root}{SEQUENCE}");
-        let create = TxnRequest {
-            compare: vec![created_at(&sequence, 0)],
-            success: vec![put(&sequence, Bytes::from_static(&[0; 8]), 0)],
-            failure: Vec::new(),
-        };
-        let create = RequestOp { request: Some(Request::RequestTxn(create)) };
-        // The transaction also checks the leader key, so no other scheduler changes what it reads.
-        let response = self.guarded(None, vec![get_prefix(root), create])?;
-        if let Some(kv) = first_range(&response).iter().find(|kv| kv.key == sequence) {
-            let last = (&kv.value[..]).try_get_u64().unwrap_or_default();
-            self.sequence.fetch_max(last, Ordering::SeqCst);
-        }
-        self.client.parse(&response)
+        let mut written = self.written.lock();
+        *written = self.leadership.lock().elected.clone().ok_or(Error::NotLeader)?;
+        written.load()
     }
 
     fn save(&self, records: &[Record]) -> Result<()> {
-        let puts = records.iter().map(|record| self.client.write(record));
-        let sequence = format!("{}{SEQUENCE}", self.client.root);
-        let number = self.sequence.fetch_add(1, Ordering::SeqCst) + 1;
-        let number = Bytes::copy_from_slice(&number.to_be_bytes());
-        let puts = puts.chain([put(&sequence, number.clone(), 0)]);
-        let is_newest = Compare {
-            result: CompareResult::Less.into(),
-            target: CompareTarget::Value.into(),
-            key: sequence.into(),
-            target_union: Some(TargetUnion::Value(number)),
-            range_end: Bytes::new(),
-        };
-        self.guarded(Some(is_newest), puts.collect()).map(|_| ())
+        let mut written = self.written.lock();
+        let term = written.term.number;
+        // The comparison fails in the same term if an earlier write with an unknown outcome has arrived.
+        while written.term.number == term {
+            let lease = self.lease();
+            let end = self.state.clock.now() + lease;
+            // Followers may see this lease, which may be a shorter one, even if no response arrives.
+            self.change_lease(term, |old| old.min(end))?;
+            if self.client.etcd.wait(self.write(&mut written, term, lease, changes(records)))? {
+                return self.change_lease(term, |_| end);
+            }
+        }
+        // The new term may be this scheduler's, but the writer has not loaded it.
+        *written = Snapshot::default();
+        Err(Error::NotLeader)
     }
 }

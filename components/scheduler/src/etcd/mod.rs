@@ -1,26 +1,24 @@
-//! Several schedulers share an etcd cluster. It stores their metadata, and a lease decides which scheduler is
+//! Several schedulers share an etcd cluster. It stores their metadata, and a record decides which scheduler is
 //! the leader. Either each scheduler supervises one member, or the operator runs an external etcd. Only the endpoints differ.
 //!
 //! ```text
 //! /pd/cluster_id                     the cluster id, written once
-//! /pd/<id>/leader                    the leader; attached to the leader's lease
-//! /pd/<id>/term                      exists while a leader may still be active; attached to the same lease
-//! /pd/<id>/members/<name>            a running scheduler; attached to its lease
+//! /pd/<id>/term                      the leader, its lease, and a checksum of the metadata
 //! /pd/<id>/timestamp, alloc_id, raft, raft/s/..., gc/safe_point      the metadata
+//! /pd/<id>/members/<name>            a running scheduler; attached to a lease of etcd
+//! /pd/<id>/unreachable/<name>        the schedulers that it does not reach; attached to the same lease
 //! ```
+//!
+//! The leader's lease is not one of etcd. That would be renewed in memory, so a leader with a hung disk would keep it.
+//! And etcd restarts its leases after its own elections, which delays a failover. Here, *only a write renews the lease*.
 //!
 //! # Why two schedulers never issue timestamps at the same time
 //!
-//! 1. The keys `leader` and `term` exist only while the leader's lease is valid, and a scheduler creates them
-//!    only if neither exists. An administrator who deletes `leader` asks the leader to step down. `term`
-//!    remains until the leader has stepped down or its lease has expired. With a single key, the old leader
-//!    would continue until its next check, while the new leader is already active.
-//! 2. A scheduler counts its lease from *before* it sent the request, and for no longer than etcd has granted.
-//!    So its own count ends first, if its clock runs at the same pace as etcd's.
+//! 1. Each write is a compare-and-swap of `term`, and so is an election. So a deposed leader cannot write, a delayed
+//!    write cannot revert a later one, and a new leader has read all records.
+//! 2. A follower campaigns only when it has seen the same `term` for the lease that this record names. The leader
+//!    counts that lease from *before* it sent the write. So its count ends first, if the clocks run at the same pace.
 //! 3. A scheduler checks its lease after it has computed a response (see [`member`](crate::member)).
-//! 4. Records are written in transactions that compare the create revision of the key `leader`. A scheduler
-//!    whose lease has expired cannot write, even if it has not noticed. So the next leader can rely on the
-//!    records that it has read.
 //!
 //! # Structure
 //!
@@ -34,13 +32,14 @@ pub mod grpc;
 pub(crate) mod maintenance;
 pub mod members;
 pub mod metadata;
+mod registration;
+mod snapshot;
 pub(crate) mod supervisor;
 
 use std::future::Future;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
@@ -84,6 +83,9 @@ pub trait Etcd: Clone + Send + Sync + 'static {
     /// Revokes a lease, and deletes its keys.
     fn revoke(&self, request: LeaseRevokeRequest) -> impl Future<Output = RpcResult<()>> + Send;
 
+    /// Sends further requests to another member, if the client has several.
+    fn switch_member(&self);
+
     /// Waits for this time.
     fn pause(&self, time: Duration) -> impl Future<Output = ()> + Send;
 
@@ -94,8 +96,9 @@ pub trait Etcd: Clone + Send + Sync + 'static {
 /// The key with the cluster id.
 const CLUSTER_ID: &str = "/pd/cluster_id";
 
-/// The prefix of the keys of running schedulers.
+/// The prefixes of the keys of running schedulers.
 const MEMBERS: &str = "members/";
+const UNREACHABLE: &str = "unreachable/";
 
 /// A client for the keys of one cluster.
 #[derive(Clone)]
@@ -170,30 +173,12 @@ impl<E: Etcd> EtcdClient<E> {
         Ok((EtcdClient::new(etcd, id), id))
     }
 
-    fn leader_key(&self) -> String {
-        format!("{}leader", self.root)
-    }
-
-    fn term_key(&self) -> String {
-        format!("{}term", self.root)
-    }
-
-    fn member_key(&self, name: &str) -> String {
-        format!("{}{MEMBERS}{name}", self.root)
+    fn path(&self, name: &str) -> String {
+        format!("{}{name}", self.root)
     }
 
     /// Executes operations in one transaction without conditions.
     async fn execute(&self, success: Vec<RequestOp>) -> RpcResult<TxnResponse> {
         self.etcd.txn(TxnRequest { success, ..TxnRequest::default() }).await
-    }
-
-    /// Reads all values whose key has this prefix, and skips malformed ones.
-    async fn read_all<T: Message + Default>(&self, prefix: &str) -> RpcResult<Vec<T>> {
-        let prefix = format!("{}{prefix}", self.root);
-        let response = self.execute(vec![get_prefix(&prefix)]).await?;
-        Ok(first_range(&response)
-            .iter()
-            .filter_map(|kv| T::decode(kv.value.clone()).ok())
-            .collect())
     }
 }

@@ -48,7 +48,7 @@ const FATAL: [(&str, &str); 3] = [
 ];
 const REMOVED: &str = "this scheduler was removed from the cluster; to add it again, delete its data directory, \
                        and start it with -join";
-const OUTDATED: &str = "the data directory is an older copy; delete it, run `tinykv-ctl members replace NAME`, and \
+const OUTDATED: &str = "the data directory is an older copy; move it away, run `tinykv-ctl members replace NAME`, and \
                         start this scheduler with -join";
 pub(super) const WIPED: &str = "this scheduler is a member, but has lost its data; run `tinykv-ctl members replace \
                                 NAME`, and start it with -join; if most members have, see -force-new-cluster";
@@ -188,7 +188,7 @@ impl Watcher {
                 warn!(
                     self.logger,
                     "the schedulers have formed separate clusters, by another -initial-cluster or on a wiped \
-                    directory; delete the data of the one without your stores, and let it join"
+                    directory; move the data of the one without your stores away, and let it join"
                 );
             } else if !NOISE.iter().any(|noise| line.contains(noise)) {
                 warn!(self.logger, "etcd reports"; "line" => &line);

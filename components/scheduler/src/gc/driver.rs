@@ -19,7 +19,7 @@ use crate::metadata_writer::Task;
 use crate::service::etcd::Etcd;
 use crate::service::record;
 use crate::state::State;
-use crate::tso::{Time, compose};
+use crate::tso::compose;
 
 /// How often the task checks whether a round is due.
 const POLL: Duration = Duration::from_millis(100);
@@ -69,7 +69,7 @@ impl Driver {
     fn due(&self) -> Option<u64> {
         self.state.check_leader().ok()?;
         let config = *self.state.gc_config();
-        let time = Time::of(self.state.clock.as_ref());
+        let time = self.state.time_of_day().earliest();
         let physical = self.state.tso().physical(time)?;
         let cluster = &mut self.state.core().cluster;
         cluster.meta?;

@@ -6,8 +6,9 @@ use proto::tinykvext::{
     ExchangeWaitsResponse, GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest,
     GcStatusResponse, ListHoldsRequest, ListHoldsResponse, ListMembersRequest, ListStoresRequest,
     ListStoresResponse, ListTokensRequest, ListTokensResponse, MembersResponse, MergeRegionRequest,
-    MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutTokenRequest, PutTokenResponse,
-    ReleaseHoldRequest, ReleaseHoldResponse, StoreChange, StoreStatus,
+    MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutSettingRequest, PutSettingResponse,
+    PutTokenRequest, PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, ResolveTimeRequest,
+    ResolveTimeResponse, StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
 use security::{Class, Identity, Peer, Security};
@@ -18,7 +19,6 @@ use super::Service;
 use super::respond::RpcResult;
 use crate::cluster::stores::Store;
 use crate::metadata_writer::Task;
-use crate::tso::Time;
 
 #[tonic::async_trait]
 impl SchedulerExt for Service {
@@ -89,7 +89,7 @@ impl SchedulerExt for Service {
         let needs_hashes = |who: &Identity| who.may(Class::Data) || who.may(Class::Registration);
         let is_hidden = security.is_on() && caller(security, &request, needs_hashes).is_none();
         self.check(request.into_inner().header.as_ref())?;
-        let now = self.state.clock.wall().as_secs();
+        let now = self.state.wall_secs();
         let mut tokens = self.state.run_as_leader(|core| Ok(core.cluster.tokens.valid(now)))?;
         if is_hidden {
             for token in &mut tokens {
@@ -105,6 +105,27 @@ impl SchedulerExt for Service {
         let token = request.token.unwrap_or_default();
         self.record(|reply| Task::PutToken(token, reply)).await?;
         Ok(Response::new(PutTokenResponse { header: self.state.header() }))
+    }
+
+    async fn put_setting(
+        &self,
+        request: Request<PutSettingRequest>,
+    ) -> RpcResult<PutSettingResponse> {
+        let PutSettingRequest { header, name, value } = request.into_inner();
+        self.check(header.as_ref())?;
+        self.record(|reply| Task::PutSetting(name, value, reply)).await?;
+        Ok(Response::new(PutSettingResponse { header: self.state.header() }))
+    }
+
+    async fn resolve_time(
+        &self,
+        request: Request<ResolveTimeRequest>,
+    ) -> RpcResult<ResolveTimeResponse> {
+        let ResolveTimeRequest { header, wall_ms } = request.into_inner();
+        self.check(header.as_ref())?;
+        self.state.observe_lead();
+        let timestamp = self.state.leader_time().history.resolve(wall_ms)?;
+        Ok(Response::new(ResolveTimeResponse { header: self.state.header(), timestamp }))
     }
 
     async fn gc_heartbeat(
@@ -141,7 +162,7 @@ impl SchedulerExt for Service {
     async fn gc_status(&self, request: Request<GcStatusRequest>) -> RpcResult<GcStatusResponse> {
         self.check(request.into_inner().header.as_ref())?;
         let config = *self.state.gc_config();
-        let time = Time::of(self.state.clock.as_ref());
+        let time = self.state.time_of_day().earliest();
         let physical = self.state.tso().physical(time).unwrap_or_default();
         let found =
             self.state.run_as_leader(|core| Ok(core.cluster.gc_status(&config, time, physical)))?;
@@ -150,7 +171,7 @@ impl SchedulerExt for Service {
 
     async fn list_holds(&self, request: Request<ListHoldsRequest>) -> RpcResult<ListHoldsResponse> {
         self.check(request.into_inner().header.as_ref())?;
-        let now = self.state.clock.wall().as_secs();
+        let now = self.state.wall_secs();
         let holds = self.state.run_as_leader(|core| {
             Ok(core.cluster.service_safe_points.valid(now).cloned().collect())
         })?;

@@ -11,6 +11,7 @@ pub mod pd;
 pub mod respond;
 mod routing;
 pub mod scheduler;
+pub(crate) mod starting;
 pub mod status;
 
 use std::sync::Arc;

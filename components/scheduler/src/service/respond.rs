@@ -47,6 +47,7 @@ pub fn rejected(state: &State, error: Error) -> Result<Option<ResponseHeader>, S
         | Error::Invalid(_)
         | Error::NotLeader
         | Error::Metadata(_)
+        | Error::MetadataDamaged
         | Error::Engine(_) => return Err(error.into()),
     };
     Ok(header(state, kind, error.to_string()))
@@ -99,7 +100,7 @@ impl From<Error> for Status {
             Error::Stale { .. } => Code::Aborted,
             Error::Invalid(_) => Code::InvalidArgument,
             // The client then searches for the leader.
-            Error::NotLeader | Error::Metadata(_) => Code::Unavailable,
+            Error::NotLeader | Error::Metadata(_) | Error::MetadataDamaged => Code::Unavailable,
             Error::Engine(_) => Code::Internal,
         };
         Status::new(code, error.to_string())

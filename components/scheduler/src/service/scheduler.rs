@@ -93,10 +93,10 @@ impl Service {
 
     fn timestamps(&self, request: &TsoRequest) -> std::result::Result<TsoResponse, Status> {
         self.check(request.header.as_ref())?;
-        let timestamp = self.state.take_timestamps(request.count)?;
+        let (timestamp, expiry_time) = self.state.take_timestamps_and_time(request.count)?;
         self.state.metrics.timestamps.inc_by(u64::from(request.count));
         let header = self.state.header();
-        Ok(TsoResponse { header, count: request.count, timestamp: Some(timestamp) })
+        Ok(TsoResponse { header, count: request.count, timestamp: Some(timestamp), expiry_time })
     }
 }
 
@@ -112,7 +112,7 @@ impl Scheduler for Service {
     /// Accepts any cluster id, because clients learn the cluster id and the leader from this RPC.
     async fn get_members(&self, _: Request<GetMembersRequest>) -> RpcResult<GetMembersResponse> {
         let membership = &self.state.membership;
-        let leader = membership.leader();
+        let leader = membership.leader(self.state.clock.now());
         let etcd_leader = leader.clone();
         let header = self.state.header();
         let members = membership.members();

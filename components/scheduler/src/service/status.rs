@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proto::tinykvext::MemberState;
 use security::ExpiryGauge;
 use serde_json::json;
+use server_common::Diagnostics;
 use server_common::limiter::{LimitMetrics, Limiter};
 use server_common::pages::{NotReady, StatusSource};
 
@@ -15,6 +16,7 @@ pub(crate) struct SchedulerStatus {
     pub(crate) state: Arc<State>,
     pub(crate) limiter: Arc<Limiter>,
     pub(crate) certificate: ExpiryGauge,
+    pub(crate) diagnostics: Diagnostics,
     pub(crate) metrics: LimitMetrics,
 }
 
@@ -57,7 +59,7 @@ impl StatusSource for SchedulerStatus {
             "name": membership.me().name,
             "cluster_id": state.cluster_id,
             "leads": membership.is_leader(now),
-            "leader": membership.leader().map(|leader| leader.name),
+            "leader": membership.leader(now).map(|leader| leader.name),
             "timestamps": has_time,
             "bootstrapped": core.cluster.meta.is_some(),
             "stores": core.cluster.stores.len(),
@@ -72,11 +74,16 @@ impl StatusSource for SchedulerStatus {
 
     /// Returns an error if no scheduler is the leader, because all requests fail then.
     fn readiness(&self) -> Result<(), NotReady> {
-        self.state.membership.leader().map(drop).ok_or(NotReady("no scheduler leads"))
+        self.state
+            .membership
+            .leader(self.state.clock.now())
+            .map(drop)
+            .ok_or(NotReady("no scheduler leads"))
     }
 
     fn measure(&self) {
         measure_cluster(&self.state);
+        self.diagnostics.measure();
         self.certificate.measure();
         self.metrics.measure(&self.limiter);
     }

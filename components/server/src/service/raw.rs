@@ -219,7 +219,7 @@ impl Service {
 
     /// Returns the time from which times to live count. A write without one does not ask the scheduler.
     async fn time_for(&self, ttls: &[u64]) -> storage::Result<u64> {
-        if ttls.iter().all(|ttl| *ttl == 0) { Ok(0) } else { self.kv.expiry_time().await }
+        if ttls.iter().all(|ttl| *ttl == 0) { Ok(0) } else { self.kv.ttl_start().await }
     }
 }
 

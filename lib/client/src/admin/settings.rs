@@ -11,6 +11,11 @@ use crate::failure::Failure;
 use crate::rpc::unary;
 
 impl Admin {
+    /// Returns the certificates of this client.
+    pub fn security(&self) -> &security::Security {
+        &self.requests.config.security
+    }
+
     /// Returns the effective settings of the server at an address, as a configuration file with the origin of each
     /// value. The client tries only once.
     pub async fn settings(&self, address: &str) -> Result<String> {

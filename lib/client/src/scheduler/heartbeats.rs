@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use util::Rng;
 
+use super::describe;
 use super::members::{AttemptError, Leader, Members};
-use super::{describe, is_foreign};
 use crate::backoff::{Backoff, Reason};
 use crate::error::{Attempts, Cause, Error, Result};
 
@@ -75,15 +75,9 @@ impl<H: FnMut(Result<RegionHeartbeatResponse>) + Send> Task<H> {
     /// Reopens the stream whenever it breaks, and reports the error to the handler.
     async fn run(mut self) {
         while let End::Broken(target, reason) = self.run_stream().await {
-            let is_foreign = is_foreign(&reason);
-            let cause =
-                if is_foreign { Cause::ForeignCluster(reason.clone()) } else { Cause::Exhausted };
             let mut attempts = Attempts::default();
             attempts.add(target, reason);
-            (self.handler)(Err(Error::new(OPERATION, cause, attempts)));
-            if is_foreign {
-                return;
-            }
+            (self.handler)(Err(Error::new(OPERATION, Cause::Exhausted, attempts)));
             sleep(self.backoff.pause(Reason::Scheduler)).await;
             if self.queue.is_closed() && self.queue.is_empty() {
                 return;
@@ -120,6 +114,7 @@ impl<H: FnMut(Result<RegionHeartbeatResponse>) + Send> Task<H> {
             // A heartbeat leaves the queue only when the stream has room for it.
             let next = async { (sender.reserve().await, self.queue.recv().await) };
             tokio::select! {
+                () = self.members.replaced(leader) => return broken("another scheduler leads".to_owned()),
                 response = responses.message() => match response {
                     Ok(Some(response)) => {
                         self.backoff.reset();

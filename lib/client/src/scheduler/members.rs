@@ -1,22 +1,23 @@
 //! Finds the leader of the schedulers.
 //!
-//! Every scheduler knows the members and their leader, but only the leader serves the other RPCs. The client
-//! asks the configured addresses one after the other until it finds a leader. It keeps this leader until
-//! a request fails. Then it searches again, first at the addresses that the members have reported, because
-//! members may change.
+//! Every scheduler knows the members and their leader, but only the leader serves the other RPCs. The client asks
+//! all addresses at the same time, so that one that hangs delays nothing, until a scheduler names itself as the leader.
+//! It keeps this leader until a request fails.
 //!
-//! The first response contains the cluster id. Every later request contains this id, and the client rejects
-//! schedulers of other clusters.
+//! The cluster is the one to which most of the configured addresses belong. Every request contains its id, and the
+//! search skips the schedulers of other clusters.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use proto::schedulerpb::scheduler_client::SchedulerClient as Stub;
-use proto::schedulerpb::{GetMembersRequest, GetMembersResponse, RequestHeader};
+use proto::schedulerpb::{GetMembersRequest, GetMembersResponse, Member, RequestHeader};
 use proto::tinykvext::scheduler_ext_client::SchedulerExtClient;
-use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use crate::config::Config;
@@ -27,8 +28,11 @@ use crate::scheduler::describe;
 /// Maximum number of members that the client accepts in a response.
 const MEMBERS_MAX: usize = 64;
 
-/// How long a new client waits for an address that is no member. It is probably down.
-const UNLISTED_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a new client waits for a further response, if the responses so far are no majority.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often a search asks a follower again while another address hangs. The follower may be elected meanwhile.
+const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 
 /// The leader.
 #[derive(Clone)]
@@ -58,6 +62,8 @@ pub(crate) struct Members {
     advertised: Arc<parking_lot::Mutex<Vec<String>>>,
     /// Locked during a search, so that concurrent callers share it.
     known: Mutex<Known>,
+    /// The generation and the URL of the last leader that a search has found.
+    latest: watch::Sender<(u64, String)>,
 }
 
 #[derive(Default)]
@@ -65,6 +71,9 @@ struct Known {
     leader: Option<Leader>,
     found: u64,
 }
+
+/// The connection to a scheduler, its cluster id, and its response.
+type Asked = (Connection, u64, GetMembersResponse);
 
 /// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +90,14 @@ impl Members {
     pub(crate) fn new(initial: Vec<String>, config: Config) -> Self {
         let advertised = Arc::default();
         let known = Mutex::default();
-        Members { config, cluster: OnceLock::new(), initial, advertised, known }
+        Members {
+            config,
+            cluster: OnceLock::new(),
+            initial,
+            advertised,
+            known,
+            latest: watch::Sender::default(),
+        }
     }
 
     /// Returns the same members without a connection, and with another request timeout.
@@ -92,6 +108,7 @@ impl Members {
             initial: self.initial.clone(),
             advertised: Arc::clone(&self.advertised),
             known: Mutex::default(),
+            latest: watch::Sender::default(),
         }
     }
 
@@ -111,34 +128,110 @@ impl Members {
         if let Some(leader) = &known.leader {
             return Ok(leader.clone());
         }
-        let mut last = AttemptError::Again("the scheduler".to_owned(), "no address".to_owned());
-        let advertised = self.advertised.lock().clone();
-        let others = self.initial.iter().filter(|url| !advertised.contains(url));
-        for url in advertised.iter().chain(others) {
-            match self.find_leader(url, &mut known).await {
-                Ok(leader) => {
-                    known.leader = Some(leader.clone());
-                    return Ok(leader);
-                }
-                Err(failed @ AttemptError::Again(..)) => last = failed,
-                Err(failed @ AttemptError::Final(_)) => return Err(failed),
-            }
+        if self.cluster().is_none() && self.initial.len() > 1 {
+            self.choose_cluster().await?;
         }
-        Err(last)
+        let (channel, url) = self.search().await?;
+        known.found += 1;
+        self.latest.send_replace((known.found, url.clone()));
+        let leader = Leader {
+            stub: Stub::new(channel.clone()),
+            extension: SchedulerExtClient::new(channel.clone()),
+            channel,
+            header: self.cluster().map(|cluster_id| RequestHeader { cluster_id }),
+            url,
+            number: known.found,
+        };
+        Ok(known.leader.insert(leader).clone())
     }
 
-    /// Fails if a configured address that is no member belongs to another cluster. Otherwise, which cluster gets a
-    /// write would depend on which scheduler runs.
-    pub(crate) async fn check_unlisted(&self) -> Result<(), Cause> {
-        let advertised = self.advertised.lock().clone();
-        let unlisted =
-            self.initial.iter().filter(|url| self.initial.len() > 1 && !advertised.contains(url));
-        for asked in join_all(unlisted.map(|url| timeout(UNLISTED_TIMEOUT, self.ask(url)))).await {
-            if let Ok(Err(AttemptError::Final(cause))) = asked {
-                return Err(cause);
+    /// Waits until a search has found another leader. A stream to a machine that has vanished would end much later.
+    pub(crate) async fn replaced(&self, leader: &Leader) {
+        let is_other =
+            |(number, url): &(u64, String)| *number > leader.number && *url != leader.url;
+        // The sender outlives this borrow.
+        let _ = self.latest.subscribe().wait_for(is_other).await;
+    }
+
+    /// Sets the cluster id to that of most configured addresses, or of most of those that respond.
+    async fn choose_cluster(&self) -> Result<(), AttemptError> {
+        let mut requests: FuturesUnordered<_> =
+            self.initial.iter().map(|url| self.ask_after(Duration::ZERO, url.clone())).collect();
+        let mut clusters: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        let mut last = AttemptError::Again("the scheduler".to_owned(), "no address".to_owned());
+        let mut wait = Duration::MAX;
+        while let Ok(Some((url, response))) = timeout(wait, requests.next()).await {
+            match response {
+                Ok((_, cluster, _)) => clusters.entry(cluster).or_default().push(url),
+                Err(error) => last = error,
             }
+            if clusters.values().any(|urls| urls.len() > self.initial.len() / 2) {
+                break;
+            }
+            wait = if clusters.len() == 1 { STRAGGLER_TIMEOUT } else { Duration::MAX };
         }
-        Ok(())
+        let mut ranked = Vec::from_iter(clusters);
+        ranked.sort_by_key(|(_, urls)| urls.len());
+        let (cluster, most) = ranked.pop().ok_or(last)?;
+        self.cluster.get_or_init(|| cluster);
+        match ranked.pop().filter(|(_, urls)| urls.len() == most.len()) {
+            Some((other, urls)) => self.check_cluster(&urls[0], other).map_err(AttemptError::Final),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns a connection to the leader, and its URL. Fails when each address has been asked in vain.
+    async fn search(&self) -> Result<(Connection, String), AttemptError> {
+        let mut asked: BTreeSet<String> =
+            self.advertised.lock().iter().chain(&self.initial).cloned().collect();
+        let mut requests: FuturesUnordered<_> =
+            asked.iter().map(|url| self.ask_after(Duration::ZERO, url.clone())).collect();
+        let mut failed = BTreeMap::new();
+        let mut named = None;
+        while failed.len() < asked.len()
+            && let Some((member, response)) = requests.next().await
+        {
+            let response = response.and_then(|(channel, cluster, response)| {
+                self.check_cluster(&member, cluster).map_err(AttemptError::Final)?;
+                Ok((channel, response))
+            });
+            let error = match response {
+                Ok((channel, response)) => {
+                    *self.advertised.lock() = addresses(&response.members);
+                    let leader = addresses(response.leader.as_slice());
+                    if leader.contains(&member) {
+                        return Ok((channel, member));
+                    }
+                    named = leader.first().cloned().or(named).or_else(|| Some(member.clone()));
+                    for url in leader {
+                        if asked.len() < 3 * MEMBERS_MAX && asked.insert(url.clone()) {
+                            requests.push(self.ask_after(Duration::ZERO, url));
+                        }
+                    }
+                    requests.push(self.ask_after(REPEAT_PAUSE, member.clone()));
+                    AttemptError::Again(member.clone(), "it knows no leader".to_owned())
+                }
+                Err(error) => error,
+            };
+            failed.insert(member, error);
+        }
+        // The search is final only if all addresses are foreign. Otherwise the error of the leader says most.
+        let best = failed.into_iter().max_by_key(|(url, error)| {
+            (matches!(error, AttemptError::Again(..)), Some(url) == named.as_ref())
+        });
+        Err(best.expect("a client has an address").1)
+    }
+
+    async fn ask_after(
+        &self,
+        pause: Duration,
+        url: String,
+    ) -> (String, Result<Asked, AttemptError>) {
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+        let response = self.ask(&url).await;
+        (url, response)
     }
 
     /// Forgets a leader after a failed request, unless another caller has already found a new one.
@@ -149,8 +242,8 @@ impl Members {
         }
     }
 
-    /// Asks a scheduler of this cluster for the members.
-    async fn ask(&self, member: &str) -> Result<(Connection, GetMembersResponse), AttemptError> {
+    /// Asks a scheduler for the members.
+    async fn ask(&self, member: &str) -> Result<Asked, AttemptError> {
         let retryable = |reason: String| AttemptError::Again(member.to_owned(), reason);
         let channel =
             dial(member, &self.config).await.map_err(|error| retryable(error.to_string()))?;
@@ -168,37 +261,7 @@ impl Members {
         };
         let header = response.header.as_ref();
         let header = header.ok_or_else(|| retryable("its response has no header".to_owned()))?;
-        self.check_cluster(member, header.cluster_id).map_err(AttemptError::Final)?;
-        Ok((channel, response))
-    }
-
-    /// Asks a member for the leader, and connects to it.
-    async fn find_leader(&self, member: &str, known: &mut Known) -> Result<Leader, AttemptError> {
-        let retryable = |reason: String| AttemptError::Again(member.to_owned(), reason);
-        let (channel, response) = self.ask(member).await?;
-        let header = self.cluster().map(|cluster_id| RequestHeader { cluster_id });
-        *self.advertised.lock() = addresses(&response);
-
-        let leader = response.leader.ok_or_else(|| retryable("it knows no leader".to_owned()))?;
-        let mut rejected = "the leader has no address".to_owned();
-        for address in leader.client_urls.iter().take(MEMBERS_MAX) {
-            let connected = match url(address) {
-                Ok(url) if url == member => Ok((channel.clone(), url)),
-                Ok(url) => dial(&url, &self.config).await.map(|channel| (channel, url)),
-                Err(error) => Err(error),
-            };
-            match connected {
-                Ok((channel, url)) => {
-                    known.found += 1;
-                    let extension = SchedulerExtClient::new(channel.clone());
-                    let stub = Stub::new(channel.clone());
-                    let number = known.found;
-                    return Ok(Leader { stub, extension, channel, header, url, number });
-                }
-                Err(error) => rejected = format!("the leader at {address}: {error}"),
-            }
-        }
-        Err(retryable(rejected))
+        Ok((channel, header.cluster_id, response))
     }
 
     /// Fails if a member belongs to another cluster.
@@ -214,8 +277,8 @@ impl Members {
 }
 
 /// Returns the addresses that the members report.
-fn addresses(response: &GetMembersResponse) -> Vec<String> {
-    let addresses = response.members.iter().flat_map(|member| &member.client_urls);
+fn addresses(members: &[Member]) -> Vec<String> {
+    let addresses = members.iter().flat_map(|member| &member.client_urls);
     let mut urls: Vec<String> =
         addresses.take(MEMBERS_MAX).filter_map(|address| url(address).ok()).collect();
     urls.dedup();

@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::schedulerpb::{self, ErrorType, RegionHeartbeatResponse, ResponseHeader};
+use proto::schedulerpb::{self, ErrorType, ExpiryTime, RegionHeartbeatResponse, ResponseHeader};
 use proto::{pdpb, tinykvext};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
@@ -81,11 +81,7 @@ impl SchedulerClient {
         let members = Arc::new(Members::new(urls, config));
         let timestamps = Timestamps::start(Arc::clone(&members), rng.fork("timestamps"));
         let client = SchedulerClient { members, timestamps, rng: Arc::new(Mutex::new(rng)) };
-        let find_leader = || async {
-            client.members.leader().await?;
-            client.members.check_unlisted().await.map_err(AttemptError::Final)
-        };
-        client.retry(OPERATION, u32::MAX, find_leader).await?;
+        client.retry(OPERATION, u32::MAX, || client.members.leader()).await?;
         Ok(client)
     }
 
@@ -105,6 +101,11 @@ impl SchedulerClient {
 
     /// Returns a timestamp that is greater than all timestamps that were issued before this call.
     pub async fn timestamp(&self) -> Result<Timestamp> {
+        Ok(self.timestamp_and_time().await?.0)
+    }
+
+    /// Like [`timestamp`](Self::timestamp), with the time by which raw keys expire, if the scheduler is sure of it.
+    pub async fn timestamp_and_time(&self) -> Result<(Timestamp, Option<ExpiryTime>)> {
         let limit = self.members.config().scheduler_total;
         let cause = match timeout(limit, self.timestamps.next()).await {
             Ok(Ok(timestamp)) => return Ok(timestamp),
@@ -118,7 +119,7 @@ impl SchedulerClient {
     }
 
     /// Opens the stream of region heartbeats. `handler` receives every response, and the error of a stream
-    /// that broke. The client then opens a new stream, unless the scheduler belongs to another cluster. The
+    /// that broke. The client then opens a new stream. The
     /// handler runs on the async runtime, and must not block.
     pub fn region_heartbeats<H>(&self, handler: H) -> RegionHeartbeats
     where
@@ -218,7 +219,7 @@ has_header! {
     tinykvext::GcHeartbeatResponse, tinykvext::GcStatusResponse, tinykvext::ListHoldsResponse,
     tinykvext::ListStoresResponse, tinykvext::ListTokensResponse, tinykvext::MembersResponse,
     tinykvext::MergeRegionResponse, tinykvext::MovePeerResponse, tinykvext::PutTokenResponse,
-    tinykvext::ReleaseHoldResponse,
+    tinykvext::PutSettingResponse, tinykvext::ReleaseHoldResponse, tinykvext::ResolveTimeResponse,
     pdpb::UpdateServiceGcSafePointResponse,
 }
 
@@ -249,7 +250,8 @@ fn check_header(header: Option<&ResponseHeader>) -> Result<(), Cause> {
 fn final_cause(status: &Status) -> Option<Cause> {
     let message = status.message().to_owned();
     match status.code() {
-        Code::FailedPrecondition if is_foreign(&message) => Some(Cause::ForeignCluster(message)),
+        // The search for the leader decides whether the cluster is gone.
+        Code::FailedPrecondition if is_foreign(&message) => None,
         Code::NotFound => Some(Cause::NotFound(message)),
         Code::Unavailable
         | Code::DeadlineExceeded

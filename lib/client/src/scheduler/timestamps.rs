@@ -19,15 +19,15 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use proto::schedulerpb::{TsoRequest, TsoResponse};
+use proto::schedulerpb::{ExpiryTime, TsoRequest, TsoResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use util::Rng;
 
+use super::describe;
 use super::members::{AttemptError, Leader, Members};
-use super::{describe, is_foreign};
 use crate::backoff::{Backoff, Reason};
 use crate::error::Cause;
 use crate::timestamp::Timestamp;
@@ -35,7 +35,10 @@ use crate::timestamp::Timestamp;
 /// Maximum number of timestamps in a request, and of callers in the queue.
 const BATCH_MAX: usize = 10_000;
 
-type Caller = oneshot::Sender<Result<Timestamp, Cause>>;
+/// A timestamp, and the expiry clock when it was issued.
+type Issued = (Timestamp, Option<ExpiryTime>);
+
+type Caller = oneshot::Sender<Result<Issued, Cause>>;
 
 /// The queue of callers. The task ends when the last clone is dropped.
 #[derive(Clone)]
@@ -64,7 +67,7 @@ impl Timestamps {
     }
 
     /// Returns the next timestamp. The caller sets the timeout.
-    pub(crate) async fn next(&self) -> Result<Timestamp, Cause> {
+    pub(crate) async fn next(&self) -> Result<Issued, Cause> {
         let (sender, receiver) = oneshot::channel();
         let gone = || Cause::Rejected("the source of timestamps has ended".to_owned());
         // If the queue is full, the caller waits.
@@ -114,12 +117,12 @@ impl Task {
     async fn serve(&mut self, callers: &mut Vec<Caller>) {
         let count = u32::try_from(callers.len()).expect("a batch is small");
         match self.ask(count).await {
-            Ok(last) => {
+            Ok((last, time)) => {
                 self.backoff.reset();
                 let first = last.get() - u64::from(count - 1);
                 for (number, caller) in (first..).zip(callers.drain(..)) {
                     // If the caller is gone, its timestamp remains unused.
-                    let _ = caller.send(Ok(Timestamp::new(number)));
+                    let _ = caller.send(Ok((Timestamp::new(number), time)));
                 }
             }
             Err(AttemptError::Final(cause)) => {
@@ -136,26 +139,23 @@ impl Task {
     }
 
     /// Gets `count` consecutive timestamps, and returns the last one.
-    async fn ask(&mut self, count: u32) -> Result<Timestamp, AttemptError> {
+    async fn ask(&mut self, count: u32) -> Result<Issued, AttemptError> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => self.open().await?,
         };
         let limit = self.members.config().scheduler_timeout;
         let last = match timeout(limit, stream.exchange(count)).await {
-            Ok(Ok(last)) if last.get() - u64::from(count - 1) > self.latest.get() => Ok(last),
+            Ok(Ok(last)) if last.0.get() - u64::from(count - 1) > self.latest.get() => Ok(last),
             Ok(Ok(_)) => Err("the timestamp went backwards".to_owned()),
             Ok(Err(status)) => Err(describe(&status)),
             Err(_) => Err("no timestamp in time".to_owned()),
         };
         match last {
             Ok(last) => {
-                self.latest = last;
+                self.latest = last.0;
                 self.stream = Some(stream);
                 Ok(last)
-            }
-            Err(outcome) if is_foreign(&outcome) => {
-                Err(AttemptError::Final(Cause::ForeignCluster(outcome)))
             }
             Err(outcome) => {
                 self.members.forget(&stream.leader).await;
@@ -184,7 +184,7 @@ impl Task {
 
 impl Stream {
     /// Sends a request, and returns the last timestamp of the response.
-    async fn exchange(&mut self, count: u32) -> Result<Timestamp, Status> {
+    async fn exchange(&mut self, count: u32) -> Result<Issued, Status> {
         let request = TsoRequest { header: self.leader.header, count };
         self.requests
             .send(request)
@@ -192,7 +192,7 @@ impl Stream {
             .map_err(|_| Status::unavailable("the stream is closed"))?;
         let response = self.responses.message().await?;
         let response = response.ok_or_else(|| Status::unavailable("the stream has ended"))?;
-        last_of(&response, count).ok_or_else(|| {
+        last_of(&response, count).map(|last| (last, response.expiry_time)).ok_or_else(|| {
             Status::internal(format!("invalid response for {count} timestamps: {response:?}"))
         })
     }

@@ -10,6 +10,7 @@ use proto::schedulerpb::{
     ScanRegionsRequest, ScatterRegionRequest, StoreHeartbeatRequest, StoreStats,
     UpdateGcSafePointRequest,
 };
+use proto::tinykvext::{PutSettingRequest, ResolveTimeRequest};
 use proto::{PeerId, RegionId, StoreId};
 
 use super::{RegionAndLeader, SchedulerClient, optional};
@@ -85,6 +86,31 @@ impl SchedulerClient {
             leader.stub.put_cluster_config(request).await
         });
         asked.await.map(drop)
+    }
+
+    /// Changes a setting of all schedulers permanently. An empty value removes the stored one.
+    pub async fn put_setting(&self, name: &str, value: &str) -> Result<()> {
+        let asked = self.call("change the setting", |mut leader| async move {
+            let request = PutSettingRequest {
+                header: leader.header,
+                name: name.to_owned(),
+                value: value.to_owned(),
+            };
+            leader.extension.put_setting(request).await
+        });
+        asked.await.map(drop)
+    }
+
+    /// Returns the timestamp that was issued at a time of day, in milliseconds since 1970. Timestamps run ahead of the
+    /// clock after elections and recoveries, so only the scheduler knows it.
+    pub async fn timestamp_at(&self, wall_ms: u64) -> Result<Timestamp> {
+        let asked = self.call("find the timestamp of that time", |mut leader| async move {
+            leader
+                .extension
+                .resolve_time(ResolveTimeRequest { header: leader.header, wall_ms })
+                .await
+        });
+        Ok(Timestamp::new(asked.await?.timestamp))
     }
 
     /// Returns the target GC safe point, which may be ahead of the one in effect. [`gc_status`](Self::gc_status) has

@@ -232,7 +232,7 @@ macro_rules! absent {
                     while let Ok(Some(request)) = requests.message().await {
                         let count = request.count;
                         let timestamp = Some(cluster.timestamps(count));
-                        let response = pd::TsoResponse { header: HEADER, count, timestamp };
+                        let response = pd::TsoResponse { header: HEADER, count, timestamp, expiry_time: None };
                         if sender.send(Ok(response)).await.is_err() {
                             return;
                         }

@@ -1,18 +1,11 @@
 //! Assesses the schedulers and their etcd. Without them no transaction starts, whatever the stores survive.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use proto::tinykvext::{MemberState, MemberStatus};
+use tinykv_client::dial::host;
 
 use super::cluster::Cluster;
-
-/// Returns the machine of a URL or an address.
-fn host(url: &str) -> &str {
-    let address = url.split_once("://").map_or(url, |(_, address)| address);
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) { "localhost" } else { host }
-}
 
 fn is_up(member: &MemberStatus) -> bool {
     member.state() == MemberState::Up

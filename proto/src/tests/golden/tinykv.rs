@@ -312,7 +312,12 @@ fn schedulerpb_responses() {
     let header = schedulerpb::ResponseHeader { cluster_id: 1, error: None };
     let timestamp = schedulerpb::Timestamp { physical: 1 << 40, logical: 5 };
     is_written_as(
-        schedulerpb::TsoResponse { header: Some(header), count: 2, timestamp: Some(timestamp) },
+        schedulerpb::TsoResponse {
+            header: Some(header),
+            count: 2,
+            timestamp: Some(timestamp),
+            expiry_time: None,
+        },
         &[
             b"\x0a\x02\x08\x01",                     // header: cluster_id
             b"\x10\x02",                             // count

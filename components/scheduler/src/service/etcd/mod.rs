@@ -261,7 +261,11 @@ impl Maintenance for Etcd {
             KeyStore::Local(_) => Local::status(self.header()),
             KeyStore::Forwarded(forwarder) => forwarder.status().await?.into_inner(),
         };
-        status.leader = self.state.membership.leader().map_or(0, |leader| leader.member_id);
+        status.leader = self
+            .state
+            .membership
+            .leader(self.state.clock.now())
+            .map_or(0, |leader| leader.member_id);
         if let Some(header) = &mut status.header {
             header.member_id = self.state.membership.me().member_id;
         }

@@ -42,7 +42,7 @@ impl EtcdModel {
         }
         self.revision += i64::from(writes);
         let responses = operations.into_iter().map(|operation| self.execute(operation));
-        let responses = responses.collect::<Result<_, _>>()?;
+        let responses = responses.collect();
         let header = ResponseHeader { revision: self.revision, ..ResponseHeader::default() };
         Ok(TxnResponse { header: Some(header), succeeded, responses })
     }
@@ -53,14 +53,14 @@ impl EtcdModel {
             (CompareResult::Equal, Some(TargetUnion::CreateRevision(revision))) => {
                 kv.map_or(0, |kv| kv.create_revision) == *revision
             }
-            (CompareResult::Less, Some(TargetUnion::Value(value))) => {
-                kv.is_some_and(|kv| kv.value < value)
+            (CompareResult::Equal, Some(TargetUnion::Value(value))) => {
+                kv.is_some_and(|kv| kv.value == value)
             }
             _ => panic!("the model does not support {compare:?}"),
         }
     }
 
-    fn execute(&mut self, operation: RequestOp) -> Result<ResponseOp, Status> {
+    fn execute(&mut self, operation: RequestOp) -> ResponseOp {
         let response = match operation.request {
             Some(Request::RequestRange(range)) => {
                 let contains =
@@ -79,14 +79,9 @@ impl EtcdModel {
                 kv.lease = put.lease;
                 Response::ResponsePut(PutResponse::default())
             }
-            Some(Request::RequestTxn(nested)) => Response::ResponseTxn(self.txn(nested)?),
             other => panic!("the model does not support {other:?}"),
         };
-        Ok(ResponseOp { response: Some(response) })
-    }
-
-    pub(super) fn delete(&mut self, key: &str) {
-        self.keys.remove(key.as_bytes());
+        ResponseOp { response: Some(response) }
     }
 
     /// Returns the id and the time to live of a new lease.

@@ -25,9 +25,9 @@ const REGRESSION_SEEDS: [u64; 0] = [];
 /// Number of events with faults.
 const EVENTS: u64 = 10_000;
 
-/// How long it may take until all requests succeed after the last fault. A lease of up to four seconds has to
+/// How long it may take until all requests succeed after the last fault. A lease of up to eight seconds has to
 /// expire, and a new one has to be granted.
-const RECOVERY: Duration = Duration::from_secs(10);
+const RECOVERY: Duration = Duration::from_secs(14);
 
 fn run(seed: u64) -> (u64, u64) {
     let simulation = Simulation::new(seed);

@@ -6,13 +6,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseRevokeRequest, TxnRequest, TxnResponse,
 };
 use proto::schedulerpb::Member;
 use security::Security;
-use server_common::Failure;
+use server_common::{Failure, LiveSettings};
 use slog::{Discard, Logger, o};
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -59,7 +60,7 @@ struct Inner {
     is_healed: bool,
     /// The nesting depth of [`Simulation::meanwhile`].
     depth: u32,
-    /// The time to live of requested leases.
+    /// The shortest lease of a leader.
     ttl: Duration,
 }
 
@@ -152,10 +153,33 @@ impl EtcdConnection {
     }
 }
 
+/// Hides a key of a read, or flips a bit of its value, as a corrupt member of etcd would.
+fn corrupt(response: &mut TxnResponse, rng: &mut Rng) {
+    let first = response.responses.first_mut().and_then(|first| first.response.as_mut());
+    let Some(Response::ResponseRange(range)) = first else { return };
+    let mut below = |end: usize| usize::try_from(rng.below(end.max(1) as u64)).unwrap();
+    let index = below(range.kvs.len());
+    let Some(kv) = range.kvs.get_mut(index) else { return };
+    let mut value = kv.value.to_vec();
+    if let Some(byte) = value.get_mut(below(2 * kv.value.len())) {
+        *byte ^= 1 << below(8);
+        kv.value = value.into();
+    } else {
+        range.kvs.remove(index);
+    }
+}
+
 impl Etcd for EtcdConnection {
     async fn txn(&self, request: TxnRequest) -> RpcResult<TxnResponse> {
-        self.call(move |etcd, _| etcd.txn(request)).await
+        let mut response = self.call(move |etcd, _| etcd.txn(request)).await?;
+        let mut inner = self.0.lock();
+        if !inner.is_healed && inner.rng.chance(1, 50) {
+            corrupt(&mut response, &mut inner.rng);
+        }
+        Ok(response)
     }
+
+    fn switch_member(&self) {}
 
     async fn grant(&self, request: LeaseGrantRequest) -> RpcResult<LeaseGrantResponse> {
         let (id, ttl) = self.call(move |etcd, now| Ok(etcd.grant(request.ttl, now))).await?;
@@ -197,8 +221,7 @@ impl Etcd for EtcdConnection {
 impl Simulation {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        // The shortest allowed value, the default, and two that etcd rounds.
-        let ttl = *rng.pick(&[1000, 3000, 2900, 1999].map(Duration::from_millis)).unwrap();
+        let ttl = *rng.pick(&[1000, 2000, 3000].map(Duration::from_millis)).unwrap();
         let clients = Clients::new(rng.fork("clients"));
         Simulation(Arc::new(Mutex::new(Inner {
             rng,
@@ -371,10 +394,6 @@ impl Simulation {
                 let off = i64::try_from(inner.rng.below(2 * far)).unwrap();
                 inner.processes[who].wall = off - i64::try_from(far).unwrap();
             }
-            6 => {
-                // An administrator deletes the leader key.
-                self.lock().etcd.delete(&format!("/pd/{CLUSTER}/leader"));
-            }
             _ => {}
         }
     }
@@ -396,14 +415,19 @@ impl Simulation {
         let logger = Logger::root(Discard, o!());
         let failure = Arc::new(Failure::new(stop.trigger()));
         let client = EtcdClient::new(etcd, CLUSTER);
-        let metadata = EtcdMetadataStore::new(client.clone());
-        let guard = metadata.guard();
-        let metadata = (Arc::new(metadata) as Arc<_>, None);
+        let store = Arc::new(EtcdMetadataStore::new(client, Arc::clone(&state), ttl));
+        let metadata = (Arc::clone(&store) as Arc<_>, None);
         let writer = MetadataWriter::new(Arc::clone(&state), metadata, failure, 3, logger.clone());
         let (tasks, writer) = Inline::new(64, writer);
         let own = Arc::clone(&state);
         let recording = tasks.clone();
-        let candidate = Candidate { client, state: own, writer: recording, guard, ttl, logger };
+        let candidate = Candidate {
+            store,
+            state: own,
+            writer: recording,
+            settings: LiveSettings::default(),
+            logger,
+        };
         let candidacy: Candidacy = Box::pin(candidate.run(stop.stopping()));
         let writer = Some(writer);
         let candidacy = Some(candidacy);

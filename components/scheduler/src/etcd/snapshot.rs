@@ -1,0 +1,175 @@
+//! Reads and writes the keys of a cluster, with checksums.
+//!
+//! etcd does not detect a flipped bit in its database. The bit may change a value, hide a key, or reveal an older
+//! revision. So `term` has a checksum of *all* records, and one of its own. Each write changes both `term` and the
+//! record `writes`, so that an older revision of either does not match the other.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest, TxnResponse};
+use proto::schedulerpb::Member;
+use proto::tinykvext::Term;
+
+use super::{Etcd, EtcdClient, MEMBERS, UNREACHABLE, created_at, first_range, get_prefix, put};
+use crate::error::{Error, Result};
+use crate::metadata::{Loaded, Record};
+
+const TERM: &str = "term";
+const WRITES: &str = "writes";
+
+/// New values of records, by their names. `None` removes a record.
+pub(super) type Changes = BTreeMap<String, Option<Bytes>>;
+
+pub(super) fn changes(records: &[Record]) -> Changes {
+    records.iter().map(|record| (record.name(), record.value())).collect()
+}
+
+/// All keys of a cluster at one revision.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Snapshot {
+    pub(super) term: Term,
+    /// The value of `term`, unless the key is missing.
+    sealed: Option<Bytes>,
+    records: BTreeMap<String, Bytes>,
+    /// The running schedulers.
+    pub(super) members: Vec<Member>,
+    /// The name of a scheduler, once for each that does not reach it.
+    unreachable: Vec<String>,
+}
+
+impl Snapshot {
+    fn parse(root: &str, response: &TxnResponse) -> Result<Self> {
+        let mut snapshot = Snapshot::default();
+        for kv in first_range(response) {
+            let name = String::from_utf8_lossy(kv.key.get(root.len()..).unwrap_or_default());
+            if name.starts_with(MEMBERS) {
+                snapshot.members.extend(Member::decode(kv.value.clone()));
+            } else if name.starts_with(UNREACHABLE) {
+                snapshot
+                    .unreachable
+                    .extend(String::from_utf8_lossy(&kv.value).lines().map(str::to_owned));
+            } else if name == TERM && kv.lease != 0 {
+                // A scheduler of version 0.3.0 leads, until etcd removes this key.
+                snapshot.term.leader = Member::decode(kv.value.clone()).ok();
+                snapshot.term.lease_ms = u64::MAX;
+            } else if name == TERM {
+                snapshot.term = unseal(&kv.value).ok_or(Error::MetadataDamaged)?;
+                snapshot.sealed = Some(kv.value.clone());
+            } else {
+                snapshot.records.insert(name.into_owned(), kv.value.clone());
+            }
+        }
+        let checksum =
+            snapshot.records.iter().fold(0, |sum, (name, value)| sum ^ checksum(name, value));
+        if snapshot.sealed.is_none() && !snapshot.records.contains_key(WRITES) {
+            // The cluster is new, or has just been upgraded.
+            snapshot.term.checksum = checksum;
+        }
+        if snapshot.term.checksum == checksum { Ok(snapshot) } else { Err(Error::MetadataDamaged) }
+    }
+
+    pub(super) fn load(&self) -> Result<Loaded> {
+        let mut loaded = Loaded::default();
+        self.records.iter().try_for_each(|(name, value)| loaded.add(name, value))?;
+        Ok(loaded)
+    }
+
+    pub(super) fn lease(&self) -> Duration {
+        Duration::from_millis(self.term.lease_ms)
+    }
+
+    /// Returns whether most other schedulers do not reach this one, and one of them is better off.
+    pub(super) fn is_isolated(&self, name: &str) -> bool {
+        let reports = |name: &str| self.unreachable.iter().filter(|it| *it == name).count();
+        let mut others = self.members.iter().filter(|member| member.name != name);
+        reports(name) > others.clone().count() / 2
+            && others.any(|other| reports(&other.name) < reports(name))
+    }
+}
+
+fn checksum(name: &str, value: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(name.as_bytes());
+    hasher.update(value);
+    hasher.finalize()
+}
+
+fn seal(term: &Term) -> Bytes {
+    let mut value = term.encode_to_vec();
+    value.extend(crc32fast::hash(&value).to_be_bytes());
+    value.into()
+}
+
+fn unseal(value: &[u8]) -> Option<Term> {
+    let (term, checksum) = value.split_last_chunk()?;
+    Term::decode(term).ok().filter(|_| crc32fast::hash(term).to_be_bytes() == *checksum)
+}
+
+impl<E: Etcd> EtcdClient<E> {
+    /// Reads and verifies all keys.
+    pub(super) async fn snapshot(&self) -> Result<Snapshot> {
+        Snapshot::parse(&self.root, &self.execute(vec![get_prefix(&self.root)]).await?)
+    }
+
+    /// Writes `term` and the changes, if nothing was written since `snapshot`, and returns whether it has. In both cases
+    /// the snapshot is current afterwards. After an error it is unchanged, and the outcome is unknown.
+    pub(super) async fn write(
+        &self,
+        snapshot: &mut Snapshot,
+        mut term: Term,
+        mut changes: Changes,
+    ) -> Result<bool> {
+        term.writes = snapshot.term.writes + 1;
+        term.checksum = snapshot.term.checksum;
+        changes.insert(WRITES.to_owned(), Some(term.writes.to_string().into()));
+        for (name, new) in &changes {
+            for value in snapshot.records.get(name).into_iter().chain(new) {
+                term.checksum ^= checksum(name, value);
+            }
+        }
+        let sealed = seal(&term);
+        let operations = changes.iter().map(|(name, value)| self.change(name, value.clone()));
+        let request = TxnRequest {
+            compare: vec![self.is_unchanged(snapshot)],
+            success: operations.chain([self.change(TERM, Some(sealed.clone()))]).collect(),
+            failure: vec![get_prefix(&self.root)],
+        };
+        let response = self.etcd.txn(request).await?;
+        if !response.succeeded {
+            *snapshot = Snapshot::parse(&self.root, &response)?;
+            return Ok(false);
+        }
+        snapshot.term = term;
+        snapshot.sealed = Some(sealed);
+        for (name, value) in changes {
+            match value {
+                Some(value) => snapshot.records.insert(name, value),
+                None => snapshot.records.remove(&name),
+            };
+        }
+        Ok(true)
+    }
+
+    fn is_unchanged(&self, snapshot: &Snapshot) -> Compare {
+        let is_missing = created_at(&self.path(TERM), 0);
+        let Some(sealed) = snapshot.sealed.clone() else { return is_missing };
+        Compare {
+            target: CompareTarget::Value.into(),
+            target_union: Some(TargetUnion::Value(sealed)),
+            ..is_missing
+        }
+    }
+
+    fn change(&self, name: &str, value: Option<Bytes>) -> RequestOp {
+        let Some(value) = value else {
+            let delete = DeleteRangeRequest { key: self.path(name).into(), ..Default::default() };
+            return RequestOp { request: Some(Request::RequestDeleteRange(delete)) };
+        };
+        put(&self.path(name), value, 0)
+    }
+}
