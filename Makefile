@@ -110,7 +110,7 @@ e2e:
 	$(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(E2E) $(ONLY) -- --test-threads 2 --skip abuse:: --skip browser:: \
 		$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
 chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause SCHEDULERS=1 RELEASE=1
-	@scripts/system-packages gdb:gdb
+	@scripts/system-packages gdb:gdb strace:strace $(if $(filter 0,$(shell id -u)),nft:nftables)
 	CHAOS_SECONDS=$(or $(SECONDS),300) $(REAL) --test chaos -- --nocapture
 model: packages ## random commands of an administrator; SEEDS=100 SEED=n
 	SEEDS=$(or $(SEEDS),$(if $(SEED),1,100)) $(TEST) --release --features e2e --test model new_seeds

@@ -50,6 +50,47 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "Garbage collection makes no progress, so old versions fill the disks."}
 
+      - alert: TinyKVReplicasDamaged
+        expr: max_over_time(tinykv_problem_replicas_damaged[1h]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "A store has found corrupt files. It repairs itself, but its disk may be failing."}
+
+      - alert: TinyKVRepairBlocked
+        expr: tinykv_problem_repair_blocked > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "A store cannot repair its corrupt files."}
+
+      - alert: TinyKVMetadataDamaged
+        expr: tinyscheduler_problem_metadata_damaged > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "The etcd of a scheduler has corrupt metadata."}
+
+      - alert: TinyKVMetadataStalled
+        expr: tinyscheduler_problem_metadata_stalled > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "A scheduler cannot read or write its metadata."}
+
+      - alert: TinyKVLinkCut
+        expr: tinyscheduler_problem_link_cut > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "A scheduler does not reach another one that runs."}
+
+      - alert: TinyKVClockOffset
+        expr: tinyscheduler_problem_clock_offset > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "The clock of a machine is wrong."}
+
+      - alert: TinyKVRestartLoop
+        expr: max_over_time(tinykv_problem_restart_loop[5m]) > 0
+          or max_over_time(tinyscheduler_problem_restart_loop[5m]) > 0
+        labels: {severity: critical}
+        annotations: {summary: "A server crashes soon after each start."}
+
       - alert: TinyKVDiskSlow
         expr: avg_over_time(tinykv_raftstore_slow[5m]) > 0.5
         for: 1m

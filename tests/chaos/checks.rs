@@ -57,7 +57,7 @@ impl Run {
         self.within(TIMEOUT, what, attempt).await
     }
 
-    async fn within<T>(
+    pub(crate) async fn within<T>(
         &mut self,
         timeout: Duration,
         what: &str,
@@ -129,10 +129,23 @@ impl Run {
         self.testbed.count_hibernated();
     }
 
-    async fn expect_health(&mut self) {
+    /// `status` must report a problem of this kind. Returns its text.
+    pub(crate) async fn expect_problem(&mut self, kind: &str) -> String {
+        self.until(&format!("status reports {kind}"), async |run| {
+            let status = run.testbed.ctl("status")?;
+            let found = status["problems"].as_array().unwrap().iter().find(|it| it["kind"] == kind);
+            found.map(|problem| problem["text"].to_string()).ok_or_else(|| status.to_string())
+        })
+        .await
+    }
+
+    pub(crate) async fn expect_health(&mut self) {
         self.until("the cluster is healthy", async |run| {
             let status = run.testbed.ctl("status")?;
-            let is_healthy = status["status"] == "healthy" && status["survives_store_loss"] == true;
+            // The kills of a run are frequent enough to count as a restart loop.
+            let mut problems = status["problems"].as_array().unwrap().iter();
+            let is_healthy = problems.all(|problem| problem["kind"] == "restart-loop")
+                && status["survives_store_loss"] == true;
             if is_healthy { Ok(()) } else { Err(status.to_string()) }
         })
         .await;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use test_support::cluster::DiskFault;
+use test_support::cluster::{DiskFault, Interference};
 use tinykv_client::{Client, Error};
 
 use crate::Run;
@@ -51,10 +51,28 @@ pub(crate) enum Fault {
     AbandonedLocks,
     /// A store dies while the regions hibernate.
     KillWhileIdle,
+    /// After a power cut, the first scheduler boots first, with a new disk.
+    EmptyFounder,
+    /// The syncs of the leading scheduler's etcd hang.
+    HungEtcd,
+    /// The syncs of all members of etcd take 600 ms.
+    SlowEtcd,
+    /// The client port of the leading scheduler drops packets in one direction.
+    SchedulerUnreachable,
+    /// The machine of the leading scheduler and of a store vanishes without closing a connection.
+    SilentDeath,
+    /// The port of a store drops packets in one direction.
+    StoreUnreachable,
+    /// A bit flips in an SST or blob file of a store.
+    FlippedBit,
+    /// A bit of the replica count flips in the leading scheduler's etcd.
+    FlippedMetadataBit,
+    /// The clock of the leading scheduler and of a store is off by 30 days.
+    WrongClock,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 22] = [
+    pub(crate) const ALL: [Fault; 31] = [
         Fault::Challenge,
         Fault::Kill,
         Fault::Outage,
@@ -77,6 +95,15 @@ impl Fault {
         Fault::RangeDeletes,
         Fault::AbandonedLocks,
         Fault::KillWhileIdle,
+        Fault::EmptyFounder,
+        Fault::HungEtcd,
+        Fault::SlowEtcd,
+        Fault::SchedulerUnreachable,
+        Fault::SilentDeath,
+        Fault::StoreUnreachable,
+        Fault::FlippedBit,
+        Fault::FlippedMetadataBit,
+        Fault::WrongClock,
     ];
 
     pub(crate) fn is_possible_in(self, testbed: &Testbed) -> bool {
@@ -84,7 +111,24 @@ impl Fault {
             testbed.note("skipped: the almost full disk, which needs root");
             return false;
         }
-        if matches!(self, Fault::SchedulerFailover | Fault::SchedulerReplaced) {
+        let disturbs_scheduler = matches!(
+            self,
+            Fault::HungEtcd | Fault::SlowEtcd | Fault::SchedulerUnreachable | Fault::SilentDeath
+        );
+        if (disturbs_scheduler || self == Fault::StoreUnreachable) && !Interference::is_possible() {
+            testbed.note(&format!("skipped: {self:?}, which needs root"));
+            return false;
+        }
+        if disturbs_scheduler
+            || matches!(
+                self,
+                Fault::SchedulerFailover
+                    | Fault::SchedulerReplaced
+                    | Fault::EmptyFounder
+                    | Fault::FlippedMetadataBit
+                    | Fault::WrongClock
+            )
+        {
             return testbed.schedulers >= 3;
         }
         self != Fault::ZoneLoss || testbed.has_zones
@@ -106,7 +150,10 @@ impl Run {
             Fault::KillAll => self.kill_all(),
             Fault::SchedulerAway => self.kill_scheduler(victim).await,
             Fault::SchedulerFailover => self.fail_over().await,
-            Fault::SchedulerReplaced => self.replace_scheduler().await,
+            Fault::SchedulerReplaced => {
+                let leader = self.leading_scheduler().await;
+                self.replace_scheduler(leader).await;
+            }
             Fault::SlowDisk => self.disturb_disk(victim, DiskFault::Slow).await,
             Fault::SlowFlush => self.slow_down_flushes().await,
             Fault::HungDisk => self.disturb_disk(victim, DiskFault::Hung).await,
@@ -118,6 +165,15 @@ impl Run {
             Fault::RangeDeletes => self.flood_range_deletes().await,
             Fault::AbandonedLocks => self.abandon_locks(victim).await,
             Fault::KillWhileIdle => self.kill_while_idle(victim).await,
+            Fault::EmptyFounder => self.boot_empty_founder().await,
+            Fault::HungEtcd => self.hang_etcd().await,
+            Fault::SlowEtcd => self.slow_down_etcd().await,
+            Fault::SchedulerUnreachable => self.block_client_port().await,
+            Fault::SilentDeath => self.vanish(victim).await,
+            Fault::StoreUnreachable => self.block_store_port(victim).await,
+            Fault::FlippedBit => self.flip_data_bit(victim).await,
+            Fault::FlippedMetadataBit => self.flip_metadata_bit().await,
+            Fault::WrongClock => self.shift_clock(victim).await,
         }
     }
 

@@ -96,6 +96,7 @@ impl Load {
             load.spawn(source, queue.name.to_owned(), |task| queue.run(task));
         }
         load.spawn(source, "timestamps".to_owned(), crate::schedulers::take_timestamps);
+        load.spawn(source, "bursts".to_owned(), crate::schedulers::use_up_timestamps);
         load.spawn(source, "moves".to_owned(), move_replicas);
         load
     }

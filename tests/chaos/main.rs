@@ -22,6 +22,7 @@ mod checks;
 mod faults;
 mod load;
 mod schedulers;
+mod sick;
 mod testbed;
 mod workloads;
 

@@ -1,6 +1,10 @@
 //! Faults of one of several schedulers, and the order of their timestamps and ids.
 
+use std::time::Duration;
+
 use launcher::Server;
+use proto::schedulerpb::scheduler_client::SchedulerClient;
+use proto::schedulerpb::{RequestHeader, TsoRequest};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::Run;
@@ -25,8 +29,36 @@ pub(crate) async fn take_timestamps(mut task: Task) {
     }
 }
 
+/// Takes a million timestamps per second. Under light load, a leader that cannot write would last for long.
+pub(crate) async fn use_up_timestamps(mut task: Task) {
+    let scheduler = task.client.scheduler().clone();
+    let header = Some(RequestHeader { cluster_id: scheduler.cluster_id() });
+    let second = Duration::from_secs(1);
+    while task.pace(200).await {
+        let burst = async {
+            let url = scheduler.members().await.ok()?.1?.client_urls.concat();
+            let channel =
+                tinykv_client::dial::connect(&url, second, second, &security::Security::default())
+                    .await
+                    .ok()?;
+            let request = futures_util::stream::iter([TsoRequest { header, count: 200_000 }]);
+            SchedulerClient::new(channel)
+                .tso(request)
+                .await
+                .ok()?
+                .into_inner()
+                .message()
+                .await
+                .ok()?
+        };
+        if let Ok(Some(_)) = tokio::time::timeout(second, burst).await {
+            task.count_success();
+        }
+    }
+}
+
 impl Run {
-    async fn leading_scheduler(&mut self) -> usize {
+    pub(crate) async fn leading_scheduler(&mut self) -> usize {
         self.until("a scheduler leads", async |run| {
             let members = run.testbed.ctl("members")?;
             let rows = members.as_array().unwrap();
@@ -35,17 +67,13 @@ impl Run {
         .await
     }
 
-    fn scheduler(&mut self, index: usize) -> &mut Server {
+    pub(crate) fn scheduler(&mut self, index: usize) -> &mut Server {
         &mut self.testbed.cluster.schedulers()[index]
     }
 
     /// The other schedulers must take over, and `status` must report the missing one.
     async fn expect_failover(&mut self) {
-        self.until("status reports the scheduler", async |run| {
-            let status = run.testbed.ctl("status")?.to_string();
-            if status.contains("schedulers-down") { Ok(()) } else { Err(status) }
-        })
-        .await;
+        self.expect_problem("schedulers-down").await;
         self.expect_progress().await;
     }
 
@@ -65,21 +93,25 @@ impl Run {
             self.expect_recovery().await;
         }
         let leader = self.leading_scheduler().await;
-        let log = self.scheduler(leader).process.as_ref().unwrap().log();
-        let (_, rest) = log.rsplit_once("etcd started, pid: ").unwrap();
-        send(rest.lines().next().unwrap().parse().unwrap(), Signal::KILL);
+        let etcd = self.etcd_of(leader);
+        send(etcd, Signal::KILL);
         self.until("the scheduler restarts its etcd", async |run| {
-            let now = run.scheduler(leader).process.as_ref().unwrap().log();
-            if now[log.len()..].contains("etcd started") { Ok(()) } else { Err(String::new()) }
+            if run.etcd_of(leader) == etcd { Err(String::new()) } else { Ok(()) }
         })
         .await;
     }
 
-    pub(crate) async fn replace_scheduler(&mut self) {
-        let leader = self.leading_scheduler().await;
-        self.scheduler(leader).process = None;
+    /// Returns the process id of a scheduler's etcd.
+    pub(crate) fn etcd_of(&mut self, index: usize) -> u32 {
+        let log = self.scheduler(index).process.as_ref().unwrap().log();
+        let (_, rest) = log.rsplit_once("etcd started, pid: ").unwrap();
+        rest.lines().next().unwrap().parse().unwrap()
+    }
+
+    pub(crate) async fn replace_scheduler(&mut self, index: usize) {
+        self.scheduler(index).process = None;
         self.expect_failover().await;
-        let name = self.scheduler(leader).name.clone();
+        let name = self.scheduler(index).name.clone();
         std::fs::remove_dir_all(self.testbed.cluster.home().join(&name)).unwrap();
         self.until("the member is removed", async |run| {
             if !run.testbed.ctl("members")?.to_string().contains(&name) {
@@ -88,10 +120,10 @@ impl Run {
             run.testbed.ctl(&format!("members remove {name}")).map(drop)
         })
         .await;
-        self.testbed.cluster.rejoin_scheduler(leader);
+        self.testbed.cluster.rejoin_scheduler(index);
     }
 }
 
-fn send(process: u32, signal: Signal) {
+pub(crate) fn send(process: u32, signal: Signal) {
     kill_process(Pid::from_raw(process.try_into().unwrap()).unwrap(), signal).unwrap();
 }

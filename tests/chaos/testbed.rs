@@ -26,9 +26,7 @@ const MEMORY_MIB: u64 = 512;
 /// The setting `schedule.max-store-down-time`.
 pub(crate) const DOWN_TIME: Duration = Duration::from_secs(8);
 
-const SCHEDULER: [&str; 8] = [
-    // Eleven servers and the load may share two slow cores.
-    "lease=4s",
+const SCHEDULER: [&str; 7] = [
     "gc.life-time=5s",
     "gc.period=2s",
     "schedule.max-interval=200ms",
@@ -38,7 +36,8 @@ const SCHEDULER: [&str; 8] = [
     "engine.block-cache=8MiB",
 ];
 
-const STORE: [&str; 14] = [
+const STORE: [&str; 15] = [
+    "scrub-period=1s",
     "memory=512MiB",
     "reserve=16MiB",
     "watchdog-timeout=20s",
@@ -88,14 +87,18 @@ impl Testbed {
         let variants = VARIANTS.map(|choices| *rng.pick(choices).unwrap());
         let has_zones = rng.chance(1, 2);
         let schedulers = std::env::var("SCHEDULERS").map_or(3, |count| count.parse().unwrap());
+        // Otherwise all timeouts that decide a failover are the defaults: those of the schedulers, etcd, Raft and clients.
+        let lease = rng.chance(1, 3).then_some("lease=4s");
+        let library_dir = TempDir::new().unwrap();
+        let library = DiskFault::library(library_dir.path());
         let settings = Settings {
+            environment: vec![("LD_PRELOAD", library.clone())],
             schedulers: Some(schedulers),
-            scheduler: SCHEDULER.to_vec(),
+            scheduler: SCHEDULER.into_iter().chain(lease).collect(),
             store: [&STORE[..], &variants[..]].concat(),
             ..Settings::default()
         };
         let cluster = Cluster::start(0, &settings);
-        let library_dir = TempDir::new().unwrap();
         let mut testbed = Testbed {
             small_disk: SmallDisk::mount(
                 cluster.home().join(format!("store{ON_SMALL_DISK}")),
@@ -108,14 +111,17 @@ impl Testbed {
             is_faulty: [false; STORES],
             peak_memory_mib: 0,
             peak_hibernated: 0,
-            library: DiskFault::library(library_dir.path()),
+            library,
             _library_dir: library_dir,
             seed,
             started: SystemClock.now(),
         };
-        testbed.note(&format!("zones={has_zones} {}", variants.join(" ")));
+        testbed.note(&format!(
+            "zones={has_zones} {} {}",
+            lease.unwrap_or("lease=default"),
+            variants.join(" ")
+        ));
         for index in 0..STORES {
-            testbed.set_disk(index, DiskFault::None);
             testbed.set_environment(index);
             testbed.cluster.add_store();
         }
@@ -162,7 +168,8 @@ impl Testbed {
         command.args(["--output=json", "--scheduler", self.cluster.address()]);
         command.args(line.split_whitespace()).current_dir(self.cluster.home());
         let output = command.output().unwrap();
-        if !output.status.success() {
+        // `status` also prints its result if it does not exit with zero.
+        if output.stdout.is_empty() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
         Ok(serde_json::from_slice(&output.stdout).unwrap())

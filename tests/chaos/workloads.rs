@@ -12,6 +12,7 @@ use tinykv_client::error::Cause;
 use tinykv_client::{Client, Result, Timestamp, Transaction};
 use tokio::time::{Instant, timeout_at};
 use util::Rng;
+use util::clock::{Clock as _, SystemClock};
 
 use crate::load::Task;
 
@@ -215,22 +216,28 @@ pub(crate) async fn expiring(mut task: Task) {
     const TTL_MS: u64 = 2000;
     let client = task.client.clone();
     let raw = client.raw().with_ttl(Duration::from_millis(TTL_MS));
-    let now_ms = async || client.scheduler().timestamp().await.map(Timestamp::physical_ms);
+    let now = async || {
+        let time = client.scheduler().timestamp_and_time().await.ok()?.1?;
+        let limit = SystemClock.wall() + Duration::from_secs(1);
+        assert!(Duration::from_millis(time.earliest_ms) <= limit, "keys expire early: {time:?}");
+        Some(time)
+    };
     // The keys, with the earliest and the latest time at which they may expire.
     let mut written = Vec::new();
     while task.pace(50).await {
-        let Ok(before) = now_ms().await else { continue };
+        let Some(before) = now().await.map(|it| it.earliest_ms) else { continue };
         let key = format!("{}/expiring/{before}", task.rng.pick(&PREFIXES).unwrap());
-        let Ok(()) = raw.put(key.clone(), "v").await else { continue };
-        let Ok(after) = now_ms().await else { continue };
+        // The clock may stand still, so this may renew a key, even if the put fails.
         written.retain(|(other, _, _)| *other != key);
-        written.push((key, before + TTL_MS, after + TTL_MS));
+        let Ok(()) = raw.put(key.clone(), "v").await else { continue };
+        let Some(after) = now().await else { continue };
+        written.push((key, before + TTL_MS, after.latest_ms + TTL_MS));
         let (key, earliest, latest) =
             task.rng.pick(&written[written.len().saturating_sub(60)..]).unwrap();
         let Ok(found) = raw.get(key.clone()).await else { continue };
-        let Ok(ended) = now_ms().await else { continue };
+        let Some(ended) = now().await.map(|it| it.earliest_ms) else { continue };
         assert!(found.is_some() || ended >= *earliest, "{key} is gone at {ended}");
-        assert!(found.is_none() || after < *latest, "{key} still exists at {after}");
+        assert!(found.is_none() || after.earliest_ms < *latest, "{key} still exists at {after:?}");
         task.count_success();
     }
 }

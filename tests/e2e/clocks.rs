@@ -1,16 +1,13 @@
 //! The wall clocks of the machines jump, by minutes and by days, and not all in the same direction.
 //!
-//! Timestamps are based on the scheduler's wall clock. They must still increase, and transactions must see each other
+//! On a single machine, timestamps follow the scheduler's wall clock. They must still increase, and transactions must see each other
 //! in timestamp order.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use test_support::cluster::eventually;
-use test_support::cluster::{Cluster, Settings, preload_library};
+use test_support::cluster::{Cluster, DiskFault, Settings, set_clock};
 use tinykv_client::{Client, Error, Timestamp, Transaction};
 use tokio::task::JoinSet;
 use util::Rng;
@@ -21,30 +18,6 @@ const ACCOUNTS: u64 = 5;
 const BALANCE: u64 = 100;
 /// In seconds.
 const DAY: i64 = 24 * 60 * 60;
-
-/// The wall clocks of a cluster's processes.
-struct Clocks {
-    directory: PathBuf,
-}
-
-impl Clocks {
-    /// Compiles the library that moves the clocks, and returns the environment variables that load it.
-    fn new(directory: &Path) -> (Clocks, Vec<(&'static str, PathBuf)>) {
-        let library = preload_library("tests/e2e/clock.c", directory);
-        let clocks = Clocks { directory: directory.to_owned() };
-        clocks.set(0, 0);
-        (clocks, vec![("LD_PRELOAD", library), ("CLOCKS", directory.to_owned())])
-    }
-
-    /// Sets how many seconds the clocks of the scheduler and of the stores are ahead.
-    fn set(&self, scheduler: i64, stores: i64) {
-        for (program, ahead) in [("tinyscheduler-server", scheduler), ("tinykv-server", stores)] {
-            let path = self.directory.join(program);
-            let file = File::options().write(true).create(true).truncate(false).open(path);
-            file.unwrap().write_all_at(&ahead.to_ne_bytes(), 0).unwrap();
-        }
-    }
-}
 
 fn account(number: u64) -> String {
     format!("account{number}")
@@ -92,7 +65,7 @@ async fn audit(client: &Client) -> tinykv_client::Result<Timestamp> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wall_clocks_jump_and_timestamps_only_grow() {
     let directory = tempfile::tempdir().unwrap();
-    let (clocks, environment) = Clocks::new(directory.path());
+    let environment = vec![("LD_PRELOAD", DiskFault::library(directory.path()))];
     let settings = Settings { environment, ..quick() };
     let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
     fixture.wait_for_replicas().await;
@@ -112,7 +85,8 @@ async fn wall_clocks_jump_and_timestamps_only_grow() {
     let first = newest;
     let jumps = [(-60, 0), (DAY, -DAY), (-DAY, DAY), (2 * DAY, 0), (0, 0)];
     for (number, (scheduler, stores)) in jumps.into_iter().enumerate() {
-        clocks.set(scheduler, stores);
+        set_clock(&fixture.cluster.home().join("scheduler"), scheduler);
+        (0..3).for_each(|index| set_clock(&fixture.cluster.data_of(index), stores));
         if number == 3 {
             // The next scheduler reads the clock before it has issued any timestamp.
             fixture.cluster.kill_scheduler();

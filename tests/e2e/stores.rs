@@ -105,28 +105,34 @@ async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn all_stores_restart_one_after_the_other_while_the_cluster_serves() {
+async fn all_servers_restart_one_after_the_other_while_the_cluster_serves() {
     let mut fixture = Fixture::start(3).await;
     let rows = fixture.fill(300).await;
     let home = tempfile::tempdir().unwrap();
     // The command asks this test to restart a store, and waits until that has happened.
-    let command = "echo $STORE_ADDRESS > asking; mv asking asked; until rm done; do sleep 0.1; done 2> /dev/null";
+    let command = "echo $SERVER_ADDRESS > asking; mv asking asked; until rm done; do sleep 0.1; done 2> /dev/null";
     let mut ctl = Command::new(binary("tinykv-ctl"));
     ctl.args(["--scheduler", fixture.cluster.address(), "rolling-restart", command]);
     let restarting = ctl.current_dir(home.path()).stdout(Stdio::piped()).spawn().unwrap();
-    for _ in 0..3 {
+    for number in 0..4 {
         let asked = home.path().join("asked");
         let address =
             eventually("the next store", async || std::fs::read_to_string(&asked).ok()).await;
         std::fs::remove_file(asked).unwrap();
-        let index = fixture.cluster.index_of(address.trim());
-        assert_eq!(leaders(&fixture, fixture.store_id(index).await).await, 0);
-        fixture.cluster.stop_store(index);
-        fixture.expect(&rows).await;
-        fixture.cluster.start_store(index);
+        if number == 0 {
+            assert_eq!(address.trim(), fixture.cluster.address());
+            fixture.cluster.stop_scheduler();
+            fixture.cluster.start_scheduler();
+        } else {
+            let index = fixture.cluster.index_of(address.trim());
+            assert_eq!(leaders(&fixture, fixture.store_id(index).await).await, 0);
+            fixture.cluster.stop_store(index);
+            fixture.expect(&rows).await;
+            fixture.cluster.start_store(index);
+        }
         std::fs::write(home.path().join("done"), "").unwrap();
     }
     let output = restarting.wait_with_output().unwrap();
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), "restarted  3\n");
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), "restarted  4\n");
     fixture.expect(&rows).await;
 }

@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("server-common", &["security", "proto", "util"]),
     ("tinykv-client", &["security", "proto", "codec", "util"]),
     ("gateway", &["tinykv-client", "server-common", "security", "codec", "proto", "util"]),
-    ("engine", &["util"]),
+    ("engine", &["codec", "util"]),
     ("raft", &["proto", "util-core"]),
     ("raftstore", &["raft", "engine", "codec", "proto", "util"]),
     ("storage", &["raftstore", "engine", "codec", "proto", "util"]),

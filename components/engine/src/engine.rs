@@ -84,6 +84,12 @@ pub trait Engine: Send + Sync {
         Ok(())
     }
 
+    /// Reads the files from the disk, and records those that do not match their checksums as damaged. `pace` is called
+    /// after each read. It may wait, and ends the scrub by returning `false`.
+    fn scrub(&self, _pace: &mut dyn FnMut() -> bool) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns statistics, if the engine has any.
     fn statistics(&self) -> Option<Statistics> {
         None

@@ -73,7 +73,6 @@ pub enum Error {
 
 impl Error {
     /// Returns whether data is corrupt. Another replica may still have it.
-    #[cfg(any(test, feature = "testing"))]
     pub fn is_corrupt(&self) -> bool {
         matches!(self, Error::Corrupt { .. })
     }

@@ -104,6 +104,10 @@ impl Engine for Instrumented {
         self.engine.adjust_blob_gc(space)
     }
 
+    fn scrub(&self, pace: &mut dyn FnMut() -> bool) -> Result<()> {
+        self.engine.scrub(pace)
+    }
+
     fn statistics(&self) -> Option<Statistics> {
         self.engine.statistics()
     }

@@ -7,7 +7,7 @@ use crate::error::Result;
 
 /// Returns a hash of all keys and values of a region: their checksum, and their number. It is never zero.
 /// Replicas have equal hashes at the same log entry, unless a replica has lost or changed data.
-pub(crate) fn of(data: &dyn Snapshot, region: &Region) -> Result<u64> {
+pub fn of(data: &dyn Snapshot, region: &Region) -> Result<u64> {
     let range = KeyRange::new(&region.start_key, &region.end_key);
     let mut checksum = crc32fast::Hasher::new();
     let mut records = 0u32;

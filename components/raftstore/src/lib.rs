@@ -75,6 +75,7 @@
 //! - *Reads from followers.* Each would need a message to the leader.
 
 pub mod bootstrap;
+pub mod hash;
 pub mod keys;
 pub mod range_deletes;
 pub mod recover;
@@ -88,7 +89,6 @@ mod apply;
 mod config;
 mod context;
 mod error;
-mod hash;
 mod liveness;
 mod message;
 mod metrics;

@@ -143,6 +143,19 @@ pub fn region_states(kv: &dyn Engine) -> Result<Vec<(RegionId, RegionLocalState)
     Ok(states)
 }
 
+/// Returns the regions that have data in the engine, in key order.
+pub fn live_regions(kv: &dyn Engine) -> Result<Vec<Region>> {
+    let states = region_states(kv)?.into_iter().filter(|(_, state)| !is_tombstone(state));
+    let mut regions: Vec<_> = states.map(|(_, state)| region_of(&state)).collect();
+    // An install begins again at the next start, so the old data of its region is dead.
+    let installing = applying_states(kv)?;
+    regions.retain(|region| {
+        !region.is_uninitialized() && !installing.contains_key(&region.region_id())
+    });
+    regions.sort_by(|left, right| left.start_key.cmp(&right.start_key));
+    Ok(regions)
+}
+
 /// Writes the state of an existing region.
 pub(crate) fn put_region(batch: &mut WriteBatch, region: &Region) {
     let state = RegionLocalState { state: PeerState::Normal.into(), region: Some(region.clone()) };

@@ -447,7 +447,7 @@ impl Runner for MetadataWriter {
             Task::PutToken(token, reply) => reply.respond(Done(self.put_token(token))),
             Task::PutCluster(cluster, reply) => reply.respond(Done(self.put_cluster(cluster))),
             Task::PutSetting(name, value, reply) => {
-                reply.respond(Done(self.put_setting(name, value)))
+                reply.respond(Done(self.put_setting(name, value)));
             }
             Task::RequestSafePoint(wanted, reply) => {
                 reply.respond(Done(self.request_safe_point(wanted)));

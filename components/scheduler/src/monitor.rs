@@ -20,7 +20,7 @@ use crate::tso::Time;
 /// The problems that [`describe`] reports.
 pub(crate) const PROBLEMS: [ProblemKind; 4] = [
     ProblemKind::MetadataDamaged,
-    ProblemKind::EtcdStalled,
+    ProblemKind::MetadataStalled,
     ProblemKind::LinkCut,
     ProblemKind::ClockOffset,
 ];
@@ -31,7 +31,7 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// A running scheduler is unreachable if all requests have failed for this long.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 
-/// etcd is stalled if no read has ended for this long.
+/// The metadata is stalled if no read or no write has ended for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// With fewer schedulers, the machines of the stores also vote on the time.
@@ -164,8 +164,12 @@ fn problems(state: &State) -> Vec<ServerProblem> {
             found.push(problem(ProblemKind::MetadataDamaged, "has corrupt metadata in its etcd"));
         }
         if own.now.since(read.at) > STALLED_AFTER {
-            found.push(problem(ProblemKind::EtcdStalled, "cannot read from its etcd"));
+            found.push(problem(ProblemKind::MetadataStalled, "cannot read from its etcd"));
         }
+    }
+    let time = state.time_of_day().earliest();
+    if state.tso().overdue(time) > STALLED_AFTER {
+        found.push(problem(ProblemKind::MetadataStalled, "cannot write its metadata"));
     }
     for name in state.membership.unreachable() {
         found.push(problem(ProblemKind::LinkCut, format!("does not reach the scheduler {name}")));

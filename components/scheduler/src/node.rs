@@ -243,16 +243,10 @@ impl Running {
         let limiter = limits::limiter(&config.limits);
         let diagnostics =
             Diagnostics::new(Arc::clone(&environment.clock), &monitor::PROBLEMS, &registry);
-        diagnostics.watch_certificate(security.clone());
 
-        let starting = Starting::serve(
-            transport(),
-            &listener,
-            &diagnostics,
-            &security,
-            &limiter,
-            &environment.logger,
-        )?;
+        let logger = &environment.logger;
+        let starting =
+            Starting::serve(transport(), &listener, &diagnostics, &security, &limiter, logger)?;
         let (metadata, supervisor) =
             open_metadata(config, &environment, &security, &diagnostics, &url).await?;
         starting.finish().await;
@@ -280,7 +274,6 @@ impl Running {
         let ticker = TickWorker::new(Arc::clone(&state), environment.logger.clone());
         let (ticker, ticker_thread) =
             Worker::spawn_ticking("ticker", 1, CORE_TICK, &alarm, ticker)?;
-        let workers = vec![ticker_thread, writer_thread];
         let candidate = shared.map(|store| Candidate {
             store,
             state: Arc::clone(&state),
@@ -292,7 +285,7 @@ impl Running {
         let status_addr = status.as_ref().map(|(_, addr)| *addr);
         let pages = status.map(|(listener, _)| {
             let about = environment.about.clone();
-            let logger = environment.logger.clone();
+            let logger = logger.clone();
             let status = SchedulerStatus {
                 state: Arc::clone(&state),
                 limiter: Arc::clone(&limiter),
@@ -317,7 +310,7 @@ impl Running {
             supervisor,
             background: metadata.tasks,
             ticker,
-            workers,
+            workers: vec![ticker_thread, writer_thread],
         })
     }
 
@@ -395,6 +388,7 @@ async fn open_metadata(
     diagnostics: &Diagnostics,
     url: &str,
 ) -> Result<(Metadata, Option<Supervisor>), NodeError> {
+    diagnostics.watch_certificate(security.clone());
     let bootstrap = Bootstrap::prepare(config, environment, security, diagnostics).await?;
     set_activity(diagnostics, "waits for a majority of etcd", false);
     let supervisor = bootstrap.map(|it| it.start(url, environment)).transpose()?;

@@ -192,6 +192,12 @@ impl Tso {
         self.window.as_ref().map(|window| window.current_ms(time).max(window.physical))
     }
 
+    /// Returns for how long the next window has been overdue. Meanwhile only the numbers of one millisecond are left.
+    pub fn overdue(&self, time: Time) -> Duration {
+        let overdue_ms = self.window.as_ref().map(|it| it.current_ms(time).saturating_sub(it.end));
+        Duration::from_millis(overdue_ms.unwrap_or(0))
+    }
+
     /// Returns whether there is a window.
     pub fn is_open(&self) -> bool {
         self.window.is_some()

@@ -51,6 +51,9 @@ pub struct Config {
     /// How often the engines free the disk space of deleted keys. On an almost full disk they do so every second.
     /// Expired raw keys are deleted as often, but at least once a minute.
     pub reclaim_period: Period,
+    /// Pause before each pass of the scrub, which finds corrupt files. A pass reads for a hundredth of the time. `0s`
+    /// disables it.
+    pub scrub_period: Period,
     /// Memory from which the sizes of caches and buffers are derived. `0` means the memory of the machine, or the limit
     /// of the cgroup if that is lower. Set it if the store shares the machine.
     pub memory: ByteSize,
@@ -125,6 +128,7 @@ impl Default for Config {
             reflection: false,
             reserve: ByteSize::mib(256),
             reclaim_period: Period::secs(20),
+            scrub_period: Period::secs(60),
             memory: ByteSize::new(0),
             watchdog_timeout: Period::secs(60),
             cut_off: false,

@@ -33,6 +33,12 @@ pub enum NodeError {
         /// The address of the running store.
         original: String,
     },
+    /// The data is corrupt, and the store cannot repair it.
+    #[error(
+        "{0}; to replace this store, run `tinykv-ctl store forget` with its id from `tinykv-ctl stores`, which checks that \
+         the others have its data, then move its directory away, and start it again"
+    )]
+    Unrepairable(String),
     /// The engine cannot open the data.
     #[error(transparent)]
     Engine(#[from] engine::Error),

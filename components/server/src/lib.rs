@@ -36,6 +36,7 @@ mod metadata_copy;
 pub mod metrics;
 pub mod node;
 pub mod recovery;
+mod repair;
 mod reserve;
 pub mod respond;
 mod scheduler_adapter;

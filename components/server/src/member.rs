@@ -32,6 +32,7 @@ use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
 use crate::recovery::ClusterRecovery;
+use crate::repair::Healer;
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;
@@ -61,6 +62,7 @@ pub(crate) struct ClusterContext<'a> {
 pub(crate) struct Member {
     node: Node,
     gc_worker: Thread,
+    healer: Thread,
     engines: Engines,
     transport: Arc<GrpcTransport>,
     snapshots: Arc<SnapManager>,
@@ -128,11 +130,20 @@ impl Member {
         let gc_worker = GcWorker::new(node.router().clone());
         let tasks = PeriodicTasks { gc_worker, watcher, copier, renewer };
         let gc_worker = tasks.spawn(config, Arc::clone(&scheduler), alarm, log.clone())?;
+        let healer = Healer::new(
+            config,
+            Arc::clone(&engines.kv),
+            node.router().clone(),
+            Arc::clone(&scheduler),
+            log.clone(),
+        );
+        let healer = Thread::spawn("repair", alarm, move || healer.run())?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
         let member = Member {
             node,
             gc_worker,
+            healer,
             engines,
             transport,
             snapshots,
@@ -214,8 +225,7 @@ impl Member {
         }
         info!(self.log, "transferring leaders to other stores"; "regions" => led.len());
         for delegate in &led {
-            let others = delegate.region.voters().filter(|peer| **peer != delegate.peer);
-            transfer_leader(router, delegate.clone(), others.copied().collect());
+            give_up_leadership(router, delegate);
         }
         let clock = SystemClock;
         let deadline = clock.now() + TRANSFER_TIMEOUT;
@@ -232,7 +242,7 @@ impl Member {
     pub(crate) fn stop(self) -> Result<(), NodeError> {
         self.transport.close();
         self.scheduler.close();
-        let collected = self.gc_worker.join();
+        let collected = self.gc_worker.join().and(self.healer.join());
         self.node.stop()?;
         Ok(collected?)
     }
@@ -244,6 +254,12 @@ fn led_regions(router: &Router) -> impl Iterator<Item = ReadDelegate> {
         delegate.leader == Some(delegate.peer) && delegate.region.voters().count() > 1
     };
     router.delegates().into_iter().filter(is_led)
+}
+
+/// Begins to transfer the leadership of a region to any other voter.
+pub(crate) fn give_up_leadership(router: &Router, delegate: &ReadDelegate) {
+    let others = delegate.region.voters().filter(|peer| **peer != delegate.peer);
+    transfer_leader(router, delegate.clone(), others.copied().collect());
 }
 
 /// Transfers the leadership to the last of the peers, or to the one before it if the command fails.
@@ -341,7 +357,8 @@ fn reject_incompatible_stores(
 }
 
 fn open_engines(config: &Config, registry: &Registry) -> Result<Engines, NodeError> {
-    let engines = Engines::open(&config.path, &config.engine, OpenMode::CreateIfMissing)?;
+    let engines = Engines::open(&config.path, &config.engine, OpenMode::CreateIfMissing);
+    let engines = engines.inspect_err(|error| crate::repair::note_open_error(config, error))?;
     let measured = |engine, name: &str| -> Arc<dyn Engine> {
         Arc::new(Instrumented::new(engine, Arc::new(SystemClock), registry, name))
     };

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::StoreId;
-use security::{ExpiryGauge, Guard, Security};
+use proto::tinykvext::ServerInfoResponse;
+use security::{Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
 use server_common::{
-    About, Failure, LiveSettings, async_runtime, listen, listen_address, listen_to_signals,
-    stop_on_panic,
+    About, Diagnostics, Failure, LiveSettings, async_runtime, listen, listen_address,
+    listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
 use storage::{Kv, Replicated, Standalone};
@@ -31,6 +32,7 @@ use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::machine::Machine;
 use crate::member::{ClusterContext, Member};
+use crate::repair::{self, Restart};
 use crate::reserve::Reserve;
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::{BlockingPool, Service, StoreHandle, bounded};
@@ -78,14 +80,16 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));
     stop_on_panic(Arc::clone(&failure));
-    let outcome = run_until(&stop.stopping(), &failure, &security, (config, about), logger);
+    let restart = Restart::new(config);
+    let outcome =
+        run_until(&stop.stopping(), &failure, &security, (config, about), &restart, logger);
     if failure.is_dismissed() {
         // Exit with success, so that the supervisor does not restart the process.
         warn!(logger, "the store was removed from the cluster; delete its data to add it again";
             "path" => %config.path.display());
         return Ok(());
     }
-    outcome
+    outcome.or_else(|error| restart.after(error, about, logger))
 }
 
 /// Runs a node until it is asked to stop.
@@ -94,6 +98,7 @@ fn run_until(
     failure: &Arc<Failure>,
     security: &Security,
     (config, about): (&Config, &About),
+    restart: &Restart,
     logger: &Logger,
 ) -> Result<(), NodeError> {
     let addr = listen_address(&config.addr).expect("the settings were validated");
@@ -104,19 +109,20 @@ fn run_until(
     let address = address::registered(config, bound, logger)?;
     let registry = Registry::new("tinykv");
     let limiter = Limiter::new(config.limits.requests as usize, config.limits.bytes.as_usize());
-    let certificate = ExpiryGauge::new(security.clone(), &registry);
     let status = Arc::new(NodeStatus::new(
         address.clone(),
         stopping.clone(),
         Arc::clone(failure),
         Arc::clone(&limiter),
-        certificate,
+        security,
         &registry,
     ));
     let source = Arc::clone(&status) as _;
     let log = logger.clone();
     let pages = Pages::new(source, registry.clone(), about.clone(), security.clone(), log);
     let port = open_port(config, pages, logger)?;
+    restart.keep_ports(config, bound, port.as_ref().map(|port| port.addr));
+    let diagnostics = status.diagnostics.clone();
     let disk = Disk::new(config);
     let environment = Environment {
         status_address: port.as_ref().map(|port| address::of_status_port(port.addr, &address)),
@@ -126,6 +132,8 @@ fn run_until(
         stopping,
         registry: &registry,
         disk: &disk,
+        diagnostics: &diagnostics,
+        restart,
     };
     let reserve = Reserve::open(config, logger);
     let Some((backend, backend_status)) = Backend::open(config, failure, &environment, logger)?
@@ -133,6 +141,7 @@ fn run_until(
         return Ok(());
     };
     runtime.spawn(reserve.renew());
+    runtime.spawn(diagnostics.count_start(&config.path));
     watch_disk(config, &disk, &backend_status, runtime.handle(), logger);
     let trackers = backend_status.trackers.clone();
     let _watchdog =
@@ -142,21 +151,15 @@ fn run_until(
     if let Backend::Member { member, .. } = &backend {
         follow_settings(member, config, about);
     }
-    let kv = Arc::new(backend.kv(waits::limits(config), runtime.handle()));
-    runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
-    let reporter = Arc::clone(failure);
-    let store = backend.store();
-    if let Some(store) = &store {
-        let period = config.reclaim_period.get();
-        runtime.spawn(crate::expiry::run(
-            Arc::clone(&kv),
-            store.router.clone(),
-            period,
-            logger.clone(),
-        ));
-    }
-    let service =
-        Service::new(kv, reporter, store, Arc::clone(&limiter), &registry, logger.clone());
+    let kv = start_kv(config, &backend, runtime.handle(), logger);
+    let service = Service::new(
+        kv,
+        Arc::clone(failure),
+        backend.store(),
+        Arc::clone(&limiter),
+        &registry,
+        logger.clone(),
+    );
     let service = service.with_disk(disk);
     let reflection = config.reflection;
     let security = security.clone();
@@ -171,6 +174,9 @@ fn run_until(
     if let Some(port) = port {
         port.close();
     }
+    if failure.reason().is_none() || restart.is_due() {
+        diagnostics.reset_starts();
+    }
     if let Some(reason) = failure.reason() {
         return Err(NodeError::Failed(reason.to_owned()));
     }
@@ -178,6 +184,17 @@ fn run_until(
     closed?;
     info!(logger, "stopped");
     Ok(())
+}
+
+/// Returns the storage layer, and starts its tasks.
+fn start_kv(config: &Config, backend: &Backend, runtime: &Handle, log: &Logger) -> Arc<Kv> {
+    let kv = Arc::new(backend.kv(waits::limits(config), runtime));
+    runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
+    if let Some(store) = backend.store() {
+        let period = config.reclaim_period.get();
+        runtime.spawn(crate::expiry::run(Arc::clone(&kv), store.router, period, log.clone()));
+    }
+    kv
 }
 
 /// Starts the tasks that check the free space, and that reclaim the space of deleted keys.
@@ -241,6 +258,8 @@ struct Environment<'a> {
     stopping: &'a Stopping,
     registry: &'a Registry,
     disk: &'a Arc<Disk>,
+    diagnostics: &'a Diagnostics,
+    restart: &'a Restart,
 }
 
 /// The storage of a node: a single engine, or the regions of a store.
@@ -274,6 +293,17 @@ impl Backend {
         scheduler
             .status_address
             .get_or_init(|| environment.status_address.clone().unwrap_or_default());
+        let repair = scheduler.repair.clone();
+        environment.diagnostics.set_source(move || ServerInfoResponse {
+            activity: "serves as a store".to_owned(),
+            problems: repair.problem().into_iter().collect(),
+            ..Default::default()
+        });
+        repair::prepare(config, &scheduler, environment.stopping, logger)?;
+        if is_stopping() {
+            return Ok(None);
+        }
+        environment.restart.note_start();
         let context = ClusterContext {
             address: &environment.address,
             security,
@@ -366,6 +396,7 @@ async fn serve(
     let (reporter, health) = tonic_health::server::health_reporter();
     // The task is aborted when this function returns.
     let mut background = JoinSet::new();
+    let diagnostics = status.diagnostics.server();
     background.spawn(status.report(reporter));
     let reflection = if reflection { Some(reflection_service()?) } else { None };
     let server = transport()
@@ -375,6 +406,7 @@ async fn serve(
         .add_service(service.clone().into_tikv_server())
         .add_service(service.into_ext_server())
         .add_service(bounded(settings.into_server(logger.clone()), Arc::clone(&limiter)))
+        .add_service(bounded(diagnostics, Arc::clone(&limiter)))
         .add_service(bounded(health, Arc::clone(&limiter)))
         .add_optional_service(reflection);
     info!(logger, "serving"; "addr" => %bound);

@@ -31,6 +31,7 @@ use util::reply::Reply;
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::labels::Labels;
+use crate::repair;
 use crate::transport::{AddressFuture, CutOff, Resolver, TransportError};
 
 /// The pause between two attempts to connect to the scheduler.
@@ -41,6 +42,9 @@ pub(crate) struct SchedulerAdapter {
     pub(crate) client: tinykv_client::SchedulerClient,
     /// A client of the whole cluster. It connects to a store when it needs one.
     pub(crate) stores: tinykv_client::Client,
+    client_config: tinykv_client::Config,
+    /// The state of the repair of corrupt files.
+    pub(crate) repair: repair::Status,
     heartbeats: RegionHeartbeats,
     router: Arc<Mutex<Option<Router>>>,
     /// Stops the process if the store no longer belongs to the cluster.
@@ -126,13 +130,16 @@ impl SchedulerAdapter {
             })
         };
         let rng = Rng::new(SystemClock.seed());
-        let stores = tinykv_client::Client::new(client.clone(), config, Arc::new(SystemClock), rng);
+        let stores =
+            tinykv_client::Client::new(client.clone(), config.clone(), Arc::new(SystemClock), rng);
         let started = u32::try_from(SystemClock.wall().as_secs()).unwrap_or(u32::MAX);
         let is_closed = watch::Sender::new(false);
         Ok(Some(Arc::new(SchedulerAdapter {
             runtime,
             client,
             stores,
+            client_config: config,
+            repair: repair::Status::default(),
             status_address: OnceLock::new(),
             heartbeats,
             router,
@@ -150,6 +157,18 @@ impl SchedulerAdapter {
     /// Returns the switch that simulates a network partition from the scheduler and from other stores.
     pub(crate) fn cut_off(&self) -> CutOff {
         self.cut_off.clone()
+    }
+
+    /// Returns a client without cached regions, whose members could be stale.
+    pub(crate) fn new_admin(&self) -> tinykv_client::Admin {
+        let rng = Rng::new(SystemClock.seed());
+        tinykv_client::Client::new(
+            self.client.clone(),
+            self.client_config.clone(),
+            Arc::new(SystemClock),
+            rng,
+        )
+        .admin()
     }
 
     /// Returns the id of the cluster.
@@ -251,6 +270,11 @@ impl SchedulerAdapter {
         *self.router.lock() = None;
     }
 
+    /// Returns whether the store is stopping.
+    pub(crate) fn is_closed(&self) -> bool {
+        *self.is_closed.borrow()
+    }
+
     fn call<T>(
         &self,
         call: impl Future<Output = tinykv_client::Result<T>>,
@@ -333,6 +357,8 @@ impl SchedulerClient for SchedulerAdapter {
     fn store_heartbeat(&self, stats: &StoreStats) -> Result<(), SchedulerError> {
         let mut stats = stats.clone();
         stats.start_time = self.started;
+        // A busy store gets no peers and no leaders.
+        stats.is_busy |= self.repair.problem().is_some();
         (stats.calls, stats.hot_regions) = self.heat.lock().clone();
         if let Some((capacity, free)) = self.disk.space() {
             stats.capacity = capacity;

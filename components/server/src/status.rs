@@ -6,18 +6,20 @@ use std::time::Duration;
 use engine::Engine;
 use proto::tinykvpb::tiny_kv_server::SERVICE_NAME;
 use raftstore::Router;
-use security::ExpiryGauge;
+use security::{ExpiryGauge, Security};
 use serde_json::json;
-use server_common::Failure;
 use server_common::limiter::{LimitMetrics, Limiter};
 use server_common::pages::{NotReady, StatusSource};
+use server_common::{Diagnostics, Failure};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+use util::clock::SystemClock;
 use util::metrics::{Gauge, Registry, Unit};
 use util::progress::ProgressTracker;
 use util::shutdown::Stopping;
 
 use crate::metrics::EngineMetrics;
+use crate::repair;
 
 /// How often the health status is updated.
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
@@ -46,6 +48,7 @@ pub(crate) struct NodeStatus {
     registry: Registry,
     limiter: Arc<Limiter>,
     certificate: ExpiryGauge,
+    pub(crate) diagnostics: Diagnostics,
     requests: Gauge,
     bytes: Gauge,
     limits: LimitMetrics,
@@ -59,21 +62,23 @@ impl NodeStatus {
         stopping: Stopping,
         failure: Arc<Failure>,
         limiter: Arc<Limiter>,
-        certificate: ExpiryGauge,
+        security: &Security,
         registry: &Registry,
     ) -> Self {
         let requests = registry.gauge("requests_in_flight", Unit::Count, "Requests in progress");
         let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of requests in progress");
         let limits = LimitMetrics::new(registry);
-        let registry = registry.clone();
         let backend = OnceLock::new();
+        let diagnostics = Diagnostics::new(Arc::new(SystemClock), &repair::PROBLEMS, registry);
+        diagnostics.watch_certificate(security.clone());
         NodeStatus {
             address,
             stopping,
             failure,
-            registry,
+            registry: registry.clone(),
             limiter,
-            certificate,
+            certificate: ExpiryGauge::new(security.clone(), registry),
+            diagnostics,
             requests,
             bytes,
             limits,
@@ -159,6 +164,7 @@ impl StatusSource for NodeStatus {
         let number = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.requests.set(number(self.limiter.requests()));
         self.bytes.set(number(self.limiter.bytes()));
+        self.diagnostics.measure();
         self.certificate.measure();
         self.limits.measure(&self.limiter);
         let Some((backend, gauges)) = self.backend.get() else { return };

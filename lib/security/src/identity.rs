@@ -1,11 +1,11 @@
 //! Roles, and what each may do.
 //!
-//! | role | status | data | administration | registration | raft | ids | splits | locks | changes |
-//! |---|---|---|---|---|---|---|---|---|---|
-//! | store | yes | | | yes | yes | yes | yes | yes | yes |
-//! | admin | yes | yes | yes | | | yes | yes | yes | yes |
-//! | client | yes | yes | | | | | | yes | yes |
-//! | viewer | yes | | | | | | | | |
+//! | role | status | data | administration | registration | raft | ids | splits | locks | changes | repairs |
+//! |---|---|---|---|---|---|---|---|---|---|---|
+//! | store | yes | | | yes | yes | yes | yes | yes | yes | yes |
+//! | admin | yes | yes | yes | | | yes | yes | yes | yes | yes |
+//! | client | yes | yes | | | | | | yes | yes | |
+//! | viewer | yes | | | | | | | | | |
 //!
 //! An administrator may read and write data, because restoring and repairing a cluster need it. No user has the role
 //! of a store: a forged Raft message can lose data of all clients.
@@ -47,7 +47,9 @@ impl Role {
             Class::Changes => matches!(self, Role::Admin | Role::Client | Role::Store),
             Class::Administration => self == Role::Admin,
             Class::Registration | Class::Raft => self == Role::Store,
-            Class::Ids | Class::Splits => matches!(self, Role::Store | Role::Admin),
+            Class::Ids | Class::Splits | Class::Repairs => {
+                matches!(self, Role::Store | Role::Admin)
+            }
             Class::Locks => self != Role::Viewer,
         }
     }
@@ -80,11 +82,13 @@ pub enum Class {
     Locks,
     /// Reads the changes of a region. A store does so for the watches that it serves.
     Changes,
+    /// Compares and removes replicas and stores. A store does so when its files are corrupt.
+    Repairs,
 }
 
 impl Class {
     /// All classes.
-    pub const ALL: [Class; 9] = [
+    pub const ALL: [Class; 10] = [
         Class::Status,
         Class::Data,
         Class::Administration,
@@ -94,6 +98,7 @@ impl Class {
         Class::Splits,
         Class::Locks,
         Class::Changes,
+        Class::Repairs,
     ];
 }
 
@@ -110,6 +115,7 @@ impl fmt::Display for Class {
             Class::Splits => "splitting regions",
             Class::Locks => "taking timestamps and resolving locks",
             Class::Changes => "reading changes of data",
+            Class::Repairs => "administration of replicas and stores",
         })
     }
 }

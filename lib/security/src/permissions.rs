@@ -82,7 +82,8 @@ fn store_extension(method: &str) -> Option<Class> {
         "BatchRaft" => Class::Raft,
         "ListLockFree" => Class::Locks,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.
-        "TransferLeader" | "AddPeer" | "RemovePeer" | "ComputeHash" => Class::Administration,
+        "TransferLeader" | "RemovePeer" | "ComputeHash" => Class::Repairs,
+        "AddPeer" => Class::Administration,
         _ => return None,
     })
 }
@@ -122,8 +123,10 @@ fn scheduler_extension(method: &str) -> Option<Class> {
         // A joining scheduler adds itself. It becomes a voter only with a certificate of etcd's CA.
         "AddMember" => Class::Ids,
         "GcHeartbeat" | "ExchangeWaits" => Class::Registration,
-        "ChangeStore" | "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold"
-        | "RemoveMember" | "PutSetting" => Class::Administration,
+        "ChangeStore" => Class::Repairs,
+        "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold" | "RemoveMember" | "PutSetting" => {
+            Class::Administration
+        }
         _ => return None,
     })
 }

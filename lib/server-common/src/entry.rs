@@ -1,8 +1,9 @@
 //! The main function of a binary: reads the settings, runs the binary, and logs why it failed.
 
 use std::fmt::Display;
-use std::process::ExitCode;
-use std::sync::Arc;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+use std::sync::{Arc, OnceLock};
 
 use slog::{Logger, error, warn};
 use util::clock::SystemClock;
@@ -30,6 +31,8 @@ pub struct About {
     pub settings: LiveSettings,
     /// The log level, which `settings` can change.
     pub level: LevelSwitch,
+    /// If this is set when the server returns, the process starts again, with these further arguments.
+    pub restart: Arc<OnceLock<Vec<String>>>,
 }
 
 impl About {
@@ -38,7 +41,7 @@ impl About {
         let settings = LiveSettings::new::<C>(settings);
         let switch = level.clone();
         settings.on_change("log.level", move |config: &C| switch.set(config.log().level));
-        About { settings, level }
+        About { settings, level, restart: Arc::default() }
     }
 
     /// Returns settings that were built in code, without a file or flags.
@@ -76,13 +79,27 @@ pub fn entry<C: Config + 'static, E: Display>(
         warn!(log.logger(), "unknown environment variable ignored"; "name" => name);
     }
     let about = About::new::<C>(settings, log.level().clone());
-    match serve(&config, &about, log.logger()) {
+    let served = serve(&config, &about, log.logger());
+    if let Some(arguments) = about.restart.get() {
+        drop(log);
+        print_error(C::PROGRAM, format!("cannot restart: {}", restart(arguments)));
+        return ExitCode::FAILURE;
+    }
+    match served {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let error = error.to_string();
             error!(log.logger(), "cannot serve"; "error" => &error);
             if error.contains(NO_SPACE) { ExitCode::from(DISK_FULL) } else { ExitCode::FAILURE }
         }
+    }
+}
+
+/// Replaces the process, which keeps its id. So this works with and without a supervisor.
+fn restart(arguments: &[String]) -> std::io::Error {
+    match std::env::current_exe() {
+        Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).args(arguments).exec(),
+        Err(error) => error,
     }
 }
 

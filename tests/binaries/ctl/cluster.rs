@@ -229,9 +229,12 @@ fn settings(playground: &Playground) {
         output
     };
     let output = run("config set schedulers schedule.leader-schedule-limit=0");
-    assert!(output.starts_with("schedule.leader-schedule-limit is 0 on scheduler "), "{output}");
+    assert!(
+        output.starts_with("schedule.leader-schedule-limit is 0 on all schedulers"),
+        "{output}"
+    );
     let shown = run("config show schedulers");
-    assert!(shown.contains("leader-schedule-limit = 0  # set at runtime"), "{shown}");
+    assert!(shown.contains("leader-schedule-limit = 0  # set for the cluster"), "{shown}");
     let output = run("config set stores limits.snapshot-bytes=20MiB");
     assert_eq!(output.matches("store ").count(), 3, "{output}");
     let stores = run("config show stores");

@@ -15,7 +15,12 @@ fn attempt(cluster: &Cluster, line: &str) -> Output {
 /// Runs a command that must succeed.
 fn run(cluster: &Cluster, line: &str) -> Vec<u8> {
     let output = attempt(cluster, line);
-    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    // These clusters have too few stores, which `status` reports in its exit status.
+    assert!(
+        output.status.success() || line == "status",
+        "{line}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     output.stdout
 }
 

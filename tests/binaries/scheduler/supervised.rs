@@ -416,3 +416,62 @@ async fn commands_of_the_compose_file_form_a_healthy_cluster() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_cluster_is_formed_only_if_all_founders_are_blank() {
+    let machines = Machines::new();
+    let founder = format!("-initial-cluster=s1=http://@1:2380 {JOIN}");
+    let mut all = vec![machines.scheduler(1, &founder), machines.scheduler(2, JOIN)];
+    all[0].wait_for(&machines.expand("@3:2379 does not respond"));
+    all.push(machines.scheduler(3, JOIN));
+    machines.expect_members(ALL, &UP).await;
+    let before = machines.take().await;
+
+    all.clear();
+    fs::remove_dir_all(machines.data(1)).unwrap();
+    let mut first = machines.scheduler(1, &founder);
+    first.wait_for("does not respond");
+    all.extend([2, 3].map(|number| machines.scheduler(number, JOIN)));
+    assert!(first.wait_for("cannot serve").contains("members replace"));
+    first.finish();
+    let before = machines.expect_after(before).await;
+
+    // A scheduler without its settings is a cluster of its own.
+    fs::remove_dir_all(machines.data(1)).unwrap();
+    let _foreign = machines.serving(1, "");
+    machines.expect_after(before).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn cluster_settings_survive_restarts() {
+    let machines = Machines::new();
+    let all = machines.three();
+    let store =
+        format!("tinykv-server -path=store -addr=@1:20160 -status-addr= --set=reserve=0 {ALL}");
+    let mut store = Process::start(&mut machines.command(&store));
+    store.wait_until_serving();
+    let set = |setting: &str| machines.ctl(&format!("{ALL} config set schedulers {setting}"));
+    let run = |line: &str| machines.command(&format!("tinykv-ctl {ALL} {line}")).output().unwrap();
+    let expect_status = async |code| {
+        eventually("the exit status", async || {
+            (run("status").status.code() == Some(code)).then_some(())
+        })
+        .await;
+    };
+    expect_status(6).await;
+    for setting in ["gc.enabled=false", "gc.period=7s", "gc.period=", "replication.max-replicas=1"]
+    {
+        set(setting).unwrap();
+    }
+    for setting in
+        ["gc.enabled=perhaps", "gc.life-time=1ms", "gc.other=1", "replication.max-replicas=0"]
+    {
+        set(setting).unwrap_err();
+    }
+    drop(all);
+    let _all = machines.three();
+    expect_status(0).await;
+    let shown = String::from_utf8(run("config show schedulers").stdout).unwrap();
+    assert_eq!(shown.matches("enabled = false  # set for the cluster").count(), 3, "{shown}");
+    assert!(!shown.contains("\"7s\""), "{shown}");
+}

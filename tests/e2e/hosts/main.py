@@ -73,6 +73,22 @@ def install_wrongly(own, server):
         raise Failure("the scheduler was restarted")
 
 
+def renew_certificates(network, own):
+    """All certificates are new afterwards, and an edited setting survives."""
+    step = read(Page("docs/security.md"), "Replace certificates")
+    settings = "/etc/tinykv/tinykv-server.toml"
+    own.run("cp bundles/admin/certificate.pem old.pem")
+    own.run(step.code("tinykv-ctl setup --renew"))
+    own.run("! cmp -s bundles/admin/certificate.pem old.pem")
+    for address in SERVERS:
+        server = network.machines[address]
+        server.run(f"sudo sed -i '$a # edited' {settings}; cp /etc/tinykv/etcd-certificate.pem old.pem")
+        own.run(f"scp -r bundles/{address} {address}:")
+        server.run(f"sudo tinykv-install {address}")
+        server.run(f"grep -q '# edited' {settings} && ! cmp -s /etc/tinykv/etcd-certificate.pem old.pem")
+    until_healthy(own)
+
+
 def set_up_again(network, own, addresses):
     """Installs the bundles of lost machines on new ones."""
     [bundles] = THREE.section("1. Make the bundles").blocks
@@ -203,10 +219,7 @@ def upgrade(network, own):
     for server in servers:
         server.run(step.code("sudo apt install"))
 
-    step = read(CHANGE, "Restart all stores")
-    for server in servers:
-        server.run(step.code("sudo systemctl restart tinyscheduler-server"))
-        own.until("tinykv-ctl members", f"{server.address}:2380 up ")
+    step = read(CHANGE, "Restart all servers")
     look, restart = step.blocks
     servers[0].run(look)
     # Which lines come before the last one depends on timing.
@@ -273,6 +286,7 @@ def main():
         own = first_cluster(network, package)
         lose_all_data(network, own)
         daily_backup(network, own)
+        renew_certificates(network, own)
         for address in SERVERS:
             lose_a_machine(network, own, address)
         replace_a_disk(own, network.machines[SERVERS[2]])

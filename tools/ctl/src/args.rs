@@ -9,7 +9,6 @@ use clap_complete::Shell;
 use proto::{RegionId, StoreId};
 use security::{CredentialsError, Security};
 use slog::Logger;
-use tinykv_client::Timestamp;
 use util::clock::SystemClock;
 use util::units::Period;
 
@@ -38,7 +37,7 @@ use crate::watch::Watch;
 #[command(
     name = "tinykv-ctl",
     version,
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 outcome unknown, 4 not found."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 outcome unknown, 4 not found.\n`status` exits with 5 while the cluster repairs itself, and with 6 if it needs you."
 )]
 pub struct CommandLine {
     /// The options of all commands.
@@ -307,7 +306,7 @@ pub enum Data {
         key: String,
         /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
         #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-        at: Option<u64>,
+        at: Option<Moment>,
     },
     /// Print the values of several keys. Keys that do not exist are left out.
     BatchGet {
@@ -316,7 +315,7 @@ pub enum Data {
         keys: Vec<String>,
         /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
         #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-        at: Option<u64>,
+        at: Option<Moment>,
     },
     /// Write a key.
     Put {
@@ -375,7 +374,7 @@ pub enum Data {
         reverse: bool,
         /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
         #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-        at: Option<u64>,
+        at: Option<Moment>,
     },
 }
 
@@ -438,16 +437,24 @@ pub struct Gc {
     pub safe_point: Option<u64>,
 }
 
+/// A point in the history of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// A timestamp of the scheduler.
+    Timestamp(u64),
+    /// Milliseconds since 1970.
+    TimeOfDay(u64),
+}
+
 /// Parses a timestamp of the scheduler, or a time in UTC.
-pub(crate) fn parse_timestamp(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_timestamp(text: &str) -> Result<Moment, String> {
     if let Ok(timestamp) = text.parse() {
-        return Ok(timestamp);
+        return Ok(Moment::Timestamp(timestamp));
     }
     let time = humantime::parse_rfc3339_weak(text).ok();
     let elapsed = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let timestamp =
-        elapsed.and_then(|elapsed| Timestamp::compose(i64::try_from(elapsed.as_millis()).ok()?, 0));
-    timestamp.map(Timestamp::get).ok_or_else(|| {
+    let wall_ms = elapsed.and_then(|elapsed| u64::try_from(elapsed.as_millis()).ok());
+    wall_ms.map(Moment::TimeOfDay).ok_or_else(|| {
         "write a timestamp, or a time in UTC such as 2026-01-31T14:00:00Z".to_owned()
     })
 }
@@ -481,10 +488,13 @@ mod tests {
                 Command::Txn(Data::Put { key: text("k"), value: text("v"), ttl: None }),
             ),
             ("txn delete k", Command::Txn(Data::Delete { key: text("k") })),
-            ("txn get k --at 7", Command::Txn(Data::Get { key: text("k"), at: Some(7) })),
+            (
+                "txn get k --at 7",
+                Command::Txn(Data::Get { key: text("k"), at: Some(Moment::Timestamp(7)) }),
+            ),
             (
                 "txn get k --at 1970-01-01T00:00:02Z",
-                Command::Txn(Data::Get { key: text("k"), at: Some(2000 << 18) }),
+                Command::Txn(Data::Get { key: text("k"), at: Some(Moment::TimeOfDay(2000)) }),
             ),
             (
                 "raw scan a b --limit 3",
@@ -530,7 +540,7 @@ mod tests {
             ("status", Command::Status),
             (
                 "rolling-restart reboot",
-                Command::RollingRestart(RollingRestart { command: text("reboot") }),
+                Command::RollingRestart(RollingRestart { command: text("reboot"), only: None }),
             ),
             ("--scheduler a:1 members", Command::Members { change: None }),
             ("operators", Command::Operators { region: None }),

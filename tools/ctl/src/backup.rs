@@ -5,10 +5,9 @@ use std::path::PathBuf;
 
 use backup::{Content, Corrupt, Error, Location, Manifest, Options, Restored};
 use clap::Args;
-use tinykv_client::Timestamp;
 use util::units::ByteSize;
 
-use crate::args::parse_timestamp;
+use crate::args::{Moment, parse_timestamp};
 use crate::error::CtlError;
 use crate::output::{Cell, Output, Table};
 use crate::{Form, Progress, Result, Session};
@@ -30,7 +29,7 @@ pub struct Backup {
     /// Save the state at this timestamp, or at a time such as 2026-01-31T14:00:00Z; without it, the current state. Raw
     /// keys are always saved as they are now.
     #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-    pub at: Option<u64>,
+    pub at: Option<Moment>,
     /// Keep old versions for up to three days, so that a backup with --since can be based on this one.
     #[arg(long, alias = "hold", conflicts_with_all = ["keep", "at", "resume"])]
     pub as_base: bool,
@@ -119,7 +118,7 @@ pub(crate) async fn save(
     }
     let content = match (&args.since, args.at) {
         (Some(since), _) => Content::Since(since),
-        (None, Some(at)) => Content::At(Timestamp::new(at)),
+        (None, Some(at)) => Content::At(session.timestamp_of(at).await?),
         (None, None) if args.as_base => Content::FirstOfChain,
         (None, None) => Content::Present,
     };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tinykv_client::{Direction, Snapshot, Swap, Timestamp, Transaction};
 use util::units::Period;
 
-use crate::args::Data;
+use crate::args::{Data, Moment};
 use crate::error::CtlError;
 use crate::output::{Cell, Output, Table};
 use crate::{Form, Result, Session};
@@ -108,9 +108,9 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
     }
 }
 
-async fn snapshot(session: &Session, at: Option<u64>) -> Result<Snapshot> {
+async fn snapshot(session: &Session, at: Option<Moment>) -> Result<Snapshot> {
     let at = match at {
-        Some(at) => Timestamp::new(at),
+        Some(at) => session.timestamp_of(at).await?,
         None => session.client.scheduler().timestamp().await?,
     };
     Ok(session.client.snapshot(at))

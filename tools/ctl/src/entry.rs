@@ -7,7 +7,7 @@ use clap::{CommandFactory as _, Parser as _};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use crate::output::{Style, render_error};
-use crate::{CommandLine, CtlError, Output, Report, Result, Session};
+use crate::{Command, CommandLine, CtlError, Output, Report, Result, Session, status};
 
 /// The frame interval of the progress spinner.
 const SPINNER_TICK: Duration = Duration::from_millis(100);
@@ -22,7 +22,11 @@ pub fn main() -> ExitCode {
     match run(&line) {
         Ok(output) => {
             print(&output.render(line.options.output));
-            ExitCode::SUCCESS
+            if let Output::Health(_, Some(exit)) = output {
+                ExitCode::from(exit as u8)
+            } else {
+                ExitCode::SUCCESS
+            }
         }
         Err(error) => {
             print_error(&render_error(&error, line.options.output));
@@ -47,8 +51,11 @@ fn run(line: &CommandLine) -> Result<Output> {
         }
     };
     let result = runtime.block_on(async {
-        let session = Session::connect(&line.options).await?;
-        session.run(&line.command, &mut progress).await
+        let mut connected = Session::connect(&line.options).await;
+        if let (Err(error), Command::Status) = (&mut connected, &line.command) {
+            error.what += &status::describe_servers(&line.options).await?;
+        }
+        connected?.run(&line.command, &mut progress).await
     });
     if let Some(spinner) = spinner {
         spinner.finish_and_clear();

@@ -13,6 +13,10 @@ pub enum Exit {
     Unknown = 3,
     /// The key, region or store does not exist.
     NotFound = 4,
+    /// The cluster is repairing itself.
+    Repairing = 5,
+    /// The cluster needs an administrator.
+    ActionNeeded = 6,
 }
 
 /// Why a command failed.

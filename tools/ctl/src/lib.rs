@@ -18,6 +18,8 @@
 //! | 2 | the command line is invalid; no request was sent |
 //! | 3 | the outcome is unknown; check the cluster before you run the command again |
 //! | 4 | the key, region or store does not exist |
+//! | 5 | `status`: the cluster is repairing itself |
+//! | 6 | `status`: an administrator has to act |
 //!
 //! Out of scope: monitoring, and the installation, start and stop of servers.
 
@@ -45,6 +47,7 @@ mod session;
 pub mod settings;
 pub mod setup;
 mod show;
+mod status;
 pub mod store;
 pub mod token;
 pub mod watch;

@@ -5,7 +5,7 @@ use std::iter::once;
 
 use serde::{Serialize, Serializer};
 
-use crate::error::CtlError;
+use crate::error::{CtlError, Exit};
 
 /// The format of the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -64,6 +64,8 @@ impl Table {
 pub enum Output {
     /// Fields with their names.
     Record(Vec<(&'static str, Cell)>),
+    /// The fields of `status`, and the exit status unless the cluster is healthy.
+    Health(Vec<(&'static str, Cell)>, Option<Exit>),
     /// A table.
     Table(Table),
     /// Text that has the same form in all formats. Without text, nothing is printed.
@@ -76,9 +78,11 @@ impl Output {
         match (style, self) {
             (_, Output::Text(text)) if text.is_empty() => String::new(),
             (_, Output::Text(text)) => format!("{}\n", text.trim_end()),
-            (Style::Table, Output::Record(fields)) => record(fields),
+            (Style::Table, Output::Record(fields) | Output::Health(fields, _)) => record(fields),
             (Style::Table, Output::Table(table)) => grid(table),
-            (Style::Json, Output::Record(fields)) => json(&Object(fields.iter().cloned())),
+            (Style::Json, Output::Record(fields) | Output::Health(fields, _)) => {
+                json(&Object(fields.iter().cloned()))
+            }
             (Style::Json, Output::Table(table)) => json(table),
         }
     }

@@ -1,14 +1,18 @@
-//! Restarts all stores, one after the other, without downtime.
+//! Restarts all schedulers and stores, one after the other, without downtime.
 //!
-//! Only the machine of a store can restart it, so a shell command of the administrator does that. Before the command,
-//! the store's leaders are evicted. After it, the next store has to wait until this one has caught up.
+//! Only the machine of a server can restart it, so a shell command of the administrator does that. Before the command,
+//! a store's leaders are evicted. After it, the next store has to wait until this one has caught up. A scheduler
+//! waits until all others work, and the leader is the last one.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use proto::StoreId;
 use proto::metapb::{Store, StoreState};
+use proto::tinykvext::{MemberState, ProblemKind, ServerProblem};
+use tinykv_client::diagnostics::ServerClient;
 use tokio::time::{Instant, sleep};
 
 use crate::error::CtlError;
@@ -25,18 +29,37 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The arguments of `rolling-restart`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct RollingRestart {
-    /// Shell command that restarts one store. Its variables `STORE_HOST`, `STORE_ADDRESS` and `STORE_ID` say which one.
+    /// Shell command that restarts one server. Its variable `SERVER` is `tinykv-server` or `tinyscheduler-server`, and
+    /// `SERVER_HOST` and `SERVER_ADDRESS` say which one.
     pub command: String,
+    /// Restart only these servers.
+    #[arg(long, value_enum)]
+    pub only: Option<Kind>,
 }
 
-/// Restarts all stores.
+/// A kind of server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Kind {
+    /// The schedulers.
+    Schedulers,
+    /// The stores.
+    Stores,
+}
+
+/// Restarts all servers.
 pub(crate) async fn run(
     session: &Session,
     args: &RollingRestart,
     report: Progress<'_>,
 ) -> Result<Output> {
+    if args.command.contains("STORE_") {
+        let hint = "write, for example, 'ssh $SERVER_HOST sudo systemctl restart $SERVER'";
+        return Err(
+            CtlError::usage("the variables are SERVER, SERVER_HOST and SERVER_ADDRESS").hint(hint)
+        );
+    }
     let mut stores = session.client.scheduler().stores(false).await?;
-    stores.retain(|store| store.state() == StoreState::Up);
+    stores.retain(|store| store.state() == StoreState::Up && args.only != Some(Kind::Schedulers));
     if let Some(drained) = stores.iter().find(|store| store.is_drained) {
         let id = drained.id;
         let what = format!("store {id} is drained: somebody may be working on its machine");
@@ -44,6 +67,10 @@ pub(crate) async fn run(
     }
     // The shell command writes to the terminal too, and may ask for a password. A status line would overwrite that.
     let report = &mut |line: Report| report(Report::Notice(line.into_text()));
+    let mut schedulers = 0;
+    if args.only != Some(Kind::Stores) {
+        schedulers = restart_schedulers(session, &args.command, report).await?;
+    }
     let total = stores.len();
     for (number, store) in (1..).zip(&stores) {
         let Store { id, address, .. } = store;
@@ -55,7 +82,81 @@ pub(crate) async fn run(
             ))
         })?;
     }
-    Ok(Output::Record(vec![("restarted", Cell::Number(total as u64))]))
+    Ok(Output::Record(vec![("restarted", Cell::Number((schedulers + total) as u64))]))
+}
+
+/// Returns the number of schedulers.
+async fn restart_schedulers(
+    session: &Session,
+    command: &str,
+    report: Progress<'_>,
+) -> Result<usize> {
+    let mut before = await_schedulers(session, |_| true).await?;
+    let (mut members, leader) = session.client.scheduler().members().await?;
+    members.sort_by_key(|member| Some(member) == leader.as_ref());
+    for (number, member) in (1..).zip(&members) {
+        let url = member.client_urls.concat();
+        let address = url.rsplit("://").next().unwrap_or_default();
+        report(Report::Notice(format!(
+            "scheduler {} at {address}: {number} of {}",
+            member.name,
+            members.len()
+        )));
+        execute(command, "tinyscheduler-server", address)?;
+        let old = before.get(&member.name).copied();
+        before = await_schedulers(session, |now| {
+            now.get(&member.name).is_some_and(|new| Some(*new) != old)
+        })
+        .await?;
+    }
+    Ok(members.len())
+}
+
+/// The incarnation of each scheduler, by its name.
+type Incarnations = BTreeMap<String, u64>;
+
+/// Waits until all schedulers could lead, and a restart has happened.
+async fn await_schedulers(
+    session: &Session,
+    has_restarted: impl Fn(&Incarnations) -> bool,
+) -> Result<Incarnations> {
+    let deadline = Instant::now() + START_MAX;
+    loop {
+        let error = match working_schedulers(session).await {
+            Ok(found) if has_restarted(&found) => return Ok(found),
+            Ok(_) => CtlError::failed(format!(
+                "the scheduler has not started again {START_MAX:?} after the command"
+            )),
+            Err(error) => error,
+        };
+        if Instant::now() > deadline {
+            return Err(error.hint("check the command, and `status`"));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn working_schedulers(session: &Session) -> Result<Incarnations> {
+    let prevents_leading = |it: &ServerProblem| {
+        matches!(it.kind(), ProblemKind::MetadataDamaged | ProblemKind::MetadataStalled)
+    };
+    let mut found = Incarnations::new();
+    for member in session.client.scheduler().member_statuses().await? {
+        if member.client_url.is_empty() {
+            continue;
+        }
+        let info =
+            ServerClient::new(&member.client_url, session.client.admin().security()).info().await;
+        // A scheduler that knows no servers is still starting.
+        let info = info
+            .ok()
+            .filter(|it| !it.servers.is_empty() && !it.problems.iter().any(prevents_leading));
+        let Some(info) = info.filter(|_| member.state() == MemberState::Up) else {
+            return Err(CtlError::failed(format!("the scheduler {} does not work", member.name)));
+        };
+        found.insert(member.name, info.incarnation);
+    }
+    Ok(found)
 }
 
 async fn restart(
@@ -67,7 +168,7 @@ async fn restart(
     let id = store.store_id();
     drain(session, id, report).await?;
     let before = started(session, id).await?;
-    execute(command, store)?;
+    execute(command, "tinykv-server", &store.address)?;
     let deadline = Instant::now() + START_MAX;
     while started(session, id).await? == before {
         if Instant::now() > deadline {
@@ -104,15 +205,15 @@ async fn started(session: &Session, id: StoreId) -> Result<Option<u32>> {
     Ok(status.stats.map(|stats| stats.start_time))
 }
 
-fn execute(command: &str, store: &Store) -> Result<()> {
-    let host = store.address.rsplit_once(':').map_or(&*store.address, |(host, _)| host);
+fn execute(command: &str, server: &str, address: &str) -> Result<()> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let mut shell = Command::new("sh");
-    shell.args(["-c", command]).env("STORE_ID", store.id.to_string());
-    shell.env("STORE_HOST", host.trim_matches(['[', ']'])).env("STORE_ADDRESS", &store.address);
+    shell.args(["-c", command]).env("SERVER", server);
+    shell.env("SERVER_HOST", host.trim_matches(['[', ']'])).env("SERVER_ADDRESS", address);
     let status = shell.status().map_err(|error| CtlError::system(&error))?;
     if status.success() {
         return Ok(());
     }
-    let what = format!("the command for store {} has failed: {status}", store.id);
+    let what = format!("the command for {address} has failed: {status}");
     Err(CtlError::failed(what).hint("check the command"))
 }

@@ -7,16 +7,16 @@ use clap::CommandFactory as _;
 use clap_complete::Shell;
 use proto::{RegionId, StoreId};
 use slog::{Discard, Logger, o};
-use tinykv_client::{Client, Config};
+use tinykv_client::{Client, Config, Timestamp};
 
-use crate::args::{Command, CommandLine, Files, Options};
+use crate::args::{Command, CommandLine, Files, Moment, Options};
 use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Output, Style};
 use crate::{
     Progress, Result, backup, certificates, change, check, data, export, garbage, inventory, locks,
-    members, offline, proxy, recover, rolling_restart, safe_point, settings, setup, show, store,
-    token, watch,
+    members, offline, proxy, recover, rolling_restart, safe_point, settings, setup, show, status,
+    store, token, watch,
 };
 
 /// The timeout for connecting to a scheduler. A running scheduler responds immediately.
@@ -86,7 +86,7 @@ impl Session {
             Command::Token(command) => token::run(self, command).await,
             Command::RollingRestart(args) => rolling_restart::run(self, args, progress).await,
             Command::Config(command) => settings::run(self, command).await,
-            Command::Status => show::status(self).await,
+            Command::Status => status::run(self).await,
             Command::Members { change } => members::run(self, change.as_ref()).await,
             Command::Operators { region } => show::operators(self, *region).await,
             Command::Split { key, raw } => change::split(self, key, *raw).await,
@@ -111,6 +111,14 @@ impl Session {
             | Command::Setup(_)
             | Command::Cert(_)
             | Command::Completion { .. } => unreachable!("`run_locally` runs it"),
+        }
+    }
+
+    /// Returns the timestamp that an argument stands for.
+    pub(crate) async fn timestamp_of(&self, moment: Moment) -> Result<Timestamp> {
+        match moment {
+            Moment::Timestamp(timestamp) => Ok(Timestamp::new(timestamp)),
+            Moment::TimeOfDay(wall_ms) => Ok(self.client.scheduler().timestamp_at(wall_ms).await?),
         }
     }
 

@@ -19,7 +19,10 @@ pub enum ConfigCommand {
         /// `schedulers`, `stores`, or the id of a store.
         servers: Servers,
     },
-    /// Change a setting, until the server restarts.
+    /// Change a setting.
+    ///
+    /// The cluster stores the schedulers' settings `gc.*`, `schedule.*` and `replication.max-replicas`; an empty value
+    /// returns to the configuration files. All other changes last until the server restarts.
     ///
     /// Example: `tinykv-ctl config set schedulers schedule.region-schedule-limit=0`
     Set {
@@ -98,6 +101,13 @@ async fn show(session: &Session, servers: Servers) -> Result<Output> {
 
 /// Changes the setting on all servers that respond, and reports the others.
 async fn change(session: &Session, servers: Servers, name: &str, value: &str) -> Result<Output> {
+    if servers == Servers::Schedulers && proto::is_cluster_setting(name) {
+        session.client.scheduler().put_setting(name, value).await?;
+        let value = if value.is_empty() { "as in the configuration files" } else { value };
+        return Ok(Output::Text(format!(
+            "{name} is {value} on all schedulers, also after restarts"
+        )));
+    }
     let mut changed = Vec::new();
     let mut failed = Vec::new();
     for server in find(session, servers).await? {

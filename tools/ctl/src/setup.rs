@@ -6,8 +6,8 @@
 //! bundles/admin/                       a certificate and the list of the schedulers, for `--bundle`
 //! ```
 //!
-//! Only the first scheduler can form a cluster, and only if none of the others runs. So a bundle also fits the
-//! replacement of its machine.
+//! Only the first scheduler can form a cluster, and only if all others say that they have none. So a bundle also
+//! fits the replacement of its machine. An existing bundle keeps its settings, apart from the list of the schedulers.
 
 use std::fs;
 use std::io;
@@ -26,6 +26,7 @@ use crate::{CtlError, Result};
 /// The file of the administrator's bundle that lists the schedulers.
 pub(crate) const SCHEDULERS: &str = "schedulers";
 
+const SCHEDULER_FILE: &str = "tinyscheduler-server.toml";
 const CLUSTER_CA: &str = "certificates";
 const ETCD_CA: &str = "certificates/etcd";
 
@@ -33,15 +34,21 @@ const ETCD_CA: &str = "certificates/etcd";
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Setup {
     /// IP address or name of each machine, optionally with its zone: 10.0.0.1=rack1.
-    #[arg(required = true, value_name = "ADDRESS[=ZONE]")]
+    #[arg(required_unless_present = "renew", value_name = "ADDRESS[=ZONE]")]
     pub machines: Vec<String>,
     /// Also run a scheduler on these machines. In a new cluster, the first three have one anyway.
     #[arg(long)]
     pub with_scheduler: bool,
+    /// Issue new certificates for all existing bundles, including the administrator's, and change nothing else.
+    #[arg(long, conflicts_with_all = ["machines", "with_scheduler"])]
+    pub renew: bool,
 }
 
 /// Writes the bundles below the working directory.
 pub(crate) fn run(args: &Setup) -> Result<Output> {
+    if args.renew {
+        return renew();
+    }
     let now = SystemClock.wall();
     let cluster_ca = CertificateAuthority::open_or_create(CLUSTER_CA.as_ref(), "tinykv", now)?;
     let etcd_ca = CertificateAuthority::open_or_create(ETCD_CA.as_ref(), "etcd", now)?;
@@ -69,20 +76,73 @@ pub(crate) fn run(args: &Setup) -> Result<Output> {
     for ((host, zone), certificate) in machines.into_iter().zip(certificates) {
         let bundle = Path::new("bundles").join(host);
         copy(&bundle, "", CLUSTER_CA, &certificate)?;
-        write(&bundle.join("tinykv-server.toml"), &store_settings(host, zone, &schedulers))?;
+        let names: &[_] = if zone.is_empty() { &["scheduler"] } else { &["scheduler", "labels"] };
+        update(
+            &bundle.join("tinykv-server.toml"),
+            &store_settings(host, zone, &schedulers),
+            names,
+        )?;
         let mut servers = "store";
         if schedulers.contains(&address(host, 2379)) {
             copy(&bundle, "etcd-", ETCD_CA, &etcd_ca.store(&[host.to_owned()], now)?)?;
-            write(
-                &bundle.join("tinyscheduler-server.toml"),
+            update(
+                &bundle.join(SCHEDULER_FILE),
                 &scheduler_settings(host, &schedulers),
+                &["join"],
             )?;
             servers = "store, scheduler";
         }
         rows.push(vec![Cell::Text(bundle.display().to_string()), Cell::Text(servers.to_owned())]);
     }
+    // With a list that names only itself, the first scheduler would form a second cluster after the loss of its disk.
+    let first = schedulers[0].trim_end_matches(":2379").trim_matches(['[', ']']);
+    let bundle = Path::new("bundles").join(first);
+    if known.split_whitespace().count() == 1 && schedulers.len() > 1 && bundle.exists() {
+        update(&bundle.join(SCHEDULER_FILE), &scheduler_settings(first, &schedulers), &["join"])?;
+        rows.push(vec![
+            Cell::Text(bundle.display().to_string()),
+            Cell::Text("changed: install it again".to_owned()),
+        ]);
+    }
     rows.push(vec![Cell::Text(admin.display().to_string()), Cell::Empty]);
     Ok(Output::Table(Table { columns: &["bundle", "servers"], rows }))
+}
+
+fn renew() -> Result<Output> {
+    let now = SystemClock.wall();
+    let cluster_ca = CertificateAuthority::open(CLUSTER_CA.as_ref())?;
+    let etcd_ca = CertificateAuthority::open(ETCD_CA.as_ref())?;
+    let entries = fs::read_dir("bundles").map_err(failed("bundles".as_ref()))?;
+    let mut bundles: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
+    bundles.retain(|bundle| bundle.join("certificate.pem").exists());
+    bundles.sort();
+    for bundle in &bundles {
+        let hosts = [bundle.file_name().unwrap_or_default().display().to_string()];
+        let files = if hosts == ["admin"] {
+            cluster_ca.client("admin", Role::Admin, now)
+        } else {
+            cluster_ca.store(&hosts, now)
+        };
+        copy(bundle, "", CLUSTER_CA, &files?)?;
+        if bundle.join(SCHEDULER_FILE).exists() {
+            copy(bundle, "etcd-", ETCD_CA, &etcd_ca.store(&hosts, now)?)?;
+        }
+    }
+    let rows =
+        bundles.iter().map(|bundle| vec![Cell::Text(bundle.display().to_string())]).collect();
+    Ok(Output::Table(Table { columns: &["renewed"], rows }))
+}
+
+/// Writes a new file of settings. An existing one may be edited, so it takes only the lines of these `names`.
+fn update(file: &Path, new: &str, names: &[&str]) -> Result<()> {
+    let mut text = fs::read_to_string(file).unwrap_or_else(|_| new.to_owned());
+    for name in names {
+        let is_wanted = |line: &&str| line.starts_with(&format!("{name} = "));
+        if let Some((old, new)) = text.lines().find(is_wanted).zip(new.lines().find(is_wanted)) {
+            text = text.replace(old, new);
+        }
+    }
+    write(file, &text)
 }
 
 fn address(host: &str, port: u16) -> String {

@@ -1,27 +1,20 @@
 //! Commands that show regions, stores and operators.
 
-use std::time::Duration;
-
-use gateway::{Level, Problem};
 use proto::RegionId;
 use proto::metapb::{Peer, Region as RegionRecord, StoreState};
 use proto::schedulerpb::{GetOperatorResponse, OperatorStatus, StoreStats};
 use proto::tinykvext::{ProgressState, RaftStateResponse, Role};
 use tinykv_client::scheduler::RegionAndLeader;
-use tokio::time::timeout;
 
 use crate::args::{Region, Regions};
 use crate::error::CtlError;
 use crate::form::{Form, region_key};
-use crate::output::{Cell, Output, Style, Table};
+use crate::output::{Cell, Output, Table};
 use crate::store::describe;
 use crate::{Result, Session};
 
 /// The number of regions in one response of the scheduler.
 const PAGE: u32 = 256;
-
-/// The timeout for each optional part of the status.
-const DETAIL_MAX: Duration = Duration::from_secs(3);
 
 /// Lists regions in key order.
 pub(crate) async fn regions(session: &Session, args: &Regions) -> Result<Output> {
@@ -30,7 +23,11 @@ pub(crate) async fn regions(session: &Session, args: &Regions) -> Result<Output>
 }
 
 /// Returns regions in key order. The first one contains `start`.
-async fn scan(session: &Session, start: &[u8], limit: u32) -> Result<Vec<RegionAndLeader>> {
+pub(crate) async fn scan(
+    session: &Session,
+    start: &[u8],
+    limit: u32,
+) -> Result<Vec<RegionAndLeader>> {
     let mut found: Vec<RegionAndLeader> = Vec::new();
     let mut start = start.to_vec();
     loop {
@@ -208,56 +205,6 @@ pub(crate) async fn stores(session: &Session, all: bool) -> Result<Output> {
         rows.push(row);
     }
     Ok(Output::Table(Table { columns, rows }))
-}
-
-/// Shows the health of the cluster.
-pub(crate) async fn status(session: &Session) -> Result<Output> {
-    let found = gateway::assess_cluster(session.client.clone()).await;
-    let level = match found.level {
-        Level::Healthy => "healthy",
-        Level::Repairing => "repairing itself",
-        Level::Action => "action needed",
-    };
-    let advice = if found.advice.is_empty() { Cell::Empty } else { Cell::Text(found.advice) };
-    let mut record = vec![
-        ("status", Cell::Text(level.to_owned())),
-        ("summary", Cell::Text(format!("{} {}", found.title, found.text))),
-        ("advice", advice),
-    ];
-    // The table shows only the summary, which describes the most urgent problem.
-    if session.style == Style::Json {
-        let row =
-            |problem: Problem| vec![Cell::Text(problem.kind.to_owned()), Cell::Text(problem.text)];
-        let rows = found.problems.into_iter().map(row).collect();
-        record.push(("survives_store_loss", Cell::Flag(found.survives_store_loss)));
-        record.push(("problems", Cell::Table(Table { columns: &["kind", "text"], rows })));
-    }
-    if let Ok(Ok(gc)) = timeout(DETAIL_MAX, session.client.scheduler().gc_status()).await {
-        record.push(("gc", Cell::Text(gateway::describe_garbage(&gc))));
-    }
-    // The status must be printed even if regions do not respond, or if the role may not read keys.
-    if let Ok(Ok(Some(warning))) = timeout(DETAIL_MAX, warn_of_raw_boundary(session)).await {
-        record.push(("warning", Cell::Text(warning)));
-    }
-    Ok(Output::Record(record))
-}
-
-/// Returns a warning if the cluster has transactional keys, and a boundary that is not an encoded key.
-async fn warn_of_raw_boundary(session: &Session) -> Result<Option<String>> {
-    let regions = scan(session, b"", u32::MAX).await?;
-    let is_raw =
-        |boundary: &[u8]| !boundary.is_empty() && codec::boundary::user_key(boundary).is_none();
-    let Some(found) = regions.iter().find(|found| is_raw(&found.region.start_key)) else {
-        return Ok(None);
-    };
-    let now = session.client.scheduler().timestamp().await?;
-    let transactional = session.client.snapshot(now).scan("", "", 1).await?;
-    Ok((!transactional.is_empty()).then(|| {
-        format!(
-            "Region {} begins at a raw key. TinySQL fails on the regions at such a boundary; keep its keys away from them.",
-            found.region.id
-        )
-    }))
 }
 
 /// Lists the scheduler's latest operator for one region or for all regions.

@@ -5,9 +5,9 @@ use std::io::{Write as _, stdout};
 
 use clap::Args;
 use serde_json::json;
-use tinykv_client::{Event, Timestamp};
+use tinykv_client::Event;
 
-use crate::args::parse_timestamp;
+use crate::args::{Moment, parse_timestamp};
 use crate::output::{Output, Style};
 use crate::{Form, Result, Session};
 
@@ -25,7 +25,7 @@ pub struct Watch {
     end: String,
     /// Print the changes after this timestamp, or after a time such as 2026-01-31T14:00:00Z [default: now].
     #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-    since: Option<u64>,
+    since: Option<Moment>,
 }
 
 impl Watch {
@@ -38,7 +38,7 @@ impl Watch {
     pub async fn open(&self, session: &Session) -> Result<Lines> {
         let Session { client, form, style, .. } = session;
         let since = match self.since {
-            Some(since) => Timestamp::new(since),
+            Some(since) => session.timestamp_of(since).await?,
             None => client.scheduler().timestamp().await?,
         };
         let watch = if self.prefix.is_empty() {

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use rocksdb::statistics::Ticker;
 use rocksdb::{Cache, DBCompressionType, Options, properties};
 
-use super::Rocks;
 use super::failure::on_write;
+use super::{Damage, Rocks};
 use crate::{Cf, DiskSpace, Result};
 
 /// An engine is idle if it has written less than this to its WAL between two calls of `reclaim`.
@@ -105,11 +105,13 @@ impl BlobGc {
     /// Starts, adjusts or stops GC. It runs in the background, so it does not delay the stop of a store.
     pub(super) fn adjust(&self, engine: &Rocks, space: DiskSpace) -> Result<()> {
         let State { parts: current, is_idle, .. } = &mut *self.0.lock();
+        // GC takes the oldest files first, so it runs until it has reached these.
+        let has_retired = !Damage::of(engine.path()).retired().is_empty();
         for &cf in engine.opened.layout.cfs() {
             let blobs = Blobs {
                 files: engine.property(cf, "rocksdb.num-blob-files"),
                 bytes: engine.blob_bytes(cf),
-                garbage: engine.blob_garbage(cf),
+                garbage: if has_retired { u64::MAX } else { engine.blob_garbage(cf) },
                 tree: engine.property(cf, properties::LIVE_SST_FILES_SIZE),
             };
             let before = current[cf.index()];

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rocksdb::ErrorKind;
 
+use super::Damage;
 use crate::Error;
 use crate::cache_only::HAS_MISSED;
 
@@ -13,16 +14,33 @@ pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
     if error.kind() == ErrorKind::Incomplete && HAS_MISSED.get().is_some() {
         HAS_MISSED.set(Some(true));
     }
-    translate(path, "reading", error)
+    let message = error.to_string();
+    // An unreadable sector or a missing file loses data just as a flipped bit does.
+    let is_lost = ["Input/output error", "No such file"].iter().any(|text| message.contains(text));
+    let error = if is_lost { corrupt(path, &message) } else { translate(path, "reading", error) };
+    if let Error::Corrupt { path: file, .. } = &error {
+        Damage::of(path).add(file);
+    }
+    error
 }
 
 /// Maps the error of a write, a sync or a flush.
 pub(super) fn on_write(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error {
-    translate(path, doing, error)
+    let error = translate(path, doing, error);
+    if let Error::Corrupt { path: file, .. } = &error {
+        Damage::of(path).add_failed_write(file);
+    }
+    error
 }
 
 /// Maps an ingestion error. A corrupt file does not mean that the engine is corrupt.
 pub(super) fn on_ingest(path: &Path, file: &Path, error: &rocksdb::Error) -> Error {
+    if file_named_in(error.as_ref())
+        .is_some_and(|named| named.parent().is_some_and(|dir| path.ends_with(dir)))
+    {
+        // An ingestion also reads the files that it overlaps.
+        return on_write(path, "ingesting files", error);
+    }
     if error.kind() == ErrorKind::Corruption {
         let reason = format!("{error}; fetch the file again from where it came from");
         return Error::Corrupt { path: file.to_owned(), reason };
@@ -68,10 +86,7 @@ fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error 
 }
 
 fn corrupt(path: &Path, message: &str) -> Error {
-    let reason = format!(
-        "{message}; nothing was deleted: copy the directory away, then let this store start with an \
-         empty one and fetch its regions from the others, or restore a backup"
-    );
+    let reason = format!("{message}; nothing was deleted");
     Error::Corrupt { path: file_named_in(message).unwrap_or_else(|| path.to_owned()), reason }
 }
 
@@ -79,7 +94,7 @@ fn corrupt(path: &Path, message: &str) -> Error {
 /// offset 0".
 fn file_named_in(message: &str) -> Option<PathBuf> {
     let is_file = |word: &&str| {
-        word.starts_with('/')
+        word.contains('/')
             && [".sst", ".blob", ".log"].iter().any(|ending| word.ends_with(ending))
             && word.len() > ".sst".len()
     };

@@ -5,13 +5,17 @@
 
 mod blobs;
 mod cursor;
+mod damage;
 mod directory;
 mod failure;
+mod manifest;
 mod open;
 mod options;
+mod purge;
 mod range_tombstones;
 mod read_only;
 mod reclaim;
+mod scrub;
 mod snapshot;
 mod sst;
 mod sweep;
@@ -38,7 +42,9 @@ use crate::{
     Statistics, WriteBatch,
 };
 
+pub use damage::Damage;
 pub use open::{OpenMode, Recovery};
+pub use purge::Purge;
 
 use blobs::BlobGc;
 use failure::{on_ingest, on_read, on_write};
@@ -54,9 +60,11 @@ const SORTED_FILE: &str = "ingest.tmp";
 /// An engine on RocksDB.
 pub struct Rocks {
     opened: Arc<Opened>,
-    /// The synced position of the WAL. Only engines that must not lose synced writes keep it.
+    /// The synced position of the WAL. A reader does not keep it.
     synced: Option<SyncedPosition>,
     poison: Poison,
+    /// Whether the engine was opened with corrupt files, which no compaction may read.
+    is_damaged: bool,
     deleted: Mutex<reclaim::DeletedRanges>,
     /// The number of calls of [`Engine::reclaim`].
     reclaims: AtomicU64,
@@ -92,6 +100,7 @@ impl Rocks {
             opened: Arc::new(opened),
             synced,
             poison: Poison::default(),
+            is_damaged: false,
             deleted: Mutex::default(),
             reclaims: AtomicU64::default(),
             sweeps: Mutex::default(),
@@ -295,13 +304,21 @@ impl Engine for Rocks {
 
     fn reclaim(&self) -> Result<()> {
         self.poison.check()?;
+        if self.is_damaged {
+            return Ok(());
+        }
         self.blob_gc.note_load(self);
         self.compact_deleted()
     }
 
     fn adjust_blob_gc(&self, space: DiskSpace) -> Result<()> {
         self.poison.check()?;
-        self.blob_gc.adjust(self, space)
+        if self.is_damaged { Ok(()) } else { self.blob_gc.adjust(self, space) }
+    }
+
+    fn scrub(&self, pace: &mut dyn FnMut() -> bool) -> Result<()> {
+        self.poison.check()?;
+        scrub::run(self, pace)
     }
 
     fn statistics(&self) -> Option<Statistics> {

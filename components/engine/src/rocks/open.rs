@@ -2,16 +2,13 @@
 //!
 //! After a crash, the log may end with an incomplete record, or with unsynced records of which only
 //! some are on disk. This is normal. Corruption before the last synced position is not normal, because
-//! the disk has lost what it had confirmed. The two engines of a store react differently:
+//! the disk has lost what it had confirmed.
 //!
-//! - The **kv engine** recovers to a *point in time*: it keeps everything before the first bad
-//!   record. The lost writes are still in the Raft log, and the store applies them again.
-//! - The **raft engine** is *strict*, because its data exists nowhere else on this store. It drops
-//!   an incomplete end that was never synced. If something before the synced position (`synced.rs`)
-//!   is missing, it refuses to open: a peer that has lost what it acknowledged can undo a committed
-//!   write. The engine of a node without a Raft log is strict for the same reason.
+//! So an engine drops an incomplete end that was never synced, and refuses to open if something before the synced
+//! position (`synced.rs`) is missing. A peer that has lost what it acknowledged can undo a committed write. And the Raft
+//! log has only those writes of the kv engine that were not synced.
 //!
-//! The check happens before anything is written. A strict engine is first opened in a mode that
+//! The check happens before anything is written. An engine is first opened in a mode that
 //! changes nothing. It is opened for writing only if the readable log reaches the synced position.
 //! This costs one more pass over the log, which is short.
 
@@ -22,7 +19,7 @@ use rocksdb::{Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, Options, WriteB
 
 use super::failure::on_open;
 use super::synced::{self, SyncedPosition};
-use super::{Opened, Rocks, directory, options, physical_name};
+use super::{Damage, Opened, Rocks, directory, options, physical_name};
 use crate::{Config, Engines, Error, Layout, Result};
 
 /// The behavior if the directory contains no engine.
@@ -34,12 +31,12 @@ pub enum OpenMode {
     MustExist,
 }
 
-/// The recovery mode for a corrupt WAL. The documentation of the module gives the reasons.
+/// What the WAL must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recovery {
-    /// Keep everything before the first bad record.
+    /// Most writes are not synced, and the Raft log repeats them. Other stores can replace corrupt files.
     PointInTime,
-    /// Like `PointInTime`, but fail if synced writes would be lost.
+    /// Each write is synced, and exists nowhere else on this machine.
     Strict,
 }
 
@@ -63,6 +60,7 @@ impl Engines {
         let opener = Opener::new(config);
         let raft = opener.open(&raft, Layout::Raft, mode, Recovery::Strict)?;
         let kv = opener.open(&kv, Layout::Kv, mode, Recovery::PointInTime)?;
+        kv.resume_intact_compactions()?;
         Ok(Engines::new(Arc::new(kv), Arc::new(raft)))
     }
 }
@@ -104,18 +102,17 @@ impl<'a> Opener<'a> {
         recovery: Recovery,
     ) -> Result<Rocks> {
         let exists = directory::prepare(path, layout, mode)?;
-        let attempt = Attempt { opener: self, path, layout, recovery };
-        if exists && recovery == Recovery::Strict {
+        let is_damaged = recovery == Recovery::PointInTime && !Damage::of(path).is_empty();
+        let attempt = Attempt { opener: self, path, layout, recovery, is_damaged };
+        if exists {
             attempt.check_synced_position()?;
         }
         let options = attempt.options();
         let db = DB::open_cf_descriptors(&options, path, attempt.descriptors())
             .map_err(|error| on_open(path, &error))?;
-        let synced = match recovery {
-            Recovery::PointInTime => None,
-            Recovery::Strict => Some(SyncedPosition::open(path)?),
-        };
-        Ok(Rocks::new(Opened { db, options, path: path.to_owned(), layout, _lock: None }, synced))
+        let synced = Some(SyncedPosition::open(path)?);
+        let opened = Opened { db, options, path: path.to_owned(), layout, _lock: None };
+        Ok(Rocks { is_damaged, ..Rocks::new(opened, synced) })
     }
 }
 
@@ -125,6 +122,8 @@ pub(super) struct Attempt<'a> {
     pub(super) path: &'a Path,
     pub(super) layout: Layout,
     pub(super) recovery: Recovery,
+    /// A compaction that reads a corrupt file would make RocksDB reject all writes.
+    pub(super) is_damaged: bool,
 }
 
 impl Attempt<'_> {
@@ -146,9 +145,7 @@ impl Attempt<'_> {
         }
         let reason = format!(
             "synced writes are lost: the log can be read up to number {reached}, but number \
-             {synced_position} had been confirmed; nothing was deleted: copy the directory away, then \
-             remove this store from the cluster and let it join again as a new one, or restore a \
-             backup"
+             {synced_position} had been confirmed; nothing was deleted"
         );
         Err(Error::Corrupt { path: self.path.to_owned(), reason })
     }
@@ -157,7 +154,9 @@ impl Attempt<'_> {
         let mut options = options::database(self.opener.config, self.layout);
         match self.recovery {
             Recovery::Strict => options::sync_without_growing(&mut options),
-            Recovery::PointInTime => options = options::without_preallocation(options),
+            Recovery::PointInTime => {
+                options = options::with_file_checksums(options::without_preallocation(options));
+            }
         }
         options.set_write_buffer_manager(&self.opener.buffers);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
@@ -169,8 +168,9 @@ impl Attempt<'_> {
 
     pub(super) fn descriptors(&self) -> Vec<ColumnFamilyDescriptor> {
         let describe = |&cf| {
-            let options =
+            let mut options =
                 options::column_family(self.opener.config, &self.opener.cache, self.layout, cf);
+            options.set_disable_auto_compactions(self.is_damaged);
             ColumnFamilyDescriptor::new(physical_name(self.layout, cf), options)
         };
         self.layout.cfs().iter().map(describe).collect()

@@ -92,6 +92,12 @@ pub(super) fn without_preallocation(mut options: Options) -> Options {
     options.get_options_from_string("allow_fallocate=false").expect("RocksDB has this option")
 }
 
+/// Makes RocksDB record a CRC32C of each new SST and blob file, for the scrub.
+pub(super) fn with_file_checksums(mut options: Options) -> Options {
+    let option = "file_checksum_gen_factory=FileChecksumGenCrc32cFactory";
+    options.get_options_from_string(option).expect("RocksDB has this option")
+}
+
 /// Returns the options of a column family.
 pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: Cf) -> Options {
     let engine = engine_config(config, layout);

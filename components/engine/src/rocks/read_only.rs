@@ -42,7 +42,8 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
         return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
     }
     let lock = lock(path)?;
-    let attempt = Attempt { opener, path, layout, recovery: Recovery::PointInTime };
+    let attempt =
+        Attempt { opener, path, layout, recovery: Recovery::PointInTime, is_damaged: false };
     let options = attempt.options();
     let descriptors = attempt.descriptors();
     let db = DB::open_cf_descriptors_read_only(&options, path, descriptors, false)

@@ -96,6 +96,6 @@ fn next_range(cf: Cf, files: &mut [LiveFile]) -> Option<KeyRange<'_>> {
 }
 
 /// Returns the number in the name of a file. Later files have higher ones.
-fn number(file: &LiveFile) -> u64 {
+pub(super) fn number(file: &LiveFile) -> u64 {
     file.name.trim_matches(|it: char| !it.is_ascii_digit()).parse().unwrap_or(0)
 }

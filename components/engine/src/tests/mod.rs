@@ -5,6 +5,8 @@ mod blobs;
 #[cfg(feature = "rocksdb")]
 mod cache;
 mod conformance;
+#[cfg(feature = "rocksdb")]
+mod damage;
 mod faults;
 mod model;
 #[cfg(feature = "rocksdb")]

@@ -3,6 +3,10 @@
 //! etcd does not detect a flipped bit in its database. The bit may change a value, hide a key, or reveal an older
 //! revision. So `term` has a checksum of *all* records, and one of its own. Each write changes both `term` and the
 //! record `writes`, so that an older revision of either does not match the other.
+//!
+//! Each member of etcd evaluates a comparison by itself. So one that has misread `term` once rejects all later writes,
+//! and keeps an old state whose checksums match. Therefore a rejected write leaves its number in `rejected`. Only on
+//! such a member can that be ahead of the last write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +24,7 @@ use crate::error::{Error, Result};
 use crate::metadata::{Loaded, Record};
 
 const TERM: &str = "term";
+const REJECTED: &str = "rejected";
 const WRITES: &str = "writes";
 
 /// New values of records, by their names. `None` removes a record.
@@ -45,6 +50,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     fn parse(root: &str, response: &TxnResponse) -> Result<Self> {
         let mut snapshot = Snapshot::default();
+        let mut rejected = 0;
         for kv in first_range(response) {
             let name = String::from_utf8_lossy(kv.key.get(root.len()..).unwrap_or_default());
             if name.starts_with(MEMBERS) {
@@ -53,6 +59,8 @@ impl Snapshot {
                 snapshot
                     .unreachable
                     .extend(String::from_utf8_lossy(&kv.value).lines().map(str::to_owned));
+            } else if name == REJECTED {
+                rejected = unseal(&kv.value).map_or(0, |term| term.writes);
             } else if name == TERM && kv.lease != 0 {
                 // A scheduler of version 0.3.0 leads, until etcd removes this key.
                 snapshot.term.leader = Member::decode(kv.value.clone()).ok();
@@ -70,7 +78,9 @@ impl Snapshot {
             // The cluster is new, or has just been upgraded.
             snapshot.term.checksum = checksum;
         }
-        if snapshot.term.checksum == checksum { Ok(snapshot) } else { Err(Error::MetadataDamaged) }
+        let is_intact = snapshot.term.checksum == checksum
+            && (rejected <= snapshot.term.writes || snapshot.sealed.is_none());
+        if is_intact { Ok(snapshot) } else { Err(Error::MetadataDamaged) }
     }
 
     pub(super) fn load(&self) -> Result<Loaded> {
@@ -137,7 +147,7 @@ impl<E: Etcd> EtcdClient<E> {
         let request = TxnRequest {
             compare: vec![self.is_unchanged(snapshot)],
             success: operations.chain([self.change(TERM, Some(sealed.clone()))]).collect(),
-            failure: vec![get_prefix(&self.root)],
+            failure: vec![get_prefix(&self.root), self.change(REJECTED, Some(sealed.clone()))],
         };
         let response = self.etcd.txn(request).await?;
         if !response.succeeded {

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::{BoxFuture, Service, http};
+use tonic::codegen::{BoxFuture, Bytes, Service, StdError, http};
 use tonic::transport::Server;
 
 use super::limits::limited;
@@ -54,7 +54,7 @@ impl Starting {
         let (stop, stopped) = oneshot::channel();
         let mut task = JoinSet::new();
         task.spawn(server.serve_with_incoming_shutdown(service, incoming, async {
-            stopped.await.unwrap_or(())
+            let _ = stopped.await;
         }));
         Ok(Starting { stop, task })
     }
@@ -70,9 +70,10 @@ impl Starting {
 #[derive(Clone)]
 struct OnlyDiagnostics<S>(S);
 
-impl<S, B: Default> Service<http::Request<Body>> for OnlyDiagnostics<S>
+impl<S, B> Service<http::Request<B>> for OnlyDiagnostics<S>
 where
-    S: Service<http::Request<Body>, Response = http::Response<B>, Future: Send + 'static>,
+    B: tonic::codegen::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Future: Send + 'static>,
 {
     type Response = S::Response;
     type Error = S::Error;
@@ -82,9 +83,9 @@ where
         self.0.poll_ready(context)
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
         if request.uri().path().starts_with("/tinykvext.Diagnostics/") {
-            return Box::pin(self.0.call(request));
+            return Box::pin(self.0.call(request.map(Body::new)));
         }
         Box::pin(async {
             Ok(Status::unavailable("the scheduler waits for the others").into_http())

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
-use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest};
+use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest};
+use proto::mvccpb::KeyValue;
 use proto::schedulerpb::{AllocIdRequest, GetMembersRequest, TsoRequest};
 use scheduler::config::Config;
 use scheduler::endpoints::Endpoints;
@@ -119,7 +120,7 @@ async fn timestamps_and_ids_increase_across_failovers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_steps_down_when_its_key_is_deleted() {
+async fn no_scheduler_leads_while_a_record_is_corrupt() {
     let etcd = Etcd::start().await;
     let urls = [etcd.url.clone()];
     let one = start(&urls, "one").await;
@@ -131,16 +132,16 @@ async fn leader_steps_down_when_its_key_is_deleted() {
         let given = eventually(|| timestamp(&all), Option::is_some).await.unwrap();
         assert!(given - 9 > newest);
         newest = given;
-        let key = Bytes::from(format!("/pd/{}/leader", one.cluster_id));
+        let key = Bytes::from(format!("/pd/{}/alloc_id", one.cluster_id));
         let delete = proto::etcdserverpb::DeleteRangeRequest {
             key: key.clone(),
             ..proto::etcdserverpb::DeleteRangeRequest::default()
         };
         let rejected = one.kv().delete_range(delete.clone()).await.unwrap_err();
         assert_eq!(rejected.code(), Code::PermissionDenied, "only etcd itself permits it");
-        // Revoking the lease would be a second way to depose the leader.
         let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let id = direct.range(read).await.unwrap().into_inner().kvs[0].lease;
+        let KeyValue { lease: id, value, .. } =
+            direct.range(read).await.unwrap().into_inner().kvs.remove(0);
         let mut leases = LeaseClient::new(one.channel.clone());
         let rejected = leases.lease_revoke(LeaseRevokeRequest { id }).await.unwrap_err();
         assert_eq!(rejected.code(), Code::Unimplemented);
@@ -149,12 +150,8 @@ async fn leader_steps_down_when_its_key_is_deleted() {
         assert_eq!(rejected.code(), Code::Unimplemented);
         let response = direct.delete_range(delete).await.unwrap().into_inner();
         assert_eq!(response.deleted, 1);
-        // The next leader creates the key again.
-        let look = || async {
-            let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-            direct.clone().range(read).await.unwrap().into_inner().count
-        };
-        eventually(look, |&count| count == 1).await;
+        eventually(|| timestamp(&all), Option::is_none).await;
+        direct.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     }
 }
 

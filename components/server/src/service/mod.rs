@@ -177,8 +177,8 @@ impl Service {
     }
 
     /// Logs corrupt records and disk errors, because the clients only try another store. A failed write stops the
-    /// node. A failed read does not: the node can serve the other data, and would fail at the same block after a
-    /// restart.
+    /// node. A failed read does not: the node can serve the other data, and a store [repairs](crate::repair)
+    /// itself.
     fn log_error(&self, error: &storage::Error) {
         match error {
             storage::Error::Corrupt { .. } => {

@@ -13,7 +13,7 @@
 //! | without an error | returns it |
 //! | with an error in its header | returns the error |
 //! | status `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED`, `UNKNOWN`, `INTERNAL` or `RESOURCE_EXHAUSTED`, or a timeout | looks up the leader, and retries with backoff |
-//! | status `FAILED_PRECONDITION` with `mismatch cluster id` | returns an error: the scheduler belongs to another cluster |
+//! | status `FAILED_PRECONDITION` with `mismatch cluster id` | looks for the leader, and returns an error if all schedulers belong to other clusters |
 //! | status `NOT_FOUND` | returns an error: the object does not exist |
 //! | another status | returns an error: the scheduler rejected the request |
 //!
@@ -330,7 +330,7 @@ mod tests {
         assert_eq!(not_found, Some(Cause::NotFound("no store".to_owned())));
         let text = "mismatch cluster id, need 1 but got 2";
         let foreign = final_cause(&Status::failed_precondition(text));
-        assert_eq!(foreign, Some(Cause::ForeignCluster(text.to_owned())));
+        assert_eq!(foreign, None);
         let other = final_cause(&Status::failed_precondition("too early"));
         assert_eq!(other, Some(Cause::Rejected("too early".to_owned())));
     }

@@ -23,7 +23,7 @@ use proto::schedulerpb::{ExpiryTime, TsoRequest, TsoResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 use util::Rng;
 
 use super::describe;
@@ -173,6 +173,9 @@ impl Task {
         let reason = match timeout(self.members.config().scheduler_timeout, opened).await {
             Ok(Ok(responses)) => {
                 return Ok(Stream { leader, requests, responses: responses.into_inner() });
+            }
+            Ok(Err(status)) if status.code() == Code::PermissionDenied => {
+                return Err(AttemptError::Final(Cause::Rejected(describe(&status))));
             }
             Ok(Err(status)) => describe(&status),
             Err(_) => "opening the stream timed out".to_owned(),

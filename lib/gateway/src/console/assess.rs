@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use proto::StoreId;
-use proto::tinykvext::MemberState;
+use proto::tinykvext::{MemberState, ProblemKind};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Region, Store, StoreState};
+use super::servers::{has_damage, reported};
 use super::words::{any, count, plural, stores};
 use super::{schedulers, zones};
 
@@ -46,14 +47,23 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 24] = [
     ("no-scheduler", no_scheduler),
+    ("no-timestamps", no_timestamps),
     ("no-store", no_store),
     ("no-majority", no_majority),
     ("unreported", unreported),
     ("stores-absent", absent_stores),
     ("stores-disconnected", disconnected_stores),
     ("schedulers-down", down_schedulers),
+    ("repair-blocked", |cluster, _| reported(cluster, ProblemKind::RepairBlocked)),
+    ("metadata-damaged", |cluster, _| reported(cluster, ProblemKind::MetadataDamaged)),
+    ("metadata-stalled", |cluster, _| reported(cluster, ProblemKind::MetadataStalled)),
+    ("link-cut", |cluster, _| reported(cluster, ProblemKind::LinkCut)),
+    ("restart-loop", |cluster, _| reported(cluster, ProblemKind::RestartLoop)),
+    ("clock-offset", |cluster, _| reported(cluster, ProblemKind::ClockOffset)),
+    ("certificate-expires", |cluster, _| reported(cluster, ProblemKind::CertificateExpires)),
+    ("replicas-damaged", |cluster, _| reported(cluster, ProblemKind::ReplicasDamaged)),
     ("stores-unverified", unverified_stores),
     ("elections", elections),
     ("disks-full", full_disks),
@@ -121,6 +131,18 @@ fn no_scheduler(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
         let text = "Transactions cannot start, and regions are not repaired. What you see below may be old.";
         let advice = "Start tinyscheduler-server again. Its log says why it stopped.";
         assessment(Level::Action, "The scheduler does not respond.", text, advice)
+    })
+}
+
+fn no_timestamps(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
+    cluster.lacks_timestamps.then(|| {
+        let advice = "Check the disks and the logs of the schedulers.";
+        assessment(
+            Level::Action,
+            "The scheduler issues no timestamps.",
+            "Transactions cannot start.",
+            advice,
+        )
     })
 }
 
@@ -342,7 +364,7 @@ fn few_replicas(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     }
 }
 
-fn assessment(
+pub(super) fn assessment(
     level: Level,
     title: impl Into<String>,
     text: impl Into<String>,
@@ -369,7 +391,7 @@ fn is_available(cluster: &Cluster) -> bool {
 fn spare(cluster: &Cluster) -> usize {
     let unreliable = cluster.unreliable();
     let spare = cluster.regions.iter().map(|region| region.spare(&unreliable)).min();
-    let spare = spare.filter(|_| is_available(cluster));
+    let spare = spare.filter(|_| is_available(cluster) && !has_damage(cluster));
     usize::try_from(spare.unwrap_or_default()).unwrap_or_default()
 }
 

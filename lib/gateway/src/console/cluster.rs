@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::metapb::{self, Peer};
-use proto::tinykvext::MemberStatus;
+use proto::tinykvext::{MemberStatus, ProblemKind};
 use proto::{PeerId, RegionId, StoreId};
 use serde::Serialize;
 
@@ -30,6 +30,10 @@ pub(super) struct Cluster {
     pub(super) is_changing: bool,
     /// Why garbage collection is stuck. Empty if it is not.
     pub(super) gc_stall: String,
+    /// Whether the scheduler has failed to issue a timestamp.
+    pub(super) lacks_timestamps: bool,
+    /// What the servers report about themselves, as whole sentences.
+    pub(super) reported: Vec<(ProblemKind, String)>,
 }
 
 /// A store.

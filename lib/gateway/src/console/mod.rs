@@ -33,6 +33,7 @@ mod peers;
 mod progress;
 mod recorder;
 mod schedulers;
+mod servers;
 mod view;
 mod words;
 mod zones;

@@ -10,6 +10,7 @@ use proto::schedulerpb::StoreStats;
 use proto::tinykvext::StoreStatus;
 use proto::{RegionId, StoreId};
 use serde::Serialize;
+use tinykv_client::error::Cause;
 use tinykv_client::scheduler::RegionAndLeader;
 use tinykv_client::{Client, Result};
 use tokio::time::{sleep, timeout};
@@ -27,6 +28,7 @@ use super::peers::peers;
 use super::progress;
 use super::recorder::{Recorder, SharedHeat};
 use super::schedulers;
+use super::servers::Servers;
 use super::view::ClusterSample;
 
 /// Timeout of a request to the scheduler.
@@ -73,6 +75,9 @@ pub(super) struct Observer {
     /// The parts of the last sample, without the Raft groups.
     found: Parts,
     groups: Groups,
+    servers: Servers,
+    /// A viewer may not, and each attempt would be logged.
+    may_take_timestamps: bool,
     /// `None` if no page shows charts.
     recorder: Option<Recorder>,
 }
@@ -113,6 +118,8 @@ impl Observer {
             next: 1,
             found: Parts::default(),
             groups: Groups::default(),
+            servers: Servers::default(),
+            may_take_timestamps: true,
             recorder: None,
         }
     }
@@ -204,6 +211,7 @@ impl Observer {
             ..self.last.clone().unwrap_or_default()
         });
         self.check_stores(&mut cluster).await;
+        self.servers.ask(&mut cluster, self.client.admin().security()).await;
         let has_regions = cluster.has_scheduler && !cluster.stores.is_empty();
         if has_regions && self.add_regions(&mut cluster).await.is_none() {
             cluster.has_scheduler = false;
@@ -219,6 +227,15 @@ impl Observer {
         let scheduler = self.client.scheduler();
         let mut cluster = Cluster { has_scheduler: true, is_complete: true, ..Cluster::default() };
         cluster.members = with_timeout(scheduler.member_statuses()).await?;
+        if self.may_take_timestamps {
+            match timeout(SCHEDULER_MAX, scheduler.timestamp()).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(error)) if matches!(error.cause(), Cause::Rejected(_)) => {
+                    self.may_take_timestamps = false;
+                }
+                Ok(Err(_)) | Err(_) => cluster.lacks_timestamps = true,
+            }
+        }
         if !with_timeout(scheduler.is_bootstrapped()).await? {
             // No store has joined yet.
             return Some(cluster);

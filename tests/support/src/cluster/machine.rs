@@ -1,12 +1,14 @@
-//! Fault injection for a server's machine: a small disk, a power cut, and intercepted libc calls.
+//! Fault injection for a server's machine: a small disk, a power cut, flipped bits, dropped packets, and intercepted libc calls.
 
 use std::fs::File;
+use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use util::Rng;
 
 /// A tmpfs. It is unmounted when this value is dropped.
 pub struct SmallDisk(PathBuf);
@@ -146,15 +148,92 @@ pub enum DiskFault {
 impl DiskFault {
     /// Compiles the library into `dir`, and returns the value for `LD_PRELOAD`.
     pub fn library(dir: &Path) -> PathBuf {
-        preload_library("tests/support/src/cluster/disk.c", dir)
+        preload_library("tests/support/src/cluster/machine.c", dir)
     }
 
-    /// Sets the fault of the store with this data directory. The first call must precede the start of the store.
+    /// Sets the fault of the store with this data directory.
     pub fn inject(self, data: &Path) {
-        // The store has mapped the file, so it must not be truncated.
-        let mut options = File::options();
-        let file =
-            options.write(true).create(true).truncate(false).open(data.with_extension("fault"));
-        file.and_then(|file| file.write_all_at(&[self as u8], 0)).expect("the file can be written");
+        write_fault(data, 0, &[self as u8]);
+    }
+}
+
+/// Sets how far the wall clock of a server is ahead. It must have preloaded [`DiskFault::library`].
+pub fn set_clock(data: &Path, seconds_ahead: i64) {
+    write_fault(data, 8, &seconds_ahead.to_ne_bytes());
+}
+
+fn write_fault(data: &Path, offset: u64, bytes: &[u8]) {
+    // The server has mapped the file, so it must not be truncated.
+    let file =
+        File::options().write(true).create(true).truncate(false).open(data.with_extension("fault"));
+    file.and_then(|file| file.write_all_at(bytes, offset)).expect("the file can be written");
+}
+
+/// Flips the bits of `mask` in one byte of a file, in place.
+pub fn flip_bits(file: &Path, offset: u64, mask: u8) -> std::io::Result<()> {
+    let file = File::options().read(true).write(true).open(file)?;
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset)?;
+    file.write_all_at(&[byte[0] ^ mask], offset)
+}
+
+/// Flips a random bit in one of the `wanted` files of a directory. Returns that file, unless it was just removed.
+pub fn flip_random_bit(
+    directory: &Path,
+    wanted: impl Fn(&Path) -> bool,
+    rng: &mut Rng,
+) -> Option<PathBuf> {
+    let files = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
+    let mut files: Vec<_> = files.filter(|file| wanted(file)).collect();
+    files.sort();
+    let file = rng.pick(&files)?;
+    flip_bits(file, rng.below(file.metadata().ok()?.len().max(1)), 1 << rng.below(8)).ok()?;
+    Some(file.clone())
+}
+
+/// A fault that lasts as long as a helper process, which ends when this value is dropped. These faults need root.
+pub struct Interference(Child);
+
+impl Interference {
+    /// Returns whether this user may trace other processes, and filter packets.
+    pub fn is_possible() -> bool {
+        let rule = "add table inet tinykv { flags owner; }";
+        Command::new("nft").arg(rule).stderr(Stdio::null()).status().is_ok_and(|it| it.success())
+    }
+
+    /// Delays each sync of a process. Unlike a preloaded library, this also works for etcd.
+    pub fn delay_syncs(process: u32, milliseconds: u64) -> Self {
+        let mut strace = Command::new("strace");
+        strace.args(["-fqq", "-o/dev/null", "-etrace=fsync,fdatasync", &format!("-p{process}")]);
+        strace.arg(format!("-einject=fsync,fdatasync:delay_enter={milliseconds}ms"));
+        Interference(strace.spawn().expect("strace is installed"))
+    }
+
+    /// Silently drops the packets to an address on loopback, or those from it.
+    pub fn drop_packets(address: &str, is_inbound: bool) -> Self {
+        let (ip, port) = address.split_once(':').expect("an address has a port");
+        let side = if is_inbound { 'd' } else { 's' };
+        let mut nft = Command::new("nft");
+        let nft = nft
+            .arg("-i")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("nft is installed");
+        // The kernel removes the table when its owner ends.
+        let table = format!(
+            "add table inet tinykv{} {{ flags owner; chain input {{ type filter hook input priority 0; \
+             ip {side}addr {ip} tcp {side}port {port} drop; }}; }}",
+            nft.id()
+        );
+        writeln!(nft.stdin.as_ref().expect("it is a pipe"), "{table}").expect("nft runs");
+        Interference(nft)
+    }
+}
+
+impl Drop for Interference {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }

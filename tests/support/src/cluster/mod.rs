@@ -26,7 +26,10 @@ use rustix::fs::{StatVfs, statvfs};
 use tempfile::TempDir;
 use util::clock::{Clock, SystemClock};
 
-pub use machine::{DiskFault, SmallDisk, VolatileDisk, preload_library};
+pub use machine::{
+    DiskFault, Interference, SmallDisk, VolatileDisk, flip_bits, flip_random_bit, preload_library,
+    set_clock,
+};
 pub use process::{Process, binary, status_page};
 use process::{at_default_level, wait_for};
 
@@ -146,15 +149,27 @@ impl Cluster {
 
     /// Starts a scheduler that was removed, and whose directory is empty, with `-join`.
     pub fn rejoin_scheduler(&mut self, index: usize) {
+        self.spawn_joining_scheduler(index, false);
+        wait_until_serving(&mut self.schedulers[index]);
+    }
+
+    /// Starts a scheduler with the settings of a bundle, and does not wait. Only the first bundle may form a cluster.
+    pub fn spawn_joining_scheduler(&mut self, index: usize, is_first_bundle: bool) {
         let scheduler = &mut self.schedulers[index];
         let members = std::fs::read_to_string(self.home.path().join("initial-cluster"));
         let members = members.expect("there are several schedulers");
         let own = members.split([',', '=']).nth(2 * index + 1).expect("each has a peer URL");
         let join = format!("--set=join=http://{}", self.address.replace(',', ",http://"));
         let mut command = scheduler.command();
-        command.args(["--set=initial-cluster=", &format!("--set=peer-urls={own}"), &join]);
+        let founders =
+            if is_first_bundle { format!("{}={own}", scheduler.name) } else { String::new() };
+        command.envs(self.settings.environment.iter().cloned());
+        command.args([
+            &format!("--set=initial-cluster={founders}"),
+            &format!("--set=peer-urls={own}"),
+            &join,
+        ]);
         scheduler.start(at_default_level(&mut command)).expect("the binary can be started");
-        wait_until_serving(scheduler);
     }
 
     /// Kills all schedulers.
@@ -189,6 +204,19 @@ impl Cluster {
     /// Starts a store that was killed or stopped, with its data and its address.
     pub fn start_store(&mut self, index: usize) {
         start(&mut self.stores[index], &self.settings);
+    }
+
+    /// Like [`start_store`](Self::start_store), but returns the last line of a store that does not start.
+    pub fn try_start_store(&mut self, index: usize) -> Result<(), String> {
+        let store = &mut self.stores[index];
+        spawn(store, &self.settings);
+        // This matches both "serving" and "cannot serve".
+        let (_, line) = wait_for(store.process.as_mut().expect("it was started"), 0, " serv");
+        if store.is_serving() {
+            return Ok(());
+        }
+        take(store).finish();
+        Err(line)
     }
 
     /// Starts a store that was removed from the cluster, and waits until it has ended. Returns its log. It ends without an

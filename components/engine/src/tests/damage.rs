@@ -1,0 +1,103 @@
+//! A random bit flips in a random file. The scrub must find it, and the purge must change no readable key.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use proptest::prelude::*;
+use util::Rng;
+
+use crate::{
+    Cf, Config, Damage, Durability, Engine, KeyRange, Layout, OpenMode, Purge, Recovery, Result,
+    Rocks, WriteBatch,
+};
+
+type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn read(engine: &dyn Engine, cf: Cf, range: KeyRange<'_>) -> Result<Rows> {
+    let snapshot = engine.snapshot()?;
+    let mut cursor = snapshot.cursor(cf, range)?;
+    let mut rows = Rows::new();
+    cursor.seek_to_first()?;
+    while cursor.is_valid() {
+        rows.insert(cursor.key().to_vec(), cursor.value().to_vec());
+        cursor.next()?;
+    }
+    Ok(rows)
+}
+
+/// Writes three overlapping files, the first of them in the last level.
+fn fill(engine: &Rocks, cf: Cf, rng: &mut Rng) {
+    for file in 0..3 {
+        let mut batch = WriteBatch::new();
+        for _ in 0..1500 {
+            let key = format!("{:04}", rng.below(2000));
+            match rng.below(3) {
+                0 => batch.delete(cf, key),
+                size => batch.put(
+                    cf,
+                    key,
+                    rng.next_u64().to_be_bytes().repeat(if size == 1 { 30 } else { 70 }),
+                ),
+            }
+        }
+        engine.write(&batch, Durability::Unsynced).unwrap();
+        engine.flush().unwrap();
+        if file == 0 {
+            engine.db().compact_range_cf(
+                engine.db().cf_handle(cf.name()).unwrap(),
+                None::<&[u8]>,
+                None::<&[u8]>,
+            );
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn purge_keeps_exactly_the_readable_ranges(seed: u64, cf in prop::sample::select(&[Cf::Default, Cf::Write, Cf::Raw][..])) {
+        let mut rng = Rng::new(seed);
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("kv");
+        let config = Config::default();
+        let open = || Rocks::open(&path, Layout::Kv, &config, OpenMode::CreateIfMissing, Recovery::PointInTime).unwrap();
+        let damage = Damage::of(&path);
+        let engine = open();
+        fill(&engine, cf, &mut rng);
+        let mut expected = read(&engine, cf, KeyRange::ALL).unwrap();
+        engine.scrub(&mut || true).unwrap();
+        prop_assert!(damage.is_empty());
+
+        let files = fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path());
+        let files: Vec<_> = files.filter(|file| Damage::is_data_file(file)).collect();
+        let file = rng.pick(&files).unwrap();
+        let mut content = fs::read(file).unwrap();
+        // With a corrupt index or footer, the engine may not open.
+        let offset = usize::try_from(rng.below(content.len() as u64 / 2)).unwrap();
+        content[offset] ^= 1 << rng.below(8);
+        fs::write(file, content).unwrap();
+        engine.scrub(&mut || true).unwrap();
+        prop_assert!(damage.entries().iter().eq([file.file_name().unwrap().to_str().unwrap()]));
+        drop(engine);
+
+        let purge = Purge::open(&path, &config).unwrap();
+        let boundaries: Vec<_> = (0..=20).map(|number| format!("{number:02}").into_bytes()).collect();
+        let mut live: Vec<_> = boundaries.windows(2).map(|it| KeyRange::new(&it[0], &it[1])).collect();
+        // A cursor looks ahead, so the deletion of one range can make it reach the corrupt block from another.
+        while let Some(index) = live.iter().position(|range| read(purge.engine(), cf, *range).is_err()) {
+            let lost = live.remove(index);
+            let mut batch = WriteBatch::new();
+            batch.delete_range(cf, lost.start.to_vec(), lost.end.to_vec());
+            purge.engine().write(&batch, Durability::Unsynced).unwrap();
+            expected.retain(|key, _| !key.starts_with(lost.start));
+        }
+        purge.run(&live).unwrap();
+
+        let engine = open();
+        prop_assert!(read(&engine, cf, KeyRange::ALL).unwrap() == expected);
+        engine.scrub(&mut || true).unwrap();
+        prop_assert!(damage.is_empty());
+        prop_assert!(!file.exists() || file.extension().unwrap() == "blob");
+    }
+}

@@ -1,0 +1,173 @@
+//! The part of a repair that runs while the store serves: the scrub, and the removal of unreadable replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::{Damage, Engine};
+use proto::metapb::Region;
+use proto::tinykvext::ProblemKind;
+use raftstore::{Router, hash, state};
+use slog::{Logger, info, warn};
+use util::clock::{Clock as _, SystemClock};
+
+use super::{Blocked, READABLE, kv_path, verify_others};
+use crate::config::Config;
+use crate::error::NodeError;
+use crate::member::give_up_leadership;
+use crate::scheduler_adapter::SchedulerAdapter;
+
+/// How often a healthy store looks for damage that a read has recorded.
+const CHECK_PERIOD: Duration = Duration::from_millis(250);
+
+/// After each read, the scrub pauses for this multiple of its duration, up to `SCRUB_PAUSE_MAX`.
+const SCRUB_PAUSES: u32 = 99;
+const SCRUB_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The shortest and the longest pause between two attempts to remove the unreadable replicas.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// How long a store serves before it repeats a purge that has failed, unless it finds the cause.
+const PURGE_RETRY: Duration = Duration::from_mins(10);
+
+pub(crate) struct Healer {
+    kv: Arc<dyn Engine>,
+    damage: Damage,
+    router: Router,
+    scheduler: Arc<SchedulerAdapter>,
+    scrub_period: Duration,
+    log: Logger,
+}
+
+impl Healer {
+    pub(crate) fn new(
+        config: &Config,
+        kv: Arc<dyn Engine>,
+        router: Router,
+        scheduler: Arc<SchedulerAdapter>,
+        log: Logger,
+    ) -> Self {
+        let damage = Damage::of(&kv_path(config));
+        Healer { kv, damage, router, scheduler, scrub_period: config.scrub_period.get(), log }
+    }
+
+    /// Runs until the store stops, or has to restart.
+    pub(crate) fn run(self) {
+        let reason = if self.scheduler.repair.problem().is_none() {
+            self.scrub_until_damaged();
+            format!("corrupt files were found: {:?}", self.damage.entries())
+        } else {
+            match self.remove_unreadable() {
+                Ok(()) => "all remaining replicas are readable".to_owned(),
+                Err(error) => error.to_string(),
+            }
+        };
+        if !self.scheduler.is_closed() {
+            self.scheduler.failure.report(&reason);
+        }
+    }
+
+    /// Returns `false` if the store stops.
+    fn pause(&self, time: Duration) -> bool {
+        self.scheduler.run_until_closed(async { tokio::time::sleep(time).await }).is_some()
+    }
+
+    /// Returns `false` as soon as the store stops, or is damaged.
+    fn pause_while_healthy(&self, mut time: Duration) -> bool {
+        while self.pause(time.min(CHECK_PERIOD)) && self.damage.is_empty() {
+            time = time.saturating_sub(CHECK_PERIOD);
+            if time.is_zero() {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn scrub_until_damaged(&self) {
+        let period = if self.scrub_period.is_zero() { Duration::MAX } else { self.scrub_period };
+        while self.pause_while_healthy(period) {
+            let mut resumed = SystemClock.now();
+            let mut pace = || {
+                let pause = SystemClock.now().since(resumed) * SCRUB_PAUSES;
+                let continues = self.pause_while_healthy(pause.min(SCRUB_PAUSE_MAX));
+                resumed = SystemClock.now();
+                continues
+            };
+            if let Err(error) = self.kv.scrub(&mut pace) {
+                warn!(self.log, "the scrub has failed"; "error" => %error);
+            }
+        }
+    }
+
+    /// Returns when all replicas are readable, or the store stops.
+    fn remove_unreadable(&self) -> Result<(), NodeError> {
+        let status = &self.scheduler.repair;
+        let has_failed = status.problem().is_some_and(|it| it.kind() == ProblemKind::RepairBlocked);
+        let mut delay = if has_failed { PURGE_RETRY } else { Duration::ZERO };
+        let mut retry = RETRY_MIN;
+        let mut readable = Vec::new();
+        loop {
+            let unreadable = self.find_unreadable(&mut readable)?;
+            if unreadable.is_empty() {
+                break;
+            }
+            delay = Duration::ZERO;
+            let mut blocked = None;
+            for region in &unreadable {
+                let Some(removed) = self.scheduler.run_until_closed(self.remove(region)) else {
+                    return Ok(());
+                };
+                blocked = removed.err().or(blocked);
+            }
+            match blocked {
+                None | Some(Blocked::Changing(_)) => status.set_repairing(),
+                Some(reason) => status.set_blocked(&reason, &self.log),
+            }
+            self.pause(retry);
+            retry = (2 * retry).min(RETRY_MAX);
+        }
+        if self.damage.has_unknown_file() {
+            self.kv.scrub(&mut || !self.scheduler.is_closed())?;
+        }
+        if self.pause(delay) && !self.scheduler.is_closed() {
+            self.damage.set_flag(READABLE);
+        }
+        Ok(())
+    }
+
+    /// Reads the replicas that are not known to be `readable`. Returns the unreadable ones, which give up their
+    /// leadership at once, so that reads succeed elsewhere.
+    fn find_unreadable(&self, readable: &mut Vec<Region>) -> Result<Vec<Region>, NodeError> {
+        let mut unreadable = Vec::new();
+        for region in state::live_regions(&*self.kv)? {
+            if self.scheduler.is_closed() || readable.contains(&region) {
+                continue;
+            }
+            match hash::of(&*self.kv.snapshot()?, &region) {
+                Ok(_) => readable.push(region),
+                Err(raftstore::Error::Engine(error)) if error.is_corrupt() => {
+                    warn!(self.log, "a replica is damaged"; "region" => region.id, "error" => %error);
+                    let mut led =
+                        self.router.delegates().into_iter().filter(|it| it.leader == Some(it.peer));
+                    if let Some(delegate) = led.find(|it| it.region.id == region.id) {
+                        give_up_leadership(&self.router, &delegate);
+                    }
+                    unreadable.push(region);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(unreadable)
+    }
+
+    /// Removes this store's peer by a membership change. So it keeps its vote and its log as long as it is a member.
+    async fn remove(&self, region: &Region) -> Result<(), Blocked> {
+        let store = self.router.store();
+        let own = region.peer_on_store(store).ok_or(Blocked::Changing(region.id))?;
+        let admin = self.scheduler.new_admin();
+        verify_others(&admin, region, store).await?;
+        Box::pin(admin.remove_peer(region, *own)).await?;
+        info!(self.log, "a damaged replica was removed"; "region" => region.id);
+        Ok(())
+    }
+}

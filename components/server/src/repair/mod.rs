@@ -1,0 +1,205 @@
+//! Repairs a store whose kv engine has corrupt files. `docs/corruption.md` explains the design.
+//!
+//! ```text
+//!   healthy ── a read, a compaction or the scrub finds corruption ──► restart
+//!   damaged    serves; each unreadable replica is verified on the other stores, and then removed ──► restart
+//!   purge      drops the corrupt files before the peers start ──► healthy; the scheduler adds new peers
+//! ```
+//!
+//! The first restart empties the caches, which would hide what is unreadable, and clears the error after which RocksDB
+//! rejects all writes. The second one gives the purge an engine that nothing else uses.
+
+mod healer;
+mod startup;
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use engine::{Damage, Layout};
+use parking_lot::Mutex;
+use proto::StoreId;
+use proto::metapb::Region;
+use proto::tinykvext::{ProblemKind, ServerProblem};
+use server_common::{About, problem};
+use slog::{Logger, warn};
+use tinykv_client::Admin;
+use tinykv_client::admin::Hashed;
+
+pub(crate) use self::healer::Healer;
+pub(crate) use self::startup::prepare;
+use crate::config::Config;
+use crate::error::NodeError;
+
+/// The problems that a repair reports.
+pub(crate) const PROBLEMS: [ProblemKind; 2] =
+    [ProblemKind::ReplicasDamaged, ProblemKind::RepairBlocked];
+
+/// The flag of a store that has started with its damage known.
+const STARTED: &str = "started";
+
+/// The flag of a store whose replicas are all readable.
+const READABLE: &str = "readable";
+
+fn kv_path(config: &Config) -> PathBuf {
+    config.path.join(Layout::Kv.name())
+}
+
+/// Why a step of a repair has to wait.
+#[derive(Debug, thiserror::Error)]
+enum Blocked {
+    #[error("no majority of region {0} has verified its data")]
+    Unverified(u64),
+    #[error("region {0} is changing")]
+    Changing(u64),
+    #[error("the scheduler does not know all regions")]
+    UnknownRegions,
+    #[error(transparent)]
+    Request(#[from] tinykv_client::Error),
+}
+
+/// The state of the repair, for the heartbeats and for `status`. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Status(Arc<Mutex<Option<ServerProblem>>>);
+
+impl Status {
+    /// Returns `None` if the store is not damaged.
+    pub(crate) fn problem(&self) -> Option<ServerProblem> {
+        self.0.lock().clone()
+    }
+
+    fn set_repairing(&self) {
+        *self.0.lock() = Some(problem(
+            ProblemKind::ReplicasDamaged,
+            "has corrupt files, and is repairing itself",
+        ));
+    }
+
+    fn set_blocked(&self, reason: &dyn std::fmt::Display, log: &Logger) {
+        warn!(log, "the repair has to wait"; "reason" => %reason);
+        *self.0.lock() = Some(problem(
+            ProblemKind::RepairBlocked,
+            format!("cannot repair its corrupt files: {reason}"),
+        ));
+    }
+}
+
+/// Checks that a majority of a region without `own` has read all its data, and has equal data at a new log entry.
+async fn verify_others(admin: &Admin, region: &Region, own: StoreId) -> Result<(), Blocked> {
+    let hashed =
+        Box::pin(admin.hash_replicas(&region.start_key, &mut BTreeSet::from([own]))).await?;
+    if hashed.region.id != region.id || hashed.region.epoch() != region.epoch() {
+        return Err(Blocked::Changing(region.id));
+    }
+    if has_intact_majority(&hashed) { Ok(()) } else { Err(Blocked::Unverified(region.id)) }
+}
+
+fn has_intact_majority(Hashed { region, replicas, .. }: &Hashed) -> bool {
+    // Zero is the hash of a replica that cannot read its data.
+    let mut hashes = replicas.iter().filter_map(|(_, hash)| hash.filter(|hash| *hash != 0));
+    hashes.any(|hash| region.has_majority(|peer| replicas.contains(&(*peer, Some(hash)))))
+}
+
+/// Records a corrupt SST or blob file that keeps the kv engine from opening.
+pub(crate) fn note_open_error(config: &Config, error: &engine::Error) {
+    if let engine::Error::Corrupt { path, .. } = error
+        && Damage::is_data_file(path)
+        && path.parent().is_some_and(|directory| directory.ends_with(Layout::Kv.name()))
+    {
+        Damage::of(&kv_path(config)).add(path);
+    }
+}
+
+/// Decides whether a store that has failed starts again by itself. It does if the repair has a next step, which is
+/// when the damage has changed since the start.
+pub(crate) struct Restart {
+    damage: Damage,
+    /// The damage of the raft engine, which has no repair.
+    log_damage: Damage,
+    /// `None` for a standalone node, and before the engines are opened.
+    at_start: OnceCell<BTreeSet<String>>,
+    arguments: RefCell<Vec<String>>,
+}
+
+impl Restart {
+    pub(crate) fn new(config: &Config) -> Self {
+        Restart {
+            damage: Damage::of(&kv_path(config)),
+            log_damage: Damage::of(&config.path.join(Layout::Raft.name())),
+            at_start: OnceCell::new(),
+            arguments: RefCell::default(),
+        }
+    }
+
+    /// Makes the next process listen on the ports that the system has chosen for this one.
+    pub(crate) fn keep_ports(
+        &self,
+        config: &Config,
+        addr: SocketAddr,
+        status_addr: Option<SocketAddr>,
+    ) {
+        for (name, configured, bound) in
+            [("addr", &config.addr, Some(addr)), ("status-addr", &config.status_addr, status_addr)]
+        {
+            let chosen = bound.filter(|_| configured.ends_with(":0"));
+            self.arguments.borrow_mut().extend(chosen.map(|bound| format!("--set={name}={bound}")));
+        }
+    }
+
+    pub(crate) fn note_start(&self) {
+        self.at_start.get_or_init(|| self.damage.entries());
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.at_start.get().is_some_and(|entries| *entries != self.damage.entries())
+    }
+
+    /// Requests the restart, or returns the error with which the process exits.
+    pub(crate) fn after(
+        self,
+        error: NodeError,
+        about: &About,
+        log: &Logger,
+    ) -> Result<(), NodeError> {
+        if self.is_due() {
+            warn!(log, "restarting for the repair"; "reason" => %error);
+            about.restart.get_or_init(|| self.arguments.into_inner());
+            return Ok(());
+        }
+        let is_corrupt = matches!(&error, NodeError::Engine(error) if error.is_corrupt());
+        if self.at_start.get().is_some() && (is_corrupt || !self.log_damage.is_empty()) {
+            return Err(NodeError::Unrepairable(error.to_string()));
+        }
+        Err(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::metapb::Peer;
+
+    use super::*;
+
+    #[test]
+    fn only_a_majority_of_equal_and_readable_replicas_is_intact() {
+        for (hashes, expected) in [
+            (&[None, Some(5), Some(5)][..], true),
+            (&[None, Some(5), Some(6)], false),
+            (&[None, Some(0), Some(0)], false),
+            (&[None, Some(5), None], false),
+            (&[None, Some(5)], false),
+            (&[None], false),
+        ] {
+            let replicas: Vec<_> =
+                (1..).map(|id| Peer { id, store_id: id }).zip(hashes.to_vec()).collect();
+            let region = Region::default().with_peers(replicas.iter().map(|(peer, _)| *peer));
+            assert_eq!(
+                has_intact_majority(&Hashed { region, index: 9, replicas }),
+                expected,
+                "{hashes:?}"
+            );
+        }
+    }
+}

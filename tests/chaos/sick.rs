@@ -1,0 +1,240 @@
+//! Faults of a machine that keeps running: an empty or hung disk, dropped packets, a flipped bit, a wrong clock.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use engine::Damage;
+use prost::Message as _;
+use rustix::process::Signal;
+use test_support::cluster::{Interference, flip_bits, flip_random_bit, set_clock};
+use util::clock::{Clock, SystemClock};
+
+use crate::Run;
+use crate::schedulers::send;
+
+/// Timestamps must flow again this long after the leading scheduler has failed.
+const FAILOVER_MAX: Duration = Duration::from_secs(10);
+
+const DAY: Duration = Duration::from_hours(24);
+
+impl Run {
+    fn scheduler_data(&mut self, index: usize) -> PathBuf {
+        let name = self.scheduler(index).name.clone();
+        self.testbed.cluster.home().join(name)
+    }
+
+    /// Another scheduler must serve the client that was connected to the old leader.
+    async fn expect_successor(&mut self, old: usize) {
+        let began = SystemClock.now();
+        let name = self.scheduler(old).name.clone();
+        self.within(FAILOVER_MAX, "another scheduler issues timestamps", async |run| {
+            let scheduler = run.testbed.client.scheduler();
+            let (_, leader) = scheduler.members().await.map_err(|error| error.to_string())?;
+            scheduler.timestamp().await.map_err(|error| error.to_string())?;
+            leader.filter(|leader| leader.name != name).ok_or_else(|| format!("{name} leads"))
+        })
+        .await;
+        let took = SystemClock.now().since(began);
+        self.testbed.note(&format!("  failover after {took:.1?}"));
+        assert!(took <= FAILOVER_MAX, "liveness: the failover took {took:?}");
+    }
+
+    pub(crate) async fn boot_empty_founder(&mut self) {
+        self.testbed.cluster.kill_scheduler();
+        let data = self.scheduler_data(0);
+        let old = data.with_extension("old");
+        fs::rename(&data, &old).unwrap();
+        self.testbed.cluster.spawn_joining_scheduler(0, true);
+        self.until("the founder waits for the others", async |run| {
+            let log = run.testbed.cluster.scheduler().log();
+            assert!(!log.contains("etcd started"), "safety: a second cluster is formed");
+            if log.contains("waiting to join") { Ok(()) } else { Err(log) }
+        })
+        .await;
+        let status = self.testbed.ctl("--timeout=1s status").unwrap_err();
+        assert!(status.contains("waits to join"), "accuracy: {status}");
+        self.scheduler(0).process = None;
+        fs::remove_dir_all(&data).unwrap();
+        fs::rename(&old, &data).unwrap();
+        self.testbed.cluster.start_scheduler();
+    }
+
+    pub(crate) async fn hang_etcd(&mut self) {
+        let leader = self.leading_scheduler().await;
+        let _hung = Interference::delay_syncs(self.etcd_of(leader), 600_000);
+        self.expect_successor(leader).await;
+        self.expect_progress().await;
+        self.until("status reports the scheduler", async |run| {
+            let status = run.testbed.ctl("status")?.to_string();
+            let is_reported =
+                status.contains("metadata-stalled") || status.contains("schedulers-down");
+            if is_reported { Ok(()) } else { Err(status) }
+        })
+        .await;
+    }
+
+    pub(crate) async fn slow_down_etcd(&mut self) {
+        let elections = |run: &Run| -> usize {
+            let schedulers = run.testbed.cluster.logs().take(run.testbed.schedulers);
+            schedulers.map(|(_, log)| log.matches("elected, term").count()).sum()
+        };
+        let slow_down = |index| Interference::delay_syncs(self.etcd_of(index), 600);
+        let _slow = [0, 1, 2].map(slow_down);
+        // The first slow write still has a short lease.
+        self.let_pass(FAILOVER_MAX).await;
+        self.expect_progress().await;
+        let before = elections(self);
+        self.let_pass(2 * FAILOVER_MAX).await;
+        self.expect_progress().await;
+        assert!(
+            before > 0 && elections(self) == before,
+            "liveness: a slow cluster changes its leader"
+        );
+    }
+
+    pub(crate) async fn block_client_port(&mut self) {
+        let leader = self.leading_scheduler().await;
+        let is_inbound = self.rng.chance(1, 2);
+        let _blocked = Interference::drop_packets(&self.scheduler(leader).address, is_inbound);
+        self.expect_successor(leader).await;
+        self.expect_progress().await;
+        self.expect_problem("link-cut").await;
+    }
+
+    pub(crate) async fn vanish(&mut self, store: usize) {
+        let leader = self.leading_scheduler().await;
+        self.testbed.is_faulty[store] = true;
+        let scheduler = self.scheduler(leader).process.as_ref().unwrap().id();
+        let processes = [scheduler, self.etcd_of(leader), self.testbed.cluster.store(store).id()];
+        let _scheduler = Interference::drop_packets(&self.scheduler(leader).address, true);
+        let _store = Interference::drop_packets(self.testbed.cluster.store_address(store), true);
+        for process in processes {
+            send(process, Signal::STOP);
+        }
+        self.expect_successor(leader).await;
+        self.expect_writes().await;
+        for process in processes {
+            send(process, Signal::CONT);
+        }
+        self.testbed.is_faulty[store] = false;
+    }
+
+    pub(crate) async fn block_store_port(&mut self, store: usize) {
+        let is_inbound = self.rng.chance(1, 2);
+        let _blocked =
+            Interference::drop_packets(self.testbed.cluster.store_address(store), is_inbound);
+        self.expect_problem("stores-absent").await;
+        self.expect_writes().await;
+    }
+
+    pub(crate) async fn flip_data_bit(&mut self, victim: usize) {
+        // A start flushes the memtables, so that there are files.
+        self.testbed.kill(victim);
+        self.testbed.restart(victim);
+        self.expect_health().await;
+        self.testbed.is_faulty[victim] = true;
+        let kv = self.testbed.cluster.data_of(victim).join("kv");
+        let mut flipped: Option<PathBuf> = None;
+        self.until("the store finds the flipped bit", async |run| {
+            if run.testbed.cluster.store(victim).log().contains("restarting for the repair") {
+                return Ok(());
+            }
+            // A compaction may remove the file without reading the bit.
+            if flipped.as_ref().is_none_or(|file| !file.exists()) {
+                flipped = flip_random_bit(&kv, Damage::is_data_file, &mut run.rng);
+            }
+            Err(format!("{flipped:?}"))
+        })
+        .await;
+        self.expect_writes().await;
+        self.until("the store has repaired itself", async |run| {
+            let log = run.testbed.cluster.store(victim).log();
+            let after = log.rsplit_once("the repair is complete").map(|(_, after)| after);
+            if after.is_some_and(|log| log.contains("serving")) {
+                Ok(())
+            } else {
+                Err(format!("{flipped:?}"))
+            }
+        })
+        .await;
+        self.testbed.is_faulty[victim] = false;
+    }
+
+    pub(crate) async fn flip_metadata_bit(&mut self) {
+        let leader = self.leading_scheduler().await;
+        let config = self.testbed.client.scheduler().cluster_config().await.unwrap();
+        let record = config.encode_to_vec();
+        let file = self.scheduler_data(leader).join("etcd/data/member/snap/db");
+        self.until("status reports the corrupt metadata", async |run| {
+            // etcd copies its pages, and may overtake this loop.
+            let content = fs::read(&file).unwrap();
+            for (start, _) in
+                (0..).zip(content.windows(record.len())).filter(|(_, it)| *it == record)
+            {
+                flip_bits(&file, start + record.len() as u64 - 1, 0b10).unwrap();
+            }
+            let status = run.testbed.ctl("status")?.to_string();
+            if status.contains("metadata-damaged") { Ok(()) } else { Err(status) }
+        })
+        .await;
+        self.expect_successor(leader).await;
+        assert_eq!(
+            self.testbed.client.scheduler().cluster_config().await.unwrap(),
+            config,
+            "safety"
+        );
+        self.replace_scheduler(leader).await;
+    }
+
+    pub(crate) async fn shift_clock(&mut self, store: usize) {
+        let leader = self.leading_scheduler().await;
+        let client = self.testbed.client.clone();
+        let machine = [self.scheduler_data(leader), self.testbed.cluster.data_of(store)];
+        let wall_ms = || u64::try_from(SystemClock.wall().as_millis()).unwrap();
+        let check = async |run: &mut Run| {
+            let (timestamp, time) =
+                client.scheduler().timestamp_and_time().await.map_err(|it| it.to_string())?;
+            let now_ms = wall_ms();
+            assert!(
+                timestamp.physical_ms() < now_ms + 3_600_000,
+                "safety: timestamps follow one clock"
+            );
+            assert!(
+                time.is_none_or(|it| it.earliest_ms < now_ms + 1000),
+                "safety: keys expire early"
+            );
+            let found = client.raw().get("for a day").await.map_err(|it| it.to_string())?;
+            assert!(found.is_some(), "safety: a key has expired early");
+            run.let_pass(Duration::from_secs(1)).await;
+            let at =
+                client.scheduler().timestamp_at(now_ms + 500).await.map_err(|it| it.to_string())?;
+            assert!(at > timestamp, "safety: a time of day misses an earlier timestamp");
+            Ok(())
+        };
+        for days in [-30, 30] {
+            for data in &machine {
+                set_clock(data, days * DAY.as_secs().cast_signed());
+            }
+            if days < 0 {
+                let put = async |_: &mut Run| {
+                    client
+                        .raw()
+                        .with_ttl(DAY)
+                        .put("for a day", "")
+                        .await
+                        .map_err(|it| it.to_string())
+                };
+                self.until("a key has a TTL", put).await;
+            }
+            self.until("the time is right", &check).await;
+            self.expect_problem("clock-offset").await;
+        }
+        self.testbed.cluster.kill_scheduler();
+        self.testbed.cluster.start_scheduler();
+        self.until("the time is right after a restart", &check).await;
+        for data in &machine {
+            set_clock(data, 0);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Bits flip on the disks of a cluster with exactly three stores. `FLIPS=100` makes the random test longer.
+
+#![expect(clippy::print_stdout, reason = "a failure needs its seed and its last flip")]
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use engine::Damage;
+use proto::StoreId;
+use proto::tinykvext::StoreChange;
+use test_support::cluster::{Cluster, eventually, flip_bits, flip_random_bit};
+use util::Rng;
+
+use crate::fixture::{Fixture, quick, value};
+
+const ROWS: u32 = 400;
+
+/// Returns a cluster with several regions, whose rows are in files.
+async fn start(settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
+    let mut all = quick();
+    all.scheduler.push("schedule.max-store-disconnect-time=2s");
+    all.store.push("engine.kv.compression=none");
+    all.store.extend(settings);
+    all.is_one_of_many = true;
+    let mut fixture = Fixture::with(Cluster::start(3, &all)).await;
+    fixture.wait_for_replicas().await;
+    let rows = fixture.fill(ROWS).await;
+    eventually("splits", async || (fixture.regions().await.len() > 3).then_some(())).await;
+    for index in 0..3 {
+        fixture.flush(index).await;
+    }
+    (fixture, rows)
+}
+
+impl Fixture {
+    async fn wait_for_health(&self) {
+        let is_healthy =
+            async || gateway::assess_cluster(self.client.clone()).await.survives_store_loss;
+        eventually("health", async || is_healthy().await.then_some(())).await;
+    }
+
+    /// Restarts a store, which writes its memtables to files, and begins a new log.
+    async fn flush(&mut self, index: usize) {
+        self.wait_for_health().await;
+        self.cluster.stop_store(index);
+        self.cluster.start_store(index);
+        self.wait_for_health().await;
+    }
+
+    /// Flips a bit in the value of a row, and returns the file.
+    fn corrupt(&self, index: usize, row: u32) -> PathBuf {
+        let files = fs::read_dir(self.cluster.data_of(index).join("kv")).unwrap();
+        let files =
+            files.map(|entry| entry.unwrap().path()).filter(|file| Damage::is_data_file(file));
+        let pattern = value(row);
+        let flipped = files.filter(|file| {
+            let offset = fs::read(file)
+                .unwrap_or_default()
+                .windows(pattern.len())
+                .position(|it| it == pattern);
+            offset.is_some_and(|offset| flip_bits(file, offset as u64, 1).is_ok())
+        });
+        flipped.max().expect("the row is in a file")
+    }
+
+    /// Reads all rows until a corrupt file is gone, and the cluster is healthy.
+    async fn expect_repair(&mut self, index: usize, file: &Path, rows: &BTreeMap<Bytes, Bytes>) {
+        eventually("the repair", async || {
+            self.expect(rows).await;
+            let store = self.cluster.store(index);
+            assert_eq!(store.exit_status(), None, "{}", store.log());
+            // A new store uses the same file names again.
+            (!file.exists() || store.log().contains("under a new id")).then_some(())
+        })
+        .await;
+        self.wait_for_health().await;
+    }
+
+    /// Compares the replicas, because reads reach only the leaders.
+    async fn expect_equal_replicas(&self) {
+        for found in self.regions().await {
+            eventually("three hashes", async || {
+                let admin = self.client.admin();
+                let response =
+                    admin.hash_replicas(&found.region.start_key, &mut [].into()).await.ok()?;
+                let hashes: Vec<_> =
+                    response.replicas.iter().map(|(_, hash)| *hash).collect::<Option<_>>()?;
+                assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{response:?}");
+                Some(())
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn two_stores_repair_different_regions() {
+    let (mut fixture, rows) = start(&["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
+    let files = [fixture.corrupt(0, 10), fixture.corrupt(1, ROWS - 10)];
+    for (index, file) in files.iter().enumerate() {
+        fixture.expect_repair(index, file, &rows).await;
+        assert!(fixture.cluster.store(index).log().contains("a damaged replica was removed"));
+    }
+    fixture.expect_equal_replicas().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn nothing_is_deleted_without_an_intact_majority() {
+    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
+    fixture.cluster.kill_store(2);
+    let file = fixture.corrupt(0, 10);
+    eventually("the alert", async || {
+        let found = gateway::assess_cluster(fixture.client.clone()).await;
+        found.problems.iter().any(|problem| problem.kind == "repair-blocked").then_some(())
+    })
+    .await;
+    fixture.expect(&rows).await;
+    assert!(file.exists() && fixture.regions().await.iter().all(|it| it.region.peers.len() == 3));
+    fixture.cluster.start_store(2);
+    fixture.expect_repair(0, &file, &rows).await;
+    fixture.expect_equal_replicas().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn random_flips_never_give_a_wrong_read() {
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let seed = number("SEED").unwrap_or_else(sim::swarm::new_seed);
+    let mut rng = Rng::new(seed);
+    let (mut fixture, mut rows) = start(&["scrub-period=200ms"]).await;
+    for round in 0..number("FLIPS").unwrap_or(4) {
+        fixture.flush(0).await;
+        let mut txn = fixture.client.begin().await.unwrap();
+        for (key, value) in rows.iter_mut().filter(|_| rng.chance(1, 20)) {
+            *value = format!("{round:08}").repeat(128).into();
+            txn.put(key.clone(), value.clone()).unwrap();
+        }
+        txn.commit().await.unwrap();
+        let (engine, is_data) = *rng
+            .pick(&[("kv", true), ("kv", true), ("kv", true), ("kv", false), ("raft", false)])
+            .unwrap();
+        let directory = fixture.cluster.data_of(0).join(engine);
+        let is_wanted = |file: &Path| engine == "raft" || Damage::is_data_file(file) == is_data;
+        let id = StoreId::new(fixture.store_id(0).await);
+        if !is_data {
+            // These files are read only at the start.
+            fixture.cluster.kill_store(0);
+        }
+        let file =
+            eventually("a flip", async || flip_random_bit(&directory, is_wanted, &mut rng)).await;
+        print!("seed {seed}, round {round}: {engine}/{}", file.file_name().unwrap().display());
+        if is_data {
+            fixture.expect_repair(0, &file, &rows).await;
+        } else if let Err(reason) = fixture.cluster.try_start_store(0) {
+            print!(", replaced by command");
+            assert!(reason.contains("tinykv-ctl store forget"), "{reason}");
+            fixture.expect(&rows).await;
+            let forget = async || {
+                fixture.client.scheduler().change_store(id, StoreChange::Forget).await.ok()
+            };
+            eventually("the removal", forget).await;
+            fixture.cluster.replace_machine(0);
+            fixture.cluster.start_store(0);
+        }
+        fixture.wait_for_health().await;
+        fixture.expect(&rows).await;
+        fixture.expect_equal_replicas().await;
+        println!(", {} id", if fixture.store_id(0).await == id.get() { "same" } else { "new" });
+    }
+}
