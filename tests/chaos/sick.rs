@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use engine::Damage;
@@ -11,6 +12,7 @@ use test_support::cluster::{Interference, flip_bits, flip_random_bit, set_clock}
 use util::clock::{Clock, SystemClock};
 
 use crate::Run;
+use crate::load::{IS_REPAIRING, REPLICAS};
 use crate::schedulers::send;
 
 /// Timestamps must flow again this long after the leading scheduler has failed.
@@ -134,6 +136,7 @@ impl Run {
         self.testbed.restart(victim);
         self.expect_health().await;
         self.testbed.is_faulty[victim] = true;
+        IS_REPAIRING.store(true, SeqCst);
         let kv = self.testbed.cluster.data_of(victim).join("kv");
         let mut flipped: Option<PathBuf> = None;
         self.until("the store finds the flipped bit", async |run| {
@@ -159,6 +162,13 @@ impl Run {
         })
         .await;
         self.testbed.is_faulty[victim] = false;
+        self.expect_health().await;
+        self.until("the scheduler knows the new replicas", async |run| {
+            let short = run.regions().await.into_iter().find(|it| it.voters().count() < REPLICAS);
+            short.map_or(Ok(()), |region| Err(format!("{region:?}")))
+        })
+        .await;
+        IS_REPAIRING.store(false, SeqCst);
     }
 
     pub(crate) async fn flip_metadata_bit(&mut self) {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use test_support::registers::{Moment, Registers};
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Result, Timestamp, Transaction};
+use tinykv_client::{Client, Result, Transaction};
 use tokio::time::{Instant, timeout_at};
 use util::Rng;
 use util::clock::{Clock as _, SystemClock};

@@ -5,6 +5,7 @@
 //!
 //! In each tick, the thread also reserves timestamps and ids in advance, so that no client waits for the disk.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,8 +90,10 @@ pub struct MetadataWriter {
     replicas: u32,
     is_leader: bool,
     ticks: u64,
-    /// When the last save of the time began.
+    /// When the last write began.
     time_saved: Instant,
+    /// The stores whose last write has an unknown outcome.
+    unsaved_stores: BTreeSet<u64>,
     settings: LiveSettings,
     logger: Logger,
 }
@@ -114,6 +117,7 @@ impl MetadataWriter {
             is_leader: false,
             ticks: 0,
             time_saved: Instant::default(),
+            unsaved_stores: BTreeSet::new(),
             settings: LiveSettings::default(),
             logger,
         }
@@ -134,6 +138,7 @@ impl MetadataWriter {
         let loaded = self.metadata_store.load()?;
         let time_of_day = self.state.time_of_day();
         let time = time_of_day.earliest();
+        *self.state.leader_time() = LeaderTime::new(loaded.time, time_of_day);
         self.settings.set_overrides(loaded.settings);
         if loaded.has_legacy_record {
             let points = loaded.service_safe_points.valid(time.wall_ms / 1000).cloned();
@@ -144,8 +149,7 @@ impl MetadataWriter {
         let mut ids = Ids::after(loaded.ids);
         let ids_end = ids.next_batch(1).expect("nothing is reserved yet");
         let window = self.state.tso().first_window(loaded.timestamp, time);
-        *self.state.leader_time() = LeaderTime::new(loaded.time, time_of_day);
-        self.save_time_with(vec![Record::Timestamp(window), Record::Ids(ids_end)])?;
+        self.save(&[Record::Timestamp(window), Record::Ids(ids_end)])?;
         ids.extended(ids_end);
         let regions = self
             .region_storage
@@ -184,7 +188,29 @@ impl MetadataWriter {
         self.state.time_of_day().earliest()
     }
 
-    fn save(&self, records: &[Record]) -> Result<()> {
+    /// Each write also extends the windows of the clocks. On a slow disk, they would run out behind a queue of tasks.
+    fn save(&mut self, records: &[Record]) -> Result<()> {
+        self.state.observe_lead();
+        let time = self.state.time_of_day();
+        let window = self.state.tso().next_window(time.earliest());
+        let time_record = self.state.leader_time().record(time);
+        let expiry_end_ms = time_record.expiry_end_ms;
+        let mut records = records.to_vec();
+        records.push(Record::Time(time_record));
+        records.extend(window.map(Record::Timestamp));
+        self.write(&records)?;
+        self.time_saved = time.now;
+        self.state.leader_time().expiry.extended(expiry_end_ms);
+        let took = self.state.clock.now().since(time.now);
+        let mut tso = self.state.tso();
+        tso.set_save_time(took);
+        if let Some(end) = window {
+            tso.extended(end);
+        }
+        Ok(())
+    }
+
+    fn write(&self, records: &[Record]) -> Result<()> {
         self.metadata_store.save(records).inspect_err(|error| {
             if let Error::Engine(error) = error
                 && error.is_poisoned()
@@ -195,7 +221,7 @@ impl MetadataWriter {
     }
 
     /// Saves records that need not be saved atomically, and may exceed one transaction of etcd.
-    fn save_in_parts(&self, records: &[Record]) -> Result<()> {
+    fn save_in_parts(&mut self, records: &[Record]) -> Result<()> {
         records.chunks(RECORDS_MAX).try_for_each(|part| self.save(part))
     }
 
@@ -203,7 +229,7 @@ impl MetadataWriter {
         if self.is_leader { Ok(()) } else { Err(Error::NotLeader) }
     }
 
-    fn bootstrap(&self, mut store: Store) -> Result<()> {
+    fn bootstrap(&mut self, mut store: Store) -> Result<()> {
         self.check_leader()?;
         if self.state.core().cluster.meta.is_some() {
             return Err(Error::AlreadyBootstrapped);
@@ -219,15 +245,26 @@ impl MetadataWriter {
     }
 
     /// Computes the record of a store, writes it, and changes the core.
-    fn put(&self, make_record: impl FnOnce(&crate::core::Core) -> Result<Store>) -> Result<()> {
+    fn put(&mut self, make_record: impl FnOnce(&crate::core::Core) -> Result<Store>) -> Result<()> {
         self.check_leader()?;
         let store = {
             let core = self.state.core();
             core.cluster.meta()?;
-            // The record is written even if it is the known one: the outcome of an earlier write may be unknown.
             make_record(&core)?
         };
-        self.save(&[Record::Store(store.clone())])?;
+        // A store repeats its request after a timeout. On a slow disk, a write for each would never end.
+        let is_known = self
+            .state
+            .core()
+            .cluster
+            .stores
+            .get(store.store_id())
+            .is_some_and(|it| it.meta == store);
+        if !is_known || self.unsaved_stores.contains(&store.id) {
+            self.unsaved_stores.insert(store.id);
+            self.save(&[Record::Store(store.clone())])?;
+            self.unsaved_stores.remove(&store.id);
+        }
         let mut core = self.state.core();
         let known = core.cluster.stores.get(store.store_id());
         let is_renewal =
@@ -240,7 +277,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn put_token(&self, token: Token) -> Result<()> {
+    fn put_token(&mut self, token: Token) -> Result<()> {
         self.check_leader()?;
         self.state.core().cluster.tokens.check(&token, self.state.wall_secs())?;
         self.save(&[Record::Token(token.clone())])?;
@@ -250,7 +287,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn put_cluster(&self, cluster: Cluster) -> Result<()> {
+    fn put_cluster(&mut self, cluster: Cluster) -> Result<()> {
         self.check_leader()?;
         self.state.core().cluster.meta()?;
         if cluster.id != self.state.cluster_id {
@@ -269,7 +306,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn put_setting(&self, name: String, value: String) -> Result<()> {
+    fn put_setting(&mut self, name: String, value: String) -> Result<()> {
         self.check_leader()?;
         if name.len() + value.len() > SETTING_BYTES_MAX || !proto::is_cluster_setting(&name) {
             return Err(Error::invalid(
@@ -303,7 +340,7 @@ impl MetadataWriter {
         Ok(self.state.core().cluster.service_safe_points.limit(wanted, self.time().wall_ms / 1000))
     }
 
-    fn request_safe_point(&self, wanted: u64) -> Result<u64> {
+    fn request_safe_point(&mut self, wanted: u64) -> Result<u64> {
         let allowed = self.allowed(wanted)?;
         let known = self.state.core().cluster.requested_safe_point();
         if allowed > known {
@@ -313,7 +350,7 @@ impl MetadataWriter {
         Ok(allowed.max(known))
     }
 
-    fn update_safe_point(&self, wanted: u64) -> Result<u64> {
+    fn update_safe_point(&mut self, wanted: u64) -> Result<u64> {
         let allowed = self.allowed(wanted)?;
         let known = self.state.core().cluster.safe_point;
         if allowed > known {
@@ -323,7 +360,7 @@ impl MetadataWriter {
         Ok(allowed.max(known))
     }
 
-    fn remove_service_safe_point(&self, name: &str) -> Result<()> {
+    fn remove_service_safe_point(&mut self, name: &str) -> Result<()> {
         self.check_leader()?;
         let service_safe_points = self.state.core().cluster.service_safe_points.without(name);
         self.replace_service_safe_points(service_safe_points, Vec::new())
@@ -331,7 +368,7 @@ impl MetadataWriter {
 
     /// Writes `records`, and removes the records of the service safe points that are not in `new`.
     fn replace_service_safe_points(
-        &self,
+        &mut self,
         new: ServiceSafePoints,
         mut records: Vec<Record>,
     ) -> Result<()> {
@@ -343,7 +380,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn set_service_safe_point(&self, point: &Hold, seconds: u64) -> Result<u64> {
+    fn set_service_safe_point(&mut self, point: &Hold, seconds: u64) -> Result<u64> {
         self.check_leader()?;
         let (safe_point, service_safe_points) = {
             let core = self.state.core();
@@ -364,7 +401,7 @@ impl MetadataWriter {
         Ok(safe_point)
     }
 
-    fn reserve_ids(&self, wanted: u64) -> Result<()> {
+    fn reserve_ids(&mut self, wanted: u64) -> Result<()> {
         self.check_leader()?;
         let Some(end) = self.state.core().ids.next_batch(wanted) else { return Ok(()) };
         self.save(&[Record::Ids(end)])?;
@@ -377,29 +414,12 @@ impl MetadataWriter {
         let time = self.time();
         let window = self.state.tso().next_window(time);
         if window.is_some() || time.now.since(self.time_saved) >= SAVE_INTERVAL {
-            self.save_time_with(window.map(Record::Timestamp).into_iter().collect())?;
-        }
-        if let Some(end) = window {
-            self.state.tso().extended(end);
+            self.save(&[])?;
         }
         Ok(())
     }
 
-    /// Saves the next window of the expiry clock, in one write with `records`.
-    fn save_time_with(&mut self, mut records: Vec<Record>) -> Result<()> {
-        let time = self.state.time_of_day();
-        let record = self.state.leader_time().record(time);
-        let end_ms = record.expiry_end_ms;
-        records.push(Record::Time(record));
-        self.save(&records)?;
-        self.time_saved = time.now;
-        self.state.leader_time().expiry.extended(end_ms);
-        let took = self.state.clock.now().since(time.now);
-        self.state.tso().set_save_time(took);
-        Ok(())
-    }
-
-    fn tombstone_empty_stores(&self) -> Result<()> {
+    fn tombstone_empty_stores(&mut self) -> Result<()> {
         let now = self.state.clock.now();
         let empty = self.state.core().cluster.empty_offline_stores(now);
         for id in empty {

@@ -230,12 +230,15 @@ impl TickContext<'_> {
         Context { view, operators, config: self.config, ids: self.ids, rng: self.rng }
     }
 
-    /// Cancels the repairs of peers that are up again. The patrol would come too late, and pauses while many repairs
-    /// run.
+    /// Cancels the repairs of peers that are up again, and the operators that block a repair. The patrol would come too
+    /// late, and pauses while many repairs run.
     fn cancel_obsolete_repairs(&mut self, now: Instant, commands: &mut Vec<Command>) {
         let cluster = self.cluster;
         let context = self.context(now);
-        let obsolete = context.operators.iter().filter(|it| context.is_repair_obsolete(it));
+        let obsolete = context
+            .operators
+            .iter()
+            .filter(|it| context.is_repair_obsolete(it) || context.blocks_repair(it));
         let regions: Vec<_> = obsolete.filter_map(|it| cluster.regions.get(it.region)).collect();
         for region in regions {
             self.controller.cancel(region.id(), now);

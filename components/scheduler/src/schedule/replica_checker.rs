@@ -101,6 +101,18 @@ impl Context<'_> {
                 .is_some_and(|store| self.is_healthy_and_staying(region, store))
     }
 
+    /// Returns whether an operator waits for a lost peer to return, and so keeps that peer from being replaced.
+    pub(super) fn blocks_repair(&self, operator: &Operator) -> bool {
+        let Some(region) = self.view.cluster.regions.get(operator.region) else { return false };
+        let is_other_lost = |(store, problem)| {
+            problem != Problem::Offline && operator.replaced_store() != Some(store)
+        };
+        operator.adds_peer()
+            && !region.meta.is_changing_peers()
+            && self.bad_peer(region).is_some_and(is_other_lost)
+            && !self.view.may_add_peer(region)
+    }
+
     /// Returns whether the peer on a store works, has its data, and may stay.
     fn is_healthy_and_staying(&self, region: &RegionInfo, store: StoreId) -> bool {
         let is_store_sound = |store: &Store| {
