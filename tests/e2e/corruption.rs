@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::Damage;
@@ -12,10 +13,14 @@ use proto::StoreId;
 use proto::tinykvext::StoreChange;
 use test_support::cluster::{Cluster, eventually, flip_bits, flip_random_bit};
 use util::Rng;
+use util::clock::{Clock as _, SystemClock};
 
-use crate::fixture::{Fixture, quick, value};
+use crate::fixture::{Fixture, key, quick, value};
 
 const ROWS: u32 = 400;
+
+/// Shorter than the timeout of `eventually`, so that a failure shows the log.
+const REPAIR_MAX: Duration = Duration::from_secs(55);
 
 /// Returns a cluster with several regions, whose rows are in files.
 async fn start(settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
@@ -67,10 +72,15 @@ impl Fixture {
 
     /// Reads all rows until a corrupt file is gone, and the cluster is healthy.
     async fn expect_repair(&mut self, index: usize, file: &Path, rows: &BTreeMap<Bytes, Bytes>) {
+        let deadline = SystemClock.now() + REPAIR_MAX;
         eventually("the repair", async || {
             self.expect(rows).await;
             let store = self.cluster.store(index);
-            assert_eq!(store.exit_status(), None, "{}", store.log());
+            assert!(
+                store.exit_status().is_none() && SystemClock.now() < deadline,
+                "{}",
+                store.log()
+            );
             // A new store uses the same file names again.
             (!file.exists() || store.log().contains("under a new id")).then_some(())
         })
@@ -124,6 +134,29 @@ async fn nothing_is_deleted_without_an_intact_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_cached_copy_of_a_corrupt_value_is_no_intact_replica() {
+    let (mut fixture, rows) = start(&["scrub-period=0s"]).await;
+    let mut boundary = Vec::new();
+    codec::bytes::encode(&mut boundary, &key(10));
+    let admin = fixture.client.admin();
+    let region = fixture.client.scheduler().region(&boundary).await.unwrap().unwrap().region;
+    let cached = *region.peer_on_store(fixture.store_id(1).await.into()).unwrap();
+    admin.transfer_leader(&region, cached).await.unwrap();
+    fixture.expect(&rows).await;
+    for index in 0..2 {
+        fixture.corrupt(index, 10);
+    }
+    admin.scrub(fixture.store_id(0).await.into()).await.unwrap_err();
+    eventually("two blocked repairs", async || {
+        let logs = [0, 1].map(|index| fixture.cluster.store(index).log());
+        assert!(!logs.concat().contains("replica was removed"), "{logs:?}");
+        logs.iter().all(|log| log.contains("no majority of region")).then_some(())
+    })
+    .await;
+    fixture.expect(&rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn random_flips_never_give_a_wrong_read() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seed = number("SEED").unwrap_or_else(sim::swarm::new_seed);
@@ -154,7 +187,11 @@ async fn random_flips_never_give_a_wrong_read() {
             fixture.expect_repair(0, &file, &rows).await;
         } else if let Err(reason) = fixture.cluster.try_start_store(0) {
             print!(", replaced by command");
-            assert!(reason.contains("tinykv-ctl store forget"), "{reason}");
+            // A flipped label looks like that of another engine or version.
+            assert!(
+                reason.contains("tinykv-ctl store forget") || file.ends_with("ENGINE"),
+                "{reason}"
+            );
             fixture.expect(&rows).await;
             let forget = async || {
                 fixture.client.scheduler().change_store(id, StoreChange::Forget).await.ok()

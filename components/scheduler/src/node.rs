@@ -120,6 +120,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     info!(logger, "serving"; "addr" => %running.addr);
     let diagnostics = running.diagnostics.clone();
     runtime.spawn(diagnostics.count_start(&config.data_dir()));
+    runtime.spawn(diagnostics.clone().stop_after_clock_jump(Arc::clone(&failure)));
     let supervisor = running.supervisor.take();
     let own = running.service.state.membership.me().client_urls.concat();
     let security = running.security.clone();

@@ -32,7 +32,7 @@ use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
 use crate::recovery::ClusterRecovery;
-use crate::repair::Healer;
+use crate::repair::{Healer, Scrubber};
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;
@@ -63,6 +63,7 @@ pub(crate) struct Member {
     node: Node,
     gc_worker: Thread,
     healer: Thread,
+    scrubber: Arc<Scrubber>,
     engines: Engines,
     transport: Arc<GrpcTransport>,
     snapshots: Arc<SnapManager>,
@@ -85,6 +86,7 @@ impl Member {
         let ClusterContext { address, security, scheduler, runtime } = context;
         reject_incompatible_stores(address, &scheduler)?;
         let engines = open_engines(config, registry)?;
+        let scrubber = Scrubber::new(config, &engines.kv, &scheduler.failure);
         let cluster = scheduler.cluster();
         identity::reject_clone(&*engines.kv, address, &scheduler)?;
         let store = raftstore::bootstrap_store(&engines, &*scheduler, cluster, address)?;
@@ -130,13 +132,7 @@ impl Member {
         let gc_worker = GcWorker::new(node.router().clone());
         let tasks = PeriodicTasks { gc_worker, watcher, copier, renewer };
         let gc_worker = tasks.spawn(config, Arc::clone(&scheduler), alarm, log.clone())?;
-        let healer = Healer::new(
-            config,
-            Arc::clone(&engines.kv),
-            node.router().clone(),
-            Arc::clone(&scheduler),
-            log.clone(),
-        );
+        let healer = Healer::new(config, &engines.kv, node.router(), &scheduler, log);
         let healer = Thread::spawn("repair", alarm, move || healer.run())?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
@@ -144,6 +140,7 @@ impl Member {
             node,
             gc_worker,
             healer,
+            scrubber,
             engines,
             transport,
             snapshots,
@@ -206,6 +203,7 @@ impl Member {
             metrics: self.metrics.clone(),
             record: self.transport.record(),
             cut_off: self.cut_off(),
+            scrubber: Arc::clone(&self.scrubber),
         }
     }
 

@@ -142,6 +142,7 @@ fn run_until(
     };
     runtime.spawn(reserve.renew());
     runtime.spawn(diagnostics.count_start(&config.path));
+    runtime.spawn(diagnostics.clone().stop_after_clock_jump(Arc::clone(failure)));
     watch_disk(config, &disk, &backend_status, runtime.handle(), logger);
     let trackers = backend_status.trackers.clone();
     let _watchdog =

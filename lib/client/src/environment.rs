@@ -118,6 +118,11 @@ impl Network {
         Err(Failure::Busy("too many watches wait for changes".to_owned()))
     }
 
+    /// Returns the stubs of a store, for a request with a timeout of its own.
+    pub(crate) async fn stub(&self, store: StoreId) -> Result<Arc<Stub>, Failure> {
+        self.stores.get(store).await.inspect_err(|_| self.stores.forget(store))
+    }
+
     /// Sends a store-level request (one without a region) once.
     pub(crate) async fn call_store<T, F>(
         &self,
@@ -127,7 +132,7 @@ impl Network {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let stub = self.stores.get(store).await.inspect_err(|_| self.stores.forget(store))?;
+        let stub = self.stub(store).await?;
         let response = unary(self.store_timeout, call(Stub::clone(&stub))).await;
         response.inspect_err(|_| self.stores.forget(store))
     }

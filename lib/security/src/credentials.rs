@@ -33,7 +33,7 @@ use crate::explain::{OURSELVES, explain};
 use crate::identity::Role;
 use crate::rules::Rules;
 use crate::token::PREFIX;
-use crate::verifier::{ClientVerifier, ServerVerifier};
+use crate::verifier::{ClientVerifier, ServerVerifier, SteadyTime};
 
 /// The ALPN protocol names.
 const HTTP2: &[u8] = b"h2";
@@ -179,7 +179,8 @@ impl Credentials {
         let server = |is_mandatory, protocol: &[u8]| {
             let trust = Arc::clone(&files.clients);
             let rules = Arc::clone(&rules);
-            let verifier = Arc::new(ClientVerifier { trust, rules, is_mandatory });
+            let steady = SteadyTime::new(Arc::clone(clock));
+            let verifier = Arc::new(ClientVerifier { trust, rules, is_mandatory, steady });
             let mut server = ServerConfig::builder_with_details(Arc::clone(provider), time())
                 .with_protocol_versions(versions)
                 .expect("the provider supports both versions")

@@ -82,7 +82,7 @@ fn store_extension(method: &str) -> Option<Class> {
         "BatchRaft" => Class::Raft,
         "ListLockFree" => Class::Locks,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.
-        "TransferLeader" | "RemovePeer" | "ComputeHash" => Class::Repairs,
+        "TransferLeader" | "RemovePeer" | "ComputeHash" | "Scrub" => Class::Repairs,
         "AddPeer" => Class::Administration,
         _ => return None,
     })

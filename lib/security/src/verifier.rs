@@ -3,7 +3,9 @@
 //! `rustls` verifies signatures, validity, purpose, revocation and name. The verifiers here add the rules of the
 //! cluster, so that the other end is told in the handshake that it is rejected, and not after its first request.
 
+use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -12,11 +14,35 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
+use util::clock::{Clock, Instant};
 
 use crate::rules::{IdentityError, Rules};
 
 fn rejected(error: IdentityError) -> Error {
     CertificateError::Other(OtherError(Arc::new(error))).into()
+}
+
+/// The time of day as it would be if the wall clock had not jumped since the certificates were loaded.
+pub(crate) struct SteadyTime {
+    clock: Arc<dyn Clock>,
+    loaded: (Instant, Duration),
+}
+
+impl SteadyTime {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        SteadyTime { loaded: (clock.now(), clock.wall()), clock }
+    }
+
+    fn now(&self) -> UnixTime {
+        let (moment, wall) = self.loaded;
+        UnixTime::since_unix_epoch(wall + self.clock.now().since(moment))
+    }
+}
+
+impl fmt::Debug for SteadyTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.now().fmt(f)
+    }
 }
 
 /// Accepts clients of the cluster.
@@ -26,6 +52,7 @@ pub(crate) struct ClientVerifier {
     pub(crate) rules: Arc<Rules>,
     /// Whether a client without a certificate is rejected.
     pub(crate) is_mandatory: bool,
+    pub(crate) steady: SteadyTime,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -43,7 +70,14 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.trust.verify_client_cert(certificate, intermediates, now)?;
+        let verify = |time| self.trust.verify_client_cert(certificate, intermediates, time);
+        let verified = match verify(now) {
+            // A server whose clock was set back keeps its leaders over its old connections, so it must accept clients.
+            Err(Error::InvalidCertificate(CertificateError::NotValidYetContext { .. })) => {
+                verify(self.steady.now().max(now))
+            }
+            verified => verified,
+        }?;
         self.rules.identify(certificate).map_err(rejected)?;
         Ok(verified)
     }

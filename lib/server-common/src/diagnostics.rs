@@ -13,6 +13,11 @@ use tonic::{Request, Response, Status};
 use util::clock::{Clock, Instant};
 use util::metrics::{Gauge, Registry, Unit};
 
+use crate::Failure;
+
+const CLOCK_CHECK_PERIOD: Duration = Duration::from_secs(1);
+const JUMP_MIN: Duration = Duration::from_hours(1);
+
 /// The file with the number of consecutive starts that have neither lasted nor ended with a graceful stop.
 const STARTS: &str = "starts";
 
@@ -97,6 +102,24 @@ impl Diagnostics {
         }
     }
 
+    /// Stops the process if its clock jumps past the expiry of its certificate. It would keep its leaders over its old
+    /// connections, and reject all new clients. After a real expiry it continues, because all others do the same.
+    pub async fn stop_after_clock_jump(self, failure: Arc<Failure>) {
+        let clock = &self.0.clock;
+        let time_left =
+            || self.0.certificates.lock().iter().filter_map(|it| Some(it.expiry()?.left())).min();
+        while let Some(before) = time_left() {
+            let checked = clock.now();
+            tokio::time::sleep(CLOCK_CHECK_PERIOD).await;
+            if time_left() == Some(Duration::ZERO) && before > clock.now().since(checked) + JUMP_MIN
+            {
+                return failure.report(
+                    "the clock has jumped past the expiry of the certificate; correct the clock",
+                );
+            }
+        }
+    }
+
     fn info(&self) -> ServerInfoResponse {
         let Shared { clock, started, incarnation, source, certificates, crashes, .. } = &*self.0;
         let source = Arc::clone(&source.lock());
@@ -137,5 +160,67 @@ impl DiagnosticsRpcs for Diagnostics {
         _: Request<ServerInfoRequest>,
     ) -> Result<Response<ServerInfoResponse>, Status> {
         Ok(Response::new(self.info()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use security::ca::CertificateAuthority;
+    use util::clock::ManualClock;
+    use util::shutdown::Stop;
+
+    use super::*;
+
+    fn start(clock: &ManualClock) -> Diagnostics {
+        Diagnostics::new(Arc::new(clock.clone()), &[], &Registry::new("test"))
+    }
+
+    fn kinds(diagnostics: &Diagnostics) -> Vec<ProblemKind> {
+        diagnostics.info().problems.iter().map(ServerProblem::kind).collect()
+    }
+
+    #[test]
+    fn consecutive_crashes_are_a_restart_loop() {
+        let home = tempfile::tempdir().unwrap();
+        let clock = ManualClock::new();
+        for crashes in (0..=CRASHES_MIN).chain([0]) {
+            let diagnostics = start(&clock);
+            drop(diagnostics.count_start(home.path()));
+            if crashes == CRASHES_MIN {
+                assert_eq!(kinds(&diagnostics), [ProblemKind::RestartLoop]);
+                clock.advance(STABLE_AFTER);
+                diagnostics.reset_starts();
+            }
+            assert_eq!(kinds(&diagnostics), []);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_certificate_is_reported_before_it_expires_and_a_jump_past_it_stops_the_server() {
+        let home = tempfile::tempdir().unwrap();
+        let clock = ManualClock::new();
+        let directory = home.path().join("ca");
+        let ca = CertificateAuthority::create(&directory, "test", clock.wall()).unwrap();
+        let files = ca.store(&[], clock.wall()).unwrap();
+        let config = security::Config {
+            ca: directory.join("ca.pem"),
+            certificate: files.certificate,
+            key: files.key,
+            ..Default::default()
+        };
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let diagnostics = start(&clock);
+        diagnostics
+            .watch_certificate(Security::of_server(&config, Arc::new(clock.clone()), log).unwrap());
+        assert_eq!(kinds(&diagnostics), []);
+        let almost_a_year = Duration::from_hours(350 * 24);
+        clock.advance(almost_a_year);
+        assert_eq!(kinds(&diagnostics), [ProblemKind::CertificateExpires]);
+
+        let stop = Stop::new();
+        let watch = diagnostics.stop_after_clock_jump(Arc::new(Failure::new(stop.trigger())));
+        let jump = async { clock.set_wall(clock.wall() + almost_a_year) };
+        let (ended, ()) = tokio::join!(biased; tokio::time::timeout(STABLE_AFTER, watch), jump);
+        assert!(ended.is_ok() && stop.stopping().is_asked());
     }
 }

@@ -176,7 +176,7 @@ pub enum Command {
     /// Remove a store, or stop it for maintenance.
     #[command(subcommand)]
     Store(StoreCommand),
-    /// Restart all stores, one after the other, without downtime.
+    /// Restart all schedulers and stores, one after the other, without downtime.
     ///
     /// Example: `tinykv-ctl rolling-restart 'ssh $STORE_HOST sudo systemctl restart tinykv-server'`
     RollingRestart(RollingRestart),

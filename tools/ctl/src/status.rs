@@ -32,13 +32,18 @@ pub(crate) async fn run(session: &Session) -> Result<Output> {
         ("summary", Cell::Text(format!("{} {}", found.title, found.text))),
         ("advice", advice),
     ];
-    // The table shows only the summary, which describes the most urgent problem.
+    // The summary describes only the most urgent problem.
     if session.style == Style::Json {
         let row =
             |problem: Problem| vec![Cell::Text(problem.kind.to_owned()), Cell::Text(problem.text)];
         let rows = found.problems.into_iter().map(row).collect();
         record.push(("survives_store_loss", Cell::Flag(found.survives_store_loss)));
         record.push(("problems", Cell::Table(Table { columns: &["kind", "text"], rows })));
+    } else if let [_, others @ ..] = &found.problems[..]
+        && !others.is_empty()
+    {
+        let texts: Vec<_> = others.iter().map(|problem| problem.text.as_str()).collect();
+        record.push(("also", Cell::Text(texts.join(" "))));
     }
     if let Ok(Ok(gc)) = timeout(DETAIL_MAX, session.client.scheduler().gc_status()).await {
         record.push(("gc", Cell::Text(gateway::describe_garbage(&gc))));

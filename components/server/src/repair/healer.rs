@@ -10,7 +10,8 @@ use raftstore::{Router, hash, state};
 use slog::{Logger, info, warn};
 use util::clock::{Clock as _, SystemClock};
 
-use super::{Blocked, READABLE, kv_path, verify_others};
+use super::verify::Verifier;
+use super::{Blocked, READABLE, kv_path};
 use crate::config::Config;
 use crate::error::NodeError;
 use crate::member::give_up_leadership;
@@ -19,9 +20,10 @@ use crate::scheduler_adapter::SchedulerAdapter;
 /// How often a healthy store looks for damage that a read has recorded.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// After each read, the scrub pauses for this multiple of its duration, up to `SCRUB_PAUSE_MAX`.
+/// After each read, the scrub pauses for this multiple of its duration, up to `SCRUB_PAUSE_MAX`. On a busy machine a read
+/// mostly waits for the CPU, and a pass must still end.
 const SCRUB_PAUSES: u32 = 99;
-const SCRUB_PAUSE_MAX: Duration = Duration::from_secs(10);
+const SCRUB_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The shortest and the longest pause between two attempts to remove the unreadable replicas.
 const RETRY_MIN: Duration = Duration::from_millis(250);
@@ -42,13 +44,19 @@ pub(crate) struct Healer {
 impl Healer {
     pub(crate) fn new(
         config: &Config,
-        kv: Arc<dyn Engine>,
-        router: Router,
-        scheduler: Arc<SchedulerAdapter>,
-        log: Logger,
+        kv: &Arc<dyn Engine>,
+        router: &Router,
+        scheduler: &Arc<SchedulerAdapter>,
+        log: &Logger,
     ) -> Self {
-        let damage = Damage::of(&kv_path(config));
-        Healer { kv, damage, router, scheduler, scrub_period: config.scrub_period.get(), log }
+        Healer {
+            kv: Arc::clone(kv),
+            damage: Damage::of(&kv_path(config)),
+            router: router.clone(),
+            scheduler: Arc::clone(scheduler),
+            scrub_period: config.scrub_period.get(),
+            log: log.clone(),
+        }
     }
 
     /// Runs until the store stops, or has to restart.
@@ -113,18 +121,21 @@ impl Healer {
             }
             delay = Duration::ZERO;
             let mut blocked = None;
+            let mut verifier = Verifier::new(self.scheduler.new_admin(), self.router.store());
             for region in &unreadable {
-                let Some(removed) = self.scheduler.run_until_closed(self.remove(region)) else {
+                let Some(removed) =
+                    self.scheduler.run_until_closed(self.remove(region, &mut verifier))
+                else {
                     return Ok(());
                 };
                 blocked = removed.err().or(blocked);
             }
+            retry = if blocked.is_none() { RETRY_MIN } else { (2 * retry).min(RETRY_MAX) };
             match blocked {
                 None | Some(Blocked::Changing(_)) => status.set_repairing(),
                 Some(reason) => status.set_blocked(&reason, &self.log),
             }
             self.pause(retry);
-            retry = (2 * retry).min(RETRY_MAX);
         }
         if self.damage.has_unknown_file() {
             self.kv.scrub(&mut || !self.scheduler.is_closed())?;
@@ -161,12 +172,11 @@ impl Healer {
     }
 
     /// Removes this store's peer by a membership change. So it keeps its vote and its log as long as it is a member.
-    async fn remove(&self, region: &Region) -> Result<(), Blocked> {
+    async fn remove(&self, region: &Region, verifier: &mut Verifier) -> Result<(), Blocked> {
         let store = self.router.store();
         let own = region.peer_on_store(store).ok_or(Blocked::Changing(region.id))?;
-        let admin = self.scheduler.new_admin();
-        verify_others(&admin, region, store).await?;
-        Box::pin(admin.remove_peer(region, *own)).await?;
+        verifier.verify(region).await?;
+        Box::pin(verifier.admin.remove_peer(region, *own)).await?;
         info!(self.log, "a damaged replica was removed"; "region" => region.id);
         Ok(())
     }

@@ -11,6 +11,7 @@
 
 mod healer;
 mod startup;
+mod verify;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
@@ -20,16 +21,13 @@ use std::sync::Arc;
 
 use engine::{Damage, Layout};
 use parking_lot::Mutex;
-use proto::StoreId;
-use proto::metapb::Region;
 use proto::tinykvext::{ProblemKind, ServerProblem};
 use server_common::{About, problem};
 use slog::{Logger, warn};
-use tinykv_client::Admin;
-use tinykv_client::admin::Hashed;
 
 pub(crate) use self::healer::Healer;
 pub(crate) use self::startup::prepare;
+pub(crate) use self::verify::Scrubber;
 use crate::config::Config;
 use crate::error::NodeError;
 
@@ -84,22 +82,6 @@ impl Status {
             format!("cannot repair its corrupt files: {reason}"),
         ));
     }
-}
-
-/// Checks that a majority of a region without `own` has read all its data, and has equal data at a new log entry.
-async fn verify_others(admin: &Admin, region: &Region, own: StoreId) -> Result<(), Blocked> {
-    let hashed =
-        Box::pin(admin.hash_replicas(&region.start_key, &mut BTreeSet::from([own]))).await?;
-    if hashed.region.id != region.id || hashed.region.epoch() != region.epoch() {
-        return Err(Blocked::Changing(region.id));
-    }
-    if has_intact_majority(&hashed) { Ok(()) } else { Err(Blocked::Unverified(region.id)) }
-}
-
-fn has_intact_majority(Hashed { region, replicas, .. }: &Hashed) -> bool {
-    // Zero is the hash of a replica that cannot read its data.
-    let mut hashes = replicas.iter().filter_map(|(_, hash)| hash.filter(|hash| *hash != 0));
-    hashes.any(|hash| region.has_majority(|peer| replicas.contains(&(*peer, Some(hash)))))
 }
 
 /// Records a corrupt SST or blob file that keeps the kv engine from opening.
@@ -173,33 +155,5 @@ impl Restart {
             return Err(NodeError::Unrepairable(error.to_string()));
         }
         Err(error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proto::metapb::Peer;
-
-    use super::*;
-
-    #[test]
-    fn only_a_majority_of_equal_and_readable_replicas_is_intact() {
-        for (hashes, expected) in [
-            (&[None, Some(5), Some(5)][..], true),
-            (&[None, Some(5), Some(6)], false),
-            (&[None, Some(0), Some(0)], false),
-            (&[None, Some(5), None], false),
-            (&[None, Some(5)], false),
-            (&[None], false),
-        ] {
-            let replicas: Vec<_> =
-                (1..).map(|id| Peer { id, store_id: id }).zip(hashes.to_vec()).collect();
-            let region = Region::default().with_peers(replicas.iter().map(|(peer, _)| *peer));
-            assert_eq!(
-                has_intact_majority(&Hashed { region, index: 9, replicas }),
-                expected,
-                "{hashes:?}"
-            );
-        }
     }
 }

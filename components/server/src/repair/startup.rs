@@ -14,7 +14,8 @@ use slog::{Logger, info, warn};
 use tokio::time::sleep;
 use util::shutdown::Stopping;
 
-use super::{Blocked, READABLE, STARTED, kv_path, verify_others};
+use super::verify::Verifier;
+use super::{Blocked, READABLE, STARTED, kv_path};
 use crate::config::Config;
 use crate::error::NodeError;
 use crate::scheduler_adapter::SchedulerAdapter;
@@ -151,12 +152,20 @@ async fn forget(scheduler: &SchedulerAdapter, own: StoreId) -> Result<(), Blocke
     {
         sleep(RETRY_PAUSE).await;
     }
-    let admin = scheduler.new_admin();
+    let mut verifier = Verifier::new(scheduler.new_admin(), own);
     let mut start = Bytes::new();
     loop {
         let region = scheduler.client.region(&start).await?.ok_or(Blocked::UnknownRegions)?.region;
         if region.peer_on_store(own).is_some() {
-            verify_others(&admin, &region, own).await?;
+            match verifier.verify(&region).await {
+                // In a busy cluster some region always changes, so the pass must not begin again.
+                Err(Blocked::Changing(_)) => {
+                    sleep(RETRY_PAUSE / 10).await;
+                    verifier.admin = scheduler.new_admin();
+                    continue;
+                }
+                result => result?,
+            }
         }
         if region.end_key.is_empty() {
             return Ok(scheduler.client.change_store(own, StoreChange::Forget).await?);

@@ -22,6 +22,7 @@ use util::reply::Reply;
 
 use crate::disk::Disk;
 use crate::metrics::StreamMetrics;
+use crate::repair::Scrubber;
 use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster};
 use crate::transport::{CLUSTER_KEY, CutOff, MessageTrace};
 
@@ -58,6 +59,7 @@ pub struct StoreHandle {
     pub record: Arc<MessageTrace>,
     /// Whether the store is cut off from the others.
     pub(crate) cut_off: CutOff,
+    pub(crate) scrubber: Arc<Scrubber>,
 }
 
 impl StoreHandle {

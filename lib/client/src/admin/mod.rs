@@ -20,7 +20,7 @@ use proto::metapb::{Peer, Region, StoreState};
 use proto::tikvpb::SplitRegionRequest;
 use proto::tinykvext::{
     ChangePeerRequest, ComputeHashRequest, CountRangeDeletesRequest, RaftStateRequest,
-    RaftStateResponse, RegionStateRequest, RegionStateResponse, StoreLoadRequest,
+    RaftStateResponse, RegionStateRequest, RegionStateResponse, ScrubRequest, StoreLoadRequest,
     StoreLoadResponse, TransferLeaderRequest,
 };
 use proto::{RegionId, StoreId};
@@ -218,6 +218,16 @@ impl Admin {
             }
         };
         self.requests.run("compare the replicas", hash).await
+    }
+
+    /// Makes a store read all its files, which may take hours. Fails if it finds corruption that its caches may hide.
+    pub async fn scrub(&self, store: StoreId) -> Result<()> {
+        const TIMEOUT: std::time::Duration = std::time::Duration::from_hours(12);
+        let scrubbed = async {
+            let mut stub = self.network().stub(store).await?.ext.clone();
+            crate::rpc::unary(TIMEOUT, stub.scrub(ScrubRequest {})).await
+        };
+        scrubbed.await.map(drop).map_err(|failure| error("scrub the files", at(store), &failure))
     }
 
     /// Returns the state of a region on one store. Does not retry, because callers also use it to detect an

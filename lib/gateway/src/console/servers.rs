@@ -66,7 +66,7 @@ pub(super) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ),
         ProblemKind::RepairBlocked => (
             "Reads of the corrupt blocks may fail.",
-            "Start the stores that are down, and delete nothing. See docs/corruption.md.",
+            "Keep all data directories. docs/corruption.md has the steps for each reason.",
         ),
         ProblemKind::MetadataDamaged => (
             "It cannot lead.",

@@ -66,6 +66,16 @@ async fn a_certificate_that_is_not_valid_yet_is_rejected() {
 }
 
 #[tokio::test]
+async fn a_server_whose_clock_was_set_back_accepts_clients() {
+    let fixture = Fixture::new();
+    let server = fixture.serve(&fixture.store()).await;
+    let right = clock_ahead(&fixture.clock, DAY);
+    let client = fixture.client_security_at(&fixture.client(Role::Client), &right);
+    fixture.clock.set_wall(right.wall().saturating_sub(DAY * 30));
+    call(&client, &server.url(), GET).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_revoked_certificate_is_rejected() {
     let fixture = Fixture::new();
     let ada = fixture.client(Role::Client);
