@@ -54,7 +54,8 @@ async fn status_detects_a_down_store_without_heartbeats() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn failed_commits_block_no_keys_of_healthy_regions() {
     let settings = Settings {
-        scheduler: vec!["replication.max-replicas=1"],
+        // Balancing could move the healthy region to the store that fails.
+        scheduler: vec!["replication.max-replicas=1", "schedule.region-schedule-limit=0"],
         store: vec![
             "raftstore.region-heartbeat-period=200ms",
             "raftstore.store-heartbeat-period=200ms",

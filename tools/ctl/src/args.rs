@@ -178,7 +178,7 @@ pub enum Command {
     Store(StoreCommand),
     /// Restart all schedulers and stores, one after the other, without downtime.
     ///
-    /// Example: `tinykv-ctl rolling-restart 'ssh $STORE_HOST sudo systemctl restart tinykv-server'`
+    /// Example: `tinykv-ctl rolling-restart 'ssh $SERVER_HOST sudo systemctl restart $SERVER'`
     RollingRestart(RollingRestart),
     /// Show and change the settings of running servers.
     #[command(subcommand)]
