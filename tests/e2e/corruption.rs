@@ -8,9 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::Damage;
+use engine::{Cf, Damage, Durability, Engines, OpenMode, WriteBatch};
+use prost::Message as _;
 use proto::StoreId;
-use proto::tinykvext::StoreChange;
+use proto::eraftpb::{Snapshot, SnapshotMetadata};
+use proto::tinykvext::{MemberState, StoreChange};
+use raftstore::state::{self, ApplyingState};
 use test_support::cluster::{Cluster, eventually, flip_bits, flip_random_bit};
 use util::Rng;
 use util::clock::{Clock as _, SystemClock};
@@ -23,8 +26,9 @@ const ROWS: u32 = 400;
 const REPAIR_MAX: Duration = Duration::from_secs(55);
 
 /// Returns a cluster with several regions, whose rows are in files.
-async fn start(settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
+async fn start(schedulers: usize, settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
     let mut all = quick();
+    all.schedulers = Some(schedulers);
     all.scheduler.push("schedule.max-store-disconnect-time=2s");
     all.store.push("engine.kv.compression=none");
     all.store.extend(settings);
@@ -88,6 +92,50 @@ impl Fixture {
         self.wait_for_health().await;
     }
 
+    /// Flips a bit in any file of the first scheduler and its etcd, restarts it, and then replaces it.
+    async fn flip_in_scheduler(&mut self, rows: &BTreeMap<Bytes, Bytes>, rng: &mut Rng) {
+        let client = self.client.scheduler().clone();
+        let config = client.cluster_config().await.unwrap();
+        let before = client.timestamp().await.unwrap();
+        let name = self.cluster.schedulers()[0].name.clone();
+        let data = self.cluster.home().join(&name);
+        let is_etcd = rng.chance(3, 4);
+        let directory = if is_etcd { data.join("etcd/data") } else { data.clone() };
+        let file = eventually("a flip", async || flip_random_bit(&directory, |_| true, rng)).await;
+        print!("{}", file.strip_prefix(self.cluster.home()).unwrap().display());
+        self.expect(rows).await;
+
+        self.cluster.schedulers()[0].process = None;
+        self.cluster.spawn_joining_scheduler(0, true);
+        let outcome = eventually("the start of the scheduler", async || {
+            let log = self.cluster.scheduler().log();
+            let outcomes = ["serving", "cannot serve", "etcd has ended"];
+            outcomes.into_iter().find(|outcome| log.contains(outcome))
+        })
+        .await;
+        println!(", {outcome}");
+        self.expect(rows).await;
+        assert_eq!(client.cluster_config().await.unwrap(), config);
+        assert!(client.timestamp().await.unwrap() > before);
+
+        // A flip that nobody has read yet must not meet the next one.
+        self.cluster.schedulers()[0].process = None;
+        fs::remove_dir_all(data).unwrap();
+        eventually("the removal of the member", async || {
+            let members = client.member_statuses().await.ok()?;
+            let Some(member) = members.iter().find(|it| it.name == name) else { return Some(()) };
+            let _ = client.remove_member(&member.etcd_url).await;
+            None
+        })
+        .await;
+        self.cluster.rejoin_scheduler(0);
+        eventually("three schedulers", async || {
+            let members = client.member_statuses().await.ok()?;
+            (members.iter().filter(|it| it.state() == MemberState::Up).count() == 3).then_some(())
+        })
+        .await;
+    }
+
     /// Compares the replicas, because reads reach only the leaders.
     async fn expect_equal_replicas(&self) {
         for found in self.regions().await {
@@ -107,7 +155,7 @@ impl Fixture {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn two_stores_repair_different_regions() {
-    let (mut fixture, rows) = start(&["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
+    let (mut fixture, rows) = start(1, &["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
     let files = [fixture.corrupt(0, 10), fixture.corrupt(1, ROWS - 10)];
     for (index, file) in files.iter().enumerate() {
         fixture.expect_repair(index, file, &rows).await;
@@ -118,7 +166,7 @@ async fn two_stores_repair_different_regions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn nothing_is_deleted_without_an_intact_majority() {
-    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
+    let (mut fixture, rows) = start(1, &["scrub-period=200ms"]).await;
     fixture.cluster.kill_store(2);
     let file = fixture.corrupt(0, 10);
     eventually("the alert", async || {
@@ -135,7 +183,7 @@ async fn nothing_is_deleted_without_an_intact_majority() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cached_copy_of_a_corrupt_value_is_no_intact_replica() {
-    let (mut fixture, rows) = start(&["scrub-period=0s"]).await;
+    let (mut fixture, rows) = start(1, &["scrub-period=0s"]).await;
     let mut boundary = Vec::new();
     codec::bytes::encode(&mut boundary, &key(10));
     let admin = fixture.client.admin();
@@ -157,11 +205,44 @@ async fn a_cached_copy_of_a_corrupt_value_is_no_intact_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_replica_with_a_corrupt_snapshot_is_replaced_without_a_spare_store() {
+    let (mut fixture, rows) = start(1, &[]).await;
+    fixture.cluster.stop_store(0);
+    // The store has accepted a snapshot, whose files are gone at its next start.
+    let engines =
+        Engines::open(&fixture.cluster.data_of(0), &engine::Config::default(), OpenMode::MustExist);
+    let engines = engines.unwrap();
+    let region = state::live_regions(&*engines.kv).unwrap().remove(1);
+    let log = state::raft_state(&*engines.raft, region.region_id()).unwrap().unwrap();
+    let metadata =
+        SnapshotMetadata { index: log.last_index, term: log.last_term, ..Default::default() };
+    let applying = ApplyingState {
+        raft_state: Some(log),
+        snapshot: Some(Snapshot { metadata: Some(metadata), ..Default::default() }),
+        region: Some(region.clone()),
+        clear_start: region.start_key.clone(),
+        clear_end: region.end_key.clone(),
+        is_corrupt: false,
+    };
+    let mut batch = WriteBatch::new();
+    let key = raftstore::keys::applying_state(region.region_id());
+    batch.put(Cf::Local, key, applying.encode_to_vec());
+    engines.kv.write(&batch, Durability::Synced).unwrap();
+    drop(engines);
+
+    fixture.cluster.start_store(0);
+    fixture.wait_for_health().await;
+    assert!(fixture.cluster.store(0).log().contains("a snapshot cannot be installed"));
+    fixture.expect(&rows).await;
+    fixture.expect_equal_replicas().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn random_flips_never_give_a_wrong_read() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seed = number("SEED").unwrap_or_else(sim::swarm::new_seed);
     let mut rng = Rng::new(seed);
-    let (mut fixture, mut rows) = start(&["scrub-period=200ms"]).await;
+    let (mut fixture, mut rows) = start(3, &["scrub-period=200ms"]).await;
     for round in 0..number("FLIPS").unwrap_or(4) {
         fixture.flush(0).await;
         let mut txn = fixture.client.begin().await.unwrap();
@@ -170,6 +251,11 @@ async fn random_flips_never_give_a_wrong_read() {
             txn.put(key.clone(), value.clone()).unwrap();
         }
         txn.commit().await.unwrap();
+        print!("seed {seed}, round {round}: ");
+        if rng.chance(1, 5) {
+            fixture.flip_in_scheduler(&rows, &mut rng).await;
+            continue;
+        }
         let (engine, is_data) = *rng
             .pick(&[("kv", true), ("kv", true), ("kv", true), ("kv", false), ("raft", false)])
             .unwrap();
@@ -182,7 +268,7 @@ async fn random_flips_never_give_a_wrong_read() {
         }
         let file =
             eventually("a flip", async || flip_random_bit(&directory, is_wanted, &mut rng)).await;
-        print!("seed {seed}, round {round}: {engine}/{}", file.file_name().unwrap().display());
+        print!("{engine}/{}", file.file_name().unwrap().display());
         if is_data {
             fixture.expect_repair(0, &file, &rows).await;
         } else if let Err(reason) = fixture.cluster.try_start_store(0) {

@@ -46,10 +46,12 @@ const FATAL: [(&str, &str); 3] = [
         "this scheduler has never been a voter; force a new cluster on another one",
     ),
 ];
-const REMOVED: &str = "this scheduler was removed from the cluster; to add it again, delete its data directory, \
+const REMOVED: &str = "this scheduler was removed from the cluster; to add it again, move its data directory away, \
                        and start it with -join";
 const OUTDATED: &str = "the data directory is an older copy; move it away, run `tinykv-ctl members replace NAME`, and \
                         start this scheduler with -join";
+const IF_CORRUPT: &str = "if its files are corrupt and most other schedulers run, run `tinykv-ctl members replace NAME`, \
+                          move the data directory away, and start this scheduler with -join";
 pub(super) const WIPED: &str = "this scheduler is a member, but has lost its data; run `tinykv-ctl members replace \
                                 NAME`, and start it with -join; if most members have, see -force-new-cluster";
 
@@ -205,7 +207,7 @@ impl Watcher {
         match exit {
             Some(exit) => exit,
             None if gave_up && self.clock.now().since(started) < LIFE_MIN => {
-                Exit::Fatal(format!("its etcd does not start: {last}"))
+                Exit::Fatal(format!("its etcd does not start: {last}; {IF_CORRUPT}"))
             }
             None => Exit::Transient,
         }

@@ -1,5 +1,6 @@
 //! The part of a repair that runs while the store serves: the scrub, and the removal of unreadable replicas.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use proto::metapb::Region;
 use proto::tinykvext::ProblemKind;
 use raftstore::{Router, hash, state};
 use slog::{Logger, info, warn};
-use util::clock::{Clock as _, SystemClock};
+use util::clock::{Clock as _, Instant, SystemClock};
 
 use super::verify::Verifier;
 use super::{Blocked, READABLE, kv_path};
@@ -29,6 +30,9 @@ const SCRUB_PAUSE_MAX: Duration = Duration::from_millis(500);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
+/// How often a healthy store looks for replicas whose snapshot was corrupt.
+const SNAPSHOT_CHECK_PERIOD: Duration = Duration::from_secs(10);
+
 /// How long a store serves before it repeats a purge that has failed, unless it finds the cause.
 const PURGE_RETRY: Duration = Duration::from_mins(10);
 
@@ -38,6 +42,7 @@ pub(crate) struct Healer {
     router: Router,
     scheduler: Arc<SchedulerAdapter>,
     scrub_period: Duration,
+    next_snapshot_check: Cell<Instant>,
     log: Logger,
 }
 
@@ -55,6 +60,7 @@ impl Healer {
             router: router.clone(),
             scheduler: Arc::clone(scheduler),
             scrub_period: config.scrub_period.get(),
+            next_snapshot_check: Cell::default(),
             log: log.clone(),
         }
     }
@@ -83,6 +89,7 @@ impl Healer {
     /// Returns `false` as soon as the store stops, or is damaged.
     fn pause_while_healthy(&self, mut time: Duration) -> bool {
         while self.pause(time.min(CHECK_PERIOD)) && self.damage.is_empty() {
+            self.check_snapshots();
             time = time.saturating_sub(CHECK_PERIOD);
             if time.is_zero() {
                 return true;
@@ -105,6 +112,35 @@ impl Healer {
                 warn!(self.log, "the scrub has failed"; "error" => %error);
             }
         }
+    }
+
+    /// Removes the replicas whose snapshot became corrupt after they had accepted it. The scheduler could replace them
+    /// only on a spare store.
+    fn check_snapshots(&self) {
+        if SystemClock.now() < self.next_snapshot_check.get() {
+            return;
+        }
+        // A read that fails here has recorded the damage.
+        let installs = state::applying_states(&*self.kv).unwrap_or_default();
+        let corrupt = installs.into_values().filter(|install| install.is_corrupt);
+        for region in corrupt.filter_map(|install| install.region) {
+            let removed = self.scheduler.run_until_closed(self.remove_after_install(&region));
+            if let Some(Err(reason)) = removed {
+                warn!(self.log, "a replica with a corrupt snapshot has to stay"; "reason" => %reason);
+            }
+        }
+        self.next_snapshot_check.set(SystemClock.now() + SNAPSHOT_CHECK_PERIOD);
+    }
+
+    /// The peer has applied nothing since its snapshot, so only the scheduler knows the present region.
+    async fn remove_after_install(&self, installed: &Region) -> Result<(), Blocked> {
+        let store = self.router.store();
+        let found = self.scheduler.client.region_by_id(installed.region_id()).await?;
+        let region = found.ok_or(Blocked::UnknownRegions)?.region;
+        if region.peer_on_store(store) != installed.peer_on_store(store) {
+            return Ok(());
+        }
+        self.remove(&region, &mut Verifier::new(self.scheduler.new_admin(), store)).await
     }
 
     /// Returns when all replicas are readable, or the store stops.

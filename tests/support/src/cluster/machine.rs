@@ -177,18 +177,25 @@ pub fn flip_bits(file: &Path, offset: u64, mask: u8) -> std::io::Result<()> {
     file.write_all_at(&[byte[0] ^ mask], offset)
 }
 
-/// Flips a random bit in one of the `wanted` files of a directory. Returns that file, unless it was just removed.
+/// Flips a random bit in one of the `wanted` files below a directory. Returns that file, unless it was just removed.
 pub fn flip_random_bit(
     directory: &Path,
     wanted: impl Fn(&Path) -> bool,
     rng: &mut Rng,
 ) -> Option<PathBuf> {
-    let files = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
-    let mut files: Vec<_> = files.filter(|file| wanted(file)).collect();
+    let mut files = files_below(directory);
+    files.retain(|file| wanted(file));
     files.sort();
     let file = rng.pick(&files)?;
-    flip_bits(file, rng.below(file.metadata().ok()?.len().max(1)), 1 << rng.below(8)).ok()?;
+    // Most of a preallocated log is zeros that nobody reads.
+    let last = std::fs::read(file).ok()?.iter().rposition(|byte| *byte != 0)?;
+    flip_bits(file, rng.below(last as u64 + 1), 1 << rng.below(8)).ok()?;
     Some(file.clone())
+}
+
+fn files_below(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(path) else { return vec![path.to_owned()] };
+    entries.flatten().flat_map(|entry| files_below(&entry.path())).collect()
 }
 
 /// A fault that lasts as long as a helper process, which ends when this value is dropped. These faults need root.
