@@ -182,6 +182,23 @@ async fn nothing_is_deleted_without_an_intact_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_purge_waits_while_another_store_is_down() {
+    let (mut fixture, rows) = start(1, &["scrub-period=200ms"]).await;
+    let down = fixture.store_id(2).await;
+    fixture.cluster.kill_store(2);
+    // All replicas are readable, as after a flip in an old version.
+    Damage::of(&fixture.cluster.data_of(0).join("kv")).add(Path::new("999999.sst"));
+    let reason = format!("store {down} is down");
+    let log = |fixture: &mut Fixture| fixture.cluster.store(0).log();
+    eventually("the wait", async || log(&mut fixture).contains(&reason).then_some(())).await;
+    assert!(!log(&mut fixture).contains("removing the corrupt files"));
+    fixture.expect(&rows).await;
+    fixture.cluster.start_store(2);
+    let is_complete = async || log(&mut fixture).contains("the repair is complete").then_some(());
+    eventually("the purge", is_complete).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cached_copy_of_a_corrupt_value_is_no_intact_replica() {
     let (mut fixture, rows) = start(1, &["scrub-period=0s"]).await;
     let mut boundary = Vec::new();

@@ -11,6 +11,7 @@ use raftstore::{Router, hash, state};
 use slog::{Logger, info, warn};
 use util::clock::{Clock as _, Instant, SystemClock};
 
+use super::purge_order::has_predecessor;
 use super::verify::Verifier;
 use super::{Blocked, READABLE, kv_path};
 use crate::config::Config;
@@ -35,6 +36,9 @@ const SNAPSHOT_CHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// How long a store serves before it repeats a purge that has failed, unless it finds the cause.
 const PURGE_RETRY: Duration = Duration::from_mins(10);
+
+/// How long a purge waits for that of another store, whose repair may be blocked.
+const PREDECESSOR_WAIT_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) struct Healer {
     kv: Arc<dyn Engine>,
@@ -176,10 +180,28 @@ impl Healer {
         if self.damage.has_unknown_file() {
             self.kv.scrub(&mut || !self.scheduler.is_closed())?;
         }
-        if self.pause(delay) && !self.scheduler.is_closed() {
+        if self.pause(delay) && self.await_other_stores()? {
             self.damage.set_flag(READABLE);
         }
         Ok(())
+    }
+
+    /// Waits until the other stores can serve without this one. Returns `false` if the store stops.
+    fn await_other_stores(&self) -> Result<bool, NodeError> {
+        let deadline = SystemClock.now() + PREDECESSOR_WAIT_MAX;
+        loop {
+            let regions = state::live_regions(&*self.kv)?;
+            let check = has_predecessor(&self.scheduler, self.router.store(), &regions);
+            match self.scheduler.run_until_closed(check) {
+                None => return Ok(false),
+                Some(Ok(true)) if SystemClock.now() < deadline => {
+                    self.scheduler.repair.set_repairing();
+                }
+                Some(Ok(_)) => return Ok(!self.scheduler.is_closed()),
+                Some(Err(reason)) => self.scheduler.repair.set_blocked(&reason, &self.log),
+            }
+            self.pause(4 * RETRY_MIN);
+        }
     }
 
     /// Reads the replicas that are not known to be `readable`. Returns the unreadable ones, which give up their

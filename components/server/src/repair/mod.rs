@@ -10,6 +10,7 @@
 //! rejects all writes. The second one gives the purge an engine that nothing else uses.
 
 mod healer;
+mod purge_order;
 mod startup;
 mod verify;
 
@@ -21,6 +22,7 @@ use std::sync::Arc;
 
 use engine::{Damage, Layout};
 use parking_lot::Mutex;
+use proto::StoreId;
 use proto::tinykvext::{ProblemKind, ServerProblem};
 use server_common::{About, problem};
 use slog::{Logger, warn};
@@ -52,6 +54,8 @@ enum Blocked {
     Unverified(u64),
     #[error("region {0} is changing")]
     Changing(u64),
+    #[error("store {0} is down")]
+    StoreDown(StoreId),
     #[error("the scheduler does not know all regions")]
     UnknownRegions,
     #[error(transparent)]
