@@ -26,6 +26,9 @@ const START_MAX: Duration = Duration::from_mins(2);
 /// The polling interval for the store.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// How often a wait for the schedulers says why it lasts.
+const NOTICE_PERIOD: Duration = Duration::from_secs(10);
+
 /// The arguments of `rolling-restart`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct RollingRestart {
@@ -91,7 +94,7 @@ async fn restart_schedulers(
     command: &str,
     report: Progress<'_>,
 ) -> Result<usize> {
-    let mut before = await_schedulers(session, |_| true).await?;
+    let mut before = await_schedulers(session, |_| true, report).await?;
     let (mut members, leader) = session.client.scheduler().members().await?;
     members.sort_by_key(|member| Some(member) == leader.as_ref());
     for (number, member) in (1..).zip(&members) {
@@ -104,10 +107,9 @@ async fn restart_schedulers(
         )));
         execute(command, "tinyscheduler-server", address)?;
         let old = before.get(&member.name).copied();
-        before = await_schedulers(session, |now| {
-            now.get(&member.name).is_some_and(|new| Some(*new) != old)
-        })
-        .await?;
+        let has_restarted =
+            |now: &Incarnations| now.get(&member.name).is_some_and(|new| Some(*new) != old);
+        before = await_schedulers(session, has_restarted, report).await?;
     }
     Ok(members.len())
 }
@@ -119,18 +121,22 @@ type Incarnations = BTreeMap<String, u64>;
 async fn await_schedulers(
     session: &Session,
     has_restarted: impl Fn(&Incarnations) -> bool,
+    report: Progress<'_>,
 ) -> Result<Incarnations> {
     let deadline = Instant::now() + START_MAX;
+    let mut next_notice = Instant::now() + NOTICE_PERIOD;
     loop {
         let error = match working_schedulers(session).await {
             Ok(found) if has_restarted(&found) => return Ok(found),
-            Ok(_) => CtlError::failed(format!(
-                "the scheduler has not started again {START_MAX:?} after the command"
-            )),
+            Ok(_) => CtlError::failed("the scheduler has not started again after the command"),
             Err(error) => error,
         };
         if Instant::now() > deadline {
             return Err(error.hint("check the command, and `status`"));
+        }
+        if Instant::now() > next_notice {
+            report(Report::Notice(format!("waiting: {}", error.what)));
+            next_notice += NOTICE_PERIOD;
         }
         sleep(PAUSE).await;
     }

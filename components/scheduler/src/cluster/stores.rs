@@ -275,9 +275,10 @@ impl Stores {
             }
             if other.meta.address == wanted.address {
                 return Err(Error::invalid(format!(
-                    "duplicated store address: {}, already registered by store {}",
+                    "duplicated store address: {}, already registered by store {id}; check that the disk of that \
+                     store is mounted; if its data is lost, run `tinykv-ctl store forget {id}`",
                     wanted.address,
-                    other.id()
+                    id = other.id()
                 )));
             }
         }
