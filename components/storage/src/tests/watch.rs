@@ -100,6 +100,18 @@ fn a_wait_ends_for_commits_locks_and_leader_changes_in_its_range() {
     }
 }
 
+/// After a split or a leader change, only the region's record is left, which may cover the range.
+#[test]
+fn a_wait_ends_for_a_range_delete_beside_its_range() {
+    let (store, kv) = Clocked::start();
+    commit(&store, &kv, "x");
+    let since = open(&store, &kv);
+    let before = waiting(await_changes(&kv, since));
+    let range = DeleteRange { start: "x".into(), end: "y".into(), version: store.ts() };
+    wait(kv.delete_range(&Context::default(), range)).unwrap();
+    assert_eq!(ticks_until_woken(&kv, before), (0, true));
+}
+
 #[test]
 fn the_index_is_used_only_if_it_has_all_commits() {
     let from_index = || mark::hits("a watch reads only the keys of recent commits");

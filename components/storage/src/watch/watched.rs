@@ -251,6 +251,10 @@ impl Drop for Wakes<'_> {
         let mut state = self.watched.state.lock();
         let now = state.now;
         let Some(watched) = state.regions.get_mut(&self.region) else { return };
+        // All watches pass a range delete while this index still knows that it was not in their range.
+        if self.records.iter().any(|record| record.end.is_some()) {
+            return watched.waiters.clear();
+        }
         self.records.sort_unstable_by(|left, right| left.key.cmp(&right.key));
         self.locks.sort_unstable();
         watched.waiters.retain(|_, waiter| {
@@ -258,10 +262,8 @@ impl Drop for Wakes<'_> {
             if lock.is_some_and(|key| waiter.range().contains(key)) {
                 waiter.found_lock(now);
             }
-            // The record before the range may be a range delete.
             let first = self.records.partition_point(|record| record.key < waiter.start);
-            let mut nearest = self.records.iter().skip(first.saturating_sub(1)).take(2);
-            !nearest.any(|record| record.touches(waiter.range()))
+            !self.records.get(first).is_some_and(|record| record.touches(waiter.range()))
         });
     }
 }
