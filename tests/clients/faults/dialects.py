@@ -43,7 +43,8 @@ def check(client, mode, dialect, scheduler):
     writer = Writer(client, mode, scheduler)
     try:
         writer.write("az")
-        assert writer.acknowledged and not writer.count_lost(), f"{client} ({mode}) as {dialect} cannot write"
+        assert writer.acknowledged, f"{client} ({mode}) as {dialect} cannot write"
+        assert not writer.count_lost(), f"{client} ({mode}) as {dialect} has lost a write"
         if mode != "raw":
             # The writer has begun. For a store, this looks like a commit after the writer has lost its first lock.
             key = f"contended/{client}/{mode}/{dialect}"

@@ -43,6 +43,7 @@ KNOWN = {
     # Our own, in the response to the registration of a store.
     "schedulerpb.ErrorType.STORE_OUTDATED = 100: unused",
     # Our own, for watches and the time to live.
+    "schedulerpb.TsoResponse.expiry_time = 110: unused",
     "kvrpcpb.RawGetResponse.ttl = 100: unused",
     "tikvpb.Tikv.KvAwaitChanges",
     "tikvpb.Tikv.KvReadValues",
