@@ -4,7 +4,7 @@
 //! some are on disk. This is normal. Corruption before the last synced position is not normal, because
 //! the disk has lost what it had confirmed.
 //!
-//! So an engine drops an incomplete end that was never synced, and refuses to open if something before the synced
+//! So an engine drops an incomplete end that was never synced, and does not open if something before the synced
 //! position (`synced.rs`) is missing. A peer that has lost what it acknowledged can undo a committed write. And the Raft
 //! log has only those writes of the kv engine that were not synced.
 //!
@@ -104,12 +104,10 @@ impl<'a> Opener<'a> {
         let exists = directory::prepare(path, layout, mode)?;
         let is_damaged = recovery == Recovery::PointInTime && !Damage::of(path).is_empty();
         let attempt = Attempt { opener: self, path, layout, recovery, is_damaged };
-        if exists {
-            attempt.check_synced_position()?;
-        }
-        let options = attempt.options();
-        let db = DB::open_cf_descriptors(&options, path, attempt.descriptors())
-            .map_err(|error| on_open(path, &error))?;
+        let (db, options) = match attempt.open(attempt.options(), exists) {
+            Err(error) if is_damaged && error.is_corrupt() => attempt.open_despite_tables()?,
+            result => result?,
+        };
         let synced = Some(SyncedPosition::open(path)?);
         let opened = Opened { db, options, path: path.to_owned(), layout, _lock: None };
         Ok(Rocks { is_damaged, ..Rocks::new(opened, synced) })
@@ -127,16 +125,35 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    fn open(&self, options: Options, checks_wal: bool) -> Result<(DB, Options)> {
+        if checks_wal {
+            self.check_synced_position(&options)?;
+        }
+        let db = DB::open_cf_descriptors(&options, self.path, self.descriptors());
+        Ok((db.map_err(|error| on_open(self.path, &error))?, options))
+    }
+
+    /// Opens an engine in which an SST file is missing, or has a corrupt index or footer. Reads that need this file fail.
+    ///
+    /// RocksDB accepts such a file only without its paranoid checks, but then it also skips corrupt WAL records. So the
+    /// WAL is first replayed and flushed with the checks. That mode opens the files later, and then rejects all writes.
+    fn open_despite_tables(&self) -> Result<(DB, Options)> {
+        drop(self.open(options::with_deferred_tables(self.options()), true)?);
+        let mut options = self.options();
+        options.set_paranoid_checks(false);
+        self.open(options, false)
+    }
+
     /// Determines how far the WAL is readable, without changing anything. Fails if synced
     /// writes are missing.
-    fn check_synced_position(&self) -> Result<()> {
+    fn check_synced_position(&self, options: &Options) -> Result<()> {
         let synced_position = synced::read(self.path)?;
         if synced_position == 0 {
             return Ok(());
         }
         let reached = {
             let descriptors = self.descriptors();
-            DB::open_cf_descriptors_read_only(&self.options(), self.path, descriptors, false)
+            DB::open_cf_descriptors_read_only(options, self.path, descriptors, false)
                 .map_err(|error| on_open(self.path, &error))?
                 .latest_sequence_number()
         };

@@ -98,6 +98,12 @@ pub(super) fn with_file_checksums(mut options: Options) -> Options {
     options.get_options_from_string(option).expect("RocksDB has this option")
 }
 
+/// Makes RocksDB open the SST files in the background, after the recovery.
+pub(super) fn with_deferred_tables(mut options: Options) -> Options {
+    let option = "open_files_async=true;skip_stats_update_on_db_open=true";
+    options.get_options_from_string(option).expect("RocksDB has these options")
+}
+
 /// Returns the options of a column family.
 pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: Cf) -> Options {
     let engine = engine_config(config, layout);

@@ -53,7 +53,7 @@ fn fill(engine: &Rocks, cf: Cf, rng: &mut Rng) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
     fn purge_keeps_exactly_the_readable_ranges(seed: u64, cf in prop::sample::select(&[Cf::Default, Cf::Write, Cf::Raw][..])) {
@@ -73,8 +73,10 @@ proptest! {
         let files: Vec<_> = files.filter(|file| Damage::is_data_file(file)).collect();
         let file = rng.pick(&files).unwrap();
         let mut content = fs::read(file).unwrap();
-        // With a corrupt index or footer, the engine may not open.
-        let offset = usize::try_from(rng.below(content.len() as u64 / 2)).unwrap();
+        // The index and the footer are small, and are read when the engine opens.
+        let span = *rng.pick(&[64, 2048, u64::MAX]).unwrap();
+        let from_end = rng.below(span.min(content.len() as u64));
+        let offset = content.len() - 1 - usize::try_from(from_end).unwrap();
         content[offset] ^= 1 << rng.below(8);
         fs::write(file, content).unwrap();
         engine.scrub(&mut || true).unwrap();
@@ -99,5 +101,46 @@ proptest! {
         engine.scrub(&mut || true).unwrap();
         prop_assert!(damage.is_empty());
         prop_assert!(!file.exists() || file.extension().unwrap() == "blob");
+    }
+}
+
+#[test]
+fn an_engine_with_a_missing_file_still_checks_its_wal() {
+    for is_wal_corrupt in [false, true] {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("kv");
+        let config = Config::default();
+        let mode = OpenMode::CreateIfMissing;
+        let open = || Rocks::open(&path, Layout::Kv, &config, mode, Recovery::PointInTime);
+        let newest = |extension: &str| {
+            let files = fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path());
+            files.filter(|file| file.extension().is_some_and(|it| it == extension)).max().unwrap()
+        };
+        let engine = open().unwrap();
+        fill(&engine, Cf::Write, &mut Rng::new(1));
+        // Each record fills a block of the WAL, so that the later ones are readable after a corrupt one.
+        for key in ["a", "b", "c"] {
+            let mut batch = WriteBatch::new();
+            batch.put(Cf::Local, key, vec![0; 40 << 10]);
+            engine.write(&batch, Durability::Synced).unwrap();
+        }
+        drop(engine);
+        let table = newest("sst");
+        fs::remove_file(&table).unwrap();
+        assert!(open().is_err_and(|error| error.is_corrupt()));
+        Damage::of(&path).add(&table);
+
+        if is_wal_corrupt {
+            let mut wal = fs::read(newest("log")).unwrap();
+            wal[100] ^= 1;
+            fs::write(newest("log"), wal).unwrap();
+            assert!(
+                open().is_err_and(|error| error.to_string().contains("synced writes are lost"))
+            );
+        } else {
+            let engine = open().unwrap();
+            assert_eq!(read(&engine, Cf::Local, KeyRange::ALL).unwrap().len(), 3);
+            assert!(read(&engine, Cf::Write, KeyRange::ALL).unwrap_err().is_corrupt());
+        }
     }
 }

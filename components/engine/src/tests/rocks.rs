@@ -183,7 +183,7 @@ fn kv_engine_recovers_up_to_first_corruption() {
 }
 
 #[test]
-fn the_raft_engine_refuses_to_open_without_synced_writes() {
+fn the_raft_engine_does_not_open_without_synced_writes() {
     let home = tempfile::tempdir().unwrap();
     write(&open(home.path(), Layout::Raft, Recovery::Strict).unwrap(), 0..100, Synced);
     let (log, whole) = only_log(home.path());
