@@ -34,7 +34,7 @@ pub struct Config {
     pub status_addr: String,
     /// IP address and port of the console, which shows the cluster in a browser. Empty disables it.
     pub http_addr: String,
-    /// Required id of the cluster. The scheduler refuses to start with the data of another cluster. `0` accepts any
+    /// Required id of the cluster. The scheduler does not start with the data of another cluster. `0` accepts any
     /// cluster, and chooses an id for a new one.
     pub cluster_id: u64,
     /// The schedulers of a new cluster, each as `NAME=PEER-URL`. This setting, `join` and `peer-urls` each make the

@@ -8,7 +8,7 @@ use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse, ServerProbl
 use server_common::problem;
 use slog::{Logger, warn};
 use tinykv_client::diagnostics::{InfoError, ServerClient};
-use tinykv_client::dial::host;
+use tinykv_client::dial;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use util::clock::Instant;
@@ -63,10 +63,11 @@ fn update_servers(state: &State) -> BTreeSet<Server> {
     let stores = state.membership.stores();
     let mut voters: Vec<&str> = servers.iter().map(|server| server.address.as_str()).collect();
     if voters.len() + 1 < VOTERS_MIN {
-        let mut machines: BTreeSet<_> = voters.iter().map(|url| host(url)).collect();
-        machines.extend([host(&own), "localhost"]);
-        voters
-            .extend(stores.iter().map(String::as_str).filter(|store| machines.insert(host(store))));
+        let mut machines: BTreeSet<_> = voters.iter().map(|url| dial::machine(url)).collect();
+        machines.extend([dial::machine(&own), "localhost"]);
+        voters.extend(
+            stores.iter().map(String::as_str).filter(|store| machines.insert(dial::machine(store))),
+        );
     }
     state.clocks().set_voters(Some(voters.into_iter().map(str::to_owned).collect()));
     servers.extend(stores.into_iter().map(|address| Server {

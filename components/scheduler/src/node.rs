@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use engine::Engine;
 use proto::schedulerpb::Member;
+use proto::tinykvext::ServerInfoResponse;
 use security::{ExpiryGauge, Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{LimitMetrics, Limiter, peer_layer};
 use server_common::pages::Pages;
-use server_common::{About, Diagnostics, Failure, LiveSettings, listen, listen_address};
+use server_common::{About, Diagnostics, Failure, LiveSettings, Starting, listen, listen_address};
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -38,7 +39,6 @@ use crate::monitor;
 use crate::service::Service;
 use crate::service::etcd::{Etcd, KeyStore, Local};
 use crate::service::limits::{self, limited};
-use crate::service::starting::{Starting, set_activity};
 use crate::service::status::SchedulerStatus;
 use crate::state::State;
 use crate::tick_worker::{NoTask, TickWorker};
@@ -246,8 +246,9 @@ impl Running {
             Diagnostics::new(Arc::clone(&environment.clock), &monitor::PROBLEMS, &registry);
 
         let logger = &environment.logger;
+        let service = limits::limited(diagnostics.server(), &limiter);
         let starting =
-            Starting::serve(transport(), &listener, &diagnostics, &security, &limiter, logger)?;
+            Starting::serve(transport(), &listener, service, &security, &limiter, logger)?;
         let (metadata, supervisor) =
             open_metadata(config, &environment, &security, &diagnostics, &url).await?;
         starting.finish().await;
@@ -391,7 +392,10 @@ async fn open_metadata(
 ) -> Result<(Metadata, Option<Supervisor>), NodeError> {
     diagnostics.watch_certificate(security.clone());
     let bootstrap = Bootstrap::prepare(config, environment, security, diagnostics).await?;
-    set_activity(diagnostics, "waits for a majority of etcd", false);
+    diagnostics.set_info(ServerInfoResponse {
+        activity: "waits for a majority of etcd".to_owned(),
+        ..Default::default()
+    });
     let supervisor = bootstrap.map(|it| it.start(url, environment)).transpose()?;
     let metadata = Metadata::open(config, environment, security, supervisor.as_ref()).await?;
     diagnostics.watch_certificate(metadata.to_etcd.clone());

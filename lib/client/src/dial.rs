@@ -90,10 +90,20 @@ pub(crate) fn url(address: &str) -> Result<String, DialError> {
     }
 }
 
-/// Returns the machine of a URL or an address. All loopback addresses are `localhost`.
+/// Returns a URL without its scheme. An address stays as it is.
+pub fn address(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, address)| address)
+}
+
+/// Returns the host of a URL or an address, without the brackets of IPv6.
 pub fn host(url: &str) -> &str {
-    let address = url.split_once("://").map_or(url, |(_, address)| address);
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let address = address(url);
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Returns the machine of a URL or an address. All loopback addresses are `localhost`.
+pub fn machine(url: &str) -> &str {
+    let host = host(url);
     if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) { "localhost" } else { host }
 }
 

@@ -76,6 +76,11 @@ impl Diagnostics {
         *self.0.source.lock() = Arc::new(source);
     }
 
+    /// Replaces the source by a fixed response.
+    pub fn set_info(&self, info: ServerInfoResponse) {
+        self.set_source(move || info.clone());
+    }
+
     /// Reports when this certificate is about to expire.
     pub fn watch_certificate(&self, security: Security) {
         self.0.certificates.lock().push(security);

@@ -31,6 +31,7 @@ pub mod port_owner;
 mod process;
 mod serving;
 mod signals;
+mod starting;
 
 pub use diagnostics::{Diagnostics, problem};
 pub use entry::{About, entry};
@@ -40,3 +41,4 @@ pub use live_settings::{ChangeError, LiveSettings};
 pub use manual::write_man_pages;
 pub use serving::{ListenError, async_runtime, listen, listen_address};
 pub use signals::{Signals, listen_to_signals, stop_on_panic};
+pub use starting::Starting;

@@ -442,6 +442,27 @@ async fn a_cluster_is_formed_only_if_all_founders_are_blank() {
     machines.expect_after(before).await;
 }
 
+#[test]
+fn a_wiped_founder_forms_no_cluster_with_schedulers_that_have_never_joined() {
+    let machines = Machines::new();
+    let founder = format!("-initial-cluster=s1=http://@1:2380 {JOIN}");
+    // The founder rejects the version of this etcd.
+    let etcd = machines.home.path().join("newer-etcd");
+    fs::write(&etcd, "#!/bin/sh\necho 'etcd Version: 3.99.0'\n").unwrap();
+    fs::set_permissions(&etcd, fs::Permissions::from_mode(0o755)).unwrap();
+    let failing = format!("{JOIN} --set=etcd.binary={}", etcd.display());
+    let mut others = [2, 3].map(|number| machines.scheduler(number, &failing));
+    let first = machines.serving(1, &founder);
+    for other in &mut others {
+        other.wait_for("install a version");
+    }
+
+    drop((first, others));
+    fs::remove_dir_all(machines.data(1)).unwrap();
+    let _others = [2, 3].map(|number| machines.scheduler(number, JOIN));
+    machines.scheduler(1, &founder).wait_for("has agreed to an earlier cluster");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn cluster_settings_survive_restarts() {
     let machines = Machines::new();

@@ -13,6 +13,7 @@ use proto::StoreId;
 use proto::metapb::{Store, StoreState};
 use proto::tinykvext::{MemberState, ProblemKind, ServerProblem};
 use tinykv_client::diagnostics::ServerClient;
+use tinykv_client::dial;
 use tokio::time::{Instant, sleep};
 
 use crate::error::CtlError;
@@ -99,7 +100,7 @@ async fn restart_schedulers(
     members.sort_by_key(|member| Some(member) == leader.as_ref());
     for (number, member) in (1..).zip(&members) {
         let url = member.client_urls.concat();
-        let address = url.rsplit("://").next().unwrap_or_default();
+        let address = dial::address(&url);
         report(Report::Notice(format!(
             "scheduler {} at {address}: {number} of {}",
             member.name,
@@ -212,10 +213,9 @@ async fn started(session: &Session, id: StoreId) -> Result<Option<u32>> {
 }
 
 fn execute(command: &str, server: &str, address: &str) -> Result<()> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).env("SERVER", server);
-    shell.env("SERVER_HOST", host.trim_matches(['[', ']'])).env("SERVER_ADDRESS", address);
+    shell.env("SERVER_HOST", dial::host(address)).env("SERVER_ADDRESS", address);
     let status = shell.status().map_err(|error| CtlError::system(&error))?;
     if status.success() {
         return Ok(());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use gateway::{Level, Problem};
 use slog::{Discard, Logger, o};
 use tinykv_client::diagnostics::ServerClient;
+use tinykv_client::dial;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -83,7 +84,7 @@ pub(crate) async fn describe_servers(options: &Options) -> Result<String> {
     let mut lines = BTreeSet::new();
     loop {
         for url in found.drain(..) {
-            let address = url.trim().rsplit("://").next().unwrap_or_default().to_owned();
+            let address = dial::address(url.trim()).to_owned();
             if asked.insert(address.clone()) {
                 let mut client = ServerClient::new(&address, &security);
                 requests.spawn(async move { (address, client.info().await) });

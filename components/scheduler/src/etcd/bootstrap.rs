@@ -4,7 +4,7 @@
 //! |---|---|
 //! | has etcd's log | restarts; the settings `initial-cluster` and `join` do not matter |
 //! | is empty, and a scheduler of `join` has a cluster | joins as a learner |
-//! | is empty, and *all* schedulers of `join` say that theirs are, too | forms the cluster of `initial-cluster` once all of them run |
+//! | is empty, and *all* schedulers of `join` say that theirs are, too | forms the cluster of `initial-cluster` once all of them run, or [agree](super::agreement) |
 //! | is empty otherwise | waits: a scheduler that does not respond may have the cluster |
 //! | is that of a single scheduler | forms a cluster of one, which then gets the metadata |
 //!
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use proto::etcdserverpb::StatusRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::tinykvext::MemberStatus;
+use proto::tinykvext::{MemberStatus, ServerInfoResponse};
 use security::Security;
 use server_common::{Diagnostics, listen};
 use slog::{Discard, Logger, info, o};
@@ -29,13 +29,13 @@ use tokio::time::timeout;
 use util::Rng;
 
 use super::RETRY_INTERVAL;
+use super::agreement::Agreement;
 use super::supervisor::{Supervisor, WIPED, cannot_run};
 use crate::config::Config;
 use crate::error::{Error, NodeError};
 use crate::metadata::{Backend, EngineMetadataStore};
 use crate::node::Environment;
 use crate::rebuild::first_listening;
-use crate::service::starting::set_activity;
 use crate::tso::ms;
 
 /// An election takes two syncs in a row, so this timeout suffices for syncs of 600 ms.
@@ -213,10 +213,22 @@ async fn first_start(
     let is_alone = config.initial_cluster.len() <= 1;
     let may_form = config.join.is_empty() || !config.initial_cluster.is_empty();
     let mut rng = Rng::new(environment.clock.seed());
-    set_activity(diagnostics, "waits for the other schedulers", backend.is_none());
+    let mut agreement = Agreement::open(&config.etcd_dir())?;
+    let is_blank = backend.is_none();
+    let report = |activity: String, agreement: &Agreement| {
+        let creation = agreement.creation();
+        let info = ServerInfoResponse { activity, is_blank, creation, ..Default::default() };
+        diagnostics.set_info(info);
+    };
+    report("waits for the other schedulers".to_owned(), &agreement);
     loop {
-        let (running, obstacle) =
+        let Survey { running, mut obstacle, blank } =
             survey(config, environment, security, diagnostics.incarnation()).await;
+        if !may_form {
+            agreement.accept(&blank)?;
+        } else if is_blank && is_alone && running.is_none() && obstacle.is_none() {
+            obstacle = agreement.propose(&blank, &mut rng)?;
+        }
         let forms = may_form && running.is_none() && obstacle.is_none();
         match backend {
             Some(Backend::Local) if running.is_some() || !is_alone => {
@@ -244,21 +256,31 @@ async fn first_start(
                 Err(error) => error.to_string(),
             },
         };
-        set_activity(diagnostics, &format!("waits to join: {reason}"), backend.is_none());
+        report(format!("waits to join: {reason}"), &agreement);
         info!(environment.logger, "waiting to join the other schedulers"; "reason" => reason);
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Asks the schedulers of `join`. Returns the URL of one that has a cluster, and why no new one may be formed otherwise.
+/// What the other schedulers of `join` say.
+struct Survey<'a> {
+    /// The URL of one that has a cluster.
+    running: Option<&'a str>,
+    /// Why no new cluster may be formed otherwise.
+    obstacle: Option<String>,
+    /// The URLs of the blank ones, each with the creation to which it has agreed.
+    blank: Vec<(&'a str, u64)>,
+}
+
 async fn survey<'a>(
     config: &'a Config,
     environment: &Environment,
     security: &Security,
     own: u64,
-) -> (Option<&'a str>, Option<String>) {
+) -> Survey<'a> {
     let mut obstacle = None;
     let mut running = Vec::new();
+    let mut blank = Vec::new();
     let mut wrong_clocks = 0;
     for url in &config.join {
         match ServerClient::new(url, security).info().await {
@@ -266,6 +288,7 @@ async fn survey<'a>(
             Ok(info) if info.is_blank => {
                 let offset_ms = info.wall_ms.abs_diff(ms(environment.clock.wall()));
                 wrong_clocks += usize::from(offset_ms > CLOCK_OFFSET_MAX_MS);
+                blank.push((url.as_str(), info.creation));
             }
             Ok(info) => running.push((!info.servers.is_empty(), url.as_str())),
             Err(InfoError::Rejected(_)) => running.push((false, url.as_str())),
@@ -276,7 +299,8 @@ async fn survey<'a>(
         obstacle = Some("the clock of this machine differs from those of most others".to_owned());
     }
     // A scheduler that knows no servers is still starting, and cannot add a member.
-    (running.into_iter().max().map(|(_, url)| url), obstacle)
+    let running = running.into_iter().max().map(|(_, url)| url);
+    Survey { running, obstacle, blank }
 }
 
 /// Waits until every member of `initial-cluster` has listened at its peer URL.

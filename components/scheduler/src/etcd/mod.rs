@@ -26,6 +26,7 @@
 //! it with a simulation that loses requests and responses, expires leases, and serves several schedulers concurrently.
 
 pub mod access;
+mod agreement;
 pub(crate) mod bootstrap;
 pub mod candidate;
 pub mod grpc;

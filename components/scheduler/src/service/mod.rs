@@ -11,7 +11,6 @@ pub mod pd;
 pub mod respond;
 mod routing;
 pub mod scheduler;
-pub(crate) mod starting;
 pub mod status;
 
 use std::sync::Arc;

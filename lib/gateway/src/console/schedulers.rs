@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::tinykvext::{MemberState, MemberStatus};
-use tinykv_client::dial::host;
+use tinykv_client::dial;
 
 use super::cluster::Cluster;
 
@@ -54,7 +54,10 @@ pub(super) fn survive_one(cluster: &Cluster) -> bool {
 /// and on a machine without stores it may be in any.
 pub(super) fn survive_zone(cluster: &Cluster) -> bool {
     let may_be_in = |url: &str, zone: &str| {
-        let local = cluster.stores.iter().filter(|store| host(&store.address) == host(url));
+        let local = cluster
+            .stores
+            .iter()
+            .filter(|store| dial::machine(&store.address) == dial::machine(url));
         let zones: BTreeSet<&str> = local.map(|store| store.zone.as_str()).collect();
         zones.is_empty() || zones.contains(zone)
     };
@@ -64,11 +67,11 @@ pub(super) fn survive_zone(cluster: &Cluster) -> bool {
 /// Returns whether the schedulers and all regions survive the loss of any one machine, if all stores are healthy.
 fn survive_machine(cluster: &Cluster) -> bool {
     let addresses = cluster.stores.iter().map(|store| store.address.as_str());
-    let hosts: BTreeSet<&str> = addresses.chain(urls(cluster)).map(host).collect();
+    let hosts: BTreeSet<&str> = addresses.chain(urls(cluster)).map(dial::machine).collect();
     hosts.into_iter().all(|lost| {
-        let stores = cluster.stores_that(|store| host(&store.address) == lost);
+        let stores = cluster.stores_that(|store| dial::machine(&store.address) == lost);
         cluster.regions.iter().all(|region| region.spare(&stores) >= 0)
-            && remains(cluster, |url| host(url) == lost)
+            && remains(cluster, |url| dial::machine(url) == lost)
     })
 }
 

@@ -1,5 +1,5 @@
-//! The client port of a scheduler that still waits for etcd. It serves only the diagnostics, by which the founders of
-//! a cluster agree, and `status` explains an outage.
+//! The port of a server whose start takes long: a scheduler waits for etcd, or a store repairs itself. It serves only the
+//! diagnostics, by which the founders of a cluster agree, and `status` explains an outage.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -7,11 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use proto::tinykvext::ServerInfoResponse;
+use proto::tinykvext::diagnostics_server::DiagnosticsServer;
 use security::{Guard, Security};
-use server_common::Diagnostics;
-use server_common::incoming::Incoming;
-use server_common::limiter::{Limiter, peer_layer};
 use slog::Logger;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -21,35 +18,32 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Bytes, Service, StdError, http};
 use tonic::transport::Server;
 
-use super::limits::limited;
+use crate::Diagnostics;
+use crate::incoming::Incoming;
+use crate::limiter::{Bounded, Limiter, peer_layer};
 
 /// How long the connections may take to close.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
 
-/// Reports what a starting scheduler waits for.
-pub(crate) fn set_activity(diagnostics: &Diagnostics, activity: &str, is_blank: bool) {
-    let info = ServerInfoResponse { activity: activity.to_owned(), is_blank, ..Default::default() };
-    diagnostics.set_source(move || info.clone());
-}
-
 /// The temporary server.
-pub(crate) struct Starting {
+pub struct Starting {
     stop: oneshot::Sender<()>,
     task: JoinSet<Result<(), tonic::transport::Error>>,
 }
 
 impl Starting {
-    pub(crate) fn serve(
+    /// Accepts the connections of `listener` until [`finish`](Self::finish).
+    pub fn serve(
         transport: Server,
         listener: &TcpListener,
-        diagnostics: &Diagnostics,
+        diagnostics: Bounded<DiagnosticsServer<Diagnostics>>,
         security: &Security,
         limiter: &Arc<Limiter>,
         logger: &Logger,
     ) -> io::Result<Self> {
         let listener = TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?;
         let incoming = Incoming::new(listener, security.acceptor(logger.clone()), limiter);
-        let service = OnlyDiagnostics(limited(diagnostics.server(), limiter));
+        let service = OnlyDiagnostics(diagnostics);
         let server = transport.layer(peer_layer()).layer(Guard::new(security, logger.clone()));
         let (stop, stopped) = oneshot::channel();
         let mut task = JoinSet::new();
@@ -60,7 +54,7 @@ impl Starting {
     }
 
     /// Closes the connections, so that clients reconnect to the real server.
-    pub(crate) async fn finish(mut self) {
+    pub async fn finish(mut self) {
         drop(self.stop);
         let _ = tokio::time::timeout(DRAIN_MAX, self.task.join_next()).await;
     }
@@ -87,8 +81,6 @@ where
         if request.uri().path().starts_with("/tinykvext.Diagnostics/") {
             return Box::pin(self.0.call(request.map(Body::new)));
         }
-        Box::pin(async {
-            Ok(Status::unavailable("the scheduler waits for the others").into_http())
-        })
+        Box::pin(async { Ok(Status::unavailable("the server is starting").into_http()) })
     }
 }
