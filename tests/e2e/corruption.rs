@@ -74,6 +74,29 @@ impl Fixture {
         flipped.max().expect("the row is in a file")
     }
 
+    /// Flips a bit in the footer of the SST files that contain some bytes, so that they no longer open.
+    fn corrupt_footers(&self, index: usize, pattern: &[u8]) -> Vec<PathBuf> {
+        let files = fs::read_dir(self.cluster.data_of(index).join("kv")).unwrap();
+        let mut files: Vec<_> = files.map(|entry| entry.unwrap().path()).collect();
+        files.retain(|file| {
+            let content = fs::read(file).unwrap_or_default();
+            file.extension().is_some_and(|it| it == "sst")
+                && content.windows(pattern.len()).any(|it| it == pattern)
+                && flip_bits(file, content.len() as u64 - 1, 1).is_ok()
+        });
+        assert!(!files.is_empty());
+        files
+    }
+
+    /// Waits until `status` has a problem of this kind.
+    async fn wait_for_problem(&self, kind: &str) -> gateway::Assessment {
+        eventually(kind, async || {
+            let found = gateway::assess_cluster(self.client.clone()).await;
+            found.problems.iter().any(|problem| problem.kind == kind).then_some(found)
+        })
+        .await
+    }
+
     /// Reads all rows until a corrupt file is gone, and the cluster is healthy.
     async fn expect_repair(&mut self, index: usize, file: &Path, rows: &BTreeMap<Bytes, Bytes>) {
         let deadline = SystemClock.now() + REPAIR_MAX;
@@ -165,15 +188,58 @@ async fn two_stores_repair_different_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_store_with_a_corrupt_footer_keeps_its_id() {
+    let (mut fixture, rows) = start(1, &["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
+    let id = fixture.store_id(0).await;
+    for file in fixture.corrupt_footers(0, &value(10)) {
+        fixture.expect_repair(0, &file, &rows).await;
+    }
+    assert_eq!(fixture.store_id(0).await, id);
+    fixture.expect_equal_replicas().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_cluster_serves_with_corrupt_footers_on_two_stores() {
+    let (mut fixture, _) = start(1, &["engine.blob-size-min=4KiB"]).await;
+    for index in 0..2 {
+        fixture.cluster.kill_store(index);
+        fixture.corrupt_footers(index, &value(10));
+    }
+    for index in 0..2 {
+        fixture.cluster.start_store(index);
+    }
+    fixture.wait_for_problem("repair-blocked").await;
+    let rows = fixture.fill(2 * ROWS).await;
+    fixture.expect(&rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn status_explains_a_store_that_waits_to_replace_itself() {
+    let (mut fixture, rows) = start(1, &["scrub-period=200ms"]).await;
+    let [id, down] = [fixture.store_id(0).await, fixture.store_id(2).await];
+    fixture.cluster.kill_store(2);
+    // The properties of a file name its column family.
+    fixture.corrupt_footers(0, Cf::Local.name().as_bytes());
+    eventually("the explanation", async || {
+        let found = fixture.wait_for_problem("repair-blocked").await;
+        let is_absent = found.title.contains("unavailable");
+        (is_absent && found.advice == format!("Start store {down} again.")).then_some(())
+    })
+    .await;
+    fixture.cluster.start_store(2);
+    let log = async || fixture.cluster.store(0).log().contains("under a new id").then_some(());
+    eventually("the replacement", log).await;
+    fixture.wait_for_health().await;
+    assert_ne!(fixture.store_id(0).await, id);
+    fixture.expect(&rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn nothing_is_deleted_without_an_intact_majority() {
     let (mut fixture, rows) = start(1, &["scrub-period=200ms"]).await;
     fixture.cluster.kill_store(2);
     let file = fixture.corrupt(0, 10);
-    eventually("the alert", async || {
-        let found = gateway::assess_cluster(fixture.client.clone()).await;
-        found.problems.iter().any(|problem| problem.kind == "repair-blocked").then_some(())
-    })
-    .await;
+    fixture.wait_for_problem("repair-blocked").await;
     fixture.expect(&rows).await;
     assert!(file.exists() && fixture.regions().await.iter().all(|it| it.region.peers.len() == 3));
     fixture.cluster.start_store(2);

@@ -32,7 +32,7 @@ use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
 use crate::recovery::ClusterRecovery;
-use crate::repair::{Healer, Scrubber};
+use crate::repair::{Healer, Scrubber, SnapshotCheck};
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;
@@ -63,6 +63,7 @@ pub(crate) struct Member {
     node: Node,
     gc_worker: Thread,
     healer: Thread,
+    snapshot_check: Thread,
     scrubber: Arc<Scrubber>,
     engines: Engines,
     transport: Arc<GrpcTransport>,
@@ -134,12 +135,20 @@ impl Member {
         let gc_worker = tasks.spawn(config, Arc::clone(&scheduler), alarm, log.clone())?;
         let healer = Healer::new(config, &engines.kv, node.router(), &scheduler, log);
         let healer = Thread::spawn("repair", alarm, move || healer.run())?;
+        let check = SnapshotCheck {
+            kv: Arc::clone(&engines.kv),
+            store: store.store_id(),
+            scheduler: Arc::clone(&scheduler),
+            log: log.clone(),
+        };
+        let snapshot_check = Thread::spawn("snapshot-check", alarm, move || check.run())?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
         let member = Member {
             node,
             gc_worker,
             healer,
+            snapshot_check,
             scrubber,
             engines,
             transport,
@@ -240,7 +249,8 @@ impl Member {
     pub(crate) fn stop(self) -> Result<(), NodeError> {
         self.transport.close();
         self.scheduler.close();
-        let collected = self.gc_worker.join().and(self.healer.join());
+        let repaired = self.healer.join().and(self.snapshot_check.join());
+        let collected = self.gc_worker.join().and(repaired);
         self.node.stop()?;
         Ok(collected?)
     }

@@ -11,7 +11,7 @@ use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
 use server_common::{
-    About, Diagnostics, Failure, LiveSettings, async_runtime, listen, listen_address,
+    About, Diagnostics, Failure, LiveSettings, Starting, async_runtime, listen, listen_address,
     listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
@@ -133,6 +133,8 @@ fn run_until(
         registry: &registry,
         disk: &disk,
         diagnostics: &diagnostics,
+        listener: &listener,
+        limiter: &limiter,
         restart,
     };
     let reserve = Reserve::open(config, logger);
@@ -260,7 +262,45 @@ struct Environment<'a> {
     registry: &'a Registry,
     disk: &'a Arc<Disk>,
     diagnostics: &'a Diagnostics,
+    listener: &'a TcpListener,
+    limiter: &'a Arc<Limiter>,
     restart: &'a Restart,
+}
+
+impl Environment<'_> {
+    /// Does the step of a repair that is due. It may take long, so the port explains why the store does not serve.
+    fn repair(
+        &self,
+        config: &Config,
+        scheduler: &SchedulerAdapter,
+        logger: &Logger,
+    ) -> Result<(), NodeError> {
+        let report = |activity: &'static str, is_repairing| {
+            let status = scheduler.repair.clone();
+            self.diagnostics.set_source(move || ServerInfoResponse {
+                activity: activity.to_owned(),
+                problems: status.problem().into_iter().collect(),
+                is_repairing,
+                ..Default::default()
+            });
+        };
+        if repair::is_due(config) {
+            report("repairs itself", true);
+            let Environment { listener, security, limiter, .. } = self;
+            let service = bounded(self.diagnostics.server(), Arc::clone(limiter));
+            // The node's runtime may have no thread but this one, which the repair blocks.
+            let serve = async {
+                Starting::serve(transport(), listener, service, security, limiter, logger)
+            };
+            let Some(starting) = scheduler.run_until_closed(serve).transpose()? else {
+                return Ok(());
+            };
+            repair::prepare(config, scheduler, self.stopping, logger)?;
+            scheduler.run_until_closed(starting.finish());
+        }
+        report("serves as a store", false);
+        Ok(())
+    }
 }
 
 /// The storage of a node: a single engine, or the regions of a store.
@@ -294,13 +334,7 @@ impl Backend {
         scheduler
             .status_address
             .get_or_init(|| environment.status_address.clone().unwrap_or_default());
-        let repair = scheduler.repair.clone();
-        environment.diagnostics.set_source(move || ServerInfoResponse {
-            activity: "serves as a store".to_owned(),
-            problems: repair.problem().into_iter().collect(),
-            ..Default::default()
-        });
-        repair::prepare(config, &scheduler, environment.stopping, logger)?;
+        environment.repair(config, &scheduler, logger)?;
         if is_stopping() {
             return Ok(None);
         }

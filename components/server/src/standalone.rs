@@ -17,7 +17,7 @@ use crate::watchdog::Watched;
 /// Maximum number of writes that wait for a sync. Further writes are rejected as *busy*.
 const WRITES_WAITING_MAX: usize = 8192;
 
-/// Returns the storage, with the thread that syncs its writes. The engine refuses to open if its log has lost
+/// Returns the storage, with the thread that syncs its writes. The engine does not open if its log has lost
 /// the end, because there is no Raft log to recover from.
 pub(crate) fn open(
     config: &Config,

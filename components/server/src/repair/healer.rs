@@ -1,6 +1,5 @@
 //! The part of a repair that runs while the store serves: the scrub, and the removal of unreadable replicas.
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +7,8 @@ use engine::{Damage, Engine};
 use proto::metapb::Region;
 use proto::tinykvext::ProblemKind;
 use raftstore::{Router, hash, state};
-use slog::{Logger, info, warn};
-use util::clock::{Clock as _, Instant, SystemClock};
+use slog::{Logger, warn};
+use util::clock::{Clock as _, SystemClock};
 
 use super::purge_order::has_predecessor;
 use super::verify::Verifier;
@@ -31,9 +30,6 @@ const SCRUB_PAUSE_MAX: Duration = Duration::from_millis(500);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// How often a healthy store looks for replicas whose snapshot was corrupt.
-const SNAPSHOT_CHECK_PERIOD: Duration = Duration::from_secs(10);
-
 /// How long a store serves before it repeats a purge that has failed, unless it finds the cause.
 const PURGE_RETRY: Duration = Duration::from_mins(10);
 
@@ -46,7 +42,6 @@ pub(crate) struct Healer {
     router: Router,
     scheduler: Arc<SchedulerAdapter>,
     scrub_period: Duration,
-    next_snapshot_check: Cell<Instant>,
     log: Logger,
 }
 
@@ -64,7 +59,6 @@ impl Healer {
             router: router.clone(),
             scheduler: Arc::clone(scheduler),
             scrub_period: config.scrub_period.get(),
-            next_snapshot_check: Cell::default(),
             log: log.clone(),
         }
     }
@@ -93,7 +87,6 @@ impl Healer {
     /// Returns `false` as soon as the store stops, or is damaged.
     fn pause_while_healthy(&self, mut time: Duration) -> bool {
         while self.pause(time.min(CHECK_PERIOD)) && self.damage.is_empty() {
-            self.check_snapshots();
             time = time.saturating_sub(CHECK_PERIOD);
             if time.is_zero() {
                 return true;
@@ -118,35 +111,6 @@ impl Healer {
         }
     }
 
-    /// Removes the replicas whose snapshot became corrupt after they had accepted it. The scheduler could replace them
-    /// only on a spare store.
-    fn check_snapshots(&self) {
-        if SystemClock.now() < self.next_snapshot_check.get() {
-            return;
-        }
-        // A read that fails here has recorded the damage.
-        let installs = state::applying_states(&*self.kv).unwrap_or_default();
-        let corrupt = installs.into_values().filter(|install| install.is_corrupt);
-        for region in corrupt.filter_map(|install| install.region) {
-            let removed = self.scheduler.run_until_closed(self.remove_after_install(&region));
-            if let Some(Err(reason)) = removed {
-                warn!(self.log, "a replica with a corrupt snapshot has to stay"; "reason" => %reason);
-            }
-        }
-        self.next_snapshot_check.set(SystemClock.now() + SNAPSHOT_CHECK_PERIOD);
-    }
-
-    /// The peer has applied nothing since its snapshot, so only the scheduler knows the present region.
-    async fn remove_after_install(&self, installed: &Region) -> Result<(), Blocked> {
-        let store = self.router.store();
-        let found = self.scheduler.client.region_by_id(installed.region_id()).await?;
-        let region = found.ok_or(Blocked::UnknownRegions)?.region;
-        if region.peer_on_store(store) != installed.peer_on_store(store) {
-            return Ok(());
-        }
-        self.remove(&region, &mut Verifier::new(self.scheduler.new_admin(), store)).await
-    }
-
     /// Returns when all replicas are readable, or the store stops.
     fn remove_unreadable(&self) -> Result<(), NodeError> {
         let status = &self.scheduler.repair;
@@ -164,7 +128,7 @@ impl Healer {
             let mut verifier = Verifier::new(self.scheduler.new_admin(), self.router.store());
             for region in &unreadable {
                 let Some(removed) =
-                    self.scheduler.run_until_closed(self.remove(region, &mut verifier))
+                    self.scheduler.run_until_closed(verifier.remove(region, &self.log))
                 else {
                     return Ok(());
                 };
@@ -227,15 +191,5 @@ impl Healer {
             }
         }
         Ok(unreadable)
-    }
-
-    /// Removes this store's peer by a membership change. So it keeps its vote and its log as long as it is a member.
-    async fn remove(&self, region: &Region, verifier: &mut Verifier) -> Result<(), Blocked> {
-        let store = self.router.store();
-        let own = region.peer_on_store(store).ok_or(Blocked::Changing(region.id))?;
-        verifier.verify(region).await?;
-        Box::pin(verifier.admin.remove_peer(region, *own)).await?;
-        info!(self.log, "a damaged replica was removed"; "region" => region.id);
-        Ok(())
     }
 }

@@ -11,6 +11,7 @@
 
 mod healer;
 mod purge_order;
+mod snapshot_check;
 mod startup;
 mod verify;
 
@@ -28,7 +29,8 @@ use server_common::{About, problem};
 use slog::{Logger, warn};
 
 pub(crate) use self::healer::Healer;
-pub(crate) use self::startup::prepare;
+pub(crate) use self::snapshot_check::SnapshotCheck;
+pub(crate) use self::startup::{is_due, prepare};
 pub(crate) use self::verify::Scrubber;
 use crate::config::Config;
 use crate::error::NodeError;
@@ -77,6 +79,10 @@ impl Status {
             ProblemKind::ReplicasDamaged,
             "has corrupt files, and is repairing itself",
         ));
+    }
+
+    fn set_complete(&self) {
+        *self.0.lock() = None;
     }
 
     fn set_blocked(&self, reason: &dyn std::fmt::Display, log: &Logger) {

@@ -29,6 +29,7 @@ pub(super) async fn has_predecessor(
             continue;
         }
         match ServerClient::new(&store.address, admin.security()).info().await {
+            Ok(info) if info.is_repairing => return Err(Blocked::StoreDown(id)),
             Ok(info) => {
                 let is_damaged = info.problems.iter().any(|it| PROBLEMS.contains(&it.kind()));
                 has_predecessor |= is_damaged && id < own;

@@ -25,7 +25,12 @@ const FORGOTTEN: &str = "forgotten";
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Does the step of a repair that is due, if there is one.
+/// Returns whether the store must not start before [`prepare`].
+pub(crate) fn is_due(config: &Config) -> bool {
+    config.path.join(FORGOTTEN).exists() || !Damage::of(&kv_path(config)).is_empty()
+}
+
+/// Does the step of a repair that is due.
 pub(crate) fn prepare(
     config: &Config,
     scheduler: &SchedulerAdapter,
@@ -36,9 +41,7 @@ pub(crate) fn prepare(
         return Ok(delete_data(config)?);
     }
     let damage = Damage::of(&kv_path(config));
-    if damage.is_empty() {
-        return Ok(());
-    }
+    scheduler.repair.set_repairing();
     // Its lock keeps a second process away from the repair.
     let raft_path = config.path.join(Layout::Raft.name());
     let raft = Rocks::open(
@@ -56,10 +59,11 @@ pub(crate) fn prepare(
         Ok(_) if writes_fail => "its writes fail".to_owned(),
         Ok(purge) => {
             damage.set_flag(STARTED);
-            if !damage.take_flag(READABLE) {
-                scheduler.repair.set_repairing();
-            } else if let Err(error) = run_purge(purge, scheduler, log) {
-                scheduler.repair.set_blocked(&error, log);
+            if damage.take_flag(READABLE) {
+                match run_purge(purge, scheduler, log) {
+                    Ok(()) => scheduler.repair.set_complete(),
+                    Err(error) => scheduler.repair.set_blocked(&error, log),
+                }
             }
             return Ok(());
         }
@@ -81,7 +85,7 @@ pub(crate) fn prepare(
             File::create(config.path.join(FORGOTTEN))?;
             drop(raft);
             delete_data(config)?;
-            scheduler.repair.0.lock().take();
+            scheduler.repair.set_complete();
             info!(log, "the repair is complete; the store joins under a new id");
             Ok(())
         }

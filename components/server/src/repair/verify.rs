@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use proto::StoreId;
 use proto::metapb::Region;
 use server_common::Failure;
+use slog::{Logger, info};
 use tinykv_client::Admin;
 use tinykv_client::admin::Hashed;
 
@@ -28,6 +29,16 @@ pub(super) struct Verifier {
 impl Verifier {
     pub(super) fn new(admin: Admin, own: StoreId) -> Self {
         Verifier { admin, own, scrubbed: BTreeSet::new() }
+    }
+
+    /// Removes this store's peer of a verified region, by a membership change. So the peer keeps its vote and its log as
+    /// long as it is a member.
+    pub(super) async fn remove(&mut self, region: &Region, log: &Logger) -> Result<(), Blocked> {
+        let own = region.peer_on_store(self.own).ok_or(Blocked::Changing(region.id))?;
+        self.verify(region).await?;
+        Box::pin(self.admin.remove_peer(region, *own)).await?;
+        info!(log, "a damaged replica was removed"; "region" => region.id);
+        Ok(())
     }
 
     /// Checks that a majority without this store has readable and equal data at a new log entry.

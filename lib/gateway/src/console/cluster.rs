@@ -79,6 +79,8 @@ pub(super) enum StoreState {
     CutOff,
     /// The store responds, but its disk or its apply thread makes no progress.
     Stalled,
+    /// The store serves only its diagnostics, while it purges corrupt files or replaces itself.
+    Repairing,
     /// The store does not respond, although it may accept connections.
     Unresponsive,
     /// No process listens at the store's address.
@@ -172,7 +174,7 @@ impl Cluster {
 impl StoreState {
     /// Returns whether the store does not respond, for whatever reason.
     pub(super) fn is_unresponsive(self) -> bool {
-        matches!(self, StoreState::Unresponsive | StoreState::Stopped)
+        matches!(self, StoreState::Repairing | StoreState::Unresponsive | StoreState::Stopped)
     }
 
     /// Returns whether the store is unavailable to the cluster.

@@ -8,7 +8,7 @@ use security::Security;
 use tinykv_client::diagnostics::{InfoError, ServerClient};
 
 use super::assess::{Assessment, Level, assessment};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, StoreState};
 
 /// The connections to the servers, by their addresses.
 #[derive(Default)]
@@ -23,7 +23,7 @@ impl Servers {
             .filter(|it| it.state() == MemberState::Up && !it.client_url.is_empty());
         let schedulers =
             schedulers.map(|it| (format!("The scheduler {}", it.name), it.client_url.clone()));
-        let stores = cluster.stores.iter().filter(|store| !store.state.is_unresponsive());
+        let stores = cluster.stores.iter().filter(|store| store.state != StoreState::Unresponsive);
         let stores = stores.map(|store| (format!("Store {}", store.id), store.address.clone()));
         let mut known = std::mem::take(&mut self.0);
         let mut requests = Vec::new();
@@ -38,6 +38,11 @@ impl Servers {
                 && let Some(member) = cluster.members.iter_mut().find(|it| it.client_url == address)
             {
                 member.set_state(MemberState::Down);
+            }
+            if response.as_ref().is_ok_and(|info| info.is_repairing)
+                && let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address)
+            {
+                store.state = StoreState::Repairing;
             }
             let problems = response.into_iter().flat_map(|info| info.problems);
             cluster.reported.extend(problems.map(|it| (it.kind(), format!("{name} {}.", it.text))));
