@@ -200,15 +200,24 @@ async fn a_store_with_a_corrupt_footer_keeps_its_id() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_cluster_serves_with_corrupt_footers_on_two_stores() {
-    let (mut fixture, _) = start(1, &["engine.blob-size-min=4KiB"]).await;
-    for index in 0..2 {
+    let (mut fixture, rows) = start(1, &["engine.blob-size-min=4KiB"]).await;
+    // A leader prefers the last of its peers as its successor, so these two choose each other.
+    for index in 1..3 {
         fixture.cluster.kill_store(index);
         fixture.corrupt_footers(index, &value(10));
     }
-    for index in 0..2 {
+    for index in 1..3 {
         fixture.cluster.start_store(index);
     }
     fixture.wait_for_problem("repair-blocked").await;
+    let intact = fixture.store_id(0).await;
+    for region in fixture.regions().await.into_iter().map(|it| it.region) {
+        let damaged = region.peers.iter().find(|peer| peer.store_id != intact).unwrap();
+        // The peer may give up its leadership before the client has seen it.
+        let _ = fixture.client.admin().transfer_leader(&region, *damaged).await;
+    }
+    let first_row = async || fixture.client.begin().await.ok()?.get(key(10)).await.ok();
+    assert_eq!(eventually("a read", first_row).await.as_ref(), rows.get(&key(10)));
     let rows = fixture.fill(2 * ROWS).await;
     fixture.expect(&rows).await;
 }

@@ -51,7 +51,10 @@ impl Verifier {
             if hashed.region.id != region.id || hashed.region.epoch() != region.epoch() {
                 return Err(Blocked::Changing(region.id));
             }
-            let majority = intact_majority(&hashed).ok_or(Blocked::Unverified(region.id))?;
+            let Some(majority) = intact_majority(&hashed) else {
+                self.move_leader_to_readable(&hashed).await;
+                return Err(Blocked::Unverified(region.id));
+            };
             if majority.is_subset(&self.scrubbed) {
                 return Ok(());
             }
@@ -61,12 +64,24 @@ impl Verifier {
             }
         }
     }
+
+    /// Keeps a region readable while its repair is blocked. Otherwise two unreadable replicas may pass the leadership
+    /// back and forth.
+    async fn move_leader_to_readable(&self, Hashed { region, replicas, .. }: &Hashed) {
+        let Some((peer, _)) = replicas.iter().find(|(_, hash)| is_readable(*hash)) else { return };
+        // The next attempt of the repair repeats a failed transfer.
+        let _ = Box::pin(self.admin.transfer_leader(region, *peer)).await;
+    }
+}
+
+/// Zero is the hash of a replica that cannot read its data.
+fn is_readable(hash: Option<u64>) -> bool {
+    hash > Some(0)
 }
 
 /// Returns the stores with equal hashes, if they are a majority.
 fn intact_majority(Hashed { region, replicas, .. }: &Hashed) -> Option<BTreeSet<StoreId>> {
-    // Zero is the hash of a replica that cannot read its data.
-    let mut hashes = replicas.iter().map(|(_, hash)| *hash).filter(|hash| *hash > Some(0));
+    let mut hashes = replicas.iter().map(|(_, hash)| *hash).filter(|hash| is_readable(*hash));
     let common =
         hashes.find(|hash| region.has_majority(|peer| replicas.contains(&(*peer, *hash))))?;
     Some(
