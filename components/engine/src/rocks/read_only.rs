@@ -9,14 +9,14 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use rocksdb::DB;
+use rocksdb::{DB, Options};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
 use super::failure::on_open;
 use super::open::{Attempt, Opener};
 use super::{Opened, Recovery, Rocks, directory};
-use crate::{Config, Engines, Error, FORMAT, Layout, Result};
+use crate::{Config, Damage, Engines, Error, FORMAT, Layout, Result};
 
 /// The file that RocksDB locks for a writer.
 const LOCK: &str = "LOCK";
@@ -44,10 +44,20 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
     let lock = lock(path)?;
     let attempt =
         Attempt { opener, path, layout, recovery: Recovery::PointInTime, is_damaged: false };
-    let options = attempt.options();
-    let descriptors = attempt.descriptors();
-    let db = DB::open_cf_descriptors_read_only(&options, path, descriptors, false)
-        .map_err(|error| on_open(path, &error))?;
+    let open = |options: &Options| {
+        DB::open_cf_descriptors_read_only(options, path, attempt.descriptors(), false)
+            .map_err(|error| on_open(path, &error))
+    };
+    let mut options = attempt.options();
+    let is_damaged = layout == Layout::Kv && !Damage::of(path).is_empty();
+    let db = match open(&options) {
+        // Like its store, a tool does without the files that are known to be corrupt.
+        Err(error) if is_damaged && error.is_corrupt() => {
+            options.set_paranoid_checks(false);
+            open(&options)?
+        }
+        result => result?,
+    };
     Ok(Rocks::new(Opened { db, options, path: path.to_owned(), layout, _lock: lock }, None))
 }
 
