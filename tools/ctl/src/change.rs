@@ -3,6 +3,7 @@
 //! The scheduler also changes regions. It removes extra peers, replaces missing peers, and balances leaders and peers
 //! over the stores. So it may undo a manual change.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use codec::boundary::first_key;
@@ -138,17 +139,36 @@ pub(crate) async fn remove_peer(session: &Session, location: PeerLocation) -> Re
             .hint("add another peer first, with `add-peer`, and wait until it votes"));
     }
     let admin = session.client.admin();
-    let mut responding = 0;
+    let mut responding = BTreeSet::new();
     for other in &others {
-        responding +=
-            usize::from(admin.raft_state(other.on_store(), location.region).await.is_ok());
+        if admin.raft_state(other.on_store(), location.region).await.is_ok() {
+            responding.insert(other.on_store());
+        }
     }
-    if responding <= others.len() / 2 {
+    if responding.len() <= others.len() / 2 {
         let what = format!("region {} would lose its majority", region.id);
-        return Err(CtlError::failed(what).hint("start the stores of its other peers first"));
+        let hint = "start the stores of its other peers, or remove those peers first";
+        return Err(CtlError::failed(what).hint(hint));
     }
+    check_readable(session, &region, &responding).await?;
     let region = admin.remove_peer(&region, peer).await?;
     Ok(table_of(session, [region]))
+}
+
+/// Fails if none of these stores can read its replica of a region.
+async fn check_readable(
+    session: &Session,
+    region: &Region,
+    stores: &BTreeSet<StoreId>,
+) -> Result<()> {
+    let all: BTreeSet<_> = region.peers.iter().map(Peer::on_store).collect();
+    let mut skipped = &all - stores;
+    let hashed = session.client.admin().hash_replicas(&region.start_key, &mut skipped).await?;
+    if hashed.readable().next().is_some() {
+        return Ok(());
+    }
+    let what = format!("no other peer of region {} can read its data", region.id);
+    Err(CtlError::failed(what).hint("`check` names the unreadable replicas; remove those instead"))
 }
 
 /// Moves a peer to another store.

@@ -39,7 +39,7 @@ pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Resul
     }
     if !different.is_empty() {
         let hint = "a store that cannot read its data repairs itself if a majority is intact; start all stores, and repeat this command; then use `remove-peer` for a replica that differs from two \
-                    equal ones: the scheduler replaces it";
+                    equal ones: the scheduler replaces it; for two unreadable ones, see docs/corruption.md";
         return Err(CtlError::failed(different.join("\n")).hint(hint));
     }
     if !incomplete.is_empty() {

@@ -67,30 +67,21 @@ impl Verifier {
 
     /// Keeps a region readable while its repair is blocked. Otherwise two unreadable replicas may pass the leadership
     /// back and forth.
-    async fn move_leader_to_readable(&self, Hashed { region, replicas, .. }: &Hashed) {
-        let Some((peer, _)) = replicas.iter().find(|(_, hash)| is_readable(*hash)) else { return };
+    async fn move_leader_to_readable(&self, hashed: &Hashed) {
+        let Some((peer, _)) = hashed.readable().next() else { return };
         // The next attempt of the repair repeats a failed transfer.
-        let _ = Box::pin(self.admin.transfer_leader(region, *peer)).await;
+        let _ = Box::pin(self.admin.transfer_leader(&hashed.region, peer)).await;
     }
 }
 
-/// Zero is the hash of a replica that cannot read its data.
-fn is_readable(hash: Option<u64>) -> bool {
-    hash > Some(0)
-}
-
 /// Returns the stores with equal hashes, if they are a majority.
-fn intact_majority(Hashed { region, replicas, .. }: &Hashed) -> Option<BTreeSet<StoreId>> {
-    let mut hashes = replicas.iter().map(|(_, hash)| *hash).filter(|hash| is_readable(*hash));
-    let common =
-        hashes.find(|hash| region.has_majority(|peer| replicas.contains(&(*peer, *hash))))?;
-    Some(
-        replicas
-            .iter()
-            .filter(|(_, hash)| *hash == common)
-            .map(|(peer, _)| peer.on_store())
-            .collect(),
-    )
+fn intact_majority(hashed: &Hashed) -> Option<BTreeSet<StoreId>> {
+    let stores_with = |wanted: u64| -> BTreeSet<StoreId> {
+        let equal = hashed.readable().filter(|(_, hash)| *hash == wanted);
+        equal.map(|(peer, _)| peer.on_store()).collect()
+    };
+    let mut groups = hashed.readable().map(|(_, hash)| stores_with(hash));
+    groups.find(|stores| hashed.region.has_majority(|peer| stores.contains(&peer.on_store())))
 }
 
 /// Scrubs this store at the request of a damaged one.

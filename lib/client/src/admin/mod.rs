@@ -319,6 +319,13 @@ pub struct Hashed {
     pub replicas: Vec<(Peer, Option<u64>)>,
 }
 
+impl Hashed {
+    /// Returns the peers that have read all their data, with their hashes.
+    pub fn readable(&self) -> impl Iterator<Item = (Peer, u64)> {
+        self.replicas.iter().filter_map(|(peer, hash)| Some((*peer, hash.filter(|it| *it != 0)?)))
+    }
+}
+
 /// How many times the client checks for the new leader before it sends the command again.
 const CHECKS: u32 = 8;
 
