@@ -19,6 +19,7 @@ use util::Rng;
 use util::clock::{Clock as _, SystemClock};
 
 use crate::fixture::{Fixture, key, quick, value};
+use crate::stores::ctl;
 
 const ROWS: u32 = 400;
 
@@ -218,8 +219,28 @@ async fn the_cluster_serves_with_corrupt_footers_on_two_stores() {
     }
     let first_row = async || fixture.client.begin().await.ok()?.get(key(10)).await.ok();
     assert_eq!(eventually("a read", first_row).await.as_ref(), rows.get(&key(10)));
+    let region = fixture.client.scheduler().region(&codec::boundary::at(&key(10))).await;
+    let id = region.unwrap().unwrap().region.id;
+    let rejected = ctl(&fixture, &["remove-peer", &id.to_string(), &intact.to_string()]);
+    assert!(rejected.unwrap_err().contains("can read its data"));
     let rows = fixture.fill(2 * ROWS).await;
     fixture.expect(&rows).await;
+    fixture.cluster.kill_store(1);
+    let opened = Engines::open_read_only(&fixture.cluster.data_of(1), &engine::Config::default());
+    assert_ne!(state::live_regions(&*opened.unwrap().kv).unwrap(), []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn status_advises_recover_if_two_stores_wait_for_each_other() {
+    let (fixture, _) = start(1, &["scrub-period=200ms"]).await;
+    for index in 1..3 {
+        fixture.corrupt_footers(index, Cf::Local.name().as_bytes());
+    }
+    eventually("the advice", async || {
+        let found = gateway::assess_cluster(fixture.client.clone()).await;
+        found.advice.contains("recover.md").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

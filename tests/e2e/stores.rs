@@ -8,7 +8,7 @@ use test_support::cluster::eventually;
 use crate::fixture::Fixture;
 
 /// Runs `tinykv-ctl`. Returns its output, or its error.
-fn ctl(fixture: &Fixture, arguments: &[&str]) -> Result<String, String> {
+pub(crate) fn ctl(fixture: &Fixture, arguments: &[&str]) -> Result<String, String> {
     let mut ctl = Command::new(binary("tinykv-ctl"));
     let output = ctl.args(["--scheduler", fixture.cluster.address()]).args(arguments).output();
     let output = output.unwrap();

@@ -81,6 +81,11 @@ impl Status {
         ));
     }
 
+    fn set_replacing(&self) {
+        let text = "cannot use its own records, and replaces itself";
+        *self.0.lock() = Some(problem(ProblemKind::ReplicasDamaged, text));
+    }
+
     fn set_complete(&self) {
         *self.0.lock() = None;
     }

@@ -71,6 +71,7 @@ pub(crate) fn prepare(
         Err(error) => return Err(error.into()),
     };
     warn!(log, "the store cannot run, and replaces itself once the others have verified its regions"; "reason" => &reason);
+    scheduler.repair.set_replacing();
     let epoch = state::store_epoch(&raft)?;
     let leave = async {
         tokio::select! {
@@ -144,7 +145,10 @@ async fn leave(scheduler: &SchedulerAdapter, epoch: StoreEpoch, log: &Logger) ->
         };
         match attempt.await {
             Ok(is_forgotten) => return is_forgotten,
-            Err(reason) => scheduler.repair.set_blocked(&reason, log),
+            Err(reason) => {
+                let reason = format!("it cannot use its own records, and {reason}");
+                scheduler.repair.set_blocked(&reason, log);
+            }
         }
         sleep(RETRY_PAUSE).await;
     }

@@ -194,10 +194,14 @@ fn no_majority(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
         all if all.len() == cluster.regions.len() => "All data is unavailable.".to_owned(),
         some => format!("{} of {} regions are unavailable.", some.len(), cluster.regions.len()),
     };
-    let text = format!(
-        "{}, and a region needs a majority of its replicas. The data is back when these stores are.",
-        absence(cluster, &needed)
-    );
+    let cause =
+        format!("{}, and a region needs a majority of its replicas.", absence(cluster, &needed));
+    if needed.len() > 1 && all_are(cluster, &needed, StoreState::Repairing) {
+        let advice = "Stores that cannot use their own records wait for that majority for ever. Then keep their \
+                      directories, and follow docs/operations/recover.md.";
+        return Some(assessment(Level::Action, title, cause, advice));
+    }
+    let text = format!("{cause} The data is back when these stores are.");
     Some(assessment(Level::Action, title, text, restart(cluster, &needed)))
 }
 
