@@ -138,7 +138,7 @@ impl Attempt<'_> {
     /// RocksDB accepts such a file only without its paranoid checks, but then it also skips corrupt WAL records. So the
     /// WAL is first replayed and flushed with the checks. That mode opens the files later, and then rejects all writes.
     fn open_despite_tables(&self) -> Result<(DB, Options)> {
-        drop(self.open(options::with_deferred_tables(self.options()), true)?);
+        drop(self.open(options::with_deferred_tables(self.options(), self.path), true)?);
         let mut options = self.options();
         options.set_paranoid_checks(false);
         self.open(options, false)

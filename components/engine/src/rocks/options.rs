@@ -1,10 +1,11 @@
 //! Maps the settings to RocksDB options.
 
+use std::path::Path;
 use std::thread::available_parallelism;
 
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompressionType, DataBlockIndexType, LogLevel, Options,
+    BlockBasedOptions, Cache, DBCompressionType, DBPath, DataBlockIndexType, LogLevel, Options,
     WriteBufferManager,
 };
 
@@ -99,7 +100,12 @@ pub(super) fn with_file_checksums(mut options: Options) -> Options {
 }
 
 /// Makes RocksDB open the SST files in the background, after the recovery.
-pub(super) fn with_deferred_tables(mut options: Options) -> Options {
+pub(super) fn with_deferred_tables(mut options: Options, path: &Path) -> Options {
+    // If a file cannot be read, RocksDB notes that an automatic recovery has begun, but starts none, and its close then
+    // waits for ever. It has no automatic recovery if there are several paths, even equal ones.
+    let paths =
+        [path; 2].map(|path| DBPath::new(path, u64::MAX).expect("the directory was opened before"));
+    options.set_db_paths(&paths);
     let option = "open_files_async=true;skip_stats_update_on_db_open=true";
     options.get_options_from_string(option).expect("RocksDB has these options")
 }

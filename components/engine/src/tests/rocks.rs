@@ -410,8 +410,8 @@ fn corrupt_sst_is_detected_at_open_or_read() {
     assert!(at_read >= 15, "{at_read} found when reading, {at_open} when opening");
 
     fs::remove_file(name).unwrap();
-    let error = rejection(open(&dir, Layout::Kv, Recovery::PointInTime));
-    assert!(error.is_corrupt(), "{error}");
+    let engine = open(&dir, Layout::Kv, Recovery::PointInTime).expect("the damage is known");
+    assert!(read_everything(&engine).is_err_and(|error| error.is_corrupt()));
 }
 
 fn read_everything(engine: &Rocks) -> Result<()> {
