@@ -4,10 +4,12 @@ use std::process::ExitCode;
 
 use scheduler::node;
 
-#[cfg(feature = "jemalloc")]
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    server_common::entry(node::run)
+    server_common::entry(|config, about, logger| {
+        node::run(config, about, logger, gateway::serve_console)
+    })
 }

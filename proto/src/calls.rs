@@ -5,7 +5,7 @@
 //!
 //! 1. its method, and its request and response in the batches, in `tikvpb.proto`;
 //! 2. a row in the table below;
-//! 3. a handler: a method of `server::service::Service` that has the name of the RPC.
+//! 3. an `impl Handler` for its request, in `server::service`. The compiler then names the two lists that it is missing from.
 
 use std::time::Duration;
 
@@ -105,30 +105,6 @@ macro_rules! for_each_rpc {
                 $crate::tinykvext::AwaitChangesRequest => $crate::tinykvext::AwaitChangesResponse;
             kv_read_values as ReadValues, Read:
                 $crate::tinykvext::ReadValuesRequest => $crate::tinykvext::ReadValuesResponse;
-        }
-    };
-}
-
-/// Passes the unary RPCs of `tinykvpb.TinyKv` to a macro. A row contains the method, the request and the response.
-#[macro_export]
-macro_rules! for_each_course_rpc {
-    ($macro:ident) => {
-        $macro! {
-            kv_get: $crate::kvrpcpb::GetRequest => $crate::kvrpcpb::GetResponse;
-            kv_scan: $crate::kvrpcpb::ScanRequest => $crate::kvrpcpb::ScanResponse;
-            kv_prewrite: $crate::kvrpcpb::PrewriteRequest => $crate::kvrpcpb::PrewriteResponse;
-            kv_commit: $crate::kvrpcpb::CommitRequest => $crate::kvrpcpb::CommitResponse;
-            kv_check_txn_status:
-                $crate::kvrpcpb::CheckTxnStatusRequest => $crate::kvrpcpb::CheckTxnStatusResponse;
-            kv_batch_rollback:
-                $crate::kvrpcpb::BatchRollbackRequest => $crate::kvrpcpb::BatchRollbackResponse;
-            kv_resolve_lock:
-                $crate::kvrpcpb::ResolveLockRequest => $crate::kvrpcpb::ResolveLockResponse;
-            raw_get: $crate::kvrpcpb::RawGetRequest => $crate::kvrpcpb::RawGetResponse;
-            raw_put: $crate::kvrpcpb::RawPutRequest => $crate::kvrpcpb::RawPutResponse;
-            raw_delete: $crate::kvrpcpb::RawDeleteRequest => $crate::kvrpcpb::RawDeleteResponse;
-            raw_scan: $crate::kvrpcpb::RawScanRequest => $crate::kvrpcpb::RawScanResponse;
-            coprocessor: $crate::coprocessor::Request => $crate::coprocessor::Response;
         }
     };
 }

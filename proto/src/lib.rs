@@ -74,16 +74,17 @@ pub mod region;
 pub mod replacement;
 #[cfg(feature = "grpc")]
 pub mod rpc;
+pub mod timestamp;
 
 pub use ids::{PeerId, RegionId, StoreId};
+pub use timestamp::Timestamp;
 
 /// The metadata key with which a store marks the status of an RPC that it has not executed. The
 /// status code is not sufficient, because a broken connection can have any code.
 pub const NOT_DONE: &str = "tinykv-not-done";
 
-/// How the `error` of a raw write starts if the write may have been applied. TiKV's clients would
-/// send the write again after a region error or a status.
-pub const OUTCOME_UNKNOWN: &str = "outcome unknown";
+/// The metadata key with which a scheduler rejects a request for another cluster.
+pub const OTHER_CLUSTER: &str = "tinykv-other-cluster";
 
 /// Returns whether a setting of the schedulers is stored for the whole cluster, by the RPC `PutSetting`.
 pub fn is_cluster_setting(name: &str) -> bool {

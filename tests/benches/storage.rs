@@ -83,9 +83,9 @@ impl Bench {
             for version in 0..versions {
                 let start_ts = 10 * version + 1;
                 let commit_ts = 10 * version + 2;
-                batch.put(Cf::Default, encode_key(&key, start_ts), value(&mut rng));
-                let write = Write { kind: WriteKind::Put, start_ts };
-                batch.put(Cf::Write, encode_key(&key, commit_ts), write.to_bytes());
+                batch.put(Cf::Default, encode_key(&key, start_ts.into()), value(&mut rng));
+                let write = Write { kind: WriteKind::Put, start_ts: start_ts.into() };
+                batch.put(Cf::Write, encode_key(&key, commit_ts.into()), write.to_bytes());
             }
             engine.write(&batch, Durability::Unsynced).expect("the disk works");
         }
@@ -102,7 +102,7 @@ impl Bench {
 
     fn gets(&self) -> usize {
         let get = |number| {
-            let get = Get::new(key(number), 1000);
+            let get = Get::new(key(number), 1000.into());
             wait(self.kv.read(&self.region, get)).expect("the disk works").expect("it is there")
         };
         self.numbers(OPERATIONS, KEYS).map(|number| get(number).len()).sum()
@@ -110,18 +110,23 @@ impl Bench {
 
     fn raw_gets(&self) -> usize {
         let get = |number| {
-            let found = self.kv.raw_get(&self.region, "default", key(number));
+            let found = self.kv.raw().get(&self.region, "default", key(number));
             wait(found).expect("the disk works").expect("it is there")
         };
-        self.numbers(OPERATIONS, KEYS).map(|number| get(number).len()).sum()
+        self.numbers(OPERATIONS, KEYS).map(|number| get(number).0.len()).sum()
     }
 
     fn scans(&self, count: u64) -> usize {
         let scan = |number| {
             let start = key(number);
             let direction = Direction::Forward;
-            let scan =
-                Scan { start, limit: SCAN_ROWS, version: 1000, direction, ..Default::default() };
+            let scan = Scan {
+                start,
+                limit: SCAN_ROWS,
+                version: 1000.into(),
+                direction,
+                ..Default::default()
+            };
             wait(self.kv.read(&self.region, scan)).expect("the disk works").len()
         };
         self.numbers(count, KEYS - u64::from(SCAN_ROWS)).map(scan).sum()
@@ -129,7 +134,7 @@ impl Bench {
 
     fn raw_scans(&self, count: u64) -> usize {
         let scan = |number| {
-            let pairs = self.kv.raw_scan(&self.region, "default", key(number), SCAN_ROWS);
+            let pairs = self.kv.raw().scan(&self.region, "default", key(number), SCAN_ROWS);
             wait(pairs).expect("the disk works").len()
         };
         self.numbers(count, KEYS - u64::from(SCAN_ROWS)).map(scan).sum()

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use test_support::cluster::{Cluster, Settings, eventually};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::{Client, Swap};
-
-use crate::locks::ctl;
 
 /// Returns the number of records in all column families of the first region.
 async fn records(client: &Client) -> u64 {
@@ -33,7 +33,8 @@ async fn expired_keys_disappear_and_their_records_are_removed() {
     raw.delete("d").await.unwrap();
     raw.put("e", "permanent").await.unwrap();
     let only_c = async || {
-        (raw.scan("", "e", 2).await.unwrap() == [("c".into(), "permanent".into())]).then_some(())
+        (raw.scan(.."e").limit(2).await.unwrap() == [("c".into(), "permanent".into())])
+            .then_some(())
     };
     eventually("the expiry", only_c).await;
     eventually("the removal", async || (records(&client).await == 2).then_some(())).await;
@@ -44,9 +45,9 @@ async fn backups_and_exports_keep_the_expiry() {
     let home = tempfile::tempdir().unwrap();
     let path = |name: &str| home.path().join(name).display().to_string();
     let old = Cluster::start(1, &Settings::default());
-    ctl(&old, &["raw", "put", "session", "ada", "--ttl", "1h"]);
-    ctl(&old, &["backup", &path("backup")]);
-    let lines = ctl(&old, &["export"]);
+    old.ctl_with(["raw", "put", "session", "ada", "--ttl", "1h"]).success();
+    old.ctl_with(["backup", &path("backup")]).success();
+    let lines = old.ctl_with(["export"]).success();
     assert!(
         lines.starts_with(r#"{"key":"session","value":"ada","raw":true,"expires_ms":"#),
         "{lines}"
@@ -56,9 +57,9 @@ async fn backups_and_exports_keep_the_expiry() {
 
     for command in [["restore", &path("backup")], ["import", &path("lines")]] {
         let new = Cluster::start(1, &Settings::default());
-        ctl(&new, &command);
-        assert_eq!(ctl(&new, &["export"]), lines);
-        let shown = ctl(&new, &["raw", "get", "session"]);
+        new.ctl_with(command).success();
+        assert_eq!(new.ctl_with(["export"]).success(), lines);
+        let shown = new.ctl_with(["raw", "get", "session"]).success();
         assert!(shown.contains("ada\nttl_seconds  3"), "{shown}");
     }
 }

@@ -6,8 +6,10 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
 use proto::tinykvext::GcStats;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use test_support::cluster::{Cluster, Settings, eventually};
-use tinykv_client::txn::LEASE_PREFIX;
+use rpc::Cluster as _;
+use rpc::lease::LEASE_PREFIX;
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::{Client, Timestamp};
 use tonic::transport::{Channel, Endpoint};
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use test_support::cluster::{Cluster, Settings, eventually};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::{Client, Options};
 use util::Rng;
 
@@ -102,8 +104,8 @@ async fn delete(client: &Client, how: Delete, pairs: &Pairs) {
             }
         }
         Delete::Range => {
-            client.delete_range("dead/", "dead0").await.unwrap();
-            raw.delete_range("dead/", "dead0").await.unwrap();
+            client.delete_range("dead/".."dead0").await.unwrap();
+            raw.delete_range("dead/".."dead0").await.unwrap();
         }
         Delete::Overwrite => {
             commit(client, &emptied, false).await;
@@ -111,7 +113,7 @@ async fn delete(client: &Client, how: Delete, pairs: &Pairs) {
         }
         Delete::ExpiryAndCrash => {
             raw.with_ttl(Duration::from_secs(1)).batch_put(&emptied).await.unwrap();
-            client.delete_range("dead/", "dead0").await.unwrap();
+            client.delete_range("dead/".."dead0").await.unwrap();
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use test_support::cluster::{Cluster, Settings, eventually};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 use tinykv_client::error::Cause;
 use tokio::task::JoinSet;

@@ -11,14 +11,17 @@ use proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
 use proto::tinykvext::WatchRequest;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use test_support::cluster::{Cluster, Settings, binary, eventually, status_page};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings, binary, status_page};
+use test_support::wait::eventually;
+use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Config, Event, MemoryQuota, Timestamp, Watch};
 use tonic::Code;
 
 use crate::gc::{channel, collect_garbage};
 
-/// Returns a client whose watches make no progress marks during a test. So only a wake-up delivers a change.
+/// Returns a client whose watches make no progress notifications during a test. So only a wake-up delivers a change.
 async fn connect(cluster: &Cluster) -> (Client, Timestamp) {
     let config = Config {
         watch_progress: Duration::from_hours(1),
@@ -26,7 +29,7 @@ async fn connect(cluster: &Cluster) -> (Client, Timestamp) {
         ..Config::default()
     };
     let client = Client::connect_with(cluster.address(), config).await.unwrap();
-    let now = client.scheduler().timestamp().await.unwrap();
+    let now = client.timestamp().await.unwrap();
     (client, now)
 }
 
@@ -44,7 +47,7 @@ async fn commit(client: &Client, keys: &[&str], value: impl Into<Bytes>) -> Even
 
 async fn next_commit(watch: &mut Watch) -> tinykv_client::Result<Event> {
     loop {
-        let event = tokio::time::timeout(Duration::from_mins(1), watch.next()).await.unwrap()?;
+        let event = tokio::time::timeout(Duration::from_mins(1), watch.recv()).await.unwrap()?;
         if !event.changes.is_empty() {
             return Ok(event);
         }
@@ -65,7 +68,7 @@ async fn a_watch_follows_splits_and_the_loss_of_stores_and_resumes() {
         client.scheduler().region(b"").await.ok()?.filter(|it| it.region.voters().count() == 3)
     };
     eventually("three replicas", has_replicas).await;
-    let mut watch = client.watch("b", "y", start);
+    let mut watch = client.watch("b".."y", start);
     let mut events = Vec::new();
     for step in 0..5 {
         let write = async {
@@ -84,7 +87,7 @@ async fn a_watch_follows_splits_and_the_loss_of_stores_and_resumes() {
             cluster.start_store(step - 2);
         }
     }
-    let mut resumed = client.watch("b", "y", events[1].at);
+    let mut resumed = client.watch("b".."y", events[1].at);
     for event in &events[2..] {
         assert_eq!(next_commit(&mut resumed).await.unwrap(), *event);
     }
@@ -94,7 +97,7 @@ async fn a_watch_follows_splits_and_the_loss_of_stores_and_resumes() {
 async fn a_client_that_dies_after_its_primary_commit_is_delivered() {
     let cluster = Cluster::start(1, &Settings::default());
     let (client, start) = connect(&cluster).await;
-    let mut watch = client.watch_prefix("secondary", start);
+    let mut watch = client.watch(KeyRange::prefix("secondary"), start);
     let die = async {
         let region = client.scheduler().region(b"").await.unwrap().unwrap().region;
         let context = Some(Context {
@@ -103,7 +106,7 @@ async fn a_client_that_dies_after_its_primary_commit_is_delivered() {
             ..Context::default()
         });
         let mut store = TinyKvClient::new(channel(cluster.store_address(0)).await);
-        let start_version = client.scheduler().timestamp().await.unwrap().get();
+        let start_version = client.timestamp().await.unwrap().get();
         let put = |key: &'static str| Mutation {
             key: key.into(),
             value: "v".into(),
@@ -120,7 +123,7 @@ async fn a_client_that_dies_after_its_primary_commit_is_delivered() {
             lock_ttl: 60_000,
         };
         assert_eq!(store.kv_prewrite(prewrite).await.unwrap().into_inner().errors, []);
-        let commit_version = client.scheduler().timestamp().await.unwrap().get();
+        let commit_version = client.timestamp().await.unwrap().get();
         store
             .kv_commit(CommitRequest { context, start_version, keys, commit_version })
             .await
@@ -139,13 +142,13 @@ async fn a_watch_never_skips_silently() {
         let error = result.unwrap_err();
         assert!(matches!(error.cause(), Cause::HistoryLost(text) if text.contains(why)), "{error}");
     };
-    let mut inside = client.watch_prefix("x/", start);
-    let mut beside = client.watch_prefix("a/", start);
+    let mut inside = client.watch(KeyRange::prefix("x/"), start);
+    let mut beside = client.watch(KeyRange::prefix("a/"), start);
     let both = commit(&client, &["a/1", "x/1"], "v");
     let (first, _, written) =
         tokio::join!(next_commit(&mut inside), next_commit(&mut beside), both);
     assert_eq!(first.unwrap().at, written.at);
-    let (lost, deleted) = tokio::join!(next_commit(&mut inside), client.delete_range("x/", "x0"));
+    let (lost, deleted) = tokio::join!(next_commit(&mut inside), client.delete_range("x/".."x0"));
     deleted.unwrap();
     is_lost(lost, "range of keys was deleted");
     let written = commit(&client, &["a/2"], "v").await;
@@ -153,11 +156,14 @@ async fn a_watch_never_skips_silently() {
 
     // The split also drops the index in memory.
     split(&client, "m").await;
-    next_commit(&mut client.watch_prefix("a/", start)).await.unwrap();
+    next_commit(&mut client.watch(KeyRange::prefix("a/"), start)).await.unwrap();
     drop(beside);
-    is_lost(next_commit(&mut client.watch_prefix("x/", start)).await, "range of keys was deleted");
+    is_lost(
+        next_commit(&mut client.watch(KeyRange::prefix("x/"), start)).await,
+        "range of keys was deleted",
+    );
     collect_garbage(&client).await;
-    is_lost(next_commit(&mut client.watch_prefix("a/", written.at)).await, "safe point");
+    is_lost(next_commit(&mut client.watch(KeyRange::prefix("a/"), written.at)).await, "safe point");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -173,7 +179,7 @@ async fn a_watch_that_is_far_behind_catches_up_in_bounded_memory() {
     // The second quota has room for one transaction.
     for (bytes, events) in [(4 << 20, 60), (201 << 10, 3)] {
         let client = client.clone().with_watch_memory(MemoryQuota::new(bytes, None));
-        let mut watch = client.watch_prefix("", start);
+        let mut watch = client.watch(.., start);
         for event in &written[..events] {
             assert!(next_commit(&mut watch).await.unwrap() == *event, "the event at {}", event.at);
         }
@@ -200,7 +206,7 @@ async fn late_watches_together_scan_once_and_read_each_value_once() {
             assert_eq!(next_commit(&mut watch).await.unwrap().at, *at);
         }
     };
-    join_all((0..1000).map(|_| follow(client.watch_prefix("", start)))).await;
+    join_all((0..1000).map(|_| follow(client.watch(.., start)))).await;
     assert_eq!((served(&cluster, "kv_scan_changes"), served(&cluster, "kv_read_values")), (1, 12));
 }
 
@@ -216,8 +222,7 @@ async fn a_backlog_is_read_without_the_quiet_regions() {
         written.push(commit(&client, &[key], "v").await);
     }
     // A window has room for 15 changes.
-    let mut watch =
-        client.with_watch_memory(MemoryQuota::new(32 << 10, None)).watch_prefix("", start);
+    let mut watch = client.with_watch_memory(MemoryQuota::new(32 << 10, None)).watch(.., start);
     for event in written {
         assert_eq!(next_commit(&mut watch).await.unwrap(), event);
     }
@@ -231,14 +236,14 @@ async fn idle_watches_do_not_delay_another_one() {
     let mut idle = tokio::task::JoinSet::new();
     // More than one connection carries.
     for number in 0..1100 {
-        let mut watch = client.watch_prefix(format!("idle{number}"), start);
-        watch.next().await.unwrap();
-        idle.spawn(async move { watch.next().await });
+        let mut watch = client.watch(KeyRange::prefix(format!("idle{number}")), start);
+        watch.recv().await.unwrap();
+        idle.spawn(async move { watch.recv().await });
     }
-    let mut watch = client.watch_prefix("busy", start);
-    watch.next().await.unwrap();
+    let mut watch = client.watch(KeyRange::prefix("busy"), start);
+    watch.recv().await.unwrap();
     let written = commit(&client, &["busy"], "v").await;
-    let delivered = tokio::time::timeout(Duration::from_secs(20), watch.next()).await;
+    let delivered = tokio::time::timeout(Duration::from_secs(20), watch.recv()).await;
     assert_eq!(delivered.unwrap().unwrap(), written);
 }
 
@@ -253,17 +258,17 @@ async fn competing_watches_wait_for_memory_unless_a_transaction_exceeds_it() {
     let quota = MemoryQuota::new(500 << 10, None);
     let limited = client.clone().with_watch_memory(Arc::clone(&quota));
     let follow = async |end: char| {
-        let mut watch = limited.watch("", end.to_string(), start);
+        let mut watch = limited.watch(..end.to_string(), start);
         assert!(next_commit(&mut watch).await.unwrap() == written, "the event is lost");
     };
     join_all(('e'..='n').map(follow)).await;
     assert_eq!(quota.used(), 0);
 
     let too_small = client.clone().with_watch_memory(MemoryQuota::new(300 << 10, None));
-    let error = too_small.watch_prefix("", start).next().await.unwrap_err();
+    let error = too_small.watch(.., start).recv().await.unwrap_err();
     assert!(matches!(error.cause(), Cause::HistoryLost(_)), "{error}");
 
-    let inverted = client.watch("z", "a", start).next().await.unwrap_err();
+    let inverted = client.watch("z".."a", start).recv().await.unwrap_err();
     assert!(matches!(inverted.cause(), Cause::Invalid(_)), "{inverted}");
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use proto::kvrpcpb::Context;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{Mutation, PrewriteRequest};
+use rpc::Cluster as _;
 use tinykv_client::{Client, Transaction};
 use tonic::transport::Endpoint;
 
@@ -57,7 +58,7 @@ impl Run {
         }
         self.testbed.kill(victim);
         for (case, is_committed) in expected {
-            let overwrite = async |txn: &mut Transaction| {
+            let overwrite = async |txn: &mut Transaction| -> tinykv_client::Result<()> {
                 for key in keys(case) {
                     let found = txn.get(key.clone()).await?;
                     // A retry may find its own earlier attempt.
@@ -87,7 +88,7 @@ impl Run {
                 txn.delete(key.clone()).unwrap();
             }
             txn.commit().await.map_err(|error| error.to_string())?;
-            let start = client.scheduler().timestamp().await.map_err(|error| error.to_string())?;
+            let start = client.timestamp().await.map_err(|error| error.to_string())?;
             let mut is_async = true;
             for &(key, primary) in locks {
                 let key = keys[key].clone();

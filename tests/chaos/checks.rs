@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use proto::metapb::Region;
+use rpc::Cluster as _;
 use tinykv_client::{Client, Error};
 use util::clock::{Clock, SystemClock};
 
@@ -155,7 +156,7 @@ impl Run {
     pub(crate) async fn finish(&mut self) {
         // In a short run, the load may not have caused a merge yet.
         let events = self.expect_events().await;
-        let end = self.testbed.client.scheduler().timestamp().await.unwrap();
+        let end = self.testbed.client.timestamp().await.unwrap();
         self.load.set_phase(Phase::Over);
         self.until("the workloads end", async |run| {
             if run.load.check() { Ok(()) } else { Err("a request hangs".to_owned()) }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use test_support::cluster::{DiskFault, Interference};
+use tinykv_client::KeyRange;
 use tinykv_client::{Client, Error};
 
 use crate::Run;
@@ -374,7 +375,8 @@ impl Run {
         let raw = self.testbed.client.raw();
         // One at a time, because the engine joins the range deletes of a batch.
         for end in 1..=DELETES {
-            let trimmed = raw.delete_range("storm/", format!("storm/{end:08}")).await;
+            let trimmed =
+                raw.delete_range(KeyRange::new("storm/", format!("storm/{end:08}"))).await;
             assert!(trimmed.as_ref().err().is_none_or(Error::is_undetermined), "{trimmed:?}");
             if end.is_multiple_of(500) {
                 // A read fragments the tombstones of its store. This key follows the range, and so shares its region.

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use test_support::cluster::eventually;
+use rpc::Cluster as _;
 use test_support::registers::Registers;
+use test_support::wait::eventually;
 use tinykv_client::{Client, MemoryQuota};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use launcher::Server;
 use proto::schedulerpb::scheduler_client::SchedulerClient;
 use proto::schedulerpb::{RequestHeader, TsoRequest};
+use rpc::Cluster as _;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::Run;
@@ -37,10 +38,9 @@ pub(crate) async fn use_up_timestamps(mut task: Task) {
     while task.pace(200).await {
         let burst = async {
             let url = scheduler.members().await.ok()?.1?.client_urls.concat();
-            let channel =
-                tinykv_client::dial::connect(&url, second, second, &security::Security::default())
-                    .await
-                    .ok()?;
+            let channel = rpc::dial::connect(&url, second, second, &security::Security::default())
+                .await
+                .ok()?;
             let request = futures_util::stream::iter([TsoRequest { header, count: 200_000 }]);
             SchedulerClient::new(channel)
                 .tso(request)

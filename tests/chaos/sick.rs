@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use engine::Damage;
 use prost::Message as _;
+use rpc::Cluster as _;
 use rustix::process::Signal;
 use test_support::cluster::{Interference, flip_bits, flip_random_bit, set_clock};
 use util::clock::{Clock, SystemClock};

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
+use rpc::Cluster as _;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::cluster::{Cluster, DiskFault, Settings, SmallDisk, binary, status_page};
+use test_support::cluster::{Cluster, DiskFault, Settings, SmallDisk, status_page};
 use tinykv_client::Client;
 use util::Rng;
 use util::clock::{Clock, Instant, SystemClock};
@@ -164,15 +165,12 @@ impl Testbed {
 
     /// Runs `tinykv-ctl`. Returns its output, or its error.
     pub(crate) fn ctl(&self, line: &str) -> Result<Value, String> {
-        let mut command = Command::new(binary("tinykv-ctl"));
-        command.args(["--output=json", "--scheduler", self.cluster.address()]);
-        command.args(line.split_whitespace()).current_dir(self.cluster.home());
-        let output = command.output().unwrap();
+        let output = self.cluster.ctl(&format!("--output=json {line}"));
         // `status` also prints its result if it does not exit with zero.
         if output.stdout.is_empty() {
-            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+            return Err(output.stderr);
         }
-        Ok(serde_json::from_slice(&output.stdout).unwrap())
+        Ok(serde_json::from_str(&output.stdout).unwrap())
     }
 
     fn page(&self, index: usize, path: &str) -> std::io::Result<String> {

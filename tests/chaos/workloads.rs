@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rpc::Cluster as _;
 use test_support::registers::{Moment, Registers};
+use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Result, Transaction};
 use tokio::time::{Instant, timeout_at};
@@ -155,20 +157,20 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
     const END: &str = "t0";
     let client = task.client.clone();
     let scan = async |at| {
-        let pairs = client.snapshot(at).scan(PREFIXES[0], END, usize::MAX).await?;
+        let pairs = client.snapshot(at).scan(KeyRange::new(PREFIXES[0], END)).await?;
         Result::<BTreeMap<Bytes, Bytes>>::Ok(pairs.into_iter().filter(is_mirrored).collect())
     };
     'scan: while task.pace(100).await {
-        let Ok(mut at) = client.scheduler().timestamp().await else { continue };
+        let Ok(mut at) = client.timestamp().await else { continue };
         let Ok(mut mirror) = scan(at).await else { continue };
         loop {
             let pause = task.rng.below(late_ms + 1);
             if !task.pace(pause).await {
                 return;
             }
-            let mut watch = client.watch(PREFIXES[0], END, at);
+            let mut watch = client.watch(KeyRange::new(PREFIXES[0], END), at);
             let cut = Instant::now() + Duration::from_millis(task.rng.range(100..3000));
-            while let Ok(event) = timeout_at(cut, watch.next()).await {
+            while let Ok(event) = timeout_at(cut, watch.recv()).await {
                 let event = match event {
                     Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => {
                         let is_unrelated = error.to_string().contains("range of keys was deleted");
@@ -323,8 +325,8 @@ impl Queue {
 
     async fn trim(self, client: &Client, end: u64) -> Result<()> {
         if self.is_raw {
-            return client.raw().delete_range(self.key(0), self.key(end)).await;
+            return client.raw().delete_range(self.key(0)..self.key(end)).await;
         }
-        client.delete_range(self.key(0), self.key(end)).await
+        client.delete_range(self.key(0)..self.key(end)).await
     }
 }

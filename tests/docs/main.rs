@@ -8,12 +8,12 @@ mod playground;
 mod tutorial;
 
 use newcomer::{Newcomer, blocks};
-use playground::Playground;
+use test_support::cluster::Playground;
 
 #[test]
 fn the_first_program_runs_as_it_is_written() {
     let playground = Playground::start(&["--stores", "1"]);
-    let newcomer = Newcomer::new(playground.address());
+    let newcomer = Newcomer::new(&playground.scheduler);
     let page = newcomer.read("docs/client.md");
     let [create, program, run, output] = blocks(&page, "Write a program");
     newcomer.run(&newcomer.repository(), create);

@@ -1,9 +1,11 @@
 //! The tutorial, from its first step to its last.
 
 use std::path::Path;
+use test_support::cluster::Playground;
 
 use crate::newcomer::{Newcomer, RunningProgram, blocks, command_and_output};
-use crate::playground::{Playground, shape};
+use crate::playground::follow;
+use crate::playground::shape;
 
 /// How the tutorial starts a program.
 const RUN: &str = "cargo run --quiet";
@@ -14,13 +16,13 @@ const PAUSE_MS: u64 = 500;
 #[test]
 fn the_tutorial_runs_as_it_is_written() {
     let mut playground = Playground::start(&[]);
-    let mut newcomer = Newcomer::new(playground.address());
+    let mut newcomer = Newcomer::new(&playground.scheduler);
     let text = newcomer.read("docs/tutorial.md");
     let bank = newcomer.directory("bank");
     let main = bank.join("src/main.rs");
 
     let [_start, session] = blocks(&text, "1. ");
-    playground.follow(session);
+    follow(&mut playground, session);
 
     let [create, program, run] = blocks(&text, "2. ");
     newcomer.run(&newcomer.repository(), create);
@@ -39,24 +41,24 @@ fn the_tutorial_runs_as_it_is_written() {
     let dead = kill_during_payments(&newcomer, &bank, &mut playground, [leaders, payments]);
     let (command, output) = command_and_output(regions);
     assert_eq!(shape(&newcomer.run(&newcomer.repository(), command)), shape(output));
-    playground.command(&format!("restart {dead}"));
+    playground.run(&format!("restart {dead}"));
     drop(playground);
 
     let mut playground = Playground::start(&["--raw"]);
-    playground.address().clone_into(&mut newcomer.scheduler);
+    playground.scheduler.clone_into(&mut newcomer.scheduler);
     let [_start, program, events] = blocks(&text, "5. ");
     newcomer.write(&main, program);
     kill_during_events(&newcomer, &bank, &mut playground, [leaders, events]);
     drop(playground);
 
     let mut playground = Playground::start(&[]);
-    playground.address().clone_into(&mut newcomer.scheduler);
+    playground.scheduler.clone_into(&mut newcomer.scheduler);
     let [first, program, changes, caches] = blocks(&text, "6. ");
-    playground.follow(first);
+    follow(&mut playground, first);
     newcomer.write(&main, program);
     let mut program = newcomer.start(&bank, RUN);
     let mut printed = vec![program.line()];
-    playground.follow(changes);
+    follow(&mut playground, changes);
     printed.extend([program.line(), program.line()]);
     assert_eq!(printed, caches.lines().collect::<Vec<_>>());
 }
@@ -113,7 +115,7 @@ fn kill_during_events(
             assert_eq!(shape(&line), expected);
             break;
         }
-        playground.command(&format!("restart {leader}"));
+        playground.run(&format!("restart {leader}"));
     }
     wait_for_events(&mut program);
 }
@@ -124,9 +126,9 @@ fn wait_for_events(program: &mut RunningProgram) {
 
 /// Asks the playground for the leader, as the tutorial does, and kills it. Returns the store.
 fn kill_leader(playground: &mut Playground, leaders: &str) -> u64 {
-    let output = playground.follow(leaders);
+    let output = follow(playground, leaders);
     let leader = output.last().and_then(|line| line.split_whitespace().last());
     let leader = leader.and_then(|id| id.parse().ok()).expect("the region has a leader");
-    playground.command(&format!("kill {leader}"));
+    playground.run(&format!("kill {leader}"));
     leader
 }

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
-use test_support::cluster::eventually;
 use test_support::cluster::{Cluster, DiskFault, Settings, set_clock};
-use tinykv_client::{Client, Error, Timestamp, Transaction};
+use test_support::wait::eventually;
+use tinykv_client::{Client, Timestamp, Transaction};
 use tokio::task::JoinSet;
 use util::Rng;
 
@@ -25,7 +25,7 @@ fn account(number: u64) -> String {
 
 async fn balance(txn: &Transaction, number: u64) -> tinykv_client::Result<u64> {
     let found = txn.get(account(number)).await?.expect("accounts stay");
-    std::str::from_utf8(&found).map_err(Error::abort)?.parse().map_err(Error::abort)
+    Ok(std::str::from_utf8(&found).unwrap().parse().unwrap())
 }
 
 /// Moves money from one account to another until it is told to stop.
@@ -81,7 +81,7 @@ async fn wall_clocks_jump_and_timestamps_only_grow() {
     for seed in 0..4 {
         clients.spawn(transfer(fixture.client.clone(), seed, done.clone(), is_over.clone()));
     }
-    let mut newest = fixture.client.scheduler().timestamp().await.unwrap();
+    let mut newest = fixture.client.timestamp().await.unwrap();
     let first = newest;
     let jumps = [(-60, 0), (DAY, -DAY), (-DAY, DAY), (2 * DAY, 0), (0, 0)];
     for (number, (scheduler, stores)) in jumps.into_iter().enumerate() {

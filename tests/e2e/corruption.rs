@@ -14,17 +14,18 @@ use proto::StoreId;
 use proto::eraftpb::{Snapshot, SnapshotMetadata};
 use proto::tinykvext::{MemberState, StoreChange};
 use raftstore::state::{self, ApplyingState};
-use test_support::cluster::{Cluster, eventually, flip_bits, flip_random_bit};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, flip_bits, flip_random_bit};
+use test_support::wait::eventually;
 use util::Rng;
 use util::clock::{Clock as _, SystemClock};
 
 use crate::fixture::{Fixture, key, quick, value};
-use crate::stores::ctl;
 
 const ROWS: u32 = 400;
 
 /// Shorter than the timeout of `eventually`, so that a failure shows the log.
-const REPAIR_MAX: Duration = Duration::from_secs(55);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(55);
 
 /// Returns a cluster with several regions, whose rows are in files.
 async fn start(schedulers: usize, settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
@@ -47,7 +48,7 @@ async fn start(schedulers: usize, settings: &[&'static str]) -> (Fixture, BTreeM
 impl Fixture {
     async fn wait_for_health(&self) {
         let is_healthy =
-            async || gateway::assess_cluster(self.client.clone()).await.survives_store_loss;
+            async || health::Monitor::new(self.client.admin()).assess().await.survives_store_loss;
         eventually("health", async || is_healthy().await.then_some(())).await;
     }
 
@@ -90,9 +91,9 @@ impl Fixture {
     }
 
     /// Waits until `status` has a problem of this kind.
-    async fn wait_for_problem(&self, kind: &str) -> gateway::Assessment {
+    async fn wait_for_problem(&self, kind: &str) -> health::Assessment {
         eventually(kind, async || {
-            let found = gateway::assess_cluster(self.client.clone()).await;
+            let found = health::Monitor::new(self.client.admin()).assess().await;
             found.problems.iter().any(|problem| problem.kind == kind).then_some(found)
         })
         .await
@@ -100,7 +101,7 @@ impl Fixture {
 
     /// Reads all rows until a corrupt file is gone, and the cluster is healthy.
     async fn expect_repair(&mut self, index: usize, file: &Path, rows: &BTreeMap<Bytes, Bytes>) {
-        let deadline = SystemClock.now() + REPAIR_MAX;
+        let deadline = SystemClock.now() + REPAIR_TIMEOUT;
         eventually("the repair", async || {
             self.expect(rows).await;
             let store = self.cluster.store(index);
@@ -221,7 +222,8 @@ async fn the_cluster_serves_with_corrupt_footers_on_two_stores() {
     assert_eq!(eventually("a read", first_row).await.as_ref(), rows.get(&key(10)));
     let region = fixture.client.scheduler().region(&codec::boundary::at(&key(10))).await;
     let id = region.unwrap().unwrap().region.id;
-    let rejected = ctl(&fixture, &["remove-peer", &id.to_string(), &intact.to_string()]);
+    let rejected =
+        fixture.cluster.ctl_with(["remove-peer", &id.to_string(), &intact.to_string()]).result();
     assert!(rejected.unwrap_err().contains("can read its data"));
     let rows = fixture.fill(2 * ROWS).await;
     fixture.expect(&rows).await;
@@ -237,7 +239,7 @@ async fn status_advises_recover_if_two_stores_wait_for_each_other() {
         fixture.corrupt_footers(index, Cf::Local.name().as_bytes());
     }
     eventually("the advice", async || {
-        let found = gateway::assess_cluster(fixture.client.clone()).await;
+        let found = health::Monitor::new(fixture.client.admin()).assess().await;
         found.advice.contains("recover.md").then_some(())
     })
     .await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use test_support::cluster::eventually;
+use test_support::wait::eventually;
 use util::clock::{Clock, SystemClock};
 
 use crate::fixture::{Fixture, key, value};

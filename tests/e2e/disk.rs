@@ -2,7 +2,9 @@
 //! region that depends on an almost full disk accepts nothing but deletes. If even these find no space, the store stops
 //! and reports the reason. It can start with its reserve, and with free space it works again and has a new reserve.
 
-use test_support::cluster::{Cluster, Settings, SmallDisk, eventually};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings, SmallDisk};
+use test_support::wait::eventually;
 
 use crate::fixture::{Fixture, key, quick};
 
@@ -121,7 +123,7 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     let index = fixture.cluster.add_store_in(disk.path().join("data"));
     let others = [(); 2].map(|()| fixture.cluster.add_store());
     let client = fixture.client.clone();
-    let survives = async || gateway::assess_cluster(client.clone()).await.survives_store_loss;
+    let survives = async || health::Monitor::new(client.admin()).assess().await.survives_store_loss;
     eventually("health", async || survives().await.then_some(())).await;
 
     let other = usize::try_from(disk.free() - (20 << 20)).unwrap();

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use rpc::Cluster as _;
 use security::Role;
 use security::ca::{CertificateAuthority, CertificateFiles};
 use test_support::cluster::{Cluster, Settings};

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use test_support::cluster::eventually;
+use rpc::Cluster as _;
+use rpc::scheduler::RegionAndLeader;
 use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::Client;
-use tinykv_client::scheduler::RegionAndLeader;
 
 /// A cluster, and a client of it.
 pub(crate) struct Fixture {
@@ -99,7 +100,7 @@ impl Fixture {
     pub(crate) async fn rows(&self) -> Vec<(Bytes, Bytes)> {
         eventually("a read of all rows", async || {
             let txn = self.client.begin().await.unwrap();
-            match txn.scan("row", "rox", usize::MAX).await {
+            match txn.scan("row".."rox").await {
                 Ok(found) => Some(found),
                 Err(error) => {
                     assert!(error.is_retryable(), "{error}");

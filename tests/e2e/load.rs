@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use bytes::Bytes;
 use test_support::cluster::binary;
-use test_support::cluster::eventually;
 use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 

@@ -5,7 +5,8 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use test_support::cluster::{Cluster, Process, eventually};
+use test_support::cluster::{Cluster, Process};
+use test_support::wait::eventually;
 
 use crate::fixture::{Fixture, quick};
 

@@ -5,13 +5,13 @@
 #![expect(clippy::print_stdout, reason = "a long run shows its progress")]
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use test_support::cluster::{Cluster, VolatileDisk, binary, eventually};
+use test_support::cluster::{Cluster, VolatileDisk};
+use test_support::wait::eventually;
 use tinykv_client::{Client, Result};
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -146,7 +146,5 @@ async fn power_cuts_lose_no_acknowledged_write() {
         verify(&fixture.client, &history).await;
         println!("round {round}: {enough} writes");
     }
-    let mut check = Command::new(binary("tinykv-ctl"));
-    let output = check.args(["--scheduler", fixture.cluster.address(), "check"]).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    fixture.cluster.ctl("check").success();
 }

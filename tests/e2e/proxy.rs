@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
+use rpc::Cluster as _;
 use security::Role;
-use test_support::cluster::eventually;
 use test_support::cluster::{Cluster, Settings};
 use test_support::cluster::{Process, binary};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 use util::clock::{Clock as _, SystemClock};
 

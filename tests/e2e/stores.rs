@@ -3,21 +3,12 @@
 use std::process::{Command, Stdio};
 
 use test_support::cluster::binary;
-use test_support::cluster::eventually;
+use test_support::wait::eventually;
 
 use crate::fixture::Fixture;
 
-/// Runs `tinykv-ctl`. Returns its output, or its error.
-pub(crate) fn ctl(fixture: &Fixture, arguments: &[&str]) -> Result<String, String> {
-    let mut ctl = Command::new(binary("tinykv-ctl"));
-    let output = ctl.args(["--scheduler", fixture.cluster.address()]).args(arguments).output();
-    let output = output.unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-}
-
 fn store(fixture: &Fixture, command: &str, id: u64) -> Result<String, String> {
-    ctl(fixture, &["store", command, &id.to_string()])
+    fixture.cluster.ctl_with(["store", command, &id.to_string()]).result()
 }
 
 /// Returns the number of regions that a store leads.
@@ -94,7 +85,7 @@ async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
         store(&fixture, "forget", second).ok()
     })
     .await;
-    ctl(&fixture, &["gc"]).expect("gc does not need the forgotten store");
+    fixture.cluster.ctl_with(["gc"]).result().expect("gc does not need the forgotten store");
     let log = fixture.cluster.start_removed_store(1);
     assert!(log.contains("the store was removed from the cluster"), "{log}");
     fixture.cluster.replace_machine(1);

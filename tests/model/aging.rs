@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use rpc::Cluster as _;
 use tonic::transport::Endpoint;
 
 use crate::backups::{Fault, Form};
@@ -73,7 +74,7 @@ impl Fixture<'_> {
 
     /// Commits the primary key of a transaction, and leaves the other key locked.
     async fn abandon(&mut self, primary: &'static str, secondary: &'static str) {
-        let now = async || Ok(self.main.client.scheduler().timestamp().await?.get());
+        let now = async || Ok(self.main.client.timestamp().await?.get());
         let start_version = until("a timestamp", now).await;
         let value = format!("v{}", self.timestamps.len());
         for name in [primary, secondary] {

@@ -8,12 +8,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 use test_support::cluster::binary;
+use test_support::wait::TIMEOUT;
 use util::clock::{Clock, SystemClock};
 
 use crate::history::History;
-
-/// The time limit for an expected event.
-pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A value, or the reason why there is none yet.
 pub(crate) type Attempt<T> = Result<T, Box<dyn Error>>;

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use proto::metapb::Region;
 use test_support::cluster::{Cluster, Settings};
+use test_support::wait::TIMEOUT;
 use tinykv_client::{Client, Config};
 use util::Rng;
 
 use crate::backups::Backups;
-use crate::ctl::{Ctl, TIMEOUT, until};
+use crate::ctl::{Ctl, until};
 use crate::history::History;
 use crate::model::{Key, Model, Pairs};
 use crate::stores::{State, Store};
@@ -63,8 +64,8 @@ impl Testbed {
     pub(crate) async fn read(&self) -> Pairs {
         let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
         until("a scan", async || {
-            let txn = self.client.begin().await?.scan("", "", 1000).await?;
-            let raw = self.client.raw().scan("", "", 1000).await?;
+            let txn = self.client.begin().await?.scan(..).limit(1000).await?;
+            let raw = self.client.raw().scan(..).limit(1000).await?;
             let txn = txn.iter().map(|(key, value)| (Key::Txn(text(key)), text(value)));
             let raw = raw.iter().map(|(key, value)| (Key::Raw(text(key)), text(value)));
             Ok(txn.chain(raw).collect())

@@ -4,6 +4,7 @@ use proto::metapb::Region;
 use proto::raft_serverpb::PeerState;
 use proto::tinykvext::Role;
 use proto::{RegionId, StoreId};
+use rpc::Cluster as _;
 use tinykv_client::error::Cause;
 
 use crate::ctl::{Attempt, until};

@@ -5,6 +5,7 @@ use std::time::Duration;
 use proto::metapb::Region;
 use proto::tinykvext::Role;
 use proto::{RegionId, StoreId};
+use rpc::Cluster as _;
 
 use crate::ctl::until;
 use crate::fixture::Fixture;

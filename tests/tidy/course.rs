@@ -194,7 +194,7 @@ fn the_checks_of_the_course_can_fail() {
     assert_eq!(check_ported(&twice, "course::project2b", "2B", &["a"]).len(), 1);
 }
 
-/// `scripts/each-test` shows this comment when the test fails.
+/// `make project` shows this comment when the test fails.
 #[test]
 fn every_test_of_a_lesson_says_what_it_expects() {
     let is_lesson = |file: &File| {

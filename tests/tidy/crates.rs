@@ -14,10 +14,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("codec", &[]),
     ("util-core", &[]),
     ("util", &["util-core"]),
-    ("security", &["util"]),
+    ("security", &["util-core"]),
     ("server-common", &["security", "proto", "util"]),
-    ("tinykv-client", &["security", "proto", "codec", "util"]),
-    ("gateway", &["tinykv-client", "server-common", "security", "codec", "proto", "util"]),
+    ("rpc", &["security", "proto", "codec", "util-core"]),
+    ("tinykv-client", &["rpc", "proto", "codec", "util-core"]),
+    ("health", &["rpc", "security", "proto", "codec", "util"]),
+    (
+        "gateway",
+        &["health", "tinykv-client", "rpc", "server-common", "security", "codec", "proto", "util"],
+    ),
     ("engine", &["codec", "util"]),
     ("raft", &["proto", "util-core"]),
     ("raftstore", &["raft", "engine", "codec", "proto", "util"]),
@@ -34,25 +39,14 @@ const LAYERS: &[(&str, &[&str])] = &[
             "raftstore",
             "storage",
             "coprocessor",
+            "rpc",
             "tinykv-client",
             "server-common",
             "security",
         ],
     ),
-    (
-        "scheduler",
-        &[
-            "gateway",
-            "tinykv-client",
-            "security",
-            "engine",
-            "codec",
-            "server-common",
-            "proto",
-            "util",
-        ],
-    ),
-    ("backup", &["tinykv-client", "codec", "proto", "security", "util"]),
+    ("scheduler", &["rpc", "security", "engine", "codec", "server-common", "proto", "util"]),
+    ("backup", &["tinykv-client", "rpc", "codec", "proto", "security", "util"]),
     ("launcher", &[]),
 ];
 
@@ -76,16 +70,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("rocksdb", &["engine"]),
     (
         "tonic",
-        &[
-            "proto",
-            "tinykv-client",
-            "server-common",
-            "scheduler",
-            "server",
-            "bench",
-            "ctl",
-            "test-support",
-        ],
+        &["proto", "rpc", "server-common", "scheduler", "server", "bench", "ctl", "test-support"],
     ),
     ("axum", &["gateway", "server-common"]),
     ("utoipa", &["gateway"]),
@@ -106,7 +91,7 @@ const RESERVED: &[(&str, &[&str])] = &[
             "server-common",
             "scheduler",
             "server",
-            "tinykv-client",
+            "rpc",
             "course",
             "sim",
             "test-support",
@@ -273,7 +258,23 @@ fn raft_needs_no_runtime_no_settings_and_no_metrics() {
         ["tokio ", "toml ", "prometheus"].iter().any(|name| line.starts_with(name))
     };
     assert_none(compiled("-p=raft").iter().filter(is_heavy).cloned());
-    assert!(compiled("-p=tinykv-util").iter().filter(is_heavy).count() >= 3);
+    assert!(compiled("-p=util").iter().filter(is_heavy).count() >= 3);
+}
+
+#[test]
+fn applications_compile_nothing_that_only_servers_need() {
+    let heavy = ["rcgen ", "toml ", "prometheus", "slog-term "];
+    let mut needed = compiled("-p=tinykv-client --edges=no-dev");
+    needed.retain(|line| heavy.iter().any(|name| line.starts_with(name)));
+    assert_none(needed);
+}
+
+#[test]
+fn no_crate_lies_inside_another() {
+    let directories: Vec<_> = manifests().into_iter().map(|it| it.directory).collect();
+    let is_nested =
+        |inner: &&String| directories.iter().any(|outer| inner.starts_with(&format!("{outer}/")));
+    assert_none(directories.iter().filter(is_nested).cloned());
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn check_words(file: &File) -> Vec<String> {
 fn check_effects(file: &File) -> Vec<String> {
     let is_in = |names: &[&str]| names.iter().any(|name| file.path.split('/').nth(1) == Some(name));
     let mut banned = Vec::new();
-    if !is_in(&["client", "gateway", "scheduler", "server", "binaries", "benches"]) {
+    if !is_in(&["client", "rpc", "gateway", "scheduler", "server", "binaries", "benches"]) {
         // Only these crates and their tests may spawn detached tasks.
         banned.extend(["tokio::spawn", "task::spawn("]);
     }
@@ -57,7 +57,7 @@ fn quoted<'a>(text: &'a str, opening: &'a str) -> impl Iterator<Item = &'a str> 
 /// Every mark of product code is asserted by exactly one test, its canonical one.
 fn check_marks(files: &[File]) -> Vec<String> {
     let mut marks = BTreeMap::new();
-    for file in files.iter().filter(|file| !file.path.contains("lib/util/")) {
+    for file in files.iter().filter(|file| !file.path.contains("lib/util-core/")) {
         for name in quoted(&file.text, "mark!(\"") {
             marks.entry(name).or_insert(0);
         }

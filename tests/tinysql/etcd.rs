@@ -21,7 +21,7 @@ async fn the_safe_point_can_be_read_without_a_store() {
     kv.clone().put(put).await.unwrap();
     cluster.kill_scheduler();
     cluster.start_scheduler();
-    let found = test_support::cluster::eventually("a read after the restart", async || {
+    let found = test_support::wait::eventually("a read after the restart", async || {
         Some(kv.clone().range(read.clone()).await.ok()?.into_inner())
     })
     .await;

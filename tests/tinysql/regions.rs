@@ -1,14 +1,12 @@
 //! Tests regions that split and merge, and leaders that move. Each error must contain what TinySQL needs to continue.
 
-use std::process::Command;
-
 use bytes::Bytes;
 use proto::errorpb;
 use proto::kvrpcpb::{Context, GetRequest, ScanRequest};
 use proto::metapb::Peer;
 use proto::schedulerpb::GetStoreRequest;
-use test_support::cluster::eventually;
-use test_support::cluster::{Cluster, Settings, binary};
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 
 use crate::quick;
 use crate::tinysql::{CachedRegion, TinySql, put};
@@ -99,12 +97,7 @@ async fn after_a_split_the_error_contains_both_regions() {
 #[tokio::test]
 async fn after_a_merge_the_errors_of_both_regions_lead_to_the_merged_one() {
     let (cluster, mut sql) = crate::one_store().await;
-    let ctl = |arguments: [&str; 2]| {
-        let mut command = Command::new(binary("tinykv-ctl"));
-        let output =
-            command.args(arguments).args(["--scheduler", cluster.address()]).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    };
+    let ctl = |arguments: [&str; 2]| cluster.ctl_with(arguments).success();
     let at = sql.commit(&[put("a", "1"), put("x", "2")]).await.unwrap();
     ctl(["split", "m"]);
     let (left, right) = eventually("both regions", async || {
@@ -206,13 +199,7 @@ async fn after_a_leader_crash_stores_and_scheduler_name_the_new_leader() {
 #[tokio::test]
 async fn raw_keys_and_their_split_do_not_disturb_tinysql() {
     let (cluster, mut sql) = crate::one_store().await;
-    let ctl = |line: &str| {
-        let mut ctl = Command::new(binary("tinykv-ctl"));
-        ctl.args(["--scheduler", cluster.address()]).args(line.split(' '));
-        let output = ctl.output().unwrap();
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let ctl = |line: &str| cluster.ctl(line).success();
     for line in ["raw put a plain", "raw put t1 plain", "raw put t2 plain", "split --raw m"] {
         ctl(line);
     }

@@ -141,7 +141,7 @@ fn ranges<'a>(
     cancellation: &'a dyn Cancellation,
 ) -> Result<Ranges<'a>> {
     let ranges = Ranges::new(
-        ReadContext { reader, version: request.start_ts, cancellation },
+        ReadContext { reader, version: request.start_ts.into(), cancellation },
         &request.ranges,
     )?;
     for range in &request.ranges {

@@ -13,7 +13,7 @@ use crate::{Error, NodeId};
 pub struct Candidate {
     /// The stage of the campaign.
     pub(crate) stage: Stage,
-    /// The responses so far, at most one from each member.
+    /// The responses so far, at most one from each voter.
     pub(crate) votes: Vec<(NodeId, bool)>,
     /// Runs until the node starts the next election.
     pub(crate) timer: ElectionTimer,
@@ -58,19 +58,19 @@ impl Candidate {
         }
     }
 
-    /// Counts the responses of the members, and returns what the candidate does next. A loser follows in the same
+    /// Counts the responses of the voters, and returns what the candidate does next. A loser follows in the same
     /// term.
     pub(crate) fn tally(&self, core: &Core<impl Storage>) -> Transition {
-        let members = &core.members;
+        let voters = &core.voters;
         let count = |wanted: bool| {
             let matching = self.votes.iter().filter(|(voter, granted)| {
-                *granted == wanted && members.binary_search(voter).is_ok()
+                *granted == wanted && voters.binary_search(voter).is_ok()
             });
             matching.count()
         };
-        match quorum::vote_result(members.len(), count(true), count(false)) {
+        match quorum::vote_result(voters.len(), count(true), count(false)) {
             VoteResult::Won => self.stage.won(),
-            // Another member has a newer log, or the group has a leader.
+            // Another voter has a newer log, or the group has a leader.
             VoteResult::Lost => Transition::Follow { term: core.term, leader: None },
             VoteResult::Pending => Transition::Stay,
         }

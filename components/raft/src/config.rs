@@ -12,10 +12,10 @@ use crate::{Index, NodeId};
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The id of this node, which is never zero. A node that has lost its disk must not use its id
-    /// again, because the other members rely on the votes and acknowledgements of that id.
+    /// again, because the other voters rely on the votes and acknowledgements of that id.
     pub id: NodeId,
-    /// The members of the group, with or without this node. If the list is empty, the node uses the
-    /// members in the storage's `ConfState`. Only tests and a first start need a list.
+    /// The voters of the group, with or without this node. If the list is empty, the node uses the
+    /// voters in the storage's `ConfState`. Only tests and a first start need a list.
     pub peers: Vec<NodeId>,
     /// The election timeout. A follower that hears from no leader for this many ticks, or up to twice as
     /// many, campaigns. The node randomizes the exact number again for each wait, so that candidates
@@ -44,7 +44,7 @@ pub struct Config {
     /// 4.2.3). A [lease](crate::RawNode::lease) needs both.
     pub check_quorum: bool,
     /// The time for which this node supports no other candidate after it has acknowledged a heartbeat,
-    /// in a unit that all members share. Heartbeat responses contain this value, because members
+    /// in a unit that all voters share. Heartbeat responses contain this value, because voters
     /// may have other election timeouts or ticks than the leader. The leader uses the shortest
     /// value for its [lease](crate::RawNode::lease).
     pub lease_duration: u64,

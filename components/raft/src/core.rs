@@ -1,4 +1,4 @@
-//! The state that a node has in every role: its id, the members, term and vote, the log, and the
+//! The state that a node has in every role: its id, the voters, term and vote, the log, and the
 //! messages to send. The transitions between roles are here as well, because every role returns
 //! them.
 
@@ -16,15 +16,15 @@ use crate::{Config, Error, Index, NodeId, Term};
 /// The state that all roles use. Each role adds fields of its own, which end with the role.
 ///
 /// - **Monotonic term:** `term` never decreases, and `vote` changes at most once within a term.
-/// - **Sorted members:** `members` is sorted, without duplicates.
+/// - **Sorted voters:** `voters` is sorted, without duplicates.
 #[derive(Clone, Debug)]
 pub struct Core<S> {
     /// The id of this node.
     pub(crate) id: NodeId,
     pub(crate) config: Config,
-    /// The members of the group as of the last applied membership change.
-    pub(crate) members: Vec<NodeId>,
-    /// The [learners](crate::learners) as of the same change. They are not members.
+    /// The voters of the group as of the last applied membership change.
+    pub(crate) voters: Vec<NodeId>,
+    /// The [learners](crate::learners) as of the same change. They are not voters.
     pub(crate) learners: Vec<NodeId>,
     /// The [joint configuration](crate::joint) as of the same change.
     pub(crate) joint: Option<Joint>,
@@ -71,7 +71,7 @@ pub(crate) enum CampaignReason {
 /// The reason why a node must not campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CampaignBlocker {
-    /// The node is not a member of the group, or does not know yet that it is one.
+    /// The node is not a voter of the group, or does not know yet that it is one.
     NotMember,
     /// A leader may still have a lease that relies on this node, perhaps from before a restart.
     InLease,
@@ -79,7 +79,7 @@ pub(crate) enum CampaignBlocker {
     /// request until the installation is complete.
     Installing,
     /// The node has not applied a committed membership change, so it would count the votes of the
-    /// wrong members.
+    /// wrong voters.
     UnappliedChange,
 }
 
@@ -88,7 +88,7 @@ impl<S: Storage> Core<S> {
     pub(crate) fn new(config: Config, storage: S, logger: Logger) -> Result<Self> {
         config.validate()?;
         let (hard_state, conf_state) = storage.initial_state()?;
-        let members = if config.peers.is_empty() { conf_state.nodes } else { config.peers.clone() };
+        let voters = if config.peers.is_empty() { conf_state.nodes } else { config.peers.clone() };
         let HardState { term, vote, commit } = hard_state;
         let vote = (vote != 0).then_some(vote);
         // The state machine may be ahead of the saved commit index, which is written without a
@@ -100,7 +100,7 @@ impl<S: Storage> Core<S> {
         let rng = Rng::new(config.seed).fork("election timeout").fork(&config.id.to_string());
         let mut core = Core {
             id: config.id,
-            members: Vec::new(),
+            voters: Vec::new(),
             learners: conf_state.learners,
             joint: conf_state.joint,
             term,
@@ -113,9 +113,9 @@ impl<S: Storage> Core<S> {
             logger,
             config,
         };
-        core.set_members(members);
-        if core.members == [core.id] && core.learners.is_empty() {
-            // No other member can be a leader with a lease. A node that does not know its members
+        core.set_voters(voters);
+        if core.voters == [core.id] && core.learners.is_empty() {
+            // No other voter can be a leader with a lease. A node that does not know its voters
             // may have responded to a leader, so that node waits.
             core.lease_ticks = 0;
         }
@@ -127,36 +127,32 @@ impl<S: Storage> Core<S> {
         self.outbox.push(Message { from: self.id, to, term: self.term, body });
     }
 
-    /// Sets the members, sorted and without duplicates.
-    pub(crate) fn set_members(&mut self, mut members: Vec<NodeId>) {
-        members.sort_unstable();
-        members.dedup();
-        self.members = members;
+    /// Sets the voters, sorted and without duplicates.
+    pub(crate) fn set_voters(&mut self, mut voters: Vec<NodeId>) {
+        voters.sort_unstable();
+        voters.dedup();
+        self.voters = voters;
     }
 
-    pub(crate) fn is_member(&self) -> bool {
-        self.members.binary_search(&self.id).is_ok()
+    pub(crate) fn is_voter(&self) -> bool {
+        self.voters.binary_search(&self.id).is_ok()
     }
 
     pub(crate) fn conf_state(&self) -> ConfState {
-        ConfState {
-            nodes: self.members.clone(),
-            learners: self.learners.clone(),
-            joint: self.joint,
-        }
+        ConfState { nodes: self.voters.clone(), learners: self.learners.clone(), joint: self.joint }
     }
 
     /// Adopts the configuration of a snapshot.
     pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
-        self.set_members(conf_state.nodes);
+        self.set_voters(conf_state.nodes);
         self.learners = conf_state.learners;
         self.joint = conf_state.joint;
     }
 
-    /// Returns all members except this node.
+    /// Returns all voters except this node.
     pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> + use<S> {
         let id = self.id;
-        self.members.clone().into_iter().filter(move |member| *member != id)
+        self.voters.clone().into_iter().filter(move |voter| *voter != id)
     }
 
     /// Returns the state that must survive a restart.
@@ -237,7 +233,7 @@ impl<S: Storage> Core<S> {
     /// Returns the reason why this node must not campaign now, if there is one. `forced` means that
     /// the leader requested the campaign and has given up its lease.
     pub(crate) fn campaign_blocker(&self, forced: bool) -> Result<Option<CampaignBlocker>> {
-        if !self.is_member() {
+        if !self.is_voter() {
             return Ok(Some(CampaignBlocker::NotMember));
         }
         if self.is_in_lease() && !forced {
@@ -274,9 +270,9 @@ impl<S: Storage> Core<S> {
 
     pub(crate) fn check_invariants(&self) {
         assert!(
-            self.members.is_sorted_by(|a, b| a < b),
-            "members must be sorted and unique: {:?}",
-            self.members
+            self.voters.is_sorted_by(|a, b| a < b),
+            "voters must be sorted and unique: {:?}",
+            self.voters
         );
         self.log.check_invariants();
     }

@@ -11,7 +11,7 @@ use crate::storage::Storage;
 use crate::timer::ElectionTimer;
 use crate::{Error, Index, NodeId};
 
-/// The role of every node at its start, and of all members except the leader.
+/// The role of every node at its start, and of all voters except the leader.
 #[derive(Clone, Debug)]
 pub struct Follower {
     /// The leader of this term, if the node has received a message from it.
@@ -51,8 +51,8 @@ impl Follower {
     ) -> Result<Transition> {
         let Message { from, term, body, .. } = message;
         match body {
-            // A node that does not know the members needs a snapshot first.
-            Body::Append { base, .. } if core.members.is_empty() => {
+            // A node that does not know the voters needs a snapshot first.
+            Body::Append { base, .. } if core.voters.is_empty() => {
                 self.follow(from);
                 request_snapshot(core, from, base);
             }
@@ -153,11 +153,11 @@ pub(crate) fn append(
     Ok(())
 }
 
-/// Rejects an append while the node does not know the members. The log does not contain the
-/// initial members, so the node would count the votes of the wrong ones. After this rejection of
-/// index 0, the leader sends a snapshot, which lists all members.
+/// Rejects an append while the node does not know the voters. The log does not contain the
+/// initial voters, so the node would count the votes of the wrong ones. After this rejection of
+/// index 0, the leader sends a snapshot, which lists all voters.
 fn request_snapshot(core: &mut Core<impl Storage>, leader: NodeId, base: Position) {
-    mark!("append before the members are known");
+    mark!("append before the voters are known");
     core.send(leader, Body::AppendReject { base_index: base.index, hint: Position::default() });
 }
 
@@ -176,8 +176,8 @@ fn heartbeat(core: &mut Core<impl Storage>, leader: NodeId, commit: Index, round
     core.send(leader, Body::HeartbeatResponse { round, is_installing, lease_duration });
 }
 
-/// Replaces the log and the members by those of the leader's snapshot, unless that would lose something, or the
-/// snapshot lists this node neither as a member nor as a learner (paper, section 7). In every case, the node accepts up
+/// Replaces the log and the voters by those of the leader's snapshot, unless that would lose something, or the
+/// snapshot lists this node neither as a voter nor as a learner (paper, section 7). In every case, the node accepts up
 /// to its commit index afterwards.
 pub(crate) fn restore(
     core: &mut Core<impl Storage>,

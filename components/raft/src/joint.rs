@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Both changes take effect when they are applied, one at a time, like simple changes. They are safe
-//! for the same reason: all quorums of two consecutive configurations intersect. The *members* are
+//! for the same reason: all quorums of two consecutive configurations intersect. `Core::voters` has
 //! the voters of both sides, so only the code that counts them knows of this module. The driver
 //! proposes the second change, and the leader accepts no other change before it.
 //!
@@ -32,7 +32,7 @@ use crate::raft::{Raft, Role};
 use crate::storage::Storage;
 
 impl<S: Storage> Core<S> {
-    /// Returns the greatest value that a quorum has reached. `values` has one for each member.
+    /// Returns the greatest value that a quorum has reached. `values` has one for each voter.
     pub(crate) fn quorum_value(&self, values: impl Iterator<Item = (NodeId, u64)> + Clone) -> u64 {
         let without = move |absent: Option<NodeId>| {
             let voters = values.clone().filter(|(id, _)| Some(*id) != absent);
@@ -44,9 +44,9 @@ impl<S: Storage> Core<S> {
         old.min(new)
     }
 
-    /// Returns whether the members that meet a condition are a quorum.
+    /// Returns whether the voters that meet a condition are a quorum.
     pub(crate) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
-        self.quorum_value(self.members.iter().map(|id| (*id, counts(*id).into()))) > 0
+        self.quorum_value(self.voters.iter().map(|id| (*id, counts(*id).into()))) > 0
     }
 
     /// Returns whether a change may follow the present configuration.
@@ -57,11 +57,11 @@ impl<S: Storage> Core<S> {
         })
     }
 
-    /// Enters a joint configuration, if the change replaces a member. The members change next.
+    /// Enters a joint configuration, if the change replaces a voter. The voters change next.
     pub(crate) fn enter_joint(&mut self, change: &ConfChange) {
         if change.change_type() == ConfChangeType::AddNode
-            && self.members.contains(&change.replaces)
-            && !self.members.contains(&change.node_id)
+            && self.voters.contains(&change.replaces)
+            && !self.voters.contains(&change.node_id)
         {
             mark!("joint configuration entered");
             self.joint = Some(Joint { outgoing: change.replaces, incoming: change.node_id });
@@ -94,6 +94,6 @@ impl<S: Storage> Raft<S> {
         if let Role::Leader(leader) = &mut self.role {
             leader.learners.extend(leader.progress.extract_if(.., |it| it.id == outgoing));
         }
-        self.change_members(&ConfChange::new(ConfChangeType::RemoveNode, outgoing))
+        self.change_voters(&ConfChange::new(ConfChangeType::RemoveNode, outgoing))
     }
 }

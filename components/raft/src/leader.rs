@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //!
-//! - **Complete progress:** `progress` has exactly the members of the group, sorted, and `learners` the learners.
+//! - **Complete progress:** `progress` has exactly the voters of the group, sorted, and `learners` the learners.
 //! - **Bounded match index:** no `match_index` is beyond the leader's log.
 //! - **No-op entry:** the log has an entry of the leader's own term, at `term_start`.
 
@@ -28,7 +28,7 @@ use crate::{Error, Index, NodeId};
 /// The state of a leader.
 #[derive(Clone, Debug)]
 pub struct Leader {
-    /// The replication progress of each member, including the leader.
+    /// The replication progress of each voter, including the leader.
     pub(crate) progress: Vec<Progress>,
     /// The replication progress of the [learners](crate::learners).
     pub(crate) learners: Vec<Progress>,
@@ -66,7 +66,7 @@ impl Leader {
     /// otherwise.
     pub(crate) fn new(core: &Core<impl Storage>) -> Self {
         let term_start = core.log.last_index() + 1;
-        let progress = core.members.iter().map(|member| Progress::new(*member, term_start));
+        let progress = core.voters.iter().map(|voter| Progress::new(*voter, term_start));
         Leader {
             progress: progress.collect(),
             learners: core.learners.iter().map(|id| Progress::new(*id, term_start)).collect(),
@@ -207,7 +207,7 @@ impl Leader {
         if !core.matches_after_persist() {
             self.update_own_match(core, position.index);
             // The leader's own match index is the highest, so it advances the commit index only in a group of one.
-            if core.members.len() == 1 {
+            if core.voters.len() == 1 {
                 self.advance_commit(core);
             }
         }
@@ -236,7 +236,7 @@ impl Leader {
         self.maybe_commit(core, index);
     }
 
-    /// Returns the highest index that a majority of the members has.
+    /// Returns the highest index that a majority of the voters has.
     fn majority_index(&self) -> Index {
         let mut few = [0; 8];
         let mut many = Vec::new();
@@ -278,12 +278,12 @@ impl Leader {
             });
         }
         let Some(progress) = self.follower(core.id, from) else { return Ok(false) };
-        let is_news = progress.accepted(match_index);
+        let has_advanced = progress.accepted(match_index);
         self.is_dirty = true;
-        if is_news {
+        if has_advanced {
             self.advance_commit(core);
         }
-        Ok(is_news)
+        Ok(has_advanced)
     }
 
     /// Handles the rejection of an append after `base_index`, so that the next append to `from` begins earlier. The
@@ -357,10 +357,10 @@ impl Leader {
             core.send(progress.id, Body::Heartbeat { commit, round });
         }
         if is_numbered {
-            // The only member of a group is a majority by itself.
+            // The only voter of a group is a majority by itself.
             self.serve_reads(core);
         }
-        // The leader does not need cached entries that all members have and that its own state
+        // The leader does not need cached entries that all voters have and that its own state
         // machine has applied.
         let slowest = self.progress.iter().map(|progress| progress.match_index).min();
         core.log.unstable.evict(slowest.unwrap_or(0).min(core.log.applied));
@@ -426,7 +426,7 @@ impl Leader {
         (core.config.check_quorum && is_settled && is_staying && round > 0).then_some(round)
     }
 
-    /// Returns the shortest lease duration of the members that have acknowledged `round`, including
+    /// Returns the shortest lease duration of the voters that have acknowledged `round`, including
     /// this node.
     pub(crate) fn lease_duration(&self, core: &Core<impl Storage>, round: u64) -> u64 {
         let others =
@@ -502,16 +502,16 @@ impl Leader {
         has_quorum
     }
 
-    /// Makes the progress match the members after a membership change. A new member counts as active, and is
-    /// assumed to have the whole log. A transfer to the node of the change ends. The remaining members may already
+    /// Makes the progress match the voters after a membership change. A new voter counts as active, and is
+    /// assumed to have the whole log. A transfer to the node of the change ends. The remaining voters may already
     /// be a majority for more entries and reads.
-    pub(crate) fn change_members(&mut self, core: &mut Core<impl Storage>, change: &ConfChange) {
+    pub(crate) fn change_voters(&mut self, core: &mut Core<impl Storage>, change: &ConfChange) {
         let next_index = core.log.last_index() + 1;
-        self.progress.retain(|progress| core.members.binary_search(&progress.id).is_ok());
-        for member in &core.members {
-            if self.progress.iter().all(|progress| progress.id != *member) {
-                let mut newcomer = Progress::new(*member, next_index);
-                // A new member counts as active. Otherwise the leader could step down because of
+        self.progress.retain(|progress| core.voters.binary_search(&progress.id).is_ok());
+        for voter in &core.voters {
+            if self.progress.iter().all(|progress| progress.id != *voter) {
+                let mut newcomer = Progress::new(*voter, next_index);
+                // A new voter counts as active. Otherwise the leader could step down because of
                 // the change.
                 newcomer.is_active = true;
                 self.progress.push(newcomer);
@@ -521,7 +521,7 @@ impl Leader {
         if self.transfer.as_ref().is_some_and(|transfer| transfer.to == change.node_id) {
             self.transfer = None;
         }
-        // The remaining members may already be a majority for more entries and reads.
+        // The remaining voters may already be a majority for more entries and reads.
         self.advance_commit(core);
         self.serve_reads(core);
         self.is_dirty = true;
@@ -577,10 +577,10 @@ impl Leader {
     pub(crate) fn check_invariants(&self, core: &Core<impl Storage>) {
         let ids = self.progress.iter().map(|progress| &progress.id);
         assert!(
-            ids.eq(&core.members),
-            "progress must match the members: {:?} {:?}",
+            ids.eq(&core.voters),
+            "progress must match the voters: {:?} {:?}",
             self.progress,
-            core.members
+            core.voters
         );
         assert!(
             self.learners.iter().map(|it| &it.id).eq(&core.learners),

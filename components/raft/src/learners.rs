@@ -1,12 +1,12 @@
 //! Learners: nodes that receive the log, but belong to no quorum (thesis, section 4.2.1).
 //!
 //! ```text
-//!   not in the group ── AddLearnerNode ──► learner ── AddNode ──► member
+//!   not in the group ── AddLearnerNode ──► learner ── AddNode ──► voter
 //! ```
 //!
-//! A learner is a follower that is not among the *members*. So the quorum code for votes, match
+//! A learner is a follower that is not among the voters. So the quorum code for votes, match
 //! indexes and heartbeat responses never sees it, and it does not campaign. The driver decides when
-//! to promote it. A member becomes a learner again only when it is [replaced](crate::joint).
+//! to promote it. A voter becomes a learner again only when it is [replaced](crate::joint).
 //!
 //! A learner may be promoted without knowing it. Therefore it responds to vote requests, and
 //! respects leases, like any follower. That is not enough if it has the longest log:
@@ -36,20 +36,20 @@ impl<S: Storage> Core<S> {
     fn change_learners(&mut self, change: &ConfChange) {
         let id = change.node_id;
         self.learners.retain(|learner| *learner != id);
-        if change.change_type() == ConfChangeType::AddLearnerNode && !self.members.contains(&id) {
+        if change.change_type() == ConfChangeType::AddLearnerNode && !self.voters.contains(&id) {
             self.learners.push(id);
         }
     }
 
     /// Returns whether a leader advances its own match index only after the entry is persisted. The
-    /// only member of a group could otherwise tell a learner of a commit that a crash undoes.
+    /// only voter of a group could otherwise tell a learner of a commit that a crash undoes.
     pub(crate) fn matches_after_persist(&self) -> bool {
         self.config.async_persist || !self.learners.is_empty()
     }
 }
 
 impl Leader {
-    /// Returns the progress of the members and of the learners.
+    /// Returns the progress of the voters and of the learners.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Progress> {
         self.progress.iter().chain(&self.learners)
     }
@@ -61,7 +61,7 @@ impl Leader {
 }
 
 impl<S: Storage> Raft<S> {
-    /// Applies the part of a membership change that concerns a learner. The members change next.
+    /// Applies the part of a membership change that concerns a learner. The voters change next.
     pub(crate) fn change_learners(&mut self, change: &ConfChange) {
         self.core.change_learners(change);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -81,13 +81,13 @@ impl<S: Storage> Raft<S> {
         let index = self.core.log.committed;
         let must_send = if let Body::Commit { position } = message.body {
             // Logs with a common position are equal up to it.
-            let is_news = position.index > index && self.core.log.matches(position)?;
-            if is_news && is_learner {
+            let is_ahead = position.index > index && self.core.log.matches(position)?;
+            if is_ahead && is_learner {
                 mark!("a learner gets the commit index from a candidate");
                 self.core.log.commit_to(position.index);
-            } else if is_news && self.core.joint.is_some() && !self.is_leader() {
+            } else if is_ahead && self.core.joint.is_some() && !self.is_leader() {
                 mark!("a candidate gets the commit index from a demoted voter");
-                // The members must not change during a campaign.
+                // The voters must not change during a campaign.
                 self.become_follower(self.core.term, self.leader());
                 self.core.log.commit_to(position.index);
             }

@@ -14,7 +14,7 @@
 //!
 //! - No two machines ever apply different commands at the same index of the log.
 //! - An acknowledged command survives as long as a majority of the disks survives.
-//! - The group makes progress while a majority of its members can exchange messages.
+//! - The group makes progress while a majority of its voters can exchange messages.
 //!
 //! Commands are bytes, and the caller provides the state machine. This crate interprets only one kind
 //! of entry, the membership changes.
@@ -62,7 +62,7 @@
 //!
 //! A follower waits for a random number of ticks before it campaigns, so usually one follower
 //! campaigns before the others. A voter rejects a candidate whose log is behind its own (the order of
-//! [`Position`] *is* this comparison). Any two majorities share a member, so at least one voter of
+//! [`Position`] *is* this comparison). Any two majorities share a voter, so at least one voter of
 //! every winner has each committed entry, and this voter rejects a candidate without the entry. So a
 //! new leader has every committed entry. It may lack an entry that a majority has stored but that is
 //! not committed; see the next section.
@@ -70,7 +70,7 @@
 //! # Replication
 //!
 //! A leader appends proposals to its log and sends them to all followers. A follower acknowledges an
-//! entry when the entry is on its disk. An entry is committed when a majority of the members has it,
+//! entry when the entry is on its disk. An entry is committed when a majority of the voters has it,
 //! the leader included. There is one exception: a leader does not count the replicas of entries from
 //! earlier terms, because a later leader may still overwrite them (Figure 8 of the paper). Instead,
 //! a new leader appends an empty entry of its own term. When that entry is committed, all entries
@@ -91,22 +91,22 @@
 //!
 //! # Membership
 //!
-//! The log contains the membership changes. Each change adds or removes one member, and takes effect
+//! The log contains the membership changes. Each change adds or removes one voter, and takes effect
 //! when a node *applies* its entry. Any majority before such a change and any majority after it share
-//! a member, so one term cannot have two leaders, and no further protocol is necessary. Four rules
+//! a voter, so one term cannot have two leaders, and no further protocol is necessary. Four rules
 //! preserve this property:
 //!
 //! - A leader accepts a change only when the previous change is applied.
 //! - A new leader assumes that the end of its log contains a change.
-//! - A node that does not know the members accepts no entries. The log contains the changes, but not
-//!   the initial members; a snapshot contains all members.
+//! - A node that does not know the voters accepts no entries. The log contains the changes, but not
+//!   the initial voters; a snapshot contains all voters.
 //! - A node with a committed change that it has not applied never campaigns, because it would count
-//!   the votes of the wrong members.
+//!   the votes of the wrong voters.
 //!
 //! # Leader transfer
 //!
 //! A leader that is asked to transfer its leadership accepts no more proposals, waits until the
-//! transferee has the whole log, and sends it a message to campaign immediately. The other members vote
+//! transferee has the whole log, and sends it a message to campaign immediately. The other voters vote
 //! for the transferee although they still hear from their leader. If the transfer takes longer than an
 //! election timeout, the leader cancels it and accepts proposals again.
 //!
@@ -114,7 +114,7 @@
 //!
 //! A read needs no log entry, but the leader must be certain that it is still the leader. The module
 //! [`reads`] explains how a numbered round of heartbeats proves this. The same rounds are the basis
-//! of a [`Lease`]: with [`check_quorum`](Config::check_quorum), a member that acknowledges a round supports
+//! of a [`Lease`]: with [`check_quorum`](Config::check_quorum), a voter that acknowledges a round supports
 //! no other candidate for an election timeout. During most of that time, the leader can serve reads
 //! without another round.
 //!
@@ -200,14 +200,14 @@
 //!
 //! # What is left out
 //!
-//! - *Changes of several members in one step.* A change adds or removes one member, or
+//! - *Changes of several voters in one step.* A change adds or removes one voter, or
 //!   [replaces one by another](joint).
 //! - *Proposals through a follower.* A follower rejects a proposal and names the leader. If a follower
 //!   forwarded proposals, a client could not know whether its command was executed.
-//! - *Byzantine members.* Each node trusts the senders of its messages to be members that follow the
+//! - *Byzantine voters.* Each node trusts the senders of its messages to be voters that follow the
 //!   protocol. A node rejects messages that contradict the protocol if it notices the contradiction.
-//! - *Recovery of a lost disk under the same id.* The other members rely on the votes and
-//!   acknowledgements of that id. A node without its disk must return as a new member.
+//! - *Recovery of a lost disk under the same id.* The other voters rely on the votes and
+//!   acknowledgements of that id. A node without its disk must return as a new voter.
 
 // In the order in which they are best read.
 pub mod message;

@@ -85,7 +85,7 @@ pub enum Body {
         context: Bytes,
     },
 
-    /// From a node that wants to campaign to all members: asks for a pre-vote in `term`, which is
+    /// From a node that wants to campaign to all voters: asks for a pre-vote in `term`, which is
     /// the term after the sender's. No node changes its term. A node sends this after its election
     /// timeout if pre-vote is enabled.
     RequestPreVote {
@@ -99,7 +99,7 @@ pub enum Body {
         /// it has a live leader.
         granted: bool,
     },
-    /// From a candidate to all members: requests a vote in `term`.
+    /// From a candidate to all voters: requests a vote in `term`.
     RequestVote {
         /// The last position in the candidate's log.
         last: Position,
@@ -153,12 +153,12 @@ pub enum Body {
         /// increase within a term.
         round: u64,
     },
-    /// The response to a heartbeat. A member that knew a later term would have responded with that
+    /// The response to a heartbeat. A voter that knew a later term would have responded with that
     /// term.
     HeartbeatResponse {
         /// The number of the round in the heartbeat.
         round: u64,
-        /// Whether the member's state machine is installing a snapshot. If so, it cannot be a
+        /// Whether the voter's state machine is installing a snapshot. If so, it cannot be a
         /// transferee.
         is_installing: bool,
         /// The time for which the leader's lease may rely on this response; see

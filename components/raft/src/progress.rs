@@ -36,37 +36,37 @@ use crate::message::Position;
 use crate::unstable::entry_bytes;
 use crate::{Config, Index, NodeId};
 
-/// The replication progress of one member. The leader has one for itself as well.
+/// The replication progress of one voter. The leader has one for itself as well.
 #[expect(clippy::struct_excessive_bools, reason = "any of them may go with any other")]
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// The id of the member.
+    /// The id of the voter.
     pub id: NodeId,
-    /// The last index up to which the member's log is known to be equal to the leader's.
+    /// The last index up to which the voter's log is known to be equal to the leader's.
     pub match_index: Index,
-    /// The next entry to send to the member.
+    /// The next entry to send to the voter.
     pub next_index: Index,
     /// The state, which limits what the leader may send.
     pub state: ProgressState,
-    /// The leader has received a message from the member since the last check of the quorum.
+    /// The leader has received a message from the voter since the last check of the quorum.
     pub(crate) is_active: bool,
-    /// Ticks since the last message from the member, or since the leader was elected or the member
+    /// Ticks since the last message from the voter, or since the leader was elected or the voter
     /// added.
     pub(crate) idle_ticks: u32,
-    /// The factor by which the member may exceed the limits on the bytes of appends.
+    /// The factor by which the voter may exceed the limits on the bytes of appends.
     pub(crate) window_factor: u64,
-    /// The latest heartbeat round that the member has acknowledged.
+    /// The latest heartbeat round that the voter has acknowledged.
     pub(crate) round: u64,
     /// The lease duration in that response.
     pub(crate) lease_duration: u64,
-    /// The leader has sent a snapshot, and the member has not reported yet that its state machine
+    /// The leader has sent a snapshot, and the voter has not reported yet that its state machine
     /// has installed it.
     pub(crate) is_installing: bool,
-    /// The highest commit index that the leader has sent to the member in this state.
+    /// The highest commit index that the leader has sent to the voter in this state.
     sent_commit: Index,
     /// The entries whose commit is piggybacked on a later message, instead of getting an append of its own.
     pub(crate) deferred: Deferred,
-    /// The member needs a snapshot because it does not know the members of the group, even if the
+    /// The voter needs a snapshot because it does not know the voters of the group, even if the
     /// leader still has the whole log.
     pub(crate) needs_snapshot: bool,
     /// The leader must send an append even if it contains nothing new. The response shows whether
@@ -140,7 +140,7 @@ impl Inflights {
 }
 
 impl Progress {
-    /// Creates the progress of a member whose log is unknown. The leader first assumes that the log
+    /// Creates the progress of a voter whose log is unknown. The leader first assumes that the log
     /// is as long as its own.
     pub(crate) fn new(id: NodeId, next_index: Index) -> Self {
         Progress {
@@ -166,11 +166,11 @@ impl Progress {
         self.idle_ticks = 0;
     }
 
-    /// Handles the acknowledgement that the member has the log up to `match_index` on disk. Returns
+    /// Handles the acknowledgement that the voter has the log up to `match_index` on disk. Returns
     /// whether the index is higher than before.
     pub(crate) fn accepted(&mut self, match_index: Index) -> bool {
         self.mark_active();
-        let is_news = match_index > self.match_index;
+        let has_advanced = match_index > self.match_index;
         self.match_index = self.match_index.max(match_index);
         self.next_index = self.next_index.max(match_index + 1);
         match &mut self.state {
@@ -183,14 +183,14 @@ impl Progress {
                 self.replicate();
             }
         }
-        is_news
+        has_advanced
     }
 
     /// Handles the rejection of an append after `base_index`. The logs may be equal up to `hint`.
     pub(crate) fn rejected(&mut self, base_index: Index, hint: Position) {
         self.mark_active();
         match &mut self.state {
-            // The rejection is old: the member has accepted a later append since.
+            // The rejection is old: the voter has accepted a later append since.
             ProgressState::Replicate { .. } if base_index <= self.match_index => {
                 mark!("stale rejection while replicating");
             }
@@ -202,12 +202,12 @@ impl Progress {
                 mark!("stale rejection while probing");
             }
             ProgressState::Probe { .. } => {
-                // An append after index 0 fits every log. The member rejects it only if it does not
-                // know the members.
+                // An append after index 0 fits every log. The voter rejects it only if it does not
+                // know the voters.
                 self.needs_snapshot = base_index == 0;
                 let next_index = base_index.min(hint.index + 1).max(self.match_index + 1);
                 if next_index == self.next_index && !self.needs_snapshot {
-                    // The member rejects entries that it has acknowledged. It would reject the same
+                    // The voter rejects entries that it has acknowledged. It would reject the same
                     // append again, so the leader waits for the next heartbeat response before it
                     // repeats the append.
                     mark!("rejection of accepted entries");
@@ -221,7 +221,7 @@ impl Progress {
         }
     }
 
-    /// Handles a heartbeat response. The member is active, even if earlier appends were lost.
+    /// Handles a heartbeat response. The voter is active, even if earlier appends were lost.
     pub(crate) fn on_heartbeat_response(&mut self, last_index: Index, config: &Config) {
         self.mark_active();
         match &mut self.state {
@@ -240,7 +240,7 @@ impl Progress {
         }
     }
 
-    /// Handles the report that the transport could not reach the member. The appends in flight may
+    /// Handles the report that the transport could not reach the voter. The appends in flight may
     /// be lost.
     pub(crate) fn unreachable(&mut self) {
         if let ProgressState::Replicate { .. } = self.state {

@@ -1,17 +1,17 @@
 //! Majorities and votes, as pure functions.
 //!
-//! All guarantees of Raft rely on one fact: any two majorities of the same group share a member. A
-//! member that has helped to commit an entry is therefore a voter in every later election, and
+//! All guarantees of Raft rely on one fact: any two majorities of the same group share a voter. A
+//! voter that has helped to commit an entry is therefore a voter in every later election, and
 //! rejects a candidate that does not have the entry.
 
-/// Returns how many of `members` are a majority. The result for an empty group is one, so an empty
+/// Returns how many of `voters` are a majority. The result for an empty group is one, so an empty
 /// group never has a majority.
-pub fn majority(members: usize) -> usize {
-    members / 2 + 1
+pub fn majority(voters: usize) -> usize {
+    voters / 2 + 1
 }
 
 /// Returns the greatest value that a majority has reached, or zero for an empty group. If `values`
-/// contains the `match_index` of each member, the result is the commit index. The function sorts
+/// contains the `match_index` of each voter, the result is the commit index. The function sorts
 /// the slice.
 ///
 /// ```
@@ -31,17 +31,17 @@ pub fn quorum_value(values: &mut [u64]) -> u64 {
 pub enum VoteResult {
     /// A majority has granted its vote.
     Won,
-    /// The candidate can no longer win, because too many members have rejected.
+    /// The candidate can no longer win, because too many voters have rejected.
     Lost,
     /// More responses are needed.
     Pending,
 }
 
-/// Returns the result of an election among `members`.
-pub fn vote_result(members: usize, granted: usize, rejected: usize) -> VoteResult {
-    if granted >= majority(members) {
+/// Returns the result of an election among `voters`.
+pub fn vote_result(voters: usize, granted: usize, rejected: usize) -> VoteResult {
+    if granted >= majority(voters) {
         VoteResult::Won
-    } else if members.saturating_sub(rejected) < majority(members) {
+    } else if voters.saturating_sub(rejected) < majority(voters) {
         VoteResult::Lost
     } else {
         VoteResult::Pending
@@ -72,12 +72,12 @@ mod tests {
     fn quorum_value_is_the_highest_majority_value() {
         let mut rng = util_core::Rng::new(7);
         for _ in 0..1000 {
-            let members = usize::try_from(rng.range(1..8)).unwrap();
-            let values: Vec<u64> = (0..members).map(|_| rng.below(6)).collect();
+            let voters = usize::try_from(rng.range(1..8)).unwrap();
+            let values: Vec<u64> = (0..voters).map(|_| rng.below(6)).collect();
             let index = quorum_value(&mut values.clone());
             let holders = |index| values.iter().filter(|value| **value >= index).count();
-            assert!(holders(index) >= majority(members));
-            assert!(holders(index + 1) < majority(members));
+            assert!(holders(index) >= majority(voters));
+            assert!(holders(index + 1) < majority(voters));
         }
     }
 
@@ -96,11 +96,11 @@ mod tests {
             ((5, 2, 2), Pending),
             ((0, 0, 0), Lost),
         ];
-        for ((members, granted, rejected), want) in table {
+        for ((voters, granted, rejected), want) in table {
             assert_eq!(
-                vote_result(members, granted, rejected),
+                vote_result(voters, granted, rejected),
                 want,
-                "{members} {granted} {rejected}"
+                "{voters} {granted} {rejected}"
             );
         }
     }

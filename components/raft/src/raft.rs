@@ -23,7 +23,7 @@ use crate::{Config, Error, Index, NodeId, Term};
 /// ([`tick`](Raft::tick)), a proposal, or a report that entries were written or applied. Its
 /// messages collect in the core until [`RawNode`](crate::RawNode) puts them into a `Ready`.
 ///
-/// - **Own vote:** a candidate or leader is a member that has voted for itself.
+/// - **Own vote:** a candidate or leader is a voter that has voted for itself.
 /// - **Own pre-vote:** a pre-candidate has granted its own pre-vote.
 #[derive(Clone, Debug)]
 pub struct Raft<S> {
@@ -186,7 +186,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Becomes a candidate in the next term, with a new random timeout, and votes for itself. The function
-    /// `campaign` requests the votes of the other members.
+    /// `campaign` requests the votes of the other voters.
     /// `Candidate::record_own_vote` knows when the own vote counts.
     pub fn become_candidate(&mut self) {
         self.core.enter_term(self.core.term + 1);
@@ -220,7 +220,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Starts an election unless there is a [`CampaignBlocker`](crate::core::CampaignBlocker) (paper, section 5.2).
-    /// The only member of a group wins it immediately.
+    /// The only voter of a group wins it immediately.
     ///
     /// If pre-votes are configured, a campaign for the reason `Timeout` is only a pre-vote: the node keeps its
     /// term, and its requests carry the next one.
@@ -235,7 +235,7 @@ impl<S: Storage> Raft<S> {
             self.reset_timeout();
             return Ok(());
         }
-        // `force` overrides leases. If no member respects leases, `force` is not necessary.
+        // `force` overrides leases. If no voter respects leases, `force` is not necessary.
         let uses_leases = self.core.config.check_quorum || self.core.config.restart_wait_ticks > 0;
         let force = forced && uses_leases;
         let last = self.core.log.last()?;
@@ -246,11 +246,11 @@ impl<S: Storage> Raft<S> {
             self.become_candidate();
             self.request_votes(self.core.term, &Body::RequestVote { last, force });
         }
-        // The only member of a group wins immediately.
+        // The only voter of a group wins immediately.
         self.tally()
     }
 
-    /// Sends `body` to all other members, in a message of `term`.
+    /// Sends `body` to all other voters, in a message of `term`.
     fn request_votes(&mut self, term: Term, body: &Body) {
         for to in self.core.others() {
             self.core.outbox.push(Message { from: self.core.id, to, term, body: body.clone() });
@@ -289,39 +289,39 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Changes the members after the state machine has applied a membership change. Returns the new
-    /// members, which the driver saves with the state machine.
+    /// Changes the voters after the state machine has applied a membership change. Returns the new
+    /// voters, which the driver saves with the state machine.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> Result<ConfState> {
         if self.core.log.is_installing_snapshot() {
-            // The state machine is still applying entries from before a snapshot. The members of
-            // the snapshot are already in effect, and the old change could bring back a member that
+            // The state machine is still applying entries from before a snapshot. The voters of
+            // the snapshot are already in effect, and the old change could bring back a voter that
             // has been removed since.
             return Ok(self.core.conf_state());
         }
         if self.core.joint.is_none() {
             self.core.enter_joint(change);
             self.change_learners(change);
-            self.change_members(change)?;
+            self.change_voters(change)?;
         } else if self.core.accepts_change(change) {
             self.leave_joint(change.node_id)?;
         }
         Ok(self.core.conf_state())
     }
 
-    /// Adds or removes a member, and tells the role of a leader. `AddLearnerNode` leaves the members as they are. A
+    /// Adds or removes a voter, and tells the role of a leader. `AddLearnerNode` leaves the voters as they are. A
     /// leader that is removed sends its last appends, so that the followers learn of the commit, and then becomes a
     /// follower.
-    pub(crate) fn change_members(&mut self, change: &ConfChange) -> Result<()> {
-        let mut members = self.core.members.clone();
+    pub(crate) fn change_voters(&mut self, change: &ConfChange) -> Result<()> {
+        let mut voters = self.core.voters.clone();
         match change.change_type() {
-            ConfChangeType::AddNode => members.push(change.node_id),
-            ConfChangeType::RemoveNode => members.retain(|member| *member != change.node_id),
+            ConfChangeType::AddNode => voters.push(change.node_id),
+            ConfChangeType::RemoveNode => voters.retain(|voter| *voter != change.node_id),
             ConfChangeType::AddLearnerNode => {}
         }
-        self.core.set_members(members);
+        self.core.set_voters(voters);
         if let Role::Leader(leader) = &mut self.role {
-            leader.change_members(&mut self.core, change);
-            if !self.core.is_member() {
+            leader.change_voters(&mut self.core, change);
+            if !self.core.is_voter() {
                 // Tells the followers, as its last action as leader, that its removal is committed.
                 mark!("leader removed");
                 leader.flush(&mut self.core)?;
@@ -398,9 +398,9 @@ impl<S: Storage> Raft<S> {
         &self.role
     }
 
-    /// Returns the members as of the last applied change, sorted.
-    pub fn members(&self) -> &[NodeId] {
-        &self.core.members
+    /// Returns the voters as of the last applied change, sorted.
+    pub fn voters(&self) -> &[NodeId] {
+        &self.core.voters
     }
 
     /// Returns the log.

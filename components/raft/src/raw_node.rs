@@ -39,7 +39,7 @@ use crate::{Config, Error, Index, NodeId, Term};
 ///
 /// *Entries must never be on disk with an older hard state than the one in the same `Ready`.* A
 /// node whose log has a membership change must know that the previous change is committed.
-/// Otherwise the node would count the votes of the wrong members. Therefore every `Ready` that must
+/// Otherwise the node would count the votes of the wrong voters. Therefore every `Ready` that must
 /// be synced has a hard state, even if the hard state has not changed, and a driver that writes
 /// only these `Ready`s need not keep any other hard state. A driver that cannot write a snapshot
 /// and the entries after it in one step first writes the snapshot, with a hard state whose commit
@@ -61,7 +61,7 @@ pub struct Ready {
     pub entries: Vec<Entry>,
     /// A snapshot that replaces the whole log and the state machine. It contains all entries that
     /// the node handed out before. The driver must discard those that it has not applied yet, above
-    /// all membership changes, because the members of the snapshot are already in effect.
+    /// all membership changes, because the voters of the snapshot are already in effect.
     pub snapshot: Option<Snapshot>,
     /// Committed entries for the state machine. The node hands out each entry once and in order.
     pub committed_entries: Vec<Entry>,
@@ -71,7 +71,7 @@ pub struct Ready {
     pub messages_after_persist: Vec<Message>,
     /// The reads that the driver may serve when the state machine has applied their index.
     pub read_states: Vec<ReadState>,
-    /// Whether other members will rely on what this `Ready` writes. A new commit index alone need
+    /// Whether other voters will rely on what this `Ready` writes. A new commit index alone need
     /// not be synced or written: the node learns it again, or it is part of the next `Ready` that
     /// must be synced.
     pub must_sync: bool,
@@ -79,12 +79,12 @@ pub struct Ready {
 
 /// The proof that this node was the leader when it sent a round of heartbeats.
 ///
-/// A majority has acknowledged the round. After its response, a member supports no other candidate for
+/// A majority has acknowledged the round. After its response, a voter supports no other candidate for
 /// one election timeout. So no other node can become leader before `duration` has passed since the
 /// leader *sent* the round. A driver that has recorded this time may serve reads from its own
 /// state machine until shortly before the end.
 ///
-/// *Shortly before* means at least two ticks, because a member's next tick may be due immediately
+/// *Shortly before* means at least two ticks, because a voter's next tick may be due immediately
 /// after its response, and a late tick may be followed immediately by the next one. The leader's
 /// state machine may also be behind those of its followers. If followers or deposed leaders serve
 /// reads as well, a read under a lease must wait until the leader has applied the commit index that
@@ -95,7 +95,7 @@ pub struct Lease {
     pub term: Term,
     /// The latest round that a majority has acknowledged; see [`RawNode::round`].
     pub round: u64,
-    /// The shortest [lease duration](crate::Config::lease_duration) of the members that have
+    /// The shortest [lease duration](crate::Config::lease_duration) of the voters that have
     /// responded.
     pub duration: u64,
 }
@@ -185,7 +185,7 @@ impl<S: Storage> RawNode<S> {
         self.raft.propose(EntryType::EntryNormal, data.into())
     }
 
-    /// Proposes to add, remove or [replace](crate::joint) one member. The node rejects an unknown
+    /// Proposes to add, remove or [replace](crate::joint) one voter. The node rejects an unknown
     /// type of change, because it would be decoded as another type.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<Position> {
         if change.node_id == 0 {
@@ -200,12 +200,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.propose(EntryType::EntryConfChange, change.encode_to_vec().into())
     }
 
-    /// Changes the members after the state machine has applied a membership change. The driver must
-    /// call this before it reports the entry as applied. Returns the members, which the driver
+    /// Changes the voters after the state machine has applied a membership change. The driver must
+    /// call this before it reports the entry as applied. Returns the voters, which the driver
     /// saves with the state machine.
     ///
-    /// A snapshot that has arrived replaces the members. A change from before the snapshot then has
-    /// no effect, and the function returns the snapshot's members.
+    /// A snapshot that has arrived replaces the voters. A change from before the snapshot then has
+    /// no effect, and the function returns the snapshot's voters.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> Result<ConfState> {
         self.raft.apply_conf_change(change)
     }

@@ -3,13 +3,13 @@
 //! The state machine of a leader has everything that was committed. But a leader that was
 //! disconnected may not know that another leader has replaced it. A read therefore takes the commit
 //! index, and waits until a majority has acknowledged a heartbeat that the leader sent *after* the read
-//! arrived (thesis, section 6.4). If there had been a newer leader at that moment, a member of the
+//! arrived (thesis, section 6.4). If there had been a newer leader at that moment, a voter of the
 //! majority would have voted for it, and would have responded with the newer term.
 //!
 //! Heartbeats have round numbers, and the responses repeat the number. A comparison of numbers
 //! therefore shows whether a heartbeat was sent after a read. All reads that arrive between two
 //! rounds share the next round. Leases use the same numbers: a round that a majority has acknowledged
-//! proves that the leader was the leader when it *sent* the round. The members that responded
+//! proves that the leader was the leader when it *sent* the round. The voters that responded
 //! support no other candidate for an election timeout, so it also remains the leader for that time.
 
 use std::collections::VecDeque;

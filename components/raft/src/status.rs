@@ -50,8 +50,8 @@ pub struct Status {
     pub vote: Option<NodeId>,
     /// The role of the node, and the leader that it knows.
     pub soft_state: SoftState,
-    /// The members that the node knows.
-    pub members: Vec<NodeId>,
+    /// The voters that the node knows.
+    pub voters: Vec<NodeId>,
     /// The index of the first entry in the log.
     pub first_index: Index,
     /// The index of the last entry in the log.
@@ -101,7 +101,7 @@ impl Status {
             term: raft.term(),
             vote: raft.core.vote,
             soft_state: SoftState::of(raft),
-            members: raft.members().to_vec(),
+            voters: raft.voters().to_vec(),
             first_index: raft.log().first_index(),
             last_index: raft.log().last_index(),
             committed: raft.log().committed(),

@@ -42,7 +42,7 @@ pub trait Storage {
     /// Returns a snapshot for a follower that covers at least the index `at_least`. A storage that
     /// needs time for this starts to build one, and returns
     /// [`SnapshotPending`](StorageError::SnapshotPending) until it is complete. The snapshot should
-    /// have the current state. It must not be from before its receiver became a member, because the
+    /// have the current state. It must not be from before its receiver became a voter, because the
     /// receiver would reject it each time.
     fn snapshot(&mut self, at_least: Index) -> Result<Snapshot, StorageError>;
 }
@@ -97,7 +97,7 @@ impl MemoryStorage {
         &self.hard_state
     }
 
-    /// Saves the members as of the last applied change.
+    /// Saves the voters as of the last applied change.
     pub fn set_conf_state(&mut self, conf_state: ConfState) {
         self.conf_state = conf_state;
     }
@@ -113,7 +113,7 @@ impl MemoryStorage {
         self.entries.extend_from_slice(&entries[skip..]);
     }
 
-    /// Creates a snapshot of the state machine at `index`, when the members are `nodes`.
+    /// Creates a snapshot of the state machine at `index`, when the voters are `nodes`.
     pub fn create_snapshot(
         &mut self,
         index: Index,

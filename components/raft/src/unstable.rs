@@ -176,7 +176,7 @@ impl Unstable {
         }
     }
 
-    /// Removes cached entries up to `index`, because no member is likely to need them.
+    /// Removes cached entries up to `index`, because no voter is likely to need them.
     pub(crate) fn evict(&mut self, index: Index) {
         while self.offset <= index.min(self.stabled) {
             if !self.evict_one() {

@@ -75,7 +75,7 @@ fn read_body(kind: MessageType, wire: eraftpb::Message) -> Result<Body> {
             require(covered.term <= wire.term, "a snapshot from a later term")?;
             let conf_state = snapshot.metadata.as_ref().and_then(|m| m.conf_state.as_ref());
             let has_zero = conf_state.is_some_and(|conf_state| conf_state.contains(0));
-            require(!has_zero, "a member with id zero")?;
+            require(!has_zero, "a voter with id zero")?;
             Body::Snapshot { snapshot: Box::new(snapshot) }
         }
         MessageType::MsgHeartbeat => Body::Heartbeat { commit, round: read_round(&context)? },

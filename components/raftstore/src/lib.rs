@@ -13,9 +13,9 @@
 //!   "m".. ""  [region 4  ]    [region 4 *]                      [region 4  ]       * leader
 //! ```
 //!
-//! This crate contains everything between a command to a region and the bytes on the two disks of a store. It does
-//! not know transactions or gRPC. It reaches other stores and the scheduler through two traits, [`Transport`] and
-//! [`SchedulerClient`].
+//! This crate contains everything between a command to a region and the bytes on the two disks of a store. It
+//! executes no transactions, but it knows the form of their keys, their safe point and their range deletes. It reaches
+//! other stores and the scheduler through two traits, [`Transport`] and [`SchedulerClient`].
 //!
 //! # Guarantees
 //!

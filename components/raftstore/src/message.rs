@@ -43,6 +43,7 @@ pub enum Command {
     /// Reads the newest state, without a log entry.
     Read,
     /// Reads the state at a log entry, as Go TinyKV does. Only tests read in this way.
+    #[cfg(any(test, feature = "testing"))]
     LogRead {
         /// The keys that the client is going to read. They must be in the region.
         keys: Vec<Bytes>,

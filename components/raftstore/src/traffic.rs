@@ -46,7 +46,9 @@ impl Traffic {
             Command::Read => &self.snapshots,
             Command::Write(_) if header.term == 0 => &self.blind_writes,
             Command::Write(_) => &self.computed_writes,
-            Command::LogRead { .. } | Command::Admin(_) => return,
+            Command::Admin(_) => return,
+            #[cfg(any(test, feature = "testing"))]
+            Command::LogRead { .. } => return,
         };
         counter.fetch_add(1, Ordering::Relaxed);
     }

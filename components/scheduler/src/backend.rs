@@ -10,6 +10,7 @@ use util::Rng;
 
 use crate::config::Config;
 use crate::endpoints::Endpoints;
+use crate::environment::Environment;
 use crate::error::{Error, NodeError};
 use crate::etcd::maintenance::{self, Maintenance};
 use crate::etcd::members::Members;
@@ -17,7 +18,6 @@ use crate::etcd::supervisor::Supervisor;
 use crate::etcd::{EtcdClient, GrpcEtcd, access, bootstrap};
 use crate::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END, KeySpace};
 use crate::metadata::{Backend, EngineMetadataStore};
-use crate::node::Environment;
 use crate::service::etcd::Forwarder;
 
 /// Timeout of the scheduler's own requests to etcd. It may be long, because no failover waits for it.

@@ -4,20 +4,36 @@
 //! the cluster even while another scheduler leads. The data of the cluster is served by `tinykv-gateway`: the
 //! certificate of a scheduler does not permit reading it.
 
-use gateway::serve_console;
+use std::fmt::Display;
+
 use security::Security;
 use server_common::{ListenError, listen, listen_address};
 use slog::{Logger, info, warn};
+use tokio::net::TcpListener;
 use util::shutdown::Stopping;
 use util::worker::{Alarm, Thread};
 
 use crate::config::Config;
 use crate::error::NodeError;
 
+/// Serves the console of the scheduler at an address, until the process is asked to stop. The binary provides it.
+pub trait Console<E>:
+    AsyncFnOnce(TcpListener, &str, &Security, &Stopping, &Logger) -> Result<(), E> + Send + 'static
+{
+}
+
+impl<E, F> Console<E> for F where
+    F: AsyncFnOnce(TcpListener, &str, &Security, &Stopping, &Logger) -> Result<(), E>
+        + Send
+        + 'static
+{
+}
+
 /// Opens the port, unless the settings disable it. A scheduler runs without its console if another process uses the
 /// default port. The thread ends when the process is asked to stop.
-pub(crate) fn open(
+pub(crate) fn open<E: Display>(
     config: &Config,
+    serve_console: impl Console<E>,
     scheduler: String,
     security: Security,
     stopping: Stopping,

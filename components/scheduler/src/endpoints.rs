@@ -17,6 +17,7 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Code, Status};
 
+use crate::config::without_scheme;
 use crate::error::NodeError;
 
 /// Timeout for a new connection, and interval and timeout of keepalive pings.
@@ -98,4 +99,18 @@ impl Service<http::Request<Body>> for Endpoints {
 fn is_unavailable(response: &http::Response<Body>) -> bool {
     let status = Status::from_header_map(response.headers());
     status.is_some_and(|status| status.code() == Code::Unavailable)
+}
+
+/// After this time without a connection, a process counts as stopped.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the first URL at which a process accepts connections.
+pub(crate) async fn first_listening<'a>(urls: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    for url in urls {
+        let connecting = tokio::net::TcpStream::connect(without_scheme(url).unwrap_or(url));
+        if matches!(tokio::time::timeout(PROBE_TIMEOUT, connecting).await, Ok(Ok(_))) {
+            return Some(url);
+        }
+    }
+    None
 }

@@ -45,9 +45,10 @@ mod backend;
 pub mod cluster;
 pub mod config;
 #[cfg(feature = "rocksdb")]
-mod console;
+pub mod console;
 pub mod core;
 pub mod endpoints;
+mod environment;
 pub mod error;
 pub mod etcd;
 pub mod gc;
@@ -68,6 +69,7 @@ pub mod time;
 pub mod tso;
 pub mod waits;
 
+pub use environment::Environment;
 pub use error::{Error, Result};
 
 #[cfg(test)]

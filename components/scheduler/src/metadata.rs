@@ -24,6 +24,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use engine::{Cf, Durability, Engine, KeyRange, WriteBatch};
@@ -34,6 +35,7 @@ use proto::tinykvext::{Hold, TimeRecord, Token};
 
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
+use crate::tso::ms;
 
 /// A metadata record.
 #[derive(Clone, Debug, PartialEq)]
@@ -352,6 +354,18 @@ impl MetadataStore for EngineMetadataStore {
         }
         Ok(self.engine.write(&batch, Durability::Synced)?)
     }
+}
+
+/// How far timestamps and ids jump ahead after a recovery.
+pub(crate) const TIME_JUMP: Duration = Duration::from_hours(1);
+const ID_JUMP: u64 = 1_000_000_000;
+
+/// Returns records far beyond the last known timestamp and id. The clock covers those of an earlier recovery.
+pub(crate) fn records_after(physical_ms: u64, id: u64, wall: Duration) -> [Record; 2] {
+    [
+        Record::Timestamp(physical_ms.max(ms(wall)) + ms(TIME_JUMP)),
+        Record::Ids(id.max(ms(wall)).saturating_add(ID_JUMP)),
+    ]
 }
 
 #[cfg(test)]

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse, ServerProblem};
+use rpc::diagnostics::{InfoError, ServerClient};
+use rpc::dial;
 use server_common::problem;
 use slog::{Logger, warn};
-use tinykv_client::diagnostics::{InfoError, ServerClient};
-use tinykv_client::dial;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use util::clock::Instant;

@@ -4,20 +4,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::Engine;
 use proto::schedulerpb::Member;
 use proto::tinykvext::ServerInfoResponse;
-use security::{ExpiryGauge, Guard, Security};
+use security::{Guard, Security};
+use server_common::ExpiryGauge;
 use server_common::incoming::Incoming;
 use server_common::limiter::{LimitMetrics, Limiter, peer_layer};
 use server_common::pages::Pages;
-use server_common::{About, Diagnostics, Failure, LiveSettings, Starting, listen, listen_address};
-use slog::{Logger, info, warn};
+use server_common::{Diagnostics, LiveSettings, Starting, listen, listen_address};
+use slog::{Logger, info};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tonic::transport::Server;
 use util::Rng;
-use util::clock::Clock;
 use util::metrics::Registry;
 use util::shutdown::Stopping;
 use util::worker::{Alarm, Tasks, Worker};
@@ -25,6 +24,7 @@ use util::worker::{Alarm, Tasks, Worker};
 use crate::backend::Metadata;
 use crate::config::Config;
 use crate::core::Core;
+use crate::environment::Environment;
 use crate::error::NodeError;
 use crate::etcd::bootstrap::Bootstrap;
 use crate::etcd::supervisor::Supervisor;
@@ -32,7 +32,7 @@ use crate::etcd::{Candidate, EtcdMetadataStore, GrpcEtcd};
 use crate::gc::driver::Driver;
 use crate::key_space::KeySpace;
 use crate::member::{Lease, Membership, advertised_url, own_member};
-use crate::metadata::{EngineMetadataStore, MetadataStore, Record};
+use crate::metadata::{EngineMetadataStore, MetadataStore};
 use crate::metadata_writer::MetadataWriter;
 use crate::metrics::SchedulerMetrics;
 use crate::monitor;
@@ -64,7 +64,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long requests in progress may take after the process was asked to stop. Streams do not end by themselves.
-const DRAIN_MAX: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of waiting tasks. Further requests are rejected as busy.
 const WRITER_QUEUE: usize = 4096;
@@ -75,9 +75,14 @@ const CORE_TICK: Duration = Duration::from_millis(10);
 
 /// Runs a scheduler until the process is asked to stop.
 #[cfg(feature = "rocksdb")]
-pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeError> {
+pub fn run<E: std::fmt::Display>(
+    config: &Config,
+    about: &server_common::About,
+    logger: &Logger,
+    console: impl crate::console::Console<E>,
+) -> Result<(), NodeError> {
     use engine::{Layout, OpenMode, Recovery, Rocks};
-    use server_common::{async_runtime, listen_to_signals, stop_on_panic};
+    use server_common::{Failure, async_runtime, listen_to_signals, stop_on_panic};
     use util::clock::SystemClock;
     use util::shutdown::Stop;
 
@@ -124,7 +129,8 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     let supervisor = running.supervisor.take();
     let own = running.service.state.membership.me().client_urls.concat();
     let security = running.security.clone();
-    let console = crate::console::open(config, own, security, stop.stopping(), logger.clone())?;
+    let console =
+        crate::console::open(config, console, own, security, stop.stopping(), logger.clone())?;
     let (served, workers) = runtime.block_on(running.serve(&stopping, logger));
     // The runtime ends first. The queues of the workers then close, and their threads end.
     drop(runtime);
@@ -145,27 +151,15 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
 
 /// Returns the result of a scheduler that has stopped. A removed one succeeds, so that no supervisor restarts it.
 #[cfg(feature = "rocksdb")]
-fn stopped(failure: &Failure, logger: &Logger) -> Result<(), NodeError> {
+fn stopped(failure: &server_common::Failure, logger: &Logger) -> Result<(), NodeError> {
     match failure.reason() {
-        Some(reason) if failure.is_dismissed() => warn!(logger, "stopped"; "reason" => reason),
+        Some(reason) if failure.is_dismissed() => {
+            slog::warn!(logger, "stopped"; "reason" => reason);
+        }
         Some(reason) => return Err(NodeError::Failed(reason.to_owned())),
         None => info!(logger, "stopped"),
     }
     Ok(())
-}
-
-/// The dependencies of a scheduler.
-pub struct Environment {
-    /// The storage engine.
-    pub engine: Arc<dyn Engine>,
-    /// The clock.
-    pub clock: Arc<dyn Clock>,
-    /// Stops the process after an internal failure.
-    pub failure: Arc<Failure>,
-    /// The version and the settings, for the status pages.
-    pub about: About,
-    /// The log.
-    pub logger: Logger,
 }
 
 /// A scheduler that has started.
@@ -193,47 +187,10 @@ pub struct Running {
     workers: Vec<Worker>,
 }
 
-/// Writes the initial metadata. Returns `false` if the cluster already has metadata or a leader.
-pub(crate) async fn create_metadata(
-    config: &Config,
-    environment: &Environment,
-    records: &[Record],
-) -> Result<bool, NodeError> {
-    let security = open_security(config, environment)?;
-    // A scheduler that supervises etcd writes them into its own directory, and moves them at its next start.
-    let metadata = Metadata::open(config, environment, &security, None).await?;
-    if let Some(etcd) = metadata.etcd {
-        let created = etcd.own.create_metadata(records).await;
-        return created.map_err(|error| NodeError::Etcd(error.to_string()));
-    }
-    let store = EngineMetadataStore::new(Arc::clone(&environment.engine));
-    let is_new = store.load()?.cluster.is_none();
-    if is_new {
-        store.save(records)?;
-    }
-    Ok(is_new)
-}
-
-/// Opens the certificates. Without them, the ports may be open to other machines only if the settings say so.
-fn open_security(config: &Config, environment: &Environment) -> Result<Security, NodeError> {
-    let logger = &environment.logger;
-    let pages = [&config.status_addr, &config.http_addr]
-        .into_iter()
-        .filter_map(|addr| listen_address(addr));
-    for address in std::iter::once(config.client_addr()).chain(pages) {
-        config.security.check_exposure(address).map_err(NodeError::Exposed)?;
-        if !config.security.is_on() && !address.ip().is_loopback() {
-            warn!(logger, "every process that reaches this port has full access"; "addr" => %address);
-        }
-    }
-    let clock = Arc::clone(&environment.clock);
-    Ok(Security::of_server(&config.security, clock, logger.clone())?)
-}
-
 impl Running {
     /// Starts all parts. When the function returns, the port is open.
     pub async fn start(config: &Config, environment: Environment) -> Result<Self, NodeError> {
-        let security = open_security(config, &environment)?;
+        let security = environment.open_security(config)?;
         let (listener, addr) = listen(config.client_addr(), "-client-urls").await?;
         let status = match listen_address(&config.status_addr) {
             Some(addr) => Some(listen(addr, "-status-addr").await?),
@@ -368,16 +325,16 @@ impl Running {
         let outcome = tokio::select! {
             ended = &mut serving => ended.map_err(NodeError::from),
             () = stopping.asked() => {
-                let drained = tokio::time::timeout(DRAIN_MAX, &mut serving).await;
+                let drained = tokio::time::timeout(DRAIN_TIMEOUT, &mut serving).await;
                 if drained.is_err() {
-                    info!(logger, "closing open streams"; "waited" => ?DRAIN_MAX);
+                    info!(logger, "closing open streams"; "waited" => ?DRAIN_TIMEOUT);
                 }
                 Ok(())
             }
         };
         drop(self.ticker);
         // A leader steps down, so that the next leader does not have to wait for the end of its lease.
-        let _ = tokio::time::timeout(DRAIN_MAX, elections.join_next()).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, elections.join_next()).await;
         (outcome, self.workers)
     }
 }

@@ -20,29 +20,23 @@ use std::time::Duration;
 
 use prost::Message as _;
 use proto::StoreId;
+use proto::Timestamp;
 use proto::metapb::{Region, Store, StoreState};
 use proto::tinykvext::{Hold, Inventory, RecordsCopy};
 use slog::info;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
+use crate::backend::Metadata;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Regions;
-use crate::config::{Config, without_scheme};
+use crate::config::Config;
+use crate::endpoints::first_listening;
+use crate::environment::Environment;
 use crate::error::{Error, NodeError, Result};
-use crate::metadata::Record;
-use crate::node::{Environment, create_metadata};
-use crate::tso::{LOGICAL_BITS, ms};
-
-/// How far timestamps and ids jump ahead.
-const TIME_JUMP: Duration = Duration::from_hours(1);
-const ID_JUMP: u64 = 1_000_000_000;
+use crate::metadata::{EngineMetadataStore, MetadataStore as _, Record, TIME_JUMP, records_after};
+use crate::tso::ms;
 
 /// TTL of the new service safe point, long enough for the next daily backup to be incremental.
 const SERVICE_SAFE_POINT_TTL: Duration = Duration::from_hours(25);
-
-/// After this time without a connection, an old scheduler counts as stopped.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Writes new metadata from the files that the settings name.
 pub async fn run(config: &Config, environment: &Environment) -> std::result::Result<(), NodeError> {
@@ -70,6 +64,27 @@ pub async fn run(config: &Config, environment: &Environment) -> std::result::Res
     Ok(())
 }
 
+/// Writes the initial metadata. Returns `false` if the cluster already has metadata or a leader.
+async fn create_metadata(
+    config: &Config,
+    environment: &Environment,
+    records: &[Record],
+) -> std::result::Result<bool, NodeError> {
+    let security = environment.open_security(config)?;
+    // A scheduler that supervises etcd writes them into its own directory, and moves them at its next start.
+    let metadata = Metadata::open(config, environment, &security, None).await?;
+    if let Some(etcd) = metadata.etcd {
+        let created = etcd.own.create_metadata(records).await;
+        return created.map_err(|error| NodeError::Etcd(error.to_string()));
+    }
+    let store = EngineMetadataStore::new(Arc::clone(&environment.engine));
+    let is_new = store.load()?.cluster.is_none();
+    if is_new {
+        store.save(records)?;
+    }
+    Ok(is_new)
+}
+
 fn read(file: &Path) -> Result<Inventory> {
     let name = file.display();
     let bytes = std::fs::read(file)
@@ -89,25 +104,6 @@ async fn check_schedulers_are_stopped(inventories: &[Inventory]) -> Result<()> {
         Some(url) => Err(Error::invalid(format!("a scheduler still runs at {url}; stop it"))),
         None => Ok(()),
     }
-}
-
-/// Returns the first URL at which a process accepts connections.
-pub(crate) async fn first_listening<'a>(urls: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    for url in urls {
-        let connecting = TcpStream::connect(without_scheme(url).unwrap_or(url));
-        if matches!(timeout(PROBE_TIMEOUT, connecting).await, Ok(Ok(_))) {
-            return Some(url);
-        }
-    }
-    None
-}
-
-/// Returns records far beyond the last known timestamp and id. The clock covers those of an earlier recovery.
-pub(crate) fn records_after(physical_ms: u64, id: u64, wall: Duration) -> [Record; 2] {
-    [
-        Record::Timestamp(physical_ms.max(ms(wall)) + ms(TIME_JUMP)),
-        Record::Ids(id.max(ms(wall)).saturating_add(ID_JUMP)),
-    ]
 }
 
 /// Returns the cluster id and the records. The last record is that of the cluster, without which no store joins.
@@ -157,7 +153,7 @@ fn last_ms(inventories: &[Inventory]) -> u64 {
     let known = inventories.iter().flat_map(|it| {
         [it.last_commit, it.safe_point, it.records.as_ref().map_or(0, |copy| copy.timestamp)]
     });
-    known.fold(0, u64::max) >> LOGICAL_BITS
+    Timestamp::new(known.fold(0, u64::max)).physical_ms()
 }
 
 /// Returns the records of the stores, if each store is either present, or removed or lost.

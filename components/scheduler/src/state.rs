@@ -15,9 +15,11 @@ use parking_lot::{Mutex, MutexGuard};
 use proto::schedulerpb::{ExpiryTime, RegionHeartbeatResponse, ResponseHeader, Timestamp};
 use proto::tinykvext::Token;
 use proto::{RegionId, StoreId};
+use rpc::SchedulerClient;
 use security::Security;
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
+use util::Rng;
 use util::clock::Clock;
 
 use crate::cluster::heartbeat::Accepted;
@@ -74,12 +76,15 @@ pub struct UnsavedRegions {
 
 impl State {
     /// Connects to the stores, as a client of this scheduler.
-    pub(crate) async fn admin(&self) -> tinykv_client::Result<tinykv_client::Admin> {
+    pub(crate) async fn admin(&self) -> rpc::Result<rpc::Admin> {
         // The certificate of a scheduler does not permit batches, which could read data.
         let security = self.security.clone();
-        let config = tinykv_client::Config { batched: false, security, ..Default::default() };
+        let config = rpc::Config { batched: false, security, ..Default::default() };
         let url = self.membership.me().client_urls.concat();
-        Ok(tinykv_client::Client::connect_with(&url, config).await?.admin())
+        let rng = Rng::new(self.clock.seed());
+        let scheduler =
+            SchedulerClient::connect(&[&url], config.clone(), rng.fork("scheduler")).await?;
+        Ok(rpc::Admin::new(scheduler, config, Arc::clone(&self.clock), rng))
     }
 
     /// Creates the state.

@@ -46,11 +46,8 @@ use std::time::Duration;
 use proto::schedulerpb::Timestamp;
 use util::clock::{Clock, Instant};
 
-/// Number of bits of the logical part.
-pub const LOGICAL_BITS: u32 = 18;
-
 /// Number of timestamps in a millisecond, which is also the maximum for one request.
-pub const LOGICAL_MAX: u64 = 1 << LOGICAL_BITS;
+pub const LOGICAL_MAX: u64 = proto::Timestamp::PER_MS;
 
 /// How far a burst of large requests may move timestamps ahead of the clock, in milliseconds.
 const AHEAD_MS_MAX: u64 = 50;
@@ -63,7 +60,7 @@ const SMALL_REQUEST_MAX: u64 = 1024;
 const SAVE_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// The first physical part that does not fit into a timestamp, in the year 4199.
-const PHYSICAL_END: u64 = 1 << (u64::BITS - LOGICAL_BITS);
+const PHYSICAL_END: u64 = proto::Timestamp::MAX.physical_ms() + 1;
 
 /// The time on both clocks at the same moment.
 #[derive(Clone, Copy, Debug)]
@@ -184,7 +181,7 @@ impl Tso {
 
     /// Returns whether this scheduler or a predecessor can have issued this timestamp.
     pub fn is_past(&self, timestamp: u64, time: Time) -> bool {
-        self.physical(time).is_some_and(|now| timestamp >> LOGICAL_BITS <= now)
+        self.physical(time).is_some_and(|now| proto::Timestamp::new(timestamp).physical_ms() <= now)
     }
 
     /// Returns the current physical part in milliseconds, if there is a window. It may be ahead of the wall clock.
@@ -262,8 +259,8 @@ impl Window {
 
 /// Returns a timestamp as a single number, as transactions use it.
 pub fn compose(timestamp: Timestamp) -> u64 {
-    let part = |part: i64| u64::try_from(part).expect("both parts are positive");
-    (part(timestamp.physical) << LOGICAL_BITS) + part(timestamp.logical)
+    let composed = proto::Timestamp::compose(timestamp.physical, timestamp.logical);
+    composed.expect("the scheduler issues only valid timestamps").get()
 }
 
 #[cfg(test)]

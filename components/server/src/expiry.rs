@@ -1,4 +1,4 @@
-//! Drives the removal of [expired raw keys](storage::expiry) in the regions that a store leads.
+//! Drives the removal of [expired raw keys](storage::raw::expiry) in the regions that a store leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,8 @@ pub(crate) async fn run(kv: Arc<Kv>, router: Router, period: Duration, log: Logg
         for delegate in router.delegates().iter().filter(|it| it.leader == Some(it.peer)) {
             let mut start = Bytes::new();
             loop {
-                match timeout(PAGE_TIMEOUT, kv.remove_expired(&router, delegate, start)).await {
+                match timeout(PAGE_TIMEOUT, kv.raw().remove_expired(&router, delegate, start)).await
+                {
                     Ok(Ok(Some(next))) => start = next,
                     Ok(Ok(None) | Err(Error::Region(_))) | Err(_) => break,
                     Ok(Err(error)) => {

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use proto::Timestamp;
 use proto::tinykvext::GcStats;
 use slog::{Logger, debug, warn};
 use storage::{Error, GcWorker};
@@ -26,7 +27,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Collects garbage until the future is dropped.
 pub(crate) async fn run(mut gc_worker: GcWorker, scheduler: &SchedulerAdapter, log: &Logger) {
-    let mut safe_point = 0;
+    let mut safe_point = Timestamp::ZERO;
     loop {
         let reported = gc_worker.stats(SystemClock.now());
         safe_point = heartbeat(scheduler, reported, log).await.unwrap_or(safe_point);
@@ -45,17 +46,22 @@ pub(crate) async fn run(mut gc_worker: GcWorker, scheduler: &SchedulerAdapter, l
 }
 
 /// Reports to the scheduler, and returns its safe point.
-async fn heartbeat(scheduler: &SchedulerAdapter, stats: GcStats, log: &Logger) -> Option<u64> {
+async fn heartbeat(
+    scheduler: &SchedulerAdapter,
+    stats: GcStats,
+    log: &Logger,
+) -> Option<Timestamp> {
     let published = scheduler.gc_heartbeat(stats).await;
     published
         .inspect_err(
             |error| debug!(log, "cannot get the safe point from the scheduler"; "error" => %error),
         )
         .ok()
+        .map(Timestamp::new)
 }
 
 /// Runs GC until no region is due, or until the next heartbeat is due.
-async fn collect(gc_worker: &mut GcWorker, safe_point: u64, log: &Logger) {
+async fn collect(gc_worker: &mut GcWorker, safe_point: Timestamp, log: &Logger) {
     let end = SystemClock.now() + HEARTBEAT_PERIOD;
     while SystemClock.now() < end {
         let step = gc_worker.step(safe_point, SystemClock.now());

@@ -23,6 +23,7 @@ use engine::Engine;
 use proto::StoreId;
 use proto::metapb::{Store, StoreEpoch};
 use raftstore::state;
+use rpc::Cluster as _;
 use tinykv_client::error::Cause;
 
 use crate::error::NodeError;

@@ -14,6 +14,7 @@ use raftstore::snapshot::{Limits, SnapManager};
 use raftstore::{
     Admin, Command, CommandResult, Header, Node, ReadDelegate, Router, SchedulerClient, Setup,
 };
+use rpc::Cluster as _;
 use security::Security;
 use slog::{Logger, info, warn};
 use storage::{GcWorker, Replicated};
@@ -180,7 +181,7 @@ impl Member {
     }
 
     /// Returns the access to other regions, for the recovery of transactions.
-    pub(crate) fn recovery(&self) -> ClusterRecovery<tinykv_client::Network> {
+    pub(crate) fn recovery(&self) -> ClusterRecovery<rpc::Network> {
         ClusterRecovery { client: self.scheduler.stores.clone(), log: self.log.clone() }
     }
 

@@ -138,10 +138,8 @@ fn run_until(
         restart,
     };
     let reserve = Reserve::open(config, logger);
-    let Some((backend, backend_status)) = Backend::open(config, failure, &environment, logger)?
-    else {
-        return Ok(());
-    };
+    let opened = Backend::open(config, failure, &environment, logger)?;
+    let Some((backend, backend_status)) = opened else { return Ok(()) };
     runtime.spawn(reserve.renew());
     runtime.spawn(diagnostics.count_start(&config.path));
     runtime.spawn(diagnostics.clone().stop_after_clock_jump(Arc::clone(failure)));

@@ -1,9 +1,12 @@
 //! Gives the [recovery of transactions](storage::Recovery) its access to other regions, through the client library.
 
+use proto::Timestamp;
 use proto::kvrpcpb::LockInfo;
+use rpc::Environment;
+use rpc::locks::Recoverer;
 use slog::{Logger, warn};
 use storage::{Pending, Recovery, RegionError, Undecided};
-use tinykv_client::{Client, Environment};
+use tinykv_client::Client;
 
 use crate::respond::lock_info;
 
@@ -16,9 +19,9 @@ pub struct ClusterRecovery<E> {
 }
 
 impl<E: Environment> Recovery for ClusterRecovery<E> {
-    fn recover(&self, lock: Undecided, current_ts: u64) -> Pending<'_, ()> {
+    fn recover(&self, lock: Undecided, current_ts: Timestamp) -> Pending<'_, ()> {
         Box::pin(async move {
-            let recoverer = self.client.recoverer(current_ts);
+            let recoverer = Recoverer { requests: self.client.as_ref(), current_ts };
             let result = match lock {
                 Undecided::AsyncPrimary(locked, secondaries) => {
                     recoverer.async_primary(LockInfo { secondaries, ..lock_info(&locked) }).await

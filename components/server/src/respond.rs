@@ -1,5 +1,5 @@
-//! Translates our errors into protocol errors. Only this module creates `errorpb` errors, the errors of `kvrpcpb`,
-//! and gRPC status codes.
+//! Translates the errors of the storage and the regions into those of the protocol: `errorpb` errors, the errors of
+//! `kvrpcpb`, and gRPC status codes.
 //!
 //! Clients react to each kind of error differently, and some reactions are expensive:
 //!
@@ -15,6 +15,7 @@ mod request_error;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::kvrpcpb::{
     AlreadyExist, AssertionFailed, CommitTsExpired, Deadlock, KeyError, LockInfo, LockType,
     PrimaryMismatch, TxnNotFound, WaitForEntry, WriteConflict,
@@ -80,8 +81,8 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
         Ours::Locked(locked) => out.locked = Some(lock_info(locked)),
         Ours::Conflict(conflict) => {
             out.conflict = Some(WriteConflict {
-                start_ts: conflict.start_ts,
-                conflict_ts: conflict.conflict_ts,
+                start_ts: conflict.start_ts.get(),
+                conflict_ts: conflict.conflict_ts.get(),
                 key: conflict.key.clone(),
                 primary: conflict.primary.clone(),
                 conflict_commit_ts: 0,
@@ -93,10 +94,14 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
         Ours::PessimisticallyLocked(locked) => out.locked = Some(pessimistic_lock_info(locked)),
         Ours::AlreadyExists { key } => out.already_exist = Some(AlreadyExist { key: key.clone() }),
         Ours::Deadlock { start_ts, holder_ts, key, cycle } => {
-            let entry = |txn, wait_for_txn, key| WaitForEntry { txn, wait_for_txn, key };
+            let entry = |waiter: Timestamp, holder: Timestamp, key| WaitForEntry {
+                txn: waiter.get(),
+                wait_for_txn: holder.get(),
+                key,
+            };
             let others = cycle.windows(2).map(|pair| entry(pair[0], pair[1], Bytes::new()));
             out.deadlock = Some(Deadlock {
-                lock_ts: *holder_ts,
+                lock_ts: holder_ts.get(),
                 lock_key: key.clone(),
                 deadlock_key_hash: 0,
                 wait_chain: others.chain([entry(*start_ts, *holder_ts, key.clone())]).collect(),
@@ -107,24 +112,24 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
             let asserted =
                 if failed.exists { tikvpb::Assertion::NotExist } else { tikvpb::Assertion::Exist };
             out.assertion_failed = Some(AssertionFailed {
-                start_ts: failed.start_ts,
+                start_ts: failed.start_ts.get(),
                 key: failed.key.clone(),
                 assertion: asserted.into(),
-                existing_start_ts,
-                existing_commit_ts,
+                existing_start_ts: existing_start_ts.get(),
+                existing_commit_ts: existing_commit_ts.get(),
             });
         }
         Ours::CommitTsExpired { start_ts, commit_ts, min_commit_ts, key } => {
             out.commit_ts_expired = Some(CommitTsExpired {
-                start_ts: *start_ts,
-                attempted_commit_ts: *commit_ts,
+                start_ts: start_ts.get(),
+                attempted_commit_ts: commit_ts.get(),
                 key: key.clone(),
-                min_commit_ts: *min_commit_ts,
+                min_commit_ts: min_commit_ts.get(),
             });
         }
         Ours::TxnNotFound { start_ts, primary } => {
             out.txn_not_found =
-                Some(TxnNotFound { start_ts: *start_ts, primary_key: primary.clone() });
+                Some(TxnNotFound { start_ts: start_ts.get(), primary_key: primary.clone() });
         }
         Ours::PrimaryMismatch(lock) => {
             out.primary_mismatch = Some(PrimaryMismatch { lock_info: key_error(lock).locked });
@@ -149,12 +154,12 @@ pub fn for_tikv(mut error: KeyError) -> KeyError {
 pub fn lock_info(locked: &Locked) -> LockInfo {
     LockInfo {
         primary_lock: locked.lock.primary.clone(),
-        lock_version: locked.lock.ts,
+        lock_version: locked.lock.ts.get(),
         key: locked.key.clone(),
         lock_ttl: locked.lock.ttl,
         txn_size: locked.lock.txn_size,
         use_async_commit: locked.lock.is_async,
-        min_commit_ts: locked.lock.min_commit_ts,
+        min_commit_ts: locked.lock.min_commit_ts.get(),
         ..LockInfo::default()
     }
 }
@@ -163,11 +168,11 @@ pub fn lock_info(locked: &Locked) -> LockInfo {
 pub fn pessimistic_lock_info(locked: &PessimisticallyLocked) -> LockInfo {
     LockInfo {
         primary_lock: locked.lock.primary.clone(),
-        lock_version: locked.lock.start_ts,
+        lock_version: locked.lock.start_ts.get(),
         key: locked.key.clone(),
         lock_ttl: locked.lock.ttl,
         lock_type: LockType::Pessimistic.into(),
-        lock_for_update_ts: locked.lock.for_update_ts,
+        lock_for_update_ts: locked.lock.for_update_ts.get(),
         ..LockInfo::default()
     }
 }
@@ -256,7 +261,7 @@ pub fn too_many_bytes() -> Status {
 
 /// The request body has stalled, so the store has not executed the request.
 pub fn stalled() -> Status {
-    marked(Code::DeadlineExceeded, "the request body timed out; send it again")
+    unexecuted(Code::DeadlineExceeded, "the request body timed out; send it again")
 }
 
 /// The limit on requests is reached. The store has not executed the request.
@@ -266,14 +271,14 @@ pub fn too_many_rpcs() -> Status {
 
 /// The store has no room for the request, and has not executed it.
 fn not_done(why: &'static str) -> Status {
-    marked(Code::ResourceExhausted, why)
+    unexecuted(Code::ResourceExhausted, why)
 }
 
 /// Returns a status that says that the store has not executed the request. gRPC uses the same codes also for requests
 /// that were executed, so the status carries a metadata flag.
-fn marked(code: Code, why: &'static str) -> Status {
-    let mark = (HeaderName::from_static(proto::NOT_DONE), HeaderValue::from_static("1"));
-    Status::with_metadata(code, why, MetadataMap::from_headers(HeaderMap::from_iter([mark])))
+fn unexecuted(code: Code, why: &'static str) -> Status {
+    let flag = (HeaderName::from_static(proto::NOT_DONE), HeaderValue::from_static("1"));
+    Status::with_metadata(code, why, MetadataMap::from_headers(HeaderMap::from_iter([flag])))
 }
 
 /// A store of another cluster, or without a cluster id, opened a stream.
@@ -401,7 +406,8 @@ mod tests {
 
     #[test]
     fn key_errors_have_their_fields() {
-        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, ..Lock::default() };
+        let lock =
+            Lock { primary: key(), ts: 7.into(), ttl: 9, kind: WriteKind::Put, ..Lock::default() };
         let info = LockInfo {
             primary_lock: key(),
             lock_version: 7,
@@ -422,8 +428,8 @@ mod tests {
             ),
             (
                 Ours::Conflict(Conflict {
-                    start_ts: 1,
-                    conflict_ts: 2,
+                    start_ts: 1.into(),
+                    conflict_ts: 2.into(),
                     key: key(),
                     primary: key(),
                 }),
@@ -439,18 +445,23 @@ mod tests {
                 },
             ),
             (
-                Ours::Deadlock { start_ts: 2, holder_ts: 1, key: key(), cycle: vec![1, 2] },
+                Ours::Deadlock {
+                    start_ts: 2.into(),
+                    holder_ts: 1.into(),
+                    key: key(),
+                    cycle: vec![1.into(), 2.into()],
+                },
                 KeyError { deadlock: Some(deadlock), ..empty.clone() },
             ),
             (
-                Ours::Retryable(Retryable::RolledBack { start_ts: 1 }),
+                Ours::Retryable(Retryable::RolledBack { start_ts: 1.into() }),
                 KeyError {
                     retryable: "the transaction that started at 1 was rolled back".to_owned(),
                     ..empty.clone()
                 },
             ),
             (
-                Ours::Abort(Abort::Committed { start_ts: 1, commit_ts: 2 }),
+                Ours::Abort(Abort::Committed { start_ts: 1.into(), commit_ts: 2.into() }),
                 KeyError {
                     abort: "the transaction that started at 1 is committed at 2".to_owned(),
                     ..empty
@@ -489,7 +500,8 @@ mod tests {
 
     #[test]
     fn coprocessor_responses_have_their_fields() {
-        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, ..Lock::default() };
+        let lock =
+            Lock { primary: key(), ts: 7.into(), ttl: 9, kind: WriteKind::Put, ..Lock::default() };
         let info = LockInfo {
             primary_lock: key(),
             lock_version: 7,

@@ -17,11 +17,11 @@ use proto::{PeerId, RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
 };
+use rpc::scheduler::heartbeats::RegionHeartbeats;
 use security::Security;
 use server_common::Failure;
 use slog::{Logger, debug, info, warn};
 use tinykv_client::error::Cause;
-use tinykv_client::scheduler::heartbeats::RegionHeartbeats;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use util::Rng;
@@ -39,7 +39,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct SchedulerAdapter {
     runtime: Runtime,
-    pub(crate) client: tinykv_client::SchedulerClient,
+    pub(crate) client: rpc::SchedulerClient,
     /// A client of the whole cluster. It connects to a store when it needs one.
     pub(crate) stores: tinykv_client::Client,
     client_config: tinykv_client::Config,
@@ -98,8 +98,7 @@ impl SchedulerAdapter {
                 return Ok(None);
             }
             let rng = Rng::new(SystemClock.seed());
-            let connected =
-                tinykv_client::SchedulerClient::connect(&addresses, config.clone(), rng);
+            let connected = rpc::SchedulerClient::connect(&addresses, config.clone(), rng);
             match runtime.block_on(connected) {
                 Ok(client) => break client,
                 Err(error) => {
@@ -160,15 +159,9 @@ impl SchedulerAdapter {
     }
 
     /// Returns a client without cached regions, whose members could be stale.
-    pub(crate) fn new_admin(&self) -> tinykv_client::Admin {
+    pub(crate) fn new_admin(&self) -> rpc::Admin {
         let rng = Rng::new(SystemClock.seed());
-        tinykv_client::Client::new(
-            self.client.clone(),
-            self.client_config.clone(),
-            Arc::new(SystemClock),
-            rng,
-        )
-        .admin()
+        rpc::Admin::new(self.client.clone(), self.client_config.clone(), Arc::new(SystemClock), rng)
     }
 
     /// Returns the id of the cluster.

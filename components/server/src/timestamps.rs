@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::Timestamp;
 use proto::schedulerpb::ExpiryTime;
+use rpc::SchedulerClient;
 use slog::{Logger, warn};
 use storage::{Pending, RegionError, Timestamps};
-use tinykv_client::SchedulerClient;
 use tokio::runtime::Handle;
 use util::clock::{Clock, Instant, SystemClock};
 
@@ -17,7 +18,7 @@ use crate::scheduler_adapter::SchedulerAdapter;
 use crate::transport::CutOff;
 
 /// How long a commit, and the readers of its keys, wait for a timestamp.
-const WAIT_MAX: Duration = Duration::from_millis(500);
+const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Backoff after a failure, so that most commits do not wait for a timeout.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -36,14 +37,14 @@ pub(crate) struct CommitTimestamps {
 impl CommitTimestamps {
     pub(crate) fn new(scheduler: &SchedulerAdapter, runtime: &Handle, log: Logger) -> Self {
         let _inside = runtime.enter();
-        let client = scheduler.client.with_own_connection(WAIT_MAX);
+        let client = scheduler.client.with_own_connection(TIMESTAMP_TIMEOUT);
         let cut_off = scheduler.cut_off();
         let wall = (whole_ms(SystemClock.wall()), SystemClock.now());
         let [last, last_expiry] = [wall; 2].map(Mutex::new);
         CommitTimestamps { client, cut_off, paused_until: Mutex::default(), last, last_expiry, log }
     }
 
-    async fn request(&self) -> storage::Result<(u64, Option<ExpiryTime>)> {
+    async fn request(&self) -> storage::Result<(Timestamp, Option<ExpiryTime>)> {
         let is_paused = SystemClock.now() < *self.paused_until.lock();
         if !is_paused && !self.cut_off.is_on() {
             let response = self.client.timestamp_and_time().await;
@@ -51,7 +52,7 @@ impl CommitTimestamps {
             let error = match response {
                 Ok((timestamp, time)) => {
                     *self.last.lock() = (timestamp.physical_ms(), now);
-                    return Ok((timestamp.get(), time));
+                    return Ok((timestamp, time));
                 }
                 Err(error) => error,
             };
@@ -64,7 +65,7 @@ impl CommitTimestamps {
 }
 
 impl Timestamps for CommitTimestamps {
-    fn next(&self) -> Pending<'_, u64> {
+    fn next(&self) -> Pending<'_, Timestamp> {
         Box::pin(async { Ok(self.request().await?.0) })
     }
 

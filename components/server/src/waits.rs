@@ -26,10 +26,10 @@ pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<SchedulerAdap
     let ticks = async {
         loop {
             sleep(WAIT_TICK).await;
-            let waits = kv.tick_waits();
+            let waits = kv.tick();
             // One empty report withdraws the last wait-for edges.
             if !waits.is_empty() || !report.borrow().is_empty() {
-                kv.break_deadlocks(&[]);
+                kv.locker().break_deadlocks(&[]);
                 report.send_replace(waits);
             }
         }
@@ -40,7 +40,7 @@ pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<SchedulerAdap
         while reports.changed().await.is_ok() {
             let waits = reports.borrow_and_update().clone();
             if let Some(others) = scheduler.exchange_waits(store, waits).await {
-                kv.break_deadlocks(&others);
+                kv.locker().break_deadlocks(&others);
             }
         }
     };

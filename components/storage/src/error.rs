@@ -1,6 +1,7 @@
 //! Errors of requests. Each variant exists because a caller handles it differently.
 
 use bytes::Bytes;
+use proto::Timestamp;
 pub use raftstore::RegionError;
 
 use crate::txn_types::{Lock, PessimisticLock};
@@ -130,13 +131,13 @@ pub enum KeyError {
     )]
     Deadlock {
         /// The start timestamp of the victim.
-        start_ts: u64,
+        start_ts: Timestamp,
         /// The start timestamp of the transaction for which the victim has waited.
-        holder_ts: u64,
+        holder_ts: Timestamp,
         /// The user key.
         key: Bytes,
         /// The transactions of the cycle, from the holder to the victim. Each waits for the next one.
-        cycle: Vec<u64>,
+        cycle: Vec<Timestamp>,
     },
 
     /// The key of an insert has a value.
@@ -154,11 +155,11 @@ pub enum KeyError {
     #[error("the commit at {commit_ts} is too early; the lock on the key \"{}\" needs {min_commit_ts}", key.escape_ascii())]
     CommitTsExpired {
         /// The start timestamp of the transaction.
-        start_ts: u64,
+        start_ts: Timestamp,
         /// The rejected timestamp.
-        commit_ts: u64,
+        commit_ts: Timestamp,
         /// The lowest timestamp that the lock permits.
-        min_commit_ts: u64,
+        min_commit_ts: Timestamp,
         /// The user key.
         key: Bytes,
     },
@@ -167,7 +168,7 @@ pub enum KeyError {
     #[error("the transaction that started at {start_ts} has no lock on its primary key")]
     TxnNotFound {
         /// Its start timestamp.
-        start_ts: u64,
+        start_ts: Timestamp,
         /// Its primary key.
         primary: Bytes,
     },
@@ -228,10 +229,10 @@ pub struct PessimisticallyLocked {
 )]
 pub struct Conflict {
     /// The start timestamp of the rejected transaction.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
     /// The commit timestamp of the other transaction. If the rejected transaction was rolled back on
     /// this key, its own start timestamp.
-    pub conflict_ts: u64,
+    pub conflict_ts: Timestamp,
     /// The user key.
     pub key: Bytes,
     /// The primary key of the rejected transaction.
@@ -243,13 +244,13 @@ pub struct Conflict {
 #[error("an assertion about the key \"{}\" is false", key.escape_ascii())]
 pub struct AssertionFailed {
     /// The start timestamp of the transaction.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
     /// The user key.
     pub key: Bytes,
     /// Whether the key has a value.
     pub exists: bool,
     /// The start and the commit timestamp of the key's newest put or delete.
-    pub newest: Option<(u64, u64)>,
+    pub newest: Option<(Timestamp, Timestamp)>,
 }
 
 /// Why a transaction has failed, although a new one can succeed.
@@ -259,13 +260,13 @@ pub enum Retryable {
     #[error("the transaction that started at {start_ts} was rolled back")]
     RolledBack {
         /// Its start timestamp.
-        start_ts: u64,
+        start_ts: Timestamp,
     },
     /// A key of a commit was never prewritten.
     #[error("the transaction that started at {start_ts} has no lock on the key \"{}\"", key.escape_ascii())]
     LockNotFound {
         /// Its start timestamp.
-        start_ts: u64,
+        start_ts: Timestamp,
         /// The user key.
         key: Bytes,
     },
@@ -273,9 +274,9 @@ pub enum Retryable {
     #[error("the transaction that started at {start_ts} lost its lock on the key \"{}\" to the one of {holder_ts}", key.escape_ascii())]
     LockLost {
         /// Its start timestamp.
-        start_ts: u64,
+        start_ts: Timestamp,
         /// The start timestamp of the transaction that holds the lock.
-        holder_ts: u64,
+        holder_ts: Timestamp,
         /// The user key.
         key: Bytes,
     },
@@ -283,7 +284,7 @@ pub enum Retryable {
     #[error("pessimistic lock not found: the transaction that started at {start_ts} lost the key \"{}\"", key.escape_ascii())]
     PessimisticLockNotFound {
         /// Its start timestamp.
-        start_ts: u64,
+        start_ts: Timestamp,
         /// The user key.
         key: Bytes,
     },
@@ -297,31 +298,31 @@ pub enum Abort {
     #[error("the transaction that started at {start_ts} is committed at {commit_ts}")]
     Committed {
         /// Its start timestamp.
-        start_ts: u64,
+        start_ts: Timestamp,
         /// Its commit timestamp.
-        commit_ts: u64,
+        commit_ts: Timestamp,
     },
     /// A request for a pessimistic lock has come after the prewrite of its key.
     #[error("the transaction that started at {start_ts} has already prewritten the key")]
     Prewritten {
         /// Its start timestamp.
-        start_ts: u64,
+        start_ts: Timestamp,
     },
     /// The timestamp is below the safe point, so GC may have deleted its records.
     #[error("timestamp {ts} is older than the safe point {safe_point}")]
     BelowSafePoint {
         /// The timestamp of the request.
-        ts: u64,
+        ts: Timestamp,
         /// The safe point.
-        safe_point: u64,
+        safe_point: Timestamp,
     },
     /// Another transaction has committed the key at this timestamp. The scheduler issues a timestamp only once, so
     /// a client has invented it.
     #[error("timestamp {ts} is already used by the transaction that started at {start_ts}")]
     TimestampTaken {
         /// The timestamp.
-        ts: u64,
+        ts: Timestamp,
         /// The start timestamp of the other transaction.
-        start_ts: u64,
+        start_ts: Timestamp,
     },
 }

@@ -1,18 +1,16 @@
 //! Raw requests and transactions over a key space.
 //!
 //! ```text
-//!             server, coprocessor
-//!                     |
-//!     Kv  -----------------------------   latches, waiting, the safe point
-//!      |  Query  Command  Paged  raw           [kv, raw]
-//!      |  get scan prewrite commit ...         [txn]    the rules of transactions
-//!      |  MvccReader  Scanner  MvccTxn         [mvcc]   the versions of keys
+//!   server, coprocessor
 //!      |
-//!     Storage -- Reader -- Changes             [storage] the interface
-//!     _|______________________
-//!    |                        |
-//!  Standalone              Replicated
-//!  one engine              regions, each in a Raft group
+//!     Kv                                      [kv]        the entry
+//!      |  get put scan, time to live          [raw]       keys without versions
+//!      |  get scan prewrite commit ...        [txn]       the rules of transactions
+//!      |  MvccReader  Scanner  MvccTxn        [mvcc]      the versions of keys; [gc] and [watch] read them too
+//!      |
+//!   latch, snapshot, read, timestamp, write   [pipeline]  the steps of each request
+//!      |
+//!     Storage -- Reader -- Changes            [backend]   one engine (Standalone), or regions (Replicated)
 //! ```
 //!
 //! A server creates one [`Kv`] for its [`Storage`], and passes the requests of clients to it:
@@ -26,18 +24,18 @@
 //! let kv = Kv::new(Arc::new(Standalone::in_memory()), Limits::default());
 //! let region = proto::kvrpcpb::Context::default(); // which region, and what the client knows of it
 //!
-//! let prewritten = kv.prewrite(&region, Prewrite {
+//! let prewritten = kv.run(&region, Prewrite {
 //!     mutations: vec![Mutation::Put("k".into(), "v".into())],
 //!     primary: "k".into(),
-//!     start_ts: 10,
+//!     start_ts: 10.into(),
 //!     ttl: 3000,
 //!     ..Prewrite::default()
 //! }).await?;
 //! assert_eq!(prewritten, Prewritten::Locked);
-//! kv.run(&region, Commit { keys: vec!["k".into()], start_ts: 10, commit_ts: 11 }).await?;
+//! kv.run(&region, Commit { keys: vec!["k".into()], start_ts: 10.into(), commit_ts: 11.into() }).await?;
 //!
-//! assert_eq!(kv.read(&region, Get::new("k".into(), 10)).await?, None);
-//! assert_eq!(kv.read(&region, Get::new("k".into(), 11)).await?, Some("v".into()));
+//! assert_eq!(kv.read(&region, Get::new("k".into(), 10.into())).await?, None);
+//! assert_eq!(kv.read(&region, Get::new("k".into(), 11.into())).await?, Some("v".into()));
 //! # Ok(())
 //! # }
 //! ```
@@ -57,58 +55,40 @@
 //!
 //! The messages of gRPC: the server translates requests to the types of [`txn`], and [`Error`] to
 //! the errors of the protocol. Regions: a storage with regions checks keys, epochs and terms
-//! ([`Reader::check`], [`Stamp`]). It stores each lock under the encoded key, so that the lock is
+//! ([`Reader::check`], [`TermEpoch`]). It stores each lock under the encoded key, so that the lock is
 //! in the region of its key.
 
-mod boundary;
+mod backend;
 mod budget;
 mod error;
-pub mod expiry;
-mod gc_worker;
-#[cfg(any(test, feature = "testing"))]
-pub mod hostile;
+pub mod gc;
 mod kv;
-mod latches;
 mod limits;
-mod lock_free;
-mod locking;
 pub mod mvcc;
-mod pushes;
-mod raw;
-mod read_phase;
-mod recovery;
-mod region_reader;
-mod replicated;
-mod safe_point;
-mod sampler;
-mod standalone;
-mod storage;
-mod timestamps;
+pub mod pipeline;
+pub mod raw;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod txn;
 mod txn_types;
-mod waits;
 pub mod watch;
-mod wrapper;
-mod yield_now;
 
+pub use crate::backend::replicated::Replicated;
+pub use crate::backend::sampler::{Sample, Sampler};
+pub use crate::backend::standalone::{GroupWriter, Standalone, WriteTask, Written};
+pub use crate::backend::{Changes, Pending, Reader, Storage, TermEpoch};
 pub use crate::budget::{Budget, RequestContext, Reservation, Unlimited};
 pub use crate::error::{
     Abort, AssertionFailed, Conflict, Error, KeyError, Locked, PessimisticallyLocked, RegionError,
     Result, Retryable,
 };
-pub use crate::gc_worker::GcWorker;
+pub use crate::gc::worker::GcWorker;
 pub use crate::kv::Kv;
 pub use crate::limits::Limits;
-pub use crate::raw::{RawPair, RawScan};
-pub use crate::read_phase::{DiskRead, ReadPool};
-pub use crate::recovery::{Recovery, Undecided};
-pub use crate::replicated::Replicated;
-pub use crate::sampler::{Sample, Sampler};
-pub use crate::standalone::{GroupWriter, Standalone, WriteTask, Written};
-pub use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
-pub use crate::timestamps::Timestamps;
-pub use crate::waits::WAIT_TICK;
-pub use crate::wrapper::Wrapper;
+pub use crate::pipeline::timestamps::Timestamps;
+pub use crate::pipeline::{DiskRead, ReadPool};
+pub use crate::txn::pessimistic::waits::WAIT_TICK;
+pub use crate::txn::recovery::{Recovery, Undecided};
 
 #[cfg(test)]
 mod tests;

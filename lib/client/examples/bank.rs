@@ -79,8 +79,8 @@ async fn run_teller(
 }
 
 async fn check(client: &Client) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let snapshot = client.snapshot(client.scheduler().timestamp().await?);
-    let pairs = snapshot.scan("bank/", "bank0", 1000).await?;
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let pairs = snapshot.scan("bank/".."bank0").limit(1000).await?;
     let mut total = 0;
     for (_, value) in &pairs {
         total += amount(Some(value))?;

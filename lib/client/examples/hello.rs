@@ -9,6 +9,7 @@
 #![expect(clippy::print_stdout, reason = "an example prints its results")]
 
 use tinykv_client::Client;
+use tinykv_client::KeyRange;
 
 #[tokio::main]
 async fn main() -> tinykv_client::Result<()> {
@@ -24,7 +25,7 @@ async fn main() -> tinykv_client::Result<()> {
     if let Some(color) = txn.get("fruit/apple").await? {
         println!("apples are {}", color.escape_ascii());
     }
-    for (key, value) in txn.scan_prefix("fruit/", 100).await? {
+    for (key, value) in txn.scan(KeyRange::prefix("fruit/")).limit(100).await? {
         println!("{} is {}", key.escape_ascii(), value.escape_ascii());
     }
     Ok(())

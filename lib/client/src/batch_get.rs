@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proto::tikvpb::{BatchGetRequest, RawBatchGetRequest};
+use rpc::keys::{check_key, encode};
 
-use crate::error::{Cause, Error, Result};
-use crate::request::{Operation, check_key};
-use crate::txn::{encode, is_rejected};
-use crate::{Environment, IntoBytes, Raw, Snapshot};
+use crate::txn::is_rejected;
+use crate::{IntoBytes, Raw, Snapshot};
+use rpc::Environment;
+use rpc::error::{Cause, Error, Result};
+use rpc::request::Operation;
 
 /// Maximum number of keys in a request. If their values do not fit into a response, the client asks for fewer.
 const KEYS_MAX: usize = 256;

@@ -50,15 +50,6 @@ impl<const N: usize> IntoBytes for [u8; N] {
     }
 }
 
-/// Returns the smallest key that is greater than all keys with this prefix. An empty result means that there
-/// is none, and also stands for the end of the key space.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let Some(last) = prefix.iter().rposition(|&byte| byte != u8::MAX) else { return Bytes::new() };
-    let mut behind = prefix[..=last].to_vec();
-    behind[last] += 1;
-    behind.into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,19 +72,5 @@ mod tests {
             Bytes::from("k").into_bytes(),
         ];
         assert!(keys.iter().all(|bytes| bytes == "k"), "{keys:?}");
-    }
-
-    #[test]
-    fn the_end_of_a_prefix_is_after_all_its_keys() {
-        let cases: [(&[u8], &[u8]); 5] = [
-            (b"fruit/", b"fruit0"),
-            (b"a\xff\xff", b"b"),
-            (b"\xff", b""),
-            (b"", b""),
-            (b"a\x00", b"a\x01"),
-        ];
-        for (prefix, behind) in cases {
-            assert_eq!(prefix_end(prefix), behind, "{prefix:?}");
-        }
     }
 }

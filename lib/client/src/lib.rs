@@ -5,14 +5,14 @@
 //!
 //! ```no_run
 //! # async fn example() -> tinykv_client::Result<()> {
-//! use tinykv_client::Client;
+//! use tinykv_client::{Client, KeyRange};
 //!
 //! let client = Client::connect("127.0.0.1:2379").await?;
 //! let fruits = client
 //!     .transact(async |txn| {
 //!         txn.put("fruit/apple", "red")?;
 //!         txn.put("fruit/banana", "yellow")?;
-//!         txn.scan_prefix("fruit/", 100).await
+//!         txn.scan(KeyRange::prefix("fruit/")).await
 //!     })
 //!     .await?;
 //! assert!(fruits.len() >= 2);
@@ -36,82 +36,44 @@
 //!
 //! Raw keys and transactional keys are separate: neither kind sees the other.
 //!
-//! # Modules
-//!
-//! ```text
-//!            Client
-//!          /    |    \
-//!        raw   txn   admin        the interfaces
-//!          \    |    /
-//!           request               sends requests to regions, with retries    [request, rpc, failure, backoff]
-//!          /   |    \
-//!   regions  stores  scheduler    finds regions and stores                   [region_cache, stores, scheduler]
-//!              |  \  /
-//!           batch  dial           batch streams; connections
-//! ```
-//!
-//! Transactions reach timers, tasks and the cluster only through an [`Environment`], which the simulation replaces.
-//!
 //! # Guarantees
 //!
 //! - An operation ends within the timeouts of its [`Config`], with a result or an [`Error`] that lists the attempts.
 //! - An error says whether nothing was written, or the outcome is unknown. See [`error`] for what to do then.
-//! - One table defines the reaction to each failure of a store: [`failure`]. It is the same for batches and for unary
-//!   RPCs ([`Config::batched`]).
 //! - All caches and queues are bounded.
 //!
 //! # Not supported
 //!
 //! Follower reads.
 
-mod addresses;
-pub mod admin;
-mod backoff;
-mod batch;
 mod batch_get;
-mod config;
 mod delete_range;
-pub mod diagnostics;
-pub mod dial;
-mod environment;
-pub mod error;
-pub mod failure;
 mod into_bytes;
-mod paged_scan;
+mod key_range;
 mod raw;
-mod region_cache;
-mod request;
-mod rpc;
-pub mod scheduler;
-mod stores;
-pub mod timestamp;
+mod scan;
 pub mod txn;
 mod watch;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use util::Rng;
-use util::clock::{Clock, SystemClock};
-pub use util::memory::MemoryQuota;
+pub use proto::Timestamp;
+pub use rpc::keys::check_pair;
+use rpc::request::Requests;
+use rpc::{Cluster, Environment, Network, SchedulerClient};
+pub use rpc::{Config, Error, Result, error};
+use util_core::Rng;
+use util_core::clock::{Clock, SystemClock};
+pub use util_core::memory::MemoryQuota;
 
-#[doc(hidden)]
-pub use crate::delete_range::Unlocked;
-pub use admin::Admin;
-pub use config::Config;
-pub use environment::{Environment, Network};
-pub use error::{Error, Result};
-pub use into_bytes::{IntoBytes, prefix_end};
-pub use paged_scan::{Direction, Page};
-pub use raw::{Raw, Swap};
-pub use request::check_pair;
-pub use rpc::Rpc;
-pub use scheduler::SchedulerClient;
-pub use timestamp::Timestamp;
-pub use txn::{ChangesPage, Committed, Options, Snapshot, Transaction, batch_len};
-pub use watch::{Changes, Event, Watch};
-
-use crate::request::Requests;
+pub use crate::into_bytes::IntoBytes;
+pub use crate::key_range::KeyRange;
+pub use crate::raw::{Raw, Swap};
+pub use crate::scan::{Direction, Page, Scan};
+pub use crate::txn::{ChangesPage, Committed, Options, Snapshot, Transaction, batch_len};
 use crate::watch::Watches;
+pub use crate::watch::{Changes, Event, Watch};
 
 /// The client of a cluster. Clones share the connections, the caches and the reads of watches.
 pub struct Client<E = Network> {
@@ -152,21 +114,19 @@ impl Client {
         Client::with_environment(Network::new(scheduler, &config), config, clock, rng)
     }
 
-    /// Returns the client of the scheduler.
-    pub fn scheduler(&self) -> &SchedulerClient {
-        &self.requests.environment.scheduler
-    }
-
     /// Returns the interface for raw keys.
     pub fn raw(&self) -> Raw {
         Raw::new(Arc::clone(&self.requests))
     }
+}
 
-    /// Returns the interface for administration.
-    pub fn admin(&self) -> Admin {
-        Admin::new(Arc::clone(&self.requests))
+impl<E> AsRef<Arc<Requests<E>>> for Client<E> {
+    fn as_ref(&self) -> &Arc<Requests<E>> {
+        &self.requests
     }
 }
+
+impl Cluster for Client {}
 
 impl<E: Environment> Client<E> {
     /// Returns a client for transactions in any environment, such as a simulation.
@@ -180,6 +140,24 @@ impl<E: Environment> Client<E> {
         Client { requests, watches: Watches::new(MemoryQuota::new(usize::MAX, None)) }
     }
 
+    /// Returns a timestamp that is greater than that of every commit that has ended.
+    pub async fn timestamp(&self) -> Result<Timestamp> {
+        self.requests.environment.timestamp().await
+    }
+
+    /// Keeps GC from removing what a [snapshot](Self::snapshot) at `at` reads, for up to a week. A later call with the same
+    /// name replaces this one, and a period of zero ends it.
+    ///
+    /// Returns the safe point of GC. If that is after `at`, the call came too late and has no effect.
+    pub async fn set_service_safe_point(
+        &self,
+        name: &str,
+        at: Timestamp,
+        period: Duration,
+    ) -> Result<Timestamp> {
+        self.requests.environment.set_service_safe_point(name, at, period).await
+    }
+
     /// Starts a transaction. [`transact`](Client::transact) also runs it again after a conflict.
     pub async fn begin(&self) -> Result<Transaction<E>> {
         self.begin_with(Options::default()).await
@@ -187,12 +165,12 @@ impl<E: Environment> Client<E> {
 
     /// Starts a transaction with custom options.
     pub async fn begin_with(&self, options: Options) -> Result<Transaction<E>> {
-        let start = self.requests.environment.timestamp().await?;
+        let start = self.timestamp().await?;
         Ok(Transaction::new(&self.requests, start, options))
     }
 
     /// Returns a snapshot at a timestamp of the scheduler, which must not be older than the safe point. Unlike a
-    /// transaction, a snapshot registers no [service safe point](SchedulerClient::set_service_safe_point).
+    /// transaction, a snapshot registers no [service safe point](Self::set_service_safe_point).
     pub fn snapshot(&self, version: Timestamp) -> Snapshot<E> {
         Snapshot::new(Arc::clone(&self.requests), version)
     }

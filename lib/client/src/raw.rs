@@ -15,14 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use proto::kvrpcpb::{KvPair, RawDeleteRequest, RawGetRequest, RawPutRequest};
 use proto::tikvpb::{RawBatchPutRequest, RawCasRequest, RawScanRequest};
+use rpc::keys::{check_key, check_pair};
 
-use crate::error::{Cause, Result};
-use crate::into_bytes::{IntoBytes, prefix_end};
-use crate::paged_scan::{Direction, Page, PagedScan};
-use crate::request::{Operation, Requests, check_error, check_key, check_pair, check_write};
+use crate::KeyRange;
+use crate::into_bytes::IntoBytes;
+use crate::scan::{Pairs, Position, Scan, Source};
 use crate::txn::batch_len;
+use rpc::error::{Cause, Result};
+use rpc::request::{Operation, Requests, check_error, check_write};
 
 /// Maximum number of pairs in a response.
 const PAGE: u32 = 1024;
@@ -99,7 +102,7 @@ impl Raw {
             check_pair(&key, &value)?;
             let request = RawPutRequest { key, value, ttl: self.ttl, ..RawPutRequest::default() };
             let (response, _) = self.requests.send(operation, &request.key, &request).await?;
-            check_write(operation, response.error)
+            check_write(operation, response.error, response.is_not_done)
         };
         self.requests.run("put", put).await
     }
@@ -130,7 +133,7 @@ impl Raw {
                 else {
                     continue;
                 };
-                match check_write(operation, response.error) {
+                match check_write(operation, response.error, response.is_not_done) {
                     Ok(()) => rest = &rest[request.pairs.len()..],
                     // The store may have a lower limit for one command.
                     Err(Cause::Rejected(_)) if request.pairs.len() > 1 => {
@@ -168,7 +171,7 @@ impl Raw {
                 return Err(Cause::Invalid(text));
             }
             let (response, _) = self.requests.send(operation, &request.key, &request).await?;
-            check_write(operation, response.error)?;
+            check_write(operation, response.error, response.is_not_done)?;
             let found = (!response.previous_not_exist).then_some(response.previous_value);
             Ok(if response.succeed { Swap::Done } else { Swap::Found(found) })
         };
@@ -182,61 +185,22 @@ impl Raw {
             check_key(&key)?;
             let request = RawDeleteRequest { key: key.clone(), ..RawDeleteRequest::default() };
             let (response, _) = self.requests.send(operation, &key, &request).await?;
-            check_write(operation, response.error)
+            check_write(operation, response.error, response.is_not_done)
         };
         self.requests.run("delete", delete).await
     }
 
-    /// Returns the first `limit` pairs from `start` to `end`, exclusive. An empty `end` stands for the end of
-    /// the key space. The result is not a snapshot: the client reads the pages one after the other.
-    pub async fn scan(
-        &self,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        self.scan_in(Direction::Forward, start, end, limit).await
+    /// Returns a scan of a range. It is not a snapshot: the client reads the pages one after the other.
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan<'static> {
+        Scan::new(self.clone(), range.into(), PAGE)
     }
 
-    /// Like [`scan`](Self::scan), in either direction.
-    pub async fn scan_in(
-        &self,
-        direction: Direction,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        let scan = PagedScan::new(direction, start.into_bytes(), end.into_bytes(), PAGE);
-        Ok(self.read(scan.up_to(limit)).await?.pairs)
-    }
-
-    /// Returns the first pairs from `start` to `end`, exclusive, as one response of a store contains them: at most
-    /// `limit` pairs, and at most 64 MiB. Each page has its own timeout, so this also reads ranges that are too
-    /// large for [`scan`](Self::scan).
-    pub async fn scan_page(
-        &self,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: u32,
-    ) -> Result<Page> {
-        self.scan_page_in(Direction::Forward, start, end, limit).await
-    }
-
-    /// Like [`scan_page`](Self::scan_page), in either direction.
-    pub async fn scan_page_in(
-        &self,
-        direction: Direction,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: u32,
-    ) -> Result<Page> {
-        self.read(PagedScan::new(direction, start.into_bytes(), end.into_bytes(), limit)).await
-    }
-
-    /// Reads the pages of a scan.
-    async fn read(&self, mut scan: PagedScan) -> Result<Page> {
+    /// Reads the next page of a scan.
+    async fn read_page(&self, scan: &mut Position) -> Result<Pairs> {
         let read = async |operation: &mut Operation| {
-            while let Some(limit) = scan.page_size() {
+            let mut found = Vec::new();
+            while found.is_empty() && scan.has_more() {
+                let limit = scan.page;
                 let route = if scan.is_reverse {
                     self.requests.locate_before(operation, &scan.end).await?
                 } else {
@@ -254,28 +218,22 @@ impl Raw {
                 let pairs = match self.requests.try_read(operation, &route, &request).await {
                     Ok(Some(response)) => response.kvs,
                     Ok(None) => continue,
-                    Err(Cause::Rejected(_)) if scan.shrink(limit) => continue,
+                    Err(Cause::Rejected(_)) if scan.shrink() => continue,
                     Err(cause) => return Err(cause),
                 };
                 let is_full = pairs.len() >= limit as usize;
                 let exit = scan.exit(&route.region);
                 scan.advance(pairs.last().map(|pair| &pair.key), is_full, exit);
-                scan.pairs.extend(pairs.into_iter().map(|pair| (pair.key, pair.value)));
+                found.extend(pairs.into_iter().map(|pair| (pair.key, pair.value)));
             }
-            Ok(())
+            Ok(found)
         };
-        self.requests.run("scan", read).await?;
-        Ok(scan.into_page())
+        self.requests.run("scan", read).await
     }
+}
 
-    /// Returns the first `limit` pairs whose keys start with `prefix`.
-    pub async fn scan_prefix(
-        &self,
-        prefix: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        let start = prefix.into_bytes();
-        let end = prefix_end(&start);
-        self.scan(start, end, limit).await
+impl Source for Raw {
+    fn read<'a>(&'a self, position: &'a mut Position) -> BoxFuture<'a, Result<Pairs>> {
+        Box::pin(self.read_page(position))
     }
 }

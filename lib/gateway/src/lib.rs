@@ -22,9 +22,7 @@ use tinykv_client::Client;
 
 pub use config::Config;
 pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
-pub use console::assess::{Assessment, Level, Problem};
-pub use console::garbage::describe_garbage;
-pub use console::{assess_cluster, serve_blocker, serve_playground, stop_blocker};
+pub use console::serve_playground;
 pub use server::{GatewayError, run, serve_console};
 
 /// Returns all routes of a cluster's gateway.

@@ -23,7 +23,7 @@ pub(crate) const PATH: &str = "/login";
 const BODY_MAX: usize = 1 << 10;
 
 /// Timeout for the body. The page needs no authentication, so a slow client must not hold a connection.
-const ARRIVAL_MAX: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const COOKIE_ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
 
@@ -59,7 +59,7 @@ pub(crate) fn routes(tokens: Tokens) -> Router {
 }
 
 async fn log_in(State(tokens): State<Tokens>, headers: HeaderMap, body: Body) -> Response {
-    let Some(form) = receive(body, ARRIVAL_MAX).await else {
+    let Some(form) = receive(body, BODY_TIMEOUT).await else {
         return StatusCode::REQUEST_TIMEOUT.into_response();
     };
     // A valid token contains no characters that form encoding would escape.
@@ -106,7 +106,7 @@ mod tests {
         let unresponsive = Body::from_stream(pending::<Result<&[u8], std::io::Error>>());
         assert_eq!(receive(unresponsive, Duration::from_millis(1)).await, None);
         assert_eq!(
-            receive(Body::from("token=a"), ARRIVAL_MAX).await.as_deref(),
+            receive(Body::from("token=a"), BODY_TIMEOUT).await.as_deref(),
             Some(&b"token=a"[..])
         );
     }

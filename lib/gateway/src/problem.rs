@@ -67,6 +67,7 @@ impl Problem {
 }
 
 /// Returns the status, the code, and what to do.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the causes are not exhaustive")]
 fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
     match cause {
         Cause::Undetermined => (
@@ -93,13 +94,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
         Cause::Invalid(_) | Cause::Rejected(_) => {
             (StatusCode::BAD_REQUEST, "invalid", "change the request")
         }
-        Cause::Aborted(_)
-        | Cause::AlreadyBootstrapped
-        | Cause::Tombstone(_)
-        | Cause::Outdated(_)
-        | Cause::NotFound(_)
-        | Cause::ForeignCluster(_)
-        | Cause::Malformed(_) => (
+        _ => (
             StatusCode::BAD_GATEWAY,
             "cluster-error",
             "check the setting `scheduler` of the gateway",
@@ -178,9 +173,10 @@ mod tests {
 
     #[test]
     fn errors_say_what_to_do() {
-        let aborted = Problem::from(tinykv_client::Error::abort("a reason"));
-        assert_eq!((aborted.status.as_u16(), aborted.outcome), (502, Outcome::NotDone));
-        assert!(aborted.detail.starts_with("cannot commit: a reason; "), "{}", aborted.detail);
+        let cause = Cause::Outdated("a reason".to_owned());
+        let outdated = Problem::from(tinykv_client::Error::without_attempts("commit", cause));
+        assert_eq!((outdated.status.as_u16(), outdated.outcome), (502, Outcome::NotDone));
+        assert!(outdated.detail.starts_with("cannot commit: a reason; "), "{}", outdated.detail);
         let busy = Problem::busy().into_response();
         assert_eq!(busy.headers()[CONTENT_TYPE], "application/problem+json");
         assert_eq!(busy.headers()[RETRY_AFTER], "1");

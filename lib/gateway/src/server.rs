@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
+use rpc::Cluster as _;
 use security::{CredentialsError, Security};
 use server_common::http::{self, Mode};
 use server_common::limiter::Limiter;

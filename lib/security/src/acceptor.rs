@@ -33,10 +33,10 @@ use crate::rejection::rejection;
 use crate::stream::Stream;
 
 /// How long a client may take for its first byte and its part of the handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a rejected client may take to read the reason.
-const REJECTION_MAX: Duration = Duration::from_secs(1);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first byte of a client that speaks TLS.
 const TLS_HANDSHAKE: u8 = 22;
@@ -92,19 +92,19 @@ pub(crate) enum Port {
 pub struct Acceptor {
     security: Security,
     port: Port,
-    handshake_max: Duration,
+    handshake_timeout: Duration,
     log: Logger,
 }
 
 impl Acceptor {
     pub(crate) fn new(security: Security, port: Port, log: Logger) -> Self {
-        Acceptor { security, port, handshake_max: HANDSHAKE_MAX, log }
+        Acceptor { security, port, handshake_timeout: HANDSHAKE_TIMEOUT, log }
     }
 
     /// Sets the handshake timeout. The default is 10 seconds.
     #[must_use]
-    pub fn within(self, handshake_max: Duration) -> Self {
-        Acceptor { handshake_max, ..self }
+    pub fn within(self, handshake_timeout: Duration) -> Self {
+        Acceptor { handshake_timeout, ..self }
     }
 
     /// Accepts a connection. Returns immediately; the handshake begins with the first read or write.
@@ -174,7 +174,7 @@ async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<S
     // Disables Nagle's algorithm. Otherwise each step of a handshake waits 40 ms for the delayed ACK of the previous
     // one.
     stream.set_nodelay(true)?;
-    let deadline = Instant::now() + acceptor.handshake_max;
+    let deadline = Instant::now() + acceptor.handshake_timeout;
     let mut first = [0; 3];
     // A connection that sends nothing is not logged: load balancers open them as health checks.
     let peeked = timeout_at(deadline, stream.peek(&mut first)).await;
@@ -192,7 +192,7 @@ async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<S
         }
         Ok(Err(Rejected { mut stream, response, reason })) => {
             reject(&reason);
-            let _ = timeout(REJECTION_MAX, send_and_close(&mut stream, &response)).await;
+            let _ = timeout(REJECTION_TIMEOUT, send_and_close(&mut stream, &response)).await;
             Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
         }
         Err(_) => {

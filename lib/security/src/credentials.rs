@@ -25,7 +25,7 @@ use rustls::{
     CipherSuite, ClientConfig, InconsistentKeys, RootCertStore, ServerConfig,
     SupportedProtocolVersion,
 };
-use util::clock::Clock;
+use util_core::clock::Clock;
 
 use crate::certificate::Certificate;
 use crate::config::{Config, MinTls};

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{Logger, info, warn};
-use util::clock::{Clock, Instant};
+use util_core::clock::{Clock, Instant};
 
 use crate::config::Config;
 use crate::credentials::{Credentials, CredentialsError, Usage};

@@ -22,6 +22,7 @@
 
 mod acceptor;
 mod bearer;
+#[cfg(any(test, feature = "ca"))]
 pub mod ca;
 mod certificate;
 mod config;
@@ -48,14 +49,14 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use slog::Logger;
-use util::clock::Clock;
+use util_core::clock::Clock;
 
 pub use acceptor::{Accepted, Acceptor, Peer};
 pub use bearer::{Bearer, ResponseFuture, Watched};
 pub use config::{Config, ExposureError, MinTls};
 pub use connector::Connector;
 pub use credentials::CredentialsError;
-pub use expiry::{Expiry, ExpiryGauge};
+pub use expiry::Expiry;
 pub use guard::{Guard, Guarded};
 pub use identity::{Class, Identity, Role};
 pub use rules::{Roles, Rule, RuleError};

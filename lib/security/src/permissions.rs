@@ -80,7 +80,7 @@ fn store_extension(method: &str) -> Option<Class> {
         "Watch" | "ScanChanges" | "CountRangeDeletes" => Class::Data,
         "RegionState" | "RaftState" | "StoreLoad" | "Probe" | "ListReplicas" => Class::Status,
         "BatchRaft" => Class::Raft,
-        "ListLockFree" => Class::Locks,
+        "ListUnlocked" => Class::Locks,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.
         "TransferLeader" | "RemovePeer" | "ComputeHash" | "Scrub" => Class::Repairs,
         "AddPeer" => Class::Administration,

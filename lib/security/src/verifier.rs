@@ -14,7 +14,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
-use util::clock::{Clock, Instant};
+use util_core::clock::{Clock, Instant};
 
 use crate::rules::{IdentityError, Rules};
 

@@ -19,6 +19,7 @@
 pub mod arguments;
 mod diagnostics;
 mod entry;
+mod expiry_gauge;
 mod failure;
 pub mod http;
 pub mod incoming;
@@ -35,6 +36,7 @@ mod starting;
 
 pub use diagnostics::{Diagnostics, problem};
 pub use entry::{About, entry};
+pub use expiry_gauge::ExpiryGauge;
 pub use failure::Failure;
 pub use listener::Listener;
 pub use live_settings::{ChangeError, LiveSettings};

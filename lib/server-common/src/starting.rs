@@ -23,7 +23,7 @@ use crate::incoming::Incoming;
 use crate::limiter::{Bounded, Limiter, peer_layer};
 
 /// How long the connections may take to close.
-const DRAIN_MAX: Duration = Duration::from_millis(200);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The temporary server.
 pub struct Starting {
@@ -56,7 +56,7 @@ impl Starting {
     /// Closes the connections, so that clients reconnect to the real server.
     pub async fn finish(mut self) {
         drop(self.stop);
-        let _ = tokio::time::timeout(DRAIN_MAX, self.task.join_next()).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.task.join_next()).await;
     }
 }
 

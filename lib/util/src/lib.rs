@@ -22,10 +22,8 @@
 //! There are no globals. A type that needs one of these takes it in its constructor.
 
 pub mod busy;
-pub mod clock;
 pub mod flags;
 pub mod log;
-pub mod memory;
 pub mod metrics;
 pub mod progress;
 pub mod reply;
@@ -37,7 +35,7 @@ pub mod ticker;
 pub mod units;
 pub mod worker;
 
-pub use util_core::{Rng, mark};
+pub use util_core::{Rng, clock, mark, memory};
 
 #[cfg(test)]
 mod tests;

@@ -60,7 +60,7 @@ impl Bench {
         engine.flush().expect("the disk works");
         let storage = Standalone::unsynced(Arc::new(engine)).expect("a new engine is in order");
         let kv = Kv::new(Arc::new(storage), Limits::default());
-        let reader = wait(kv.reader(&Context::default(), VERSION)).expect("the disk works");
+        let reader = wait(kv.reader(&Context::default(), VERSION.into())).expect("the disk works");
         let bench = Bench { reader, rows };
         let expected = usize::try_from(rows).expect("rows are counted");
         assert_eq!(bench.scan(rows, false), expected);
@@ -125,7 +125,7 @@ impl Bench {
     fn scan(&self, rows: i64, keys_only: bool) -> usize {
         let start = table::record_key(TABLE, 0);
         let end = table::record_key(TABLE, rows);
-        let scanner = Scanner::new(&*self.reader, &start, &end, VERSION, Direction::Forward);
+        let scanner = Scanner::new(&*self.reader, &start, &end, VERSION.into(), Direction::Forward);
         let mut scanner = scanner.expect("the disk works").keys_only(keys_only);
         let mut count = 0;
         while scanner.next_row().expect("the disk works").is_some() {

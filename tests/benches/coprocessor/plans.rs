@@ -47,9 +47,9 @@ pub(crate) fn rows(handles: Range<i64>, rng: &mut Rng) -> WriteBatch {
             (4, Datum::Bytes(text.into_bytes())),
             (5, Datum::Real(0.5)),
         ]);
-        batch.put(Cf::Default, encode_key(&key, 1), value);
-        let write = Write { kind: WriteKind::Put, start_ts: 1 };
-        batch.put(Cf::Write, encode_key(&key, 2), write.to_bytes());
+        batch.put(Cf::Default, encode_key(&key, 1.into()), value);
+        let write = Write { kind: WriteKind::Put, start_ts: 1.into() };
+        batch.put(Cf::Write, encode_key(&key, 2.into()), write.to_bytes());
     }
     batch
 }

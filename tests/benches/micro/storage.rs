@@ -6,6 +6,7 @@ use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion};
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use storage::txn::{Commit, Get, Mutation, Prewrite};
 use storage::{Kv, Limits, Standalone};
@@ -38,9 +39,9 @@ fn prewrite(kv: &Kv, number: u64) {
     let ttl = 3000;
     let primary = key(number);
     let mutations = vec![Mutation::Put(primary.clone(), Bytes::from_static(&[7; 100]))];
-    let prewritten = wait(kv.prewrite(
+    let prewritten = wait(kv.run(
         &Context::default(),
-        Prewrite { mutations, primary, start_ts, ttl, ..Default::default() },
+        Prewrite { mutations, primary, start_ts: start_ts.into(), ttl, ..Default::default() },
     ));
     assert!(prewritten.into_errors().is_empty(), "there is no conflict");
 }
@@ -49,7 +50,10 @@ fn commit(kv: &Kv, number: u64) {
     let start_ts = 2 * number + 1;
     let commit_ts = 2 * number + 2;
     let keys = vec![key(number)];
-    wait(kv.run(&Context::default(), Commit { keys, start_ts, commit_ts }));
+    wait(kv.run(
+        &Context::default(),
+        Commit { keys, start_ts: start_ts.into(), commit_ts: commit_ts.into() },
+    ));
 }
 
 /// Measures the prewrite and the commit of a transaction with one key.
@@ -90,7 +94,7 @@ pub(crate) fn get(criterion: &mut Criterion) {
     criterion.bench_function("storage/get of a key with two versions", |bencher| {
         bencher.iter(|| {
             number += 7919;
-            let get = Get::new(key(number), u64::MAX);
+            let get = Get::new(key(number), Timestamp::MAX);
             wait(kv.read(&Context::default(), get)).expect("it is there")
         });
     });

@@ -9,6 +9,7 @@ use bench::cluster::{FAST_HEARTBEATS, Settings};
 use bench::latency::Latencies;
 use bench::number::float;
 use bench::output;
+use rpc::Cluster as _;
 
 use super::arguments::Part;
 use super::churn::{Load, QUEUE_KEYS, Writer, drive};
@@ -139,7 +140,7 @@ impl Aging<'_> {
         let mut latencies = Latencies::default();
         while clock.now().since(begin) < READING {
             let start = clock.now();
-            let first = cluster.client.begin().await?.scan("", "", 1).await?;
+            let first = cluster.client.begin().await?.scan(..).limit(1).await?;
             assert_eq!(first.len(), 1, "the queue is never empty");
             latencies.record(clock.now().since(start));
         }

@@ -8,6 +8,7 @@ use bench::wait::INTERVAL;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tinykv_client::Client;
+use tinykv_client::KeyRange;
 use util::Rng;
 
 use super::cluster::Cluster;
@@ -94,7 +95,10 @@ async fn scan_rate(context: &Context<'_>, client: &Client, value_bytes: usize) -
     for part in 0..SCANS {
         let begin = context.clock.now();
         let txn = client.begin().await?;
-        let rows = txn.scan(key(KEYS / SCANS * part), "", BATCH_BYTES / value_bytes).await?;
+        let rows = txn
+            .scan(KeyRange::new(key(KEYS / SCANS * part), ""))
+            .limit(BATCH_BYTES / value_bytes)
+            .await?;
         let mib = float((rows.len() * (KEY_BYTES + value_bytes)) as u64) / float(1 << 20);
         rates.push(mib / context.clock.now().since(begin).as_secs_f64());
     }

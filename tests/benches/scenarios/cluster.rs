@@ -13,6 +13,7 @@ use bench::system::tinykv::TinyKv;
 use bench::{status, usage};
 use proto::metapb::Region;
 use proto::{RegionId, StoreId};
+use rpc::Cluster as _;
 use security::Security;
 
 use super::context::{Result, ScenarioError};

@@ -17,7 +17,8 @@ use bench::number::{float, spread};
 use bench::wait::Timeout;
 use proto::metapb::Region;
 use proto::{RegionId, StoreId};
-use tinykv_client::Admin;
+use rpc::Admin;
+use rpc::Cluster as _;
 use util::clock::Instant;
 
 use super::cluster::Cluster;

@@ -17,6 +17,7 @@ use bench::record::Measurement;
 use bench::system::tinykv::TinyKv;
 use bench::system::{Done, Failure, Perform};
 use bench::workload::{Generator, Operation, Workload};
+use rpc::Cluster as _;
 use security::Security;
 use util::Rng;
 

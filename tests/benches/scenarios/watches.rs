@@ -125,11 +125,11 @@ async fn median_ms(
 }
 
 async fn latency(context: &Context<'_>, client: &Client, keys: u64) -> Result<f64> {
-    let mut watch = client.watch(key(0), key(keys), client.scheduler().timestamp().await?);
+    let mut watch = client.watch(key(0)..key(keys), client.timestamp().await?);
     let (sender, mut commits) = mpsc::channel(1);
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
-        while let Ok(event) = watch.next().await {
+        while let Ok(event) = watch.recv().await {
             if !event.changes.is_empty() && sender.send(()).await.is_err() {
                 return;
             }
@@ -201,18 +201,18 @@ struct Watchers {
 /// Starts watchers of disjoint ranges, which share a client.
 async fn watch_parts(cluster: &Cluster<'_>, keys: u64, count: u64) -> Result<Watchers> {
     let client = Client::connect(&cluster.address).await?;
-    let now = client.scheduler().timestamp().await?;
+    let now = client.timestamp().await?;
     let mut tasks = JoinSet::new();
     let (sender, starting) = mpsc::channel(1);
     for part in 0..count {
-        let mut watch = client.watch(key(keys * part / count), key(keys * (part + 1) / count), now);
-        watch.next().await?;
+        let mut watch = client.watch(key(keys * part / count)..key(keys * (part + 1) / count), now);
+        watch.recv().await?;
         let sender = sender.clone();
         tasks.spawn(async move {
-            watch.next().await.expect("nothing removes the history");
+            watch.recv().await.expect("nothing removes the history");
             drop(sender);
             loop {
-                watch.next().await.expect("nothing removes the history");
+                watch.recv().await.expect("nothing removes the history");
             }
         });
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use proto::kvrpcpb::RawGetResponse;
 use proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
+use proto::{coprocessor, kvrpcpb};
 use security::{Guard, Security};
 use server::respond::{stalled, too_many_bytes, too_many_rpcs};
 use server_common::incoming::Incoming;
@@ -98,4 +99,17 @@ macro_rules! echo {
     };
 }
 
-proto::for_each_course_rpc!(echo);
+echo! {
+    kv_get: kvrpcpb::GetRequest => kvrpcpb::GetResponse;
+    kv_scan: kvrpcpb::ScanRequest => kvrpcpb::ScanResponse;
+    kv_prewrite: kvrpcpb::PrewriteRequest => kvrpcpb::PrewriteResponse;
+    kv_commit: kvrpcpb::CommitRequest => kvrpcpb::CommitResponse;
+    kv_check_txn_status: kvrpcpb::CheckTxnStatusRequest => kvrpcpb::CheckTxnStatusResponse;
+    kv_batch_rollback: kvrpcpb::BatchRollbackRequest => kvrpcpb::BatchRollbackResponse;
+    kv_resolve_lock: kvrpcpb::ResolveLockRequest => kvrpcpb::ResolveLockResponse;
+    raw_get: kvrpcpb::RawGetRequest => kvrpcpb::RawGetResponse;
+    raw_put: kvrpcpb::RawPutRequest => kvrpcpb::RawPutResponse;
+    raw_delete: kvrpcpb::RawDeleteRequest => kvrpcpb::RawDeleteResponse;
+    raw_scan: kvrpcpb::RawScanRequest => kvrpcpb::RawScanResponse;
+    coprocessor: coprocessor::Request => coprocessor::Response;
+}

@@ -6,11 +6,12 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use backup::{
-    Content, DataFile, Error, Location, Manifest, Options, Restored, mark, restore, resume, save,
+    Content, DataFile, Error, Location, Manifest, Options, Restored, marker, restore, resume, save,
 };
 use bytes::Bytes;
-use test_support::cluster::eventually;
+use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
@@ -43,7 +44,7 @@ async fn fill(client: &Client) -> Pairs {
 }
 
 async fn read(client: &Client) -> Pairs {
-    client.begin().await.unwrap().scan("", "", usize::MAX).await.unwrap()
+    client.begin().await.unwrap().scan(..).await.unwrap()
 }
 
 async fn save_to(client: &Client, path: &Path) -> backup::Result<Manifest> {
@@ -154,7 +155,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     std::fs::write(&second, &intact).unwrap();
     let spoil = &mut |_| std::fs::write(&second, &corrupt).unwrap();
     restore(&client, &Location::local(&path), Options::default(), spoil).await.unwrap_err();
-    assert!(client.begin().await.unwrap().get(mark::KEY).await.unwrap().is_some());
+    assert!(client.begin().await.unwrap().get(marker::KEY).await.unwrap().is_some());
 
     let rejected = restore_from(&client, &other, Options::default()).await.unwrap_err();
     assert!(rejected.to_string().contains("unfinished restore of another backup"), "{rejected}");
@@ -166,9 +167,9 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
 
     // Files that were completed in another generation of `recover` are restored again.
     let mut txn = client.begin().await.unwrap();
-    let value = txn.get(mark::KEY).await.unwrap().unwrap();
+    let value = txn.get(marker::KEY).await.unwrap().unwrap();
     let (id, _) = str::from_utf8(&value).unwrap().split_once(' ').unwrap();
-    txn.put(mark::KEY, format!("{id} 7 9 {}", manifest.files.len())).unwrap();
+    txn.put(marker::KEY, format!("{id} 7 9 {}", manifest.files.len())).unwrap();
     txn.commit().await.unwrap().settled().await;
 
     std::fs::write(&second, &intact).unwrap();
@@ -227,7 +228,7 @@ async fn both_kinds_of_keys_are_restored_whatever_the_boundaries() {
     assert_eq!((manifest.pairs(), manifest.raw_pairs()), (200, 100));
 
     raw.delete("user000007").await.unwrap();
-    raw.put(mark::KEY, "only data").await.unwrap();
+    raw.put(marker::KEY, "only data").await.unwrap();
     let mut txn = client.begin().await.unwrap();
     txn.put("apple", "red").unwrap();
     txn.delete("user000008").unwrap();
@@ -246,8 +247,8 @@ async fn both_kinds_of_keys_are_restored_whatever_the_boundaries() {
     other.admin().split("user000045").await.unwrap();
     restore_from(&other, &next, Options::default()).await.unwrap();
     assert_eq!(
-        other.raw().scan("", "", 1000).await.unwrap(),
-        raw.scan("", "", 1000).await.unwrap()
+        other.raw().scan(..).limit(1000).await.unwrap(),
+        raw.scan(..).limit(1000).await.unwrap()
     );
     assert_eq!(read(&other).await, read(&client).await);
 }
@@ -266,7 +267,7 @@ async fn backups_of_the_first_version_are_restored() {
     assert_eq!(read(&client).await, pairs([("a", "1"), ("b", "2")]));
     assert_eq!(restore_from(&client, &home.join("incremental"), over).await.unwrap().backups, 2);
     assert_eq!(read(&client).await, pairs([("b", "2"), ("c", "3")]));
-    assert_eq!(client.raw().scan("", "", 9).await.unwrap(), pairs([("a", "x"), ("r", "y")]));
+    assert_eq!(client.raw().scan(..).limit(9).await.unwrap(), pairs([("a", "x"), ("r", "y")]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -275,7 +276,7 @@ async fn an_earlier_state_is_saved_until_the_garbage_collection_removes_it() {
     let [path, late] = ["backup", "late"].map(|name| home.path().join(name));
     let (_cluster, client) = start().await;
     let pairs = fill(&client).await;
-    let before = client.scheduler().timestamp().await.unwrap();
+    let before = client.timestamp().await.unwrap();
     let mut txn = client.begin().await.unwrap();
     for (key, _) in &pairs {
         txn.delete(key.clone()).unwrap();
@@ -404,7 +405,7 @@ async fn a_range_delete_ends_a_backup_at_once_and_frees_its_safe_point() {
     };
     let delete = async {
         eventually("the start of the backup", async || blocks_gc().await.then_some(())).await;
-        client.delete_range("k2999", "l").await.unwrap();
+        client.delete_range("k2999".."l").await.unwrap();
     };
     // At this rate, the backup would take most of an hour.
     let mut progress = |_| ();

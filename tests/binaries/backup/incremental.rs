@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use backup::{Content, Error, Location, Manifest, Options, restore, save, save_and_keep};
 use bytes::Bytes;
-use test_support::cluster::eventually;
+use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
@@ -24,7 +25,7 @@ async fn start(stores: usize) -> (Cluster, Client) {
 }
 
 async fn read(client: &Client, at: Timestamp) -> Pairs {
-    client.snapshot(at).scan("", "", usize::MAX).await.unwrap()
+    client.snapshot(at).scan(..).await.unwrap()
 }
 
 /// Writes some keys, and deletes others. From round to round, keys are changed, deleted, and written again.
@@ -132,12 +133,12 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     fs::write(&file, intact).unwrap();
     let restored = attempt(3).await.unwrap();
     assert_eq!((restored.backups, &restored.manifest), (4, last));
-    let now = client.scheduler().timestamp().await.unwrap();
+    let now = client.timestamp().await.unwrap();
     assert!(read(&client, now).await == saved[3].0);
 
     let (_new, client) = start(1).await;
     restore(&client, &Location::local(path(2)), Options::default(), &mut |_| ()).await.unwrap();
-    let now = client.scheduler().timestamp().await.unwrap();
+    let now = client.timestamp().await.unwrap();
     assert!(read(&client, now).await == saved[2].0);
 }
 
@@ -194,7 +195,7 @@ async fn retention_keeps_data_despite_empty_or_corrupt_backups() {
     let first = save().await;
     assert!(save().await.manifest.since.is_some());
     let mut txn = client.begin().await.unwrap();
-    for (key, _) in txn.scan("", "", usize::MAX).await.unwrap() {
+    for (key, _) in txn.scan(..).await.unwrap() {
         txn.delete(key).unwrap();
     }
     txn.commit().await.unwrap().settled().await;
@@ -248,7 +249,7 @@ async fn a_range_delete_fails_a_running_backup_and_makes_the_next_one_full() {
     save(&client, &at("first"), Content::Present, None, &mut |_| ()).await.unwrap();
     let mut delete = |_| {
         let runtime = tokio::runtime::Handle::current();
-        tokio::task::block_in_place(|| runtime.block_on(client.delete_range("k05", ""))).unwrap();
+        tokio::task::block_in_place(|| runtime.block_on(client.delete_range("k05"..))).unwrap();
     };
     let error =
         save(&client, &at("failed"), Content::Present, None, &mut delete).await.unwrap_err();

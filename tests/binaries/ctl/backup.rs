@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use test_support::cluster::{Cluster, Settings, eventually, status_page};
+use test_support::cluster::{Cluster, Settings, status_page};
+use test_support::wait::eventually;
 
 const LINES: &str = "{\"key\":\"a\",\"value\":\"1\"}
 {\"key\":\"b\",\"value\":\"two\\nlines\"}
@@ -223,8 +224,8 @@ fn a_restore_without_keys_neither_blocks_nor_displaces_backups() {
     let cluster = Cluster::start(1, &Settings::default());
     let run = |line: &str| run(cluster.address(), home.path(), line);
     fs::create_dir(home.path().join("all")).unwrap();
-    let mark = r"txn put '\xfftinykv-restore' '1-7 0 9 0'";
-    for line in ["txn put a 1", "backup all --keep 2", "txn delete a", mark] {
+    let marker = r"txn put '\xfftinykv-restore' '1-7 0 9 0'";
+    for line in ["txn put a 1", "backup all --keep 2", "txn delete a", marker] {
         assert_eq!(run(&format!("ctl {line}")).0, 0, "{line}");
     }
     for _ in 0..4 {

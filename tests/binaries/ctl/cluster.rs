@@ -1,64 +1,18 @@
 //! Runs the commands of the binary on a cluster of three stores.
 
-use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
 
 use serde_json::Value;
+use test_support::cluster::{Finished, Playground};
 
-/// A running playground.
-struct Playground {
-    child: Child,
-    /// The playground stops when this pipe is closed.
-    input: Option<ChildStdin>,
-    scheduler: String,
-}
+/// An administrator of the cluster with this scheduler.
+struct Admin(String);
 
-impl Playground {
-    fn start(dir: &Path) -> Self {
-        let mut command = Command::new(test_support::cluster::binary("tinykv-playground"));
-        command
-            .args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0", "--dir"])
-            .arg(dir);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the binary is built");
-        let input = child.stdin.take();
-        let mut output = BufReader::new(child.stdout.take().expect("the pipe was requested"));
-        let mut scheduler = None;
-        let mut line = String::new();
-        while !line.starts_with("Ctrl-c") {
-            line.clear();
-            assert!(
-                output.read_line(&mut line).expect("the output can be read") > 0,
-                "the playground has ended"
-            );
-            let mut words = line.split_whitespace();
-            if words.next() == Some("scheduler") {
-                scheduler = words.next().map(str::to_owned);
-            }
-        }
-        // The playground must be able to print more, although this test does not read it.
-        child.stdout = Some(output.into_inner());
-        Playground { child, input, scheduler: scheduler.expect("the banner contains the address") }
-    }
-
-    /// Stops the playground with the command `quit`.
-    fn quit(mut self) {
-        use std::io::Write as _;
-        let mut input = self.input.take().expect("the playground runs");
-        input.write_all(b"quit\n").expect("the playground reads its input");
-        drop(input);
-        let mut rest = String::new();
-        let mut output = self.child.stdout.take().expect("the pipe is open");
-        output.read_to_string(&mut rest).expect("the output can be read");
-        assert!(self.child.wait().expect("the process is a child of this one").success(), "{rest}");
-        assert!(rest.ends_with("stopped.\n"), "{rest}");
-    }
-
+impl Admin {
     /// Runs `tinykv-ctl`. Returns its exit status, its output and its errors.
     fn run(&self, line: &str) -> (i32, String, String) {
         let words = line.split_whitespace();
-        ctl(words.chain(["--scheduler", &self.scheduler]))
+        ctl(words.chain(["--scheduler", &self.0]))
     }
 
     /// Runs a command that must succeed, and returns its output as JSON.
@@ -82,25 +36,9 @@ impl Playground {
     }
 }
 
-impl Drop for Playground {
-    fn drop(&mut self) {
-        if let Some(input) = self.input.take() {
-            // The test has failed. Stop the playground, which also stops its servers.
-            drop(input);
-            let kill = Command::new("kill").arg(self.child.id().to_string()).status();
-            drop(kill);
-            let _ = self.child.wait();
-        }
-    }
-}
-
 fn ctl<'a>(words: impl Iterator<Item = &'a str>) -> (i32, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-ctl"));
-    let output =
-        command.args(words).env_remove("TINYKV_SCHEDULER").output().expect("the binary is built");
-    let text = |bytes| String::from_utf8(bytes).expect("the output is text");
-    let status = output.status.code().expect("no signal ended it");
-    (status, text(output.stdout), text(output.stderr))
+    let Finished { status, stdout, stderr } = test_support::cluster::ctl(words);
+    (status, stdout, stderr)
 }
 
 fn numbers(value: &Value) -> Vec<u64> {
@@ -112,56 +50,57 @@ fn numbers(value: &Value) -> Vec<u64> {
 fn every_group_of_commands_works_on_a_cluster() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
-    let playground = Playground::start(&dir);
-    keys(&playground);
-    regions(&playground);
-    peers(&playground);
-    settings(&playground);
-    garbage(&playground);
-    rejections(&playground, &dir);
+    let playground = Playground::start(&["--dir", dir.to_str().unwrap()]);
+    let admin = Admin(playground.scheduler.clone());
+    keys(&admin);
+    regions(&admin);
+    peers(&admin);
+    settings(&admin);
+    garbage(&admin);
+    rejections(&admin, &dir);
     playground.quit();
     offline(&dir.join("node1"));
 }
 
-fn keys(playground: &Playground) {
-    assert_eq!(playground.json("txn put apple red")["written"], "apple");
-    let before = playground.json("txn put k\\x00 1")["at"].as_u64().expect("a timestamp");
-    playground.json("txn put pear green");
-    playground.json("txn put apple gold");
-    assert_eq!(playground.json("txn get apple")["value"], "gold");
-    assert_eq!(playground.json(&format!("txn get apple --at {before}"))["value"], "red");
-    let (status, table, _) = playground.run("txn scan");
+fn keys(admin: &Admin) {
+    assert_eq!(admin.json("txn put apple red")["written"], "apple");
+    let before = admin.json("txn put k\\x00 1")["at"].as_u64().expect("a timestamp");
+    admin.json("txn put pear green");
+    admin.json("txn put apple gold");
+    assert_eq!(admin.json("txn get apple")["value"], "gold");
+    assert_eq!(admin.json(&format!("txn get apple --at {before}"))["value"], "red");
+    let (status, table, _) = admin.run("txn scan");
     assert_eq!(
         (status, table.as_str()),
         (0, "key    value\napple  gold\nk\\x00  1\npear   green\n")
     );
-    let hex = playground.json("txn get 6b00 --form hex");
+    let hex = admin.json("txn get 6b00 --form hex");
     assert_eq!((&hex["key"], &hex["value"]), (&"6b00".into(), &"31".into()));
-    playground.json("txn delete apple");
-    let (status, _, error) = playground.run("txn get apple");
+    admin.json("txn delete apple");
+    let (status, _, error) = admin.run("txn get apple");
     assert_eq!((status, error.as_str()), (4, "tinykv-ctl: there is no key apple\n"));
 }
 
-fn regions(playground: &Playground) {
+fn regions(admin: &Admin) {
     let is_replicated = |regions: &Value| numbers(&regions[0]["stores"]).len() == 3;
-    playground.until("regions", is_replicated);
-    let status = playground.until("status", |status| status["status"] == "healthy");
+    admin.until("regions", is_replicated);
+    let status = admin.until("status", |status| status["status"] == "healthy");
     let summary = "Healthy. The cluster survives the loss of any one store.";
     assert_eq!((&status["summary"], &status["advice"]), (&summary.into(), &Value::Null));
     assert_eq!(status["survives_store_loss"], true);
     assert_eq!(status["problems"], Value::Array(Vec::new()));
     // Balancing would undo the leader transfer below.
-    let (code, _, error) = playground.run("config set schedulers schedule.leader-schedule-limit=0");
+    let (code, _, error) = admin.run("config set schedulers schedule.leader-schedule-limit=0");
     assert_eq!(code, 0, "{error}");
-    let parts = playground.json("split m");
+    let parts = admin.json("split m");
     assert_eq!((&parts[0]["end"], &parts[1]["start"]), (&"m".into(), &"m".into()));
-    let all = playground.until("regions", |all| {
+    let all = admin.until("regions", |all| {
         all.as_array()
             .is_some_and(|all| all.len() == 2 && all.iter().all(|region| region["leader"].is_u64()))
     });
     let right = &all[1];
     assert_eq!((&right["start"], &right["end"]), (&"m".into(), &"".into()));
-    let by_key = playground.json("region pear");
+    let by_key = admin.json("region pear");
     assert_eq!(by_key["region"], right["region"]);
     assert_eq!(by_key["peers"].as_array().map(Vec::len), Some(3));
 
@@ -170,61 +109,61 @@ fn regions(playground: &Playground) {
     let leader = right["leader"].as_u64();
     let stores = numbers(&right["stores"]);
     let other = stores.into_iter().find(|store| Some(*store) != leader).expect("there are three");
-    assert_eq!(playground.json(&format!("transfer-leader {id} {other}"))["leader"], other);
-    let peers = playground.json(&format!("region {id}"));
+    assert_eq!(admin.json(&format!("transfer-leader {id} {other}"))["leader"], other);
+    let peers = admin.json(&format!("region {id}"));
     let leads = peers["peers"].as_array().expect("a list").iter();
     let leads: Vec<&Value> = leads.filter(|peer| peer["role"] == "leader").collect();
     assert!(leads.iter().any(|peer| peer["store"] == other), "{peers}");
 }
 
-fn peers(playground: &Playground) {
-    let stores = playground.json("stores");
+fn peers(admin: &Admin) {
+    let stores = admin.json("stores");
     let stores = stores.as_array().expect("a list");
     assert_eq!(stores.len(), 3);
     assert!(stores.iter().all(|store| store["state"] == "up"), "{stores:?}");
-    let members = playground.json("members");
+    let members = admin.json("members");
     assert_eq!((members.as_array().map(Vec::len), &members[0]["leads"]), (Some(1), &true.into()));
 
     // The scheduler replaces the peer on the only store that is left.
-    let region = playground.json("regions --limit 1")[0].clone();
+    let region = admin.json("regions --limit 1")[0].clone();
     let id = region["region"].as_u64().expect("a number");
     let store = numbers(&region["stores"])[0];
-    let without = playground.json(&format!("remove-peer {id} {store}"));
+    let without = admin.json(&format!("remove-peer {id} {store}"));
     assert!(!numbers(&without[0]["stores"]).contains(&store), "{without}");
-    playground.until("regions --limit 1", |all| numbers(&all[0]["stores"]).contains(&store));
-    playground.until("operators", |all| {
+    admin.until("regions --limit 1", |all| numbers(&all[0]["stores"]).contains(&store));
+    admin.until("operators", |all| {
         let all = all.as_array().expect("a list").iter();
         all.into_iter().any(|operator| operator["region"] == id)
     });
-    let (status, _, error) = playground.run(&format!("add-peer {id} {store}"));
+    let (status, _, error) = admin.run(&format!("add-peer {id} {store}"));
     assert_eq!(status, 1, "{error}");
     assert!(error.contains("already has a peer on store"), "{error}");
 }
 
-fn garbage(playground: &Playground) {
+fn garbage(admin: &Admin) {
     for value in 0..5 {
-        playground.json(&format!("txn put old {value}"));
+        admin.json(&format!("txn put old {value}"));
     }
-    let (status, output, progress) = playground.run("gc --keep 0s");
+    let (status, output, progress) = admin.run("gc --keep 0s");
     assert_eq!(status, 0, "{progress}");
     assert!(output.contains("stores      3\n"), "{output}");
     let removed = output.lines().find_map(|line| line.strip_prefix("removed")).expect("a number");
     assert!(removed.trim().parse::<u64>().expect("a number") >= 4, "{output}");
-    assert_eq!(playground.json("txn get old")["value"], "4", "the newest stays");
+    assert_eq!(admin.json("txn get old")["value"], "4", "the newest stays");
     // A new peer that is still receiving its data has no hash yet.
-    let mut compared = playground.run("check");
+    let mut compared = admin.run("check");
     while compared.0 == 3 {
-        compared = playground.run("check");
+        compared = admin.run("check");
     }
     assert_eq!(compared.1, "regions    2\nreplicas   6\ndifferent  0\n", "{}", compared.2);
-    let (status, _, error) = playground.run("txn get old --at 1");
+    let (status, _, error) = admin.run("txn get old --at 1");
     assert_eq!(status, 1, "{error}");
     assert!(error.contains("safe point"), "{error}");
 }
 
-fn settings(playground: &Playground) {
+fn settings(admin: &Admin) {
     let run = |line: &str| {
-        let (status, output, error) = playground.run(line);
+        let (status, output, error) = admin.run(line);
         assert_eq!(status, 0, "{line}: {error}");
         output
     };
@@ -242,7 +181,7 @@ fn settings(playground: &Playground) {
     run("config set schedulers schedule.leader-schedule-limit=4");
 }
 
-fn rejections(playground: &Playground, dir: &Path) {
+fn rejections(admin: &Admin, dir: &Path) {
     let store = dir.join("node1");
     let store = store.to_str().expect("the path is text");
     let cases = [
@@ -261,7 +200,7 @@ fn rejections(playground: &Playground, dir: &Path) {
         ("offline nowhere", 1, "holds no engine"),
     ];
     for (line, expected, words) in cases {
-        let (status, output, error) = playground.run(line);
+        let (status, output, error) = admin.run(line);
         assert_eq!((status, output.as_str()), (expected, ""), "{line}: {error}");
         assert!(error.contains(words), "{line}: {error}");
     }

@@ -2,8 +2,10 @@
 
 use std::process::{Command, Output};
 
+use rpc::Cluster as _;
 use serde_json::{Value, json};
-use test_support::cluster::{Cluster, Settings, binary, eventually};
+use test_support::cluster::{Cluster, Settings, binary};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 
 fn attempt(cluster: &Cluster, line: &str) -> Output {
@@ -48,7 +50,7 @@ async fn both_kinds_of_keys_work_at_any_boundary() {
         client.raw().put(key, "raw").await.unwrap();
     }
     assert!(!warns(), "there are only raw keys");
-    let since = client.scheduler().timestamp().await.unwrap();
+    let since = client.timestamp().await.unwrap();
     for value in ["old", "txn"] {
         for key in keys {
             ctl(&cluster, &format!("txn put {key} {value}"));
@@ -56,7 +58,7 @@ async fn both_kinds_of_keys_work_at_any_boundary() {
     }
     assert!(warns());
 
-    let now = client.scheduler().timestamp().await.unwrap();
+    let now = client.timestamp().await.unwrap();
     let mut changed = Vec::new();
     let mut next = Some(bytes::Bytes::new());
     while let Some(start) = next {
@@ -87,9 +89,9 @@ async fn both_kinds_of_keys_work_at_any_boundary() {
         ctl(&cluster, &format!("{kind} delete-range m z"));
         assert_eq!(scan(), json!(["a", "z"].map(|key| json!({"key": key, "value": kind}))));
     }
-    assert!(client.delete_range("z", "a").await.is_err());
-    client.delete_range("", "").await.unwrap();
-    client.raw().delete_range("", "").await.unwrap();
+    assert!(client.delete_range("z".."a").await.is_err());
+    client.delete_range(..).await.unwrap();
+    client.raw().delete_range(..).await.unwrap();
     assert_eq!([ctl(&cluster, "txn scan"), ctl(&cluster, "raw scan")], [json!([]), json!([])]);
 }
 
@@ -116,7 +118,7 @@ async fn small_regions_merge_by_themselves_and_a_client_follows() {
     }
     run(&cluster, "config set schedulers schedule.split-merge-interval=1ms");
     eventually("one region", async || has_regions(1).await).await;
-    let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
     for key in keys {
         assert_eq!(client.raw().get(key).await.unwrap().unwrap(), "raw");
         assert_eq!(snapshot.get(key).await.unwrap().unwrap(), "txn");

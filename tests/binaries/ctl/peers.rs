@@ -3,7 +3,9 @@
 use proto::StoreId;
 use proto::metapb::{Peer, StoreState};
 use proto::tinykvext::StoreChange;
-use test_support::cluster::{Cluster, Settings, eventually};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 
 #[tokio::test]

@@ -3,9 +3,11 @@
 use std::process::Command;
 use std::time::Duration;
 
+use rpc::Cluster as _;
 use security::Role;
 use security::ca::{CertificateAuthority, CertificateFiles};
-use test_support::cluster::{Cluster, Settings, binary, eventually};
+use test_support::cluster::{Cluster, Settings, binary};
+use test_support::wait::eventually;
 use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
 

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use security::Role;
 use security::ca::{CertificateAuthority, CertificateFiles};
-use test_support::cluster::eventually;
 use test_support::cluster::{Cluster, Settings};
 use test_support::cluster::{Process, binary};
+use test_support::wait::eventually;
 use util::clock::{Clock as _, SystemClock};
 
 use super::command;

@@ -4,7 +4,8 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::cluster::{Cluster, Process, Settings, binary, eventually};
+use test_support::cluster::{Cluster, Process, Settings, binary};
+use test_support::wait::eventually;
 
 use super::command;
 

@@ -28,7 +28,7 @@ fn a_watch_continues_a_list_and_resumes_at_its_last_event() {
     let at = fixture.get("/v1/keys?prefix=fruit/").json()["at"].clone();
     let target = format!("/v1/watch?prefix=fruit/&since={}", at.as_str().unwrap());
     let mut watch = events(&fixture, &target, "");
-    assert_eq!(watch.next().unwrap()["changes"], json!([]), "a progress mark");
+    assert_eq!(watch.next().unwrap()["changes"], json!([]), "a progress notification");
     fixture.put("/v1/keys/other", "1");
     fixture.put("/v1/keys/fruit/apple", "red");
     let put = watch.find(|event| event["changes"] != json!([])).unwrap();
@@ -45,7 +45,7 @@ fn a_watch_continues_a_list_and_resumes_at_its_last_event() {
 }
 
 #[test]
-fn a_delayed_watch_starts_with_a_progress_mark() {
+fn a_delayed_watch_starts_with_a_progress_notification() {
     let mut fixture = Fixture::start(&[]);
     let at = fixture.get("/v1/keys").json()["at"].clone();
     fixture.cluster.kill_store(0);
@@ -60,7 +60,7 @@ fn a_delayed_watch_starts_with_a_progress_mark() {
 async fn an_event_beyond_the_memory_limit_says_what_to_do() {
     let fixture = Fixture::start(&["--set=limits.bytes=64MiB"]);
     let client = Client::connect(fixture.cluster.address()).await.unwrap();
-    let since = client.scheduler().timestamp().await.unwrap();
+    let since = client.timestamp().await.unwrap();
     let mut txn = client.begin().await.unwrap();
     for key in 'a'..='i' {
         txn.put(key.to_string(), vec![1; 4 << 20]).unwrap();
@@ -75,7 +75,7 @@ async fn an_event_beyond_the_memory_limit_says_what_to_do() {
 async fn stalled_watches_of_a_large_event_delay_nobody() {
     let fixture = Fixture::start(&["--set=limits.bytes=64MiB"]);
     let client = Client::connect(fixture.cluster.address()).await.unwrap();
-    let target = format!("/v1/watch?since={}", client.scheduler().timestamp().await.unwrap());
+    let target = format!("/v1/watch?since={}", client.timestamp().await.unwrap());
     let mut watches: Vec<_> = (0..20).map(|_| events(&fixture, &target, "")).collect();
     assert!(watches.iter_mut().all(|watch| watch.next().is_some()));
     // JSON needs six bytes for this character.

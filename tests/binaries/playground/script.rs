@@ -1,16 +1,17 @@
 //! Runs the playground with scripts: every command, on a real cluster.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Command, Output, Stdio};
+use std::io::Write as _;
+use std::process::{Output, Stdio};
+
+use test_support::cluster::Playground;
 
 /// Runs a script on three stores.
 fn run_script(flags: &[&str], script: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
-    command.args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"]).args(flags);
+    let mut command = Playground::command(flags);
     if flags.contains(&"--schedulers") {
         command.env("TINYSCHEDULER_ETCD_BINARY", test_support::etcd::binary("etcd"));
     }
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary is built");
     let mut input = child.stdin.take().expect("the pipe was requested");
     input.write_all(script.as_bytes()).expect("the playground reads its input");
@@ -93,62 +94,9 @@ fn an_encrypted_playground_warns_of_its_open_console() {
     assert!(text(&result.stdout).contains("Warning: this port is not encrypted"), "{result:?}");
 }
 
-/// A playground that gets its commands one by one.
-struct Playground {
-    child: std::process::Child,
-    input: std::process::ChildStdin,
-    output: BufReader<std::process::ChildStdout>,
-}
-
-impl Playground {
-    fn start() -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
-        command.args([
-            "--scheduler-port",
-            "0",
-            "--store-port",
-            "0",
-            "--console-port",
-            "0",
-            "--raw",
-        ]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the binary is built");
-        let input = child.stdin.take().expect("the pipe was requested");
-        let output = BufReader::new(child.stdout.take().expect("the pipe was requested"));
-        let mut playground = Playground { child, input, output };
-        playground.read_until("Ctrl-c stops the cluster.");
-        playground
-    }
-
-    /// Returns the output up to a line that begins with `end`.
-    fn read_until(&mut self, end: &str) -> String {
-        let mut lines = String::new();
-        loop {
-            let mut line = String::new();
-            assert!(
-                self.output.read_line(&mut line).expect("the output can be read") > 0,
-                "the playground ended: {lines}"
-            );
-            if line.starts_with(end) {
-                return lines;
-            }
-            lines.push_str(&line);
-        }
-    }
-
-    /// Runs a command, and returns its output. The output of `help` marks its end.
-    fn run(&mut self, line: &str) -> String {
-        writeln!(self.input, "{line}\nhelp").expect("the playground reads its input");
-        let response = self.read_until("put KEY VALUE");
-        self.read_until("quit");
-        response
-    }
-}
-
 #[test]
 fn a_store_is_killed_and_restarted_while_the_others_serve() {
-    let mut playground = Playground::start();
+    let mut playground = Playground::start(&["--raw"]);
     playground.run("put k before");
     // The first store has the id 1. Wait for its region's replicas before killing it.
     let mut regions = String::new();
@@ -167,7 +115,5 @@ fn a_store_is_killed_and_restarted_while_the_others_serve() {
     assert_eq!(playground.run("restart 1"), "store 1 serves again\n");
     playground.run("put k after");
     assert!(playground.run("get k").contains("value  after\n"));
-    writeln!(playground.input, "quit").expect("the playground reads its input");
-    playground.read_until("stopped.");
-    assert!(playground.child.wait().expect("the process is a child of this one").success());
+    playground.quit();
 }

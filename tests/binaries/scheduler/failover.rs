@@ -9,8 +9,9 @@ use proto::schedulerpb::scheduler_client::SchedulerClient;
 use proto::schedulerpb::{
     BootstrapRequest, GetGcSafePointRequest, GetMembersRequest, UpdateGcSafePointRequest,
 };
-use test_support::cluster::{Process, eventually};
+use test_support::cluster::Process;
 use test_support::etcd::Etcd;
+use test_support::wait::eventually;
 use tonic::Status;
 use util::clock::{Clock, SystemClock};
 

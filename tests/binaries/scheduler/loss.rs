@@ -2,8 +2,11 @@
 
 use std::process::Command;
 
-use test_support::cluster::{Cluster, Process, Settings, binary, eventually};
+use rpc::Cluster as _;
+use test_support::cluster::ctl;
+use test_support::cluster::{Cluster, Process, Settings, binary};
 use test_support::etcd::Etcd;
+use test_support::wait::eventually;
 use tinykv_client::Client;
 
 /// Starts three stores, and waits until each has a replica.
@@ -26,10 +29,8 @@ async fn wait_for_replicas(client: &Client, without: u64) {
 /// Kills a store, and writes its inventory into a file whose name is its index.
 fn take_inventory(cluster: &mut Cluster, store: usize) {
     cluster.kill_store(store);
-    let mut command = Command::new(binary("tinykv-ctl"));
-    command.arg("inventory").arg(cluster.data_of(store));
-    let output = command.arg(cluster.home().join(store.to_string())).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    ctl(["inventory".into(), cluster.data_of(store), cluster.home().join(store.to_string())])
+        .success();
 }
 
 fn lose_scheduler(cluster: &mut Cluster) {

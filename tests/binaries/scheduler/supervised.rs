@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
+use rpc::Cluster as _;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::cluster::{Process, binary, eventually};
+use test_support::cluster::{Process, binary};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 
 use super::channel;

@@ -6,9 +6,9 @@ use proto::metapb::{Peer, Region};
 use proto::tinykvext::StoreLoadRequest;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use test_support::cluster::eventually;
+use rpc::SchedulerClient;
 use test_support::cluster::{Cluster, Settings};
-use tinykv_client::SchedulerClient;
+use test_support::wait::eventually;
 use util::Rng;
 
 struct Client {

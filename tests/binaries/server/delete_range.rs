@@ -1,20 +1,20 @@
 //! Range deletes as TiKV's clients send them, and the locks that these clients leave.
 
-use std::process::Command;
-
 use engine::{Cf, Durability, Engine, Layout, OpenMode, Recovery, Rocks, WriteBatch};
 use proto::kvrpcpb::Context;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{
     CommitRequest, DeleteRangeRequest, Mutation, PrewriteRequest, UnsafeDestroyRangeRequest,
 };
-use storage::mvcc::{LOGICAL_BITS, Lock, WriteKind, encode_user_key};
-use test_support::cluster::{Cluster, Settings, binary, eventually};
+use rpc::Cluster as _;
+use storage::mvcc::{Lock, WriteKind, encode_user_key};
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 use tonic::transport::Endpoint;
 
 async fn now(client: &Client) -> u64 {
-    client.scheduler().timestamp().await.unwrap().get()
+    client.timestamp().await.unwrap().get()
 }
 
 /// Returns a prewrite whose locks outlive the test. The first key is the primary key.
@@ -43,10 +43,8 @@ async fn first_region(client: &Client) -> (Context, TikvClient) {
 
 /// Runs `tinykv-ctl`, and returns its output and its errors.
 fn ctl(cluster: &Cluster, line: &str) -> String {
-    let mut command = Command::new(binary("tinykv-ctl"));
-    command.args(["--scheduler", cluster.address()]).args(line.split(' '));
-    let output = command.current_dir(cluster.home()).output().unwrap();
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    let finished = cluster.ctl_with(line.split(' '));
+    finished.stdout + &finished.stderr
 }
 
 /// Runs `tinykv-ctl locks`, and returns the key, the primary key and the state of each row.
@@ -96,7 +94,7 @@ async fn range_delete_without_a_version_keeps_transactions_atomic() {
             store.kv_delete_range(range).await.unwrap().into_inner().error
         };
         assert_eq!(error, "");
-        let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
+        let snapshot = client.snapshot(client.timestamp().await.unwrap());
         for key in ["a", "h", secondary, "z"] {
             assert_eq!(snapshot.get(key).await.unwrap().is_some(), key == secondary, "{key}");
         }
@@ -131,7 +129,7 @@ async fn last_lock_scan_is_not_reused_for_the_primary_key_of_a_lock_that_it_has_
         };
         assert_eq!(store.kv_delete_range(range).await.unwrap().into_inner().error, "");
     }
-    let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
     assert_eq!(snapshot.get("m").await.unwrap(), None);
     assert_eq!(snapshot.get("z").await.unwrap().unwrap(), "v");
 }
@@ -142,10 +140,10 @@ async fn backup_of_a_time_before_a_transactional_range_delete_is_rejected() {
     let client = Client::connect(cluster.address()).await.unwrap();
     ctl(&cluster, "txn put a 1");
     let before = now(&client).await;
-    client.raw().delete_range("", "").await.unwrap();
+    client.raw().delete_range(..).await.unwrap();
     let saved = ctl(&cluster, &format!("backup raw --at {before}"));
     assert!(saved.contains("keys       1\n"), "{saved}");
-    client.delete_range("a", "b").await.unwrap();
+    client.delete_range("a".."b").await.unwrap();
     let rejected = ctl(&cluster, &format!("backup before --at {before}"));
     assert!(rejected.contains("a range was deleted at"), "{rejected}");
     let saved = ctl(&cluster, &format!("backup after --at {}", now(&client).await));
@@ -184,7 +182,7 @@ async fn ctl_rolls_back_a_lock_at_a_future_timestamp() {
     let mut cluster = Cluster::start(1, &Settings::default());
     ctl(&cluster, "txn put a 1");
     let client = Client::connect(cluster.address()).await.unwrap();
-    let in_ten_minutes = now(&client).await + (600_000 << LOGICAL_BITS);
+    let in_ten_minutes = now(&client).await + 600_000 * proto::Timestamp::PER_MS;
     cluster.stop_store(0);
     // A store that reaches the scheduler rejects such a lock, so it is written to the disk.
     let path = cluster.data_of(0).join("kv");
@@ -192,11 +190,11 @@ async fn ctl_rolls_back_a_lock_at_a_future_timestamp() {
     let kv = Rocks::open(&path, Layout::Kv, &config, OpenMode::CreateIfMissing, Recovery::Strict);
     let lock = Lock {
         primary: "a".into(),
-        ts: in_ten_minutes,
+        ts: in_ten_minutes.into(),
         ttl: 3000,
         kind: WriteKind::Delete,
         short_value: None,
-        min_commit_ts: 0,
+        min_commit_ts: 0.into(),
         is_async: false,
         txn_size: 0,
     };

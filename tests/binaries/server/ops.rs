@@ -4,7 +4,6 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::Frame;
@@ -17,6 +16,7 @@ use proto::tinykvext::StoreLoadRequest;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use test_support::cluster::Process;
+use test_support::wait::until;
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::tokio_stream::{Once, once, pending};
@@ -30,10 +30,6 @@ use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-use util::clock::{Clock, SystemClock};
-
-/// The timeout for all conditions that a test waits for.
-const TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Node {
     process: Process,
@@ -90,15 +86,6 @@ impl Node {
 async fn connect(address: &str) -> Channel {
     let endpoint = Endpoint::try_from(format!("http://{address}")).expect("an address");
     endpoint.connect().await.expect("the node serves")
-}
-
-/// Checks a condition until it is true.
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let start = SystemClock.now();
-    while !is_so().await {
-        assert!(SystemClock.now().since(start) < TIMEOUT, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 fn put(key: String, value: Bytes) -> RawPutRequest {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use proto::StoreId;
-use test_support::cluster::{Cluster, Settings, eventually};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::{Client, Config};
-
-use crate::locks::ctl;
 
 async fn healthy() -> (Cluster, Client) {
     let store = vec!["raftstore.region-heartbeat-period=200ms"];
@@ -17,7 +17,7 @@ async fn healthy() -> (Cluster, Client) {
 }
 
 async fn survives(client: &Client) -> bool {
-    gateway::assess_cluster(client.clone()).await.survives_store_loss
+    health::Monitor::new(client.admin()).assess().await.survives_store_loss
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -42,11 +42,29 @@ async fn status_detects_a_down_store_without_heartbeats() {
     let (mut cluster, client) = healthy().await;
     let stores = client.scheduler().stores(false).await.unwrap();
     let index = cluster.index_of(&stores[0].address);
-    assert_eq!(gateway::stop_blocker(client.clone(), StoreId::new(stores[1].id)).await, None);
+    assert_eq!(
+        health::stop_blocker(
+            &health::Monitor::new(client.admin()).sample().await,
+            StoreId::new(stores[1].id)
+        ),
+        None
+    );
     cluster.kill_store(index);
     assert!(!survives(&client).await);
-    assert!(gateway::stop_blocker(client.clone(), StoreId::new(stores[1].id)).await.is_some());
-    assert!(gateway::serve_blocker(client.clone(), StoreId::new(stores[0].id)).await.is_some());
+    assert!(
+        health::stop_blocker(
+            &health::Monitor::new(client.admin()).sample().await,
+            StoreId::new(stores[1].id)
+        )
+        .is_some()
+    );
+    assert!(
+        health::serve_blocker(
+            &health::Monitor::new(client.admin()).sample().await,
+            StoreId::new(stores[0].id)
+        )
+        .is_some()
+    );
     cluster.start_store(index);
     eventually("health", async || survives(&client).await.then_some(())).await;
 }
@@ -63,7 +81,7 @@ async fn failed_commits_block_no_keys_of_healthy_regions() {
         ..Settings::default()
     };
     let mut cluster = Cluster::start(1, &settings);
-    ctl(&cluster, &["split", "m"]);
+    cluster.ctl_with(["split", "m"]).success();
     cluster.add_store();
     let reader = Client::connect(cluster.address()).await.unwrap();
     let stores = reader.scheduler().stores(false).await.unwrap();
@@ -110,6 +128,6 @@ async fn failed_commits_block_no_keys_of_healthy_regions() {
 
     let mut holder = reader.begin().await.unwrap();
     holder.lock_keys(["z"]).await.unwrap();
-    let locks = ctl(&cluster, &["--timeout=2s", "locks", "--older-than=0s"]);
+    let locks = cluster.ctl_with(["--timeout=2s", "locks", "--older-than=0s"]).success();
     assert!(locks.contains("pessimistic"), "the locks of healthy regions are listed: {locks}");
 }

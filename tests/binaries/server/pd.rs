@@ -3,7 +3,9 @@
 use proto::pdpb::SplitRegionsRequest;
 use proto::pdpb::pd_client::PdClient;
 use proto::schedulerpb::RequestHeader;
-use test_support::cluster::{Cluster, Settings, eventually, status_page};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings, status_page};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 use tonic::transport::Endpoint;
 

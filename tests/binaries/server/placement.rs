@@ -1,7 +1,9 @@
 //! Zones and hot regions, with real stores.
 
 use futures_util::future::try_join_all;
-use test_support::cluster::{Cluster, Settings, eventually};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -17,7 +19,7 @@ async fn a_cluster_survives_the_loss_of_a_zone_once_its_status_says_so() {
     }
     let client = Client::connect(cluster.address()).await.unwrap();
     let says = async |part: &str| {
-        gateway::assess_cluster(client.clone()).await.text.contains(part).then_some(())
+        health::Monitor::new(client.admin()).assess().await.text.contains(part).then_some(())
     };
     eventually("a warning", async || says("a zone can stop 1 of 1 regions").await).await;
     add(&mut cluster, "zone=c");

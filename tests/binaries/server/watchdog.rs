@@ -1,6 +1,7 @@
 //! A store whose disk hangs.
 
-use test_support::cluster::{Cluster, DiskFault, Settings, eventually, status_page};
+use test_support::cluster::{Cluster, DiskFault, Settings, status_page};
+use test_support::wait::eventually;
 use tinykv_client::Client;
 
 /// Starts a store with this setting, and leaves it in a write that never returns.

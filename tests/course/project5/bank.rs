@@ -3,7 +3,8 @@
 use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
-use storage::mvcc::{LOGICAL_BITS, encode_user_key};
+use proto::Timestamp;
+use storage::mvcc::encode_user_key;
 use storage::txn::{CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, TxnStatus};
 use storage::{KeyError, Kv, Locked};
 
@@ -34,7 +35,7 @@ fn key(account: usize) -> Bytes {
 impl Bank {
     fn next_ts(&self, service: &Service) -> u64 {
         let now_ms = u64::try_from(service.cluster.now().as_millis()).expect("a test is short");
-        self.last_ts.update(|last| (last + 1).max(now_ms << LOGICAL_BITS));
+        self.last_ts.update(|last| (last + 1).max(now_ms * proto::Timestamp::PER_MS));
         self.last_ts.get()
     }
 
@@ -68,8 +69,9 @@ impl Bank {
     }
 
     async fn get(&self, service: &Service, key: Bytes, version: u64) -> Option<Balance> {
-        let get =
-            async |kv: &Kv, context: &_| kv.read(context, Get::new(key.clone(), version)).await;
+        let get = async |kv: &Kv, context: &_| {
+            kv.read(context, Get::new(key.clone(), version.into())).await
+        };
         for _ in 0..LOCKS_MAX {
             match service.request(&encode_user_key(&key), get).await? {
                 Ok(value) => return Some(value.map(|it| Balance::decode(&it)).unwrap_or_default()),
@@ -89,10 +91,14 @@ impl Bank {
         for &(account, balance) in transfer.writes.iter().rev() {
             let mutations = vec![Mutation::Put(key(account), balance.encode())];
             let primary = primary.clone();
-            let prewrite =
-                Prewrite { mutations, primary, start_ts, ttl: LOCK_TTL_MS, ..Default::default() };
-            let prewrite =
-                async |kv: &Kv, context: &_| kv.prewrite(context, prewrite.clone()).await;
+            let prewrite = Prewrite {
+                mutations,
+                primary,
+                start_ts: start_ts.into(),
+                ttl: LOCK_TTL_MS,
+                ..Default::default()
+            };
+            let prewrite = async |kv: &Kv, context: &_| kv.run(context, prewrite.clone()).await;
             let result = service.request(&encode_user_key(&key(account)), prewrite).await;
             let conflicts = match result {
                 Some(Ok(response)) => Some(response.into_errors()),
@@ -108,7 +114,11 @@ impl Bank {
         }
         let commit_ts = self.next_ts(service);
         let commit = async |key: Bytes| {
-            let commit = Commit { keys: vec![key.clone()], start_ts, commit_ts };
+            let commit = Commit {
+                keys: vec![key.clone()],
+                start_ts: start_ts.into(),
+                commit_ts: commit_ts.into(),
+            };
             let commit = async |kv: &Kv, context: &_| kv.run(context, commit.clone()).await;
             service.request(&encode_user_key(&key), commit).await
         };
@@ -133,11 +143,15 @@ impl Bank {
         primary: &Bytes,
     ) -> Option<Option<u64>> {
         let current_ts = self.next_ts(service);
-        let check =
-            CheckStatus { primary: primary.clone(), lock_ts, current_ts, ..Default::default() };
+        let check = CheckStatus {
+            primary: primary.clone(),
+            lock_ts: lock_ts.into(),
+            current_ts: current_ts.into(),
+            ..Default::default()
+        };
         let check = async |kv: &Kv, context: &_| kv.check_status(context, check.clone()).await;
         match service.request(&encode_user_key(primary), check).await? {
-            Ok(TxnStatus::Committed { commit_ts }) => Some(Some(commit_ts)),
+            Ok(TxnStatus::Committed { commit_ts }) => Some(Some(commit_ts.get())),
             Ok(TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen) => Some(None),
             Ok(TxnStatus::Alive(_) | TxnStatus::Abandoned { .. }) => None,
             Err(error) => {
@@ -149,12 +163,13 @@ impl Bank {
     /// Finishes another client's transaction on one key, or waits a little for it.
     async fn resolve(&self, service: &Service, locked: &Locked) -> Option<()> {
         let lock_ts = locked.lock.ts;
-        let Some(commit_ts) = self.outcome(service, lock_ts, &locked.lock.primary).await else {
+        let Some(commit_ts) = self.outcome(service, lock_ts.get(), &locked.lock.primary).await
+        else {
             service.cluster.sleep(millis(10)).await;
             return Some(());
         };
         let resolve = async |kv: &Kv, context: &_| {
-            kv.resolve_lock(context, ResolveLock::new(lock_ts, commit_ts)).await
+            kv.resolve_lock(context, ResolveLock::new(lock_ts, commit_ts.map(Timestamp::new))).await
         };
         service.request(&encode_user_key(&locked.key), resolve).await?.ok()
     }

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use raftstore::Config;
 use storage::mvcc::encode_user_key;
+use storage::raw::RawPut;
 use test_support::property::enforce;
 use test_support::registers::Registers;
 
@@ -50,7 +51,9 @@ impl RawHistory {
         let value = self.next_moment();
         self.registers.borrow_mut().begin(number, value, value);
         let put = async |kv: &storage::Kv, context: &_| {
-            kv.raw_put(context, "default", key.clone(), value.to_string().into()).await
+            kv.raw()
+                .put(context, "default", RawPut::new(key.clone(), value.to_string().into()))
+                .await
         };
         if let Some(Ok(())) = service.attempt(&key, put).await {
             service.cluster.note(|| format!("the put of {value} into key {number} is done"));
@@ -62,10 +65,12 @@ impl RawHistory {
     async fn get(&self, service: &Service, number: usize) -> bool {
         let key = Bytes::from(KEYS[number]);
         let begun = self.next_moment();
-        let get =
-            async |kv: &storage::Kv, context: &_| kv.raw_get(context, "default", key.clone()).await;
+        let get = async |kv: &storage::Kv, context: &_| {
+            kv.raw().get(context, "default", key.clone()).await
+        };
         let Some(Ok(found)) = service.attempt(&key, get).await else { return false };
-        let value = found.map_or(0, |it| String::from_utf8_lossy(&it).parse().unwrap_or(u64::MAX));
+        let value =
+            found.map_or(0, |(it, _)| String::from_utf8_lossy(&it).parse().unwrap_or(u64::MAX));
         service.cluster.note(|| format!("a get of key {number} returns {value}"));
         enforce(self.registers.borrow_mut().read(number, value, begun, self.next_moment()));
         self.done.update(|done| done + 1);

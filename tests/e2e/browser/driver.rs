@@ -16,7 +16,7 @@ use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 /// How long the driver may take for a response.
-const RESPONSE_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Attempts to start a driver. The driver takes a port that is free for IPv4, and ends if it is not free for IPv6.
 const DRIVERS_MAX: usize = 5;
@@ -53,7 +53,7 @@ impl Drop for Driver {
 fn wait<T, E: Error + 'static>(
     request: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Box<dyn Error>> {
-    Ok(block_in_place(|| Handle::current().block_on(timeout(RESPONSE_MAX, request)))??)
+    Ok(block_in_place(|| Handle::current().block_on(timeout(RESPONSE_TIMEOUT, request)))??)
 }
 
 /// A browser with one page. It closes when this value is dropped.

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, StoreStats};
-use test_support::cluster::eventually;
+use rpc::SchedulerClient;
+use rpc::scheduler::heartbeats::RegionHeartbeats;
 use test_support::cluster::{Cluster, Settings};
 use test_support::cluster::{Process, binary};
-use tinykv_client::scheduler::heartbeats::RegionHeartbeats;
-use tinykv_client::{Config, SchedulerClient};
+use test_support::wait::eventually;
+use tinykv_client::Config;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

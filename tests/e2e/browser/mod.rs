@@ -6,48 +6,16 @@ mod driver;
 mod large;
 mod trace;
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use test_support::cluster::binary;
-use test_support::cluster::eventually;
+use test_support::cluster::Playground;
+use test_support::wait::eventually;
 use util::clock::{Clock as _, SystemClock};
 
 use self::driver::Browser;
 
 /// How long a page may take to show the next leader after the loss of one.
-const NEW_LEADER_MAX: Duration = Duration::from_secs(3);
-
-/// A playground, which stops when the test ends.
-struct Playground {
-    child: Child,
-    console: String,
-}
-
-impl Playground {
-    fn start() -> Self {
-        let mut command = Command::new(binary("tinykv-playground"));
-        command.args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"]);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut output = BufReader::new(child.stdout.as_mut().unwrap()).lines();
-        let url = |line: String| Some(line.split_once("in your browser: ")?.1.to_owned());
-        let console = output.by_ref().map_while(Result::ok).find_map(url).unwrap();
-        // Read the whole banner, so that the playground does not block on its output.
-        output.map_while(Result::ok).find(|line| line.starts_with("Ctrl-c")).unwrap();
-        Playground { child, console }
-    }
-}
-
-impl Drop for Playground {
-    fn drop(&mut self) {
-        // The playground also stops its servers.
-        if let Some(mut input) = self.child.stdin.take() {
-            let _ = input.write_all(b"quit\n");
-        }
-        let _ = self.child.wait();
-    }
-}
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the store that leads the first region, as the page shows it.
 fn leader(browser: &Browser) -> Option<String> {
@@ -90,7 +58,7 @@ fn has_writes(browser: &Browser) -> Option<bool> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_writes_a_key_kills_a_leader_and_sees_the_cluster_heal() {
-    let playground = Playground::start();
+    let playground = Playground::start(&[]);
     let browser = Browser::start();
     browser.open(&playground.console);
     let headline = || browser.run("return document.querySelector('h1').textContent");
@@ -116,7 +84,7 @@ async fn a_newcomer_writes_a_key_kills_a_leader_and_sees_the_cluster_heal() {
     press(&browser, &old, "Kill");
     eventually("another leader", async || leader(&browser).filter(|new| *new != old)).await;
     let waited = SystemClock.now().since(killed);
-    assert!(waited <= NEW_LEADER_MAX, "the page showed the new leader after {waited:?}");
+    assert!(waited <= NEW_LEADER_TIMEOUT, "the page showed the new leader after {waited:?}");
     press(&browser, &old, "Restart");
     eventually("the cluster to heal", async || {
         headline().as_str().is_some_and(|text| text.starts_with("Healthy.")).then_some(())
@@ -135,7 +103,7 @@ fn write_and_look(browser: &Browser) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_with_writes_is_hot() {
-    let playground = Playground::start();
+    let playground = Playground::start(&[]);
     let browser = Browser::start();
     browser.open(&format!("{}/heat", playground.console));
     let text = eventually("a block with writes", async || {
@@ -171,7 +139,7 @@ async fn write_key(browser: &Browser, key: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_student_pauses_a_region_and_steps_through_a_write() {
-    let playground = Playground::start();
+    let playground = Playground::start(&[]);
     let browser = Browser::start();
     browser.open(&format!("{}/regions/2", playground.console));
     eventually("the first moment", async || (!changes(&browser).is_empty()).then_some(())).await;
@@ -200,7 +168,7 @@ async fn a_student_pauses_a_region_and_steps_through_a_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn buttons_run_a_load_and_split_a_region() {
-    let playground = Playground::start();
+    let playground = Playground::start(&[]);
     let browser = Browser::start();
     browser.open(&format!("{}/regions/2", playground.console));
     text(&browser, "leads in term").await;
@@ -223,7 +191,7 @@ async fn buttons_run_a_load_and_split_a_region() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_pages_fit_phones_laptops_and_large_screens() {
-    let playground = Playground::start();
+    let playground = Playground::start(&[]);
     let browser = Browser::start();
     for width in [360, 768, 1280, 2560] {
         browser.resize(width, 1000);
@@ -249,7 +217,7 @@ async fn all_pages_fit_phones_laptops_and_large_screens() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_student_cuts_off_a_leader_adds_a_store_and_moves_a_replica() {
-    let playground = Playground::start();
+    let playground = Playground::start(&[]);
     let browser = Browser::start();
     browser.open(&playground.console);
     let old = eventually("a leader", async || leader(&browser)).await;
@@ -292,7 +260,7 @@ async fn a_student_cuts_off_a_leader_adds_a_store_and_moves_a_replica() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_page_shows_one_kind_of_keys_at_a_time() {
-    let playground = Playground::start();
+    let playground = Playground::start(&[]);
     let browser = Browser::start();
     let page = format!("{}/data", playground.console);
     browser.open(&page);

@@ -178,7 +178,7 @@ impl<N: Node> Cluster<N> {
     pub fn start(&mut self, id: NodeId) {
         if self.servers[&id].node.is_none() {
             self.record(Kind::Note, || format!("node {id} starts"));
-            let config = Config { id, members: self.ids(), seed: self.rng.next_u64() };
+            let config = Config { id, voters: self.ids(), seed: self.rng.next_u64() };
             let server = self.server(id);
             server.node = Some(N::start(config, server.disk.clone()));
             self.call(id, &|_| {});

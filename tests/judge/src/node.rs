@@ -17,7 +17,7 @@ pub struct Config {
     /// The id of this node.
     pub id: NodeId,
     /// All nodes, with this one. They never change.
-    pub members: Vec<NodeId>,
+    pub voters: Vec<NodeId>,
     /// The seed for [`Rng::new`](crate::Rng::new). With another source of random numbers, no run can be replayed.
     pub seed: u64,
 }

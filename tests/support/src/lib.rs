@@ -20,4 +20,6 @@ pub mod scripts;
 pub mod stores;
 pub mod terms;
 pub mod trace;
+#[cfg(feature = "wait")]
+pub mod wait;
 pub mod watchdog;

@@ -1,7 +1,7 @@
 //! Ends a test that is in an endless loop, and prints where it is.
 //!
 //! A single thread cannot be killed, so the watchdog exits. It is therefore off unless `STUCK_AFTER` contains a
-//! number of seconds. `scripts/each-test` sets this variable, and gives each test a process of its own.
+//! number of seconds. `make project` sets this variable, and gives each test a process of its own.
 //!
 //! The watchdog counts CPU time, so a busy machine does not matter, and the signal goes to the thread that uses
 //! this time.

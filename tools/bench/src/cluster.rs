@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 pub use launcher::FAST_HEARTBEATS;
 use launcher::Server;
+use rpc::Cluster as _;
 use tempfile::TempDir;
 use tinykv_client::{Client, Config};
 use util::clock::Clock;

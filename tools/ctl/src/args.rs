@@ -161,7 +161,7 @@ pub enum Command {
     Txn(Data),
     /// Print the changes of transactional keys as they are committed, until ctrl-c.
     ///
-    /// Each line has the commit timestamp. With `--output json`, a line is a transaction or a progress mark.
+    /// Each line has the commit timestamp. With `--output json`, a line is a transaction or a progress notification.
     Watch(Watch),
     /// List regions in key order.
     Regions(Regions),

@@ -133,7 +133,7 @@ pub(crate) async fn restore(
     progress: Progress<'_>,
 ) -> Result<Output> {
     let Some(dir) = &args.dir else {
-        backup::mark::abandon(&session.client).await?;
+        backup::marker::abandon(&session.client).await?;
         return Ok(Output::Text("no restore is unfinished now".to_owned()));
     };
     let options = Options { skip_corrupt: args.skip_corrupt, into_existing: args.into_existing };

@@ -10,7 +10,9 @@ use codec::boundary::first_key;
 use proto::metapb::{Peer, Region};
 use proto::schedulerpb::OperatorStatus;
 use proto::{RegionId, StoreId};
-use tinykv_client::scheduler::RegionAndLeader;
+use rpc::Cluster as _;
+use rpc::scheduler::RegionAndLeader;
+use tinykv_client::KeyRange;
 use tokio::time::{sleep, timeout};
 
 use crate::args::{Move, PeerLocation};
@@ -30,7 +32,7 @@ const PADDED_MAX: usize = 7;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a split waits for the first heartbeats of its parts.
-const REPORT_MAX: Duration = Duration::from_secs(3);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Splits a region in two.
 pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<Output> {
@@ -42,7 +44,7 @@ pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<
     let is_raw = is_raw && key.len() > PADDED_MAX;
     let parts = session.client.admin().split(region_key(&key, is_raw)).await?;
     // The split has succeeded, also if the scheduler is slow to learn of it.
-    let _ = timeout(REPORT_MAX, wait_until_reported(session, &parts)).await;
+    let _ = timeout(HEARTBEAT_TIMEOUT, wait_until_reported(session, &parts)).await;
     Ok(table_of(session, parts))
 }
 
@@ -64,9 +66,9 @@ pub(crate) async fn halve(session: &Session, id: RegionId) -> Result<()> {
     let client = &session.client;
     let start = &region.start_key;
     let end = &region.end_key;
-    let raw = client.raw().scan(start.clone(), end.clone(), KEYS_MAX).await?;
-    let snapshot = client.snapshot(client.scheduler().timestamp().await?);
-    let transactional = snapshot.scan(first_key(start), first_key(end), KEYS_MAX).await?;
+    let raw = client.raw().scan(KeyRange::new(start.clone(), end.clone())).limit(KEYS_MAX).await?;
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let transactional = snapshot.scan(first_key(start)..first_key(end)).limit(KEYS_MAX).await?;
     let mut keys: Vec<_> = raw.iter().map(|(key, _)| key.to_vec()).collect();
     keys.extend(transactional.iter().map(|(key, _)| region_key(key, false)));
     keys.retain(|key| region.contains(key));

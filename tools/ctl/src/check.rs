@@ -1,7 +1,8 @@
 //! The consistency check: compares the replicas of all regions.
 
 use proto::metapb::Region;
-use tinykv_client::admin::Hashed;
+use rpc::Cluster as _;
+use rpc::admin::Hashed;
 
 use crate::error::CtlError;
 use crate::output::{Cell, Output};

@@ -47,12 +47,14 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
             Ok(Output::Record(vec![("deleted", Cell::Key(key.clone()))]))
         }
         Data::DeleteRange { start, end, .. } => {
-            raw.delete_range(form.read(start)?, form.read(end)?).await?;
+            raw.delete_range(form.read(start)?..form.read(end)?).await?;
             Ok(deleted(start, end))
         }
         Data::Scan { start, end, limit, reverse, at: None } => {
-            let pairs =
-                raw.scan_in(direction(*reverse), form.read(start)?, form.read(end)?, *limit);
+            let pairs = raw
+                .scan(form.read(start)?..form.read(end)?)
+                .direction(direction(*reverse))
+                .limit(*limit);
             Ok(many(form, pairs.await?))
         }
     }
@@ -95,13 +97,15 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             commit(txn, "deleted", key).await
         }
         Data::DeleteRange { start, end, .. } => {
-            session.client.delete_range(form.read(start)?, form.read(end)?).await?;
+            session.client.delete_range(form.read(start)?..form.read(end)?).await?;
             Ok(deleted(start, end))
         }
         Data::Scan { start, end, limit, reverse, at } => {
             let snapshot = snapshot(session, *at).await?;
             let pairs = snapshot
-                .scan_in(direction(*reverse), form.read(start)?, form.read(end)?, *limit)
+                .scan(form.read(start)?..form.read(end)?)
+                .direction(direction(*reverse))
+                .limit(*limit)
                 .await?;
             Ok(many(form, pairs))
         }
@@ -111,7 +115,7 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
 async fn snapshot(session: &Session, at: Option<Moment>) -> Result<Snapshot> {
     let at = match at {
         Some(at) => session.timestamp_of(at).await?,
-        None => session.client.scheduler().timestamp().await?,
+        None => session.client.timestamp().await?,
     };
     Ok(session.client.snapshot(at))
 }

@@ -68,6 +68,7 @@ impl CtlError {
 impl From<tinykv_client::Error> for CtlError {
     fn from(error: tinykv_client::Error) -> Self {
         let what = error.to_string();
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the causes are not exhaustive")]
         let hint = match error.cause() {
             Cause::Undetermined => {
                 return CtlError::unknown(what)
@@ -91,13 +92,7 @@ impl From<tinykv_client::Error> for CtlError {
             }
             Cause::ForeignCluster(_) => "the address belongs to another cluster; check --scheduler",
             Cause::Malformed(_) => "check that tinykv-ctl and the servers have the same version",
-            Cause::Aborted(_)
-            | Cause::HistoryLost(_)
-            | Cause::AlreadyBootstrapped
-            | Cause::Tombstone(_)
-            | Cause::Outdated(_)
-            | Cause::Rejected(_)
-            | Cause::Invalid(_) => return CtlError::failed(what),
+            _ => return CtlError::failed(what),
         };
         CtlError::failed(what).hint(hint)
     }

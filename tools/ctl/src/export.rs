@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use backup::Kind;
 use bytes::Bytes;
 use clap::Args;
-use tinykv_client::prefix_end;
+use tinykv_client::KeyRange;
 
 use crate::error::CtlError;
 use crate::output::{Cell, Output};
@@ -54,7 +54,7 @@ impl Export {
         let read = |key: &Option<String>| form.read(key.as_deref().unwrap_or_default());
         if self.prefix.is_some() {
             let prefix = read(&self.prefix)?;
-            let end = prefix_end(&prefix);
+            let end = KeyRange::prefix(&prefix).end;
             return Ok((prefix.into(), end));
         }
         Ok((read(&self.start)?.into(), read(&self.end)?.into()))

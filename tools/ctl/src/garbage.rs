@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::tinykvext::{GcStats, GcStatusResponse};
-use tinykv_client::{SchedulerClient, Timestamp};
+use rpc::Cluster as _;
+use rpc::SchedulerClient;
+use tinykv_client::Timestamp;
 use util::units::Period;
 
 use crate::args::Gc;

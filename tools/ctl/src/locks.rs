@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use clap::Args;
 use proto::kvrpcpb::{LockInfo, LockType};
+use rpc::Cluster as _;
 use tinykv_client::Timestamp;
 use util::units::Period;
 
@@ -56,7 +57,7 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
             }
             Err(error) => return Err(error.into()),
         };
-        let now = session.client.scheduler().timestamp().await?;
+        let now = session.client.timestamp().await?;
         for lock in locks {
             let started_ms = Timestamp::new(lock.lock_version).physical_ms();
             let age = now.physical_ms().checked_sub(started_ms).map(|ms| Period::secs(ms / 1000));
@@ -129,7 +130,7 @@ async fn resolve(
         let status =
             admin.check_txn_status(lock.primary_lock.clone(), start_ts, current_ts).await?;
         // The transaction may have committed after `now`.
-        if is_future(status.commit_version, session.client.scheduler().timestamp().await?) {
+        if is_future(status.commit_version, session.client.timestamp().await?) {
             (!force, 0)
         } else {
             (status.lock_ttl > 0, status.commit_version)

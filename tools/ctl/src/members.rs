@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use proto::tinykvext::MemberState;
+use rpc::Cluster as _;
 
 use crate::output::{Cell, Output, Table};
 use crate::{CtlError, Result, Session};

@@ -12,8 +12,9 @@ use clap::{Args, ValueEnum};
 use proto::StoreId;
 use proto::metapb::{Store, StoreState};
 use proto::tinykvext::{MemberState, ProblemKind, ServerProblem};
-use tinykv_client::diagnostics::ServerClient;
-use tinykv_client::dial;
+use rpc::Cluster as _;
+use rpc::diagnostics::ServerClient;
+use rpc::dial;
 use tokio::time::{Instant, sleep};
 
 use crate::error::CtlError;
@@ -22,7 +23,7 @@ use crate::store::{self, StoreCommand};
 use crate::{Progress, Report, Result, Session};
 
 /// How long a store may need until its first heartbeat after a restart, and until the next store may be drained.
-const START_MAX: Duration = Duration::from_mins(2);
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The polling interval for the store.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -124,7 +125,7 @@ async fn await_schedulers(
     has_restarted: impl Fn(&Incarnations) -> bool,
     report: Progress<'_>,
 ) -> Result<Incarnations> {
-    let deadline = Instant::now() + START_MAX;
+    let deadline = Instant::now() + START_TIMEOUT;
     let mut next_notice = Instant::now() + NOTICE_PERIOD;
     loop {
         let error = match working_schedulers(session).await {
@@ -176,10 +177,11 @@ async fn restart(
     drain(session, id, report).await?;
     let before = started(session, id).await?;
     execute(command, "tinykv-server", &store.address)?;
-    let deadline = Instant::now() + START_MAX;
+    let deadline = Instant::now() + START_TIMEOUT;
     while started(session, id).await? == before {
         if Instant::now() > deadline {
-            let what = format!("store {id} has not started again {START_MAX:?} after the command");
+            let what =
+                format!("store {id} has not started again {START_TIMEOUT:?} after the command");
             return Err(CtlError::failed(what).hint("check the command and the log of the store"));
         }
         sleep(PAUSE).await;
@@ -191,7 +193,7 @@ async fn restart(
 
 /// Drains a store. The scheduler may reject that for a while, until it knows that the previous store is back.
 async fn drain(session: &Session, id: StoreId, report: Progress<'_>) -> Result<()> {
-    let deadline = Instant::now() + START_MAX;
+    let deadline = Instant::now() + START_TIMEOUT;
     let mut reason = String::new();
     while let Err(error) = store::run(session, StoreCommand::Drain { id }, report).await {
         if Instant::now() > deadline {

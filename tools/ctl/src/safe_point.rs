@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use proto::tinykvext::Hold;
+use rpc::Cluster as _;
 use util::clock::{Clock as _, SystemClock};
 use util::units::Period;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::CommandFactory as _;
 use clap_complete::Shell;
 use proto::{RegionId, StoreId};
+use rpc::Cluster as _;
 use slog::{Discard, Logger, o};
 use tinykv_client::{Client, Config, Timestamp};
 
@@ -20,7 +21,7 @@ use crate::{
 };
 
 /// The timeout for connecting to a scheduler. A running scheduler responds immediately.
-const SCHEDULER_MAX: Duration = Duration::from_secs(10);
+const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The future of a request to the cluster.
 ///
@@ -49,7 +50,7 @@ impl Session {
         let config = Config {
             security: files.open(Logger::root(Discard, o!()))?,
             scheduler_timeout: defaults.scheduler_timeout.min(total),
-            scheduler_total: SCHEDULER_MAX.min(total),
+            scheduler_total: SCHEDULER_TIMEOUT.min(total),
             operation_total: total,
             commit_total: total.max(defaults.commit_total),
             // The service safe point would outlive the command. Backups and exports have their own.

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use clap::Subcommand;
 use proto::StoreId;
 use proto::metapb::Store;
+use rpc::Cluster as _;
 use tinykv_client::error::Cause;
 
 use crate::error::CtlError;

@@ -4,7 +4,8 @@ use proto::RegionId;
 use proto::metapb::{Peer, Region as RegionRecord, StoreState};
 use proto::schedulerpb::{GetOperatorResponse, OperatorStatus, StoreStats};
 use proto::tinykvext::{ProgressState, RaftStateResponse, Role};
-use tinykv_client::scheduler::RegionAndLeader;
+use rpc::Cluster as _;
+use rpc::scheduler::RegionAndLeader;
 
 use crate::args::{Region, Regions};
 use crate::error::CtlError;

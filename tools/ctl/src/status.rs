@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gateway::{Level, Problem};
+use health::{Level, Problem};
+use rpc::Cluster as _;
+use rpc::diagnostics::ServerClient;
+use rpc::dial;
 use slog::{Discard, Logger, o};
-use tinykv_client::diagnostics::ServerClient;
-use tinykv_client::dial;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -17,11 +18,11 @@ use crate::show::scan;
 use crate::{Result, Session};
 
 /// The timeout for each optional part of the status.
-const DETAIL_MAX: Duration = Duration::from_secs(3);
+const DETAIL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Shows the health of the cluster.
 pub(crate) async fn run(session: &Session) -> Result<Output> {
-    let found = gateway::assess_cluster(session.client.clone()).await;
+    let found = health::Monitor::new(session.client.admin()).assess().await;
     let (level, exit) = match found.level {
         Level::Healthy => ("healthy", None),
         Level::Repairing => ("repairing itself", Some(Exit::Repairing)),
@@ -46,11 +47,11 @@ pub(crate) async fn run(session: &Session) -> Result<Output> {
         let texts: Vec<_> = others.iter().map(|problem| problem.text.as_str()).collect();
         record.push(("also", Cell::Text(texts.join(" "))));
     }
-    if let Ok(Ok(gc)) = timeout(DETAIL_MAX, session.client.scheduler().gc_status()).await {
-        record.push(("gc", Cell::Text(gateway::describe_garbage(&gc))));
+    if let Ok(Ok(gc)) = timeout(DETAIL_TIMEOUT, session.client.scheduler().gc_status()).await {
+        record.push(("gc", Cell::Text(health::describe_garbage(&gc))));
     }
     // The status must be printed even if regions do not respond, or if the role may not read keys.
-    if let Ok(Ok(Some(warning))) = timeout(DETAIL_MAX, warn_of_raw_boundary(session)).await {
+    if let Ok(Ok(Some(warning))) = timeout(DETAIL_TIMEOUT, warn_of_raw_boundary(session)).await {
         record.push(("warning", Cell::Text(warning)));
     }
     Ok(Output::Health(record, exit))
@@ -64,8 +65,8 @@ async fn warn_of_raw_boundary(session: &Session) -> Result<Option<String>> {
     let Some(found) = regions.iter().find(|found| is_raw(&found.region.start_key)) else {
         return Ok(None);
     };
-    let now = session.client.scheduler().timestamp().await?;
-    let transactional = session.client.snapshot(now).scan("", "", 1).await?;
+    let now = session.client.timestamp().await?;
+    let transactional = session.client.snapshot(now).scan(..).limit(1).await?;
     Ok((!transactional.is_empty()).then(|| {
         format!(
             "Region {} begins at a raw key. TinySQL fails on the regions at such a boundary; keep its keys away from them.",

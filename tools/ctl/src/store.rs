@@ -10,6 +10,7 @@ use clap::Subcommand;
 use proto::StoreId;
 use proto::metapb::StoreState;
 use proto::tinykvext::{StoreChange, StoreStatus};
+use rpc::Cluster as _;
 use tokio::time::sleep;
 use util::units::Period;
 
@@ -128,7 +129,10 @@ async fn drain(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) ->
             progress.update(format!("store {id}: leaders left: {}", status.leaders));
         } else {
             let obstacle = if status.obstacle.is_empty() {
-                gateway::stop_blocker(session.client.clone(), id).await
+                health::stop_blocker(
+                    &health::Monitor::new(session.client.admin()).sample().await,
+                    id,
+                )
             } else {
                 Some(status.obstacle.clone())
             };
@@ -142,7 +146,8 @@ async fn drain(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) ->
 /// Waits until a store makes progress, and all its replicas have caught up.
 async fn wait(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) -> Result<Output> {
     loop {
-        let obstacle = gateway::serve_blocker(session.client.clone(), id).await;
+        let obstacle =
+            health::serve_blocker(&health::Monitor::new(session.client.admin()).sample().await, id);
         let status = status(session, id).await?;
         if state(&status) == StoreState::Tombstone {
             return Err(CtlError::failed(format!("store {id} has been removed")));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use proto::tinykvext::Token;
+use rpc::Cluster as _;
 use security::{Role, token};
 use util::clock::{Clock as _, SystemClock};
 use util::units::Period;

@@ -6,6 +6,7 @@ use std::io::{Write as _, stdout};
 use clap::Args;
 use serde_json::json;
 use tinykv_client::Event;
+use tinykv_client::KeyRange;
 
 use crate::args::{Moment, parse_timestamp};
 use crate::output::{Output, Style};
@@ -39,12 +40,12 @@ impl Watch {
         let Session { client, form, style, .. } = session;
         let since = match self.since {
             Some(since) => session.timestamp_of(since).await?,
-            None => client.scheduler().timestamp().await?,
+            None => client.timestamp().await?,
         };
         let watch = if self.prefix.is_empty() {
-            client.watch(form.read(&self.start)?, form.read(&self.end)?, since)
+            client.watch(form.read(&self.start)?..form.read(&self.end)?, since)
         } else {
-            client.watch_prefix(form.read(&self.prefix)?, since)
+            client.watch(KeyRange::prefix(form.read(&self.prefix)?), since)
         };
         Ok(Lines { watch, form: *form, style: *style })
     }
@@ -62,7 +63,7 @@ impl Lines {
     pub async fn next(&mut self) -> Result<String> {
         let mut text = String::new();
         while text.is_empty() {
-            let Event { at, changes } = self.watch.next().await?;
+            let Event { at, changes } = self.watch.recv().await?;
             let changes = changes.iter().map(|(key, value)| {
                 (self.form.write(key), value.as_ref().map(|value| self.form.write(value)))
             });

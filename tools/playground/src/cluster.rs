@@ -26,13 +26,13 @@ use crate::output::print;
 pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
 
 /// The timeout for starting a server.
-const START_MAX: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The timeout for stopping a server. Then the playground kills it.
-const STOP_MAX: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The timeout of a command, including elections.
-const COMMAND_MAX: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a slow store pauses at a time. Then it runs for a quarter of this time.
 const SLOW_PAUSE: Duration = Duration::from_millis(40);
@@ -227,7 +227,7 @@ impl Cluster {
             bundle: None,
             output: Style::Table,
             form: ctl::Form::Text,
-            timeout: Period::from(COMMAND_MAX),
+            timeout: Period::from(COMMAND_TIMEOUT),
             security: self.certificates.user.clone(),
         }
     }
@@ -368,8 +368,8 @@ fn not_running(id: StoreId) -> PlaygroundError {
 
 /// Starts a server of a cluster with this many stores, and waits until it serves. A server that does not is killed.
 async fn start(server: &mut Server, stores: u16) -> Result<(), PlaygroundError> {
-    let result = timeout(START_MAX, serve(server, stores)).await;
-    let late = |_| Err(std::io::Error::other(format!("it does not serve after {START_MAX:?}")));
+    let result = timeout(START_TIMEOUT, serve(server, stores)).await;
+    let late = |_| Err(std::io::Error::other(format!("it does not serve after {START_TIMEOUT:?}")));
     result.unwrap_or_else(late).map_err(|why| {
         server.process = None;
         PlaygroundError::NotStarted { name: server.name.clone(), why, log: server.log.clone() }
@@ -410,7 +410,7 @@ async fn stop(mut server: Server) {
             }
         };
         // A server that still runs then is killed when it is dropped.
-        let _ = timeout(STOP_MAX, ended).await;
+        let _ = timeout(STOP_TIMEOUT, ended).await;
     }
 }
 

@@ -10,6 +10,7 @@ use ctl::args::{Move, PeerLocation};
 use ctl::{Command, Session};
 use gateway::{Action, ActionError, ActionFuture, Actions, Config, Fault};
 use proto::{RegionId, StoreId};
+use rpc::Cluster as _;
 use server_common::port_owner::{PortOwner, by};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -22,10 +23,10 @@ use crate::load::Load;
 use crate::output::print_error;
 
 /// The timeout for the change of a region. It includes an election.
-const CHANGE_MAX: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for a store to respond at all.
-const RESPONSE_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An open port, which serves nothing yet.
 pub(crate) struct Console {
@@ -115,7 +116,7 @@ impl Buttons {
         let Ok(_changing) = self.changing.try_lock() else {
             return Err(ActionError::new("another region is being changed; try again in a moment"));
         };
-        match timeout(CHANGE_MAX, change).await {
+        match timeout(CHANGE_TIMEOUT, change).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(ActionError::new(
                 error.hint.into_iter().fold(error.what, |what, hint| format!("{what}; {hint}")),
@@ -146,7 +147,8 @@ impl Buttons {
 
     async fn lead(&self, region: RegionId, store: StoreId) -> Result<(), ActionError> {
         self.cluster.lock().await.store(store).map_err(ActionError::new)?;
-        let responds = timeout(RESPONSE_MAX, self.session.client().admin().responds(store)).await;
+        let responds =
+            timeout(RESPONSE_TIMEOUT, self.session.client().admin().responds(store)).await;
         if responds != Ok(true) {
             return Err(ActionError::new(format!(
                 "store {store} does not respond, and cannot lead"

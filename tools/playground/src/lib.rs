@@ -45,7 +45,7 @@ use crate::prompt::Lines;
 const REPLICAS: usize = 3;
 
 /// How long the playground waits for these replicas.
-const REPLICATED_MAX: Duration = Duration::from_secs(10);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the binary with the arguments of this process.
 pub fn main() -> ExitCode {
@@ -101,7 +101,9 @@ async fn wait_for_replicas(session: &Session, stores: usize) -> Result<(), Playg
     let clock = SystemClock;
     let start = clock.now();
     let replicas = stores.min(REPLICAS);
-    while session.fewest_replicas().await? < replicas && clock.now().since(start) < REPLICATED_MAX {
+    while session.fewest_replicas().await? < replicas
+        && clock.now().since(start) < REPLICATION_TIMEOUT
+    {
         tokio::time::sleep(INTERVAL).await;
     }
     Ok(())

@@ -42,10 +42,10 @@ const PROMPT: &str = "tinykv> ";
 const HISTORY_MAX: usize = 1000;
 
 /// The timeout for fetching the region or store ids for tab completion.
-const COMPLETION_MAX: Duration = Duration::from_secs(1);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for the editor to restore the terminal.
-const CLOSE_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The lines of the standard input.
 pub(crate) struct Lines {
@@ -144,7 +144,7 @@ impl Lines {
             }
         };
         // If this times out, the terminal is not in raw mode.
-        let _ = timeout(CLOSE_MAX, interrupt).await;
+        let _ = timeout(CLOSE_TIMEOUT, interrupt).await;
     }
 }
 
@@ -215,7 +215,7 @@ impl Completions {
     /// Requests ids from the cluster. An error means that there is nothing to complete.
     fn request<I: ToString>(&self, ids: impl Future<Output = ctl::Result<Vec<I>>>) -> Vec<String> {
         // The timer must be created inside the runtime.
-        let found = self.runtime.block_on(async { timeout(COMPLETION_MAX, ids).await });
+        let found = self.runtime.block_on(async { timeout(COMPLETION_TIMEOUT, ids).await });
         let ids = found.ok().and_then(Result::ok).unwrap_or_default();
         ids.iter().map(I::to_string).collect()
     }

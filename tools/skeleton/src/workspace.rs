@@ -31,11 +31,11 @@ const COPIED: [&str; 30] = [
     "scripts/system-packages",
     "scripts/unwritten",
     "tests/course",
-    "tests/judge/Cargo.toml",
-    "tests/judge/src",
-    "tests/judge/tests",
+    "tests/judge",
     "tests/support",
+    "tools/backup",
     "tools/ctl",
+    "tools/launcher",
     "tools/playground",
 ];
 
@@ -94,7 +94,7 @@ fn fill(directory: &Path) -> Result<()> {
 /// Returns the version and the dependencies from our manifest, without the crates that are not in `directory`.
 fn shared_manifest(directory: &Path) -> Result<String> {
     let ours =
-        read(&root().join("Cargo.toml"))?.replace("tests/judge/my-raft", "components/my-raft");
+        read(&root().join("Cargo.toml"))?.replace("tests/my-raft", "components/my-raft");
     let lines = ours.lines().skip_while(|line| *line != "[workspace.package]");
     let lines = lines.take_while(|line| !line.starts_with("[workspace.lints"));
     let is_there = |line: &&str| {

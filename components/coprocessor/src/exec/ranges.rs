@@ -12,8 +12,9 @@
 //! keys are not committed before their primary key.
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::coprocessor::KeyRange;
-use storage::mvcc::{Direction, MvccReader, Scanner, StepRef, TS_MAX};
+use storage::mvcc::{Direction, MvccReader, Scanner, StepRef};
 use storage::{KeyError, Locked, Reader};
 
 use crate::error::{Error, Interrupt, Result, decimal_list};
@@ -28,7 +29,7 @@ pub(crate) struct ReadContext<'a> {
     /// The snapshot.
     pub reader: &'a dyn Reader,
     /// The timestamp to read at.
-    pub version: u64,
+    pub version: Timestamp,
     /// Whether the request is cancelled.
     pub cancellation: &'a dyn Cancellation,
 }
@@ -166,7 +167,7 @@ impl<'a> Ranges<'a> {
 
     /// Fails because of a lock, unless the read ignores it.
     fn reject(&self, locked: Locked) -> Result<()> {
-        if self.context.version == TS_MAX
+        if self.context.version == Timestamp::MAX
             && locked.lock.primary != locked.key
             && !locked.lock.is_async
         {

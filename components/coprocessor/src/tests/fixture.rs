@@ -71,10 +71,20 @@ impl Fixture {
         self.clock += 2;
         let start_ts = self.clock;
         let commit_ts = self.clock + 1;
-        let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() };
+        let prewrite = Prewrite {
+            mutations,
+            primary,
+            start_ts: start_ts.into(),
+            ttl: 0,
+            ..Default::default()
+        };
         let context = Context::default();
-        assert_eq!(wait(self.kv.prewrite(&context, prewrite)).unwrap().into_errors(), []);
-        wait(self.kv.run(&context, Commit { keys, start_ts, commit_ts })).unwrap();
+        assert_eq!(wait(self.kv.run(&context, prewrite)).unwrap().into_errors(), []);
+        wait(self.kv.run(
+            &context,
+            Commit { keys, start_ts: start_ts.into(), commit_ts: commit_ts.into() },
+        ))
+        .unwrap();
     }
 
     /// Commits the rows of the golden cases, and their index entries.
@@ -102,12 +112,14 @@ impl Fixture {
     /// Locks a key.
     pub(super) fn lock(&self, key: Vec<u8>, primary: Vec<u8>, start_ts: u64, ttl: u64) {
         let mutations = vec![Mutation::Put(key.into(), Bytes::new())];
-        let prewrite =
-            Prewrite { mutations, primary: primary.into(), start_ts, ttl, ..Default::default() };
-        assert_eq!(
-            wait(self.kv.prewrite(&Context::default(), prewrite)).unwrap().into_errors(),
-            []
-        );
+        let prewrite = Prewrite {
+            mutations,
+            primary: primary.into(),
+            start_ts: start_ts.into(),
+            ttl,
+            ..Default::default()
+        };
+        assert_eq!(wait(self.kv.run(&Context::default(), prewrite)).unwrap().into_errors(), []);
     }
 
     /// Sends a request.
@@ -117,7 +129,7 @@ impl Fixture {
 
     /// Sends a request that is cancelled immediately if `over` contains a reason.
     pub(super) fn ask_with(&self, request: &Request, over: Option<Interrupt>) -> Response {
-        let reader = wait(self.kv.reader(&Context::default(), request.start_ts)).unwrap();
+        let reader = wait(self.kv.reader(&Context::default(), request.start_ts.into())).unwrap();
         respond(&*reader, request, &self.options, &Unlimited, &|| over).unwrap()
     }
 

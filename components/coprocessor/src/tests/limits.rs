@@ -15,7 +15,7 @@ use proto::tipb::{
     ExprType, Limit, TopN,
 };
 use storage::mvcc::encode_user_key;
-use storage::{Reader, RegionError, Stamp, Unlimited};
+use storage::{Reader, RegionError, TermEpoch, Unlimited};
 
 use super::bad_input::{dag, rejection, selection, step, table_scan, with_rows};
 use super::fixture::{Fixture, TABLE, all_rows, one_row, range, wait};
@@ -176,7 +176,7 @@ fn intermediate_values_count_against_memory_limit() {
 fn exhausted_budget_returns_busy() {
     let mut fixture = Fixture::new();
     fixture.put((1..=10_000).map(|handle| super::fixture::record(handle, &[])).collect());
-    let reader = wait(fixture.kv.reader(&Context::default(), 100)).unwrap();
+    let reader = wait(fixture.kv.reader(&Context::default(), 100.into())).unwrap();
     let data: Bytes = dag(vec![table_scan(&["id"])]).encode_to_vec().into();
     let steps = AtomicUsize::new(0);
     let ask = |rows: i64, budget_bytes: usize| {
@@ -207,8 +207,8 @@ struct Part {
 }
 
 impl Reader for Part {
-    fn stamp(&self) -> Stamp {
-        self.whole.stamp()
+    fn term_epoch(&self) -> TermEpoch {
+        self.whole.term_epoch()
     }
 
     fn check(&self, key: &[u8]) -> storage::Result<()> {
@@ -237,7 +237,7 @@ impl Reader for Part {
 #[test]
 fn ranges_outside_the_region_cause_a_region_error() {
     let fixture = with_rows();
-    let whole = wait(fixture.kv.reader(&Context::default(), 100)).unwrap();
+    let whole = wait(fixture.kv.reader(&Context::default(), 100.into())).unwrap();
     let bound = |handle: i64| encode_user_key(&table::record_key(TABLE, handle));
     let part = Part { whole, start: bound(2), end: bound(5) };
     let ask = |start: i64, end: i64| {

@@ -171,7 +171,7 @@ impl Script {
         if let (Some(_), Some(Locked { key, lock })) = (arguments.get("hex"), &response.locked) {
             let info = LockInfo {
                 primary_lock: lock.primary.clone(),
-                lock_version: lock.ts,
+                lock_version: lock.ts.get(),
                 key: key.clone(),
                 lock_ttl: lock.ttl,
                 ..LockInfo::default()

@@ -36,8 +36,8 @@ pub(super) struct Machine {
 /// The machines, and the network between them.
 pub(super) struct Cluster {
     pub(super) config: Config,
-    /// The initial members.
-    initial_members: Vec<NodeId>,
+    /// The initial voters.
+    initial_voters: Vec<NodeId>,
     pub(super) machines: BTreeMap<NodeId, Machine>,
     /// The disks and state machines of crashed machines.
     disks: BTreeMap<NodeId, (MemoryStorage, History)>,
@@ -54,7 +54,7 @@ impl Default for Cluster {
     fn default() -> Self {
         Cluster {
             config: Config::default(),
-            initial_members: Vec::new(),
+            initial_voters: Vec::new(),
             machines: BTreeMap::new(),
             disks: BTreeMap::new(),
             network: VecDeque::new(),
@@ -69,7 +69,7 @@ impl Cluster {
     /// Creates the nodes 1 to `size` with this configuration.
     pub(super) fn new(size: u64, config: Config) -> Self {
         let peers: Vec<NodeId> = (1..=size).collect();
-        let mut cluster = Cluster { config, initial_members: peers.clone(), ..Cluster::default() };
+        let mut cluster = Cluster { config, initial_voters: peers.clone(), ..Cluster::default() };
         for id in &peers {
             cluster.boot(*id, peers.clone(), MemoryStorage::new(), Vec::new());
         }
@@ -91,7 +91,7 @@ impl Cluster {
         self.machines.insert(id, machine);
     }
 
-    /// Adds a new machine that is not a member of the group yet.
+    /// Adds a new machine that is not a voter of the group yet.
     pub(super) fn join(&mut self, id: NodeId) {
         self.boot(id, Vec::new(), MemoryStorage::new(), Vec::new());
     }
@@ -109,32 +109,32 @@ impl Cluster {
         let (storage, history) = self.disks.remove(&id).unwrap();
         let config = self.config.clone();
         self.config.restart_wait_ticks = wait_ticks;
-        let members = self.members_after(&storage);
-        self.boot(id, members, storage, history);
+        let voters = self.voters_after(&storage);
+        self.boot(id, voters, storage, history);
         self.config = config;
     }
 
     /// Restarts a machine with an empty disk and its old id, which the rules for drivers forbid.
     pub(super) fn restart_wiped(&mut self, id: NodeId) {
         let (storage, _) = self.disks.remove(&id).unwrap();
-        let members = self.members_after(&storage);
+        let voters = self.voters_after(&storage);
         self.observer.replaced(id);
-        self.boot(id, members, MemoryStorage::new(), Vec::new());
+        self.boot(id, voters, MemoryStorage::new(), Vec::new());
     }
 
     /// Replaces a machine by one in this term whose log has entries with these terms.
     pub(super) fn preload(&mut self, id: NodeId, term: Term, terms: &[Term]) {
         let mut storage = super::storage_with(terms);
         storage.set_hard_state(HardState { term, ..HardState::default() });
-        let peers = self.at(id).node.raft().members().to_vec();
+        let peers = self.at(id).node.raft().voters().to_vec();
         self.observer.replaced(id);
         self.boot(id, peers, storage, Vec::new());
     }
 
-    /// Returns the members in the storage, or the members at the start if no change was applied.
-    fn members_after(&self, storage: &MemoryStorage) -> Vec<NodeId> {
+    /// Returns the voters in the storage, or the voters at the start if no change was applied.
+    fn voters_after(&self, storage: &MemoryStorage) -> Vec<NodeId> {
         let (_, conf_state) = storage.initial_state().unwrap();
-        if conf_state.nodes.is_empty() { self.initial_members.clone() } else { conf_state.nodes }
+        if conf_state.nodes.is_empty() { self.initial_voters.clone() } else { conf_state.nodes }
     }
 
     pub(super) fn at(&mut self, id: NodeId) -> &mut Machine {
@@ -233,9 +233,9 @@ impl Cluster {
     pub(super) fn compact(&mut self, id: NodeId) {
         let machine = self.at(id);
         let (index, _, _) = *machine.history.last().expect("something is applied");
-        let members = machine.node.raft().members().to_vec();
+        let voters = machine.node.raft().voters().to_vec();
         let data = encode_history(&machine.history);
-        machine.node.storage_mut().create_snapshot(index, &members, data).unwrap();
+        machine.node.storage_mut().create_snapshot(index, &voters, data).unwrap();
         machine.node.storage_mut().compact(index).unwrap();
     }
 

@@ -6,9 +6,9 @@ use crate::RawNode;
 pub(super) type Node = RawNode<MemoryStorage>;
 
 /// Creates a node of a group whose learner is node 4.
-pub(super) fn node(id: NodeId, members: &[NodeId]) -> Node {
+pub(super) fn node(id: NodeId, voters: &[NodeId]) -> Node {
     let mut storage = MemoryStorage::new();
-    storage.set_conf_state(ConfState { nodes: members.to_vec(), learners: vec![4], joint: None });
+    storage.set_conf_state(ConfState { nodes: voters.to_vec(), learners: vec![4], joint: None });
     RawNode::new(test_config(id, &[], 10, 1), storage, quiet()).unwrap()
 }
 

@@ -271,7 +271,7 @@ mod project3a {
         assert_eq!(raft.take_messages(), [message(1, 2, 1, append(2, 1, &[], 2))]);
     }
 
-    /// The leader keeps what it knows of the members that stay, also if a change names one of them.
+    /// The leader keeps what it knows of the voters that stay, also if a change names one of them.
     #[test]
     fn a_change_keeps_the_progress() {
         let mut network = Network::led_by_one(3);

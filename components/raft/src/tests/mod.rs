@@ -44,7 +44,7 @@ fn test_config(id: NodeId, peers: &[NodeId], election_ticks: u32, heartbeat_tick
     Config { id, peers: peers.to_vec(), election_ticks, heartbeat_ticks, ..Config::default() }
 }
 
-/// Creates a node with these members, election timeout and heartbeat interval, and with an empty
+/// Creates a node with these voters, election timeout and heartbeat interval, and with an empty
 /// storage.
 fn raft(id: NodeId, peers: &[NodeId], election_ticks: u32, heartbeat_ticks: u32) -> TestRaft {
     raft_over(MemoryStorage::new(), id, peers, election_ticks, heartbeat_ticks)
@@ -170,7 +170,7 @@ impl TestRaft {
         (self.core.log.committed, self.core.log.applied, self.core.log.all_entries().unwrap())
     }
 
-    /// Returns the progress of the member `id`. This node must be the leader.
+    /// Returns the progress of the voter `id`. This node must be the leader.
     fn progress(&mut self, id: NodeId) -> &mut Progress {
         let Role::Leader(leader) = &mut self.role else { panic!("only a leader has progress") };
         leader.progress.iter_mut().find(|progress| progress.id == id).unwrap()

@@ -200,7 +200,7 @@ fn candidates_election_timeout_nonconflict() {
     election_timeouts_rarely_collide(TestRaft::become_candidate);
 }
 
-/// A candidate wins only if more than half of all members vote for it, the dead ones included.
+/// A candidate wins only if more than half of all voters vote for it, the dead ones included.
 #[test]
 fn leader_election() {
     use StateRole::{Candidate, Leader};
@@ -258,7 +258,7 @@ fn vote_from_any_state() {
     }
 }
 
-/// The only member of a group wins at once, because its own vote is a majority.
+/// The only voter of a group wins at once, because its own vote is a majority.
 #[test]
 fn single_node_candidate() {
     let mut network = Network::of(1);

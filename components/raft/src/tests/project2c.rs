@@ -4,13 +4,13 @@ use super::network::Network;
 use super::*;
 use crate::{RawNode, Ready};
 
-/// A newer snapshot replaces the log and the members.
+/// A newer snapshot replaces the log and the voters.
 #[test]
 fn restore_snapshot() {
     let mut raft = raft(1, &[1, 2], 10, 1);
     raft.handle_snapshot(0, snapshot(11, 11, &[1, 2, 3]));
     assert_eq!((raft.last_index(), raft.core.log.term(11).unwrap()), (11, 11));
-    assert_eq!(raft.members(), [1, 2, 3]);
+    assert_eq!(raft.voters(), [1, 2, 3]);
 }
 
 /// A snapshot from before the commit index is ignored, because the node already has that state.
@@ -46,14 +46,14 @@ fn restore_from_snap_msg() {
     assert_eq!(raft.leader(), Some(1));
 }
 
-/// The members of a snapshot replace the known ones, because the changes in between are compacted.
+/// The voters of a snapshot replace the known ones, because the changes in between are compacted.
 #[test]
 fn restore_from_snap_with_overlaping_peers_msg() {
     let mut raft = raft(2, &[1, 2, 3], 10, 1);
     let body = Body::Snapshot { snapshot: Box::new(snapshot(11, 11, &[2, 3, 4])) };
     raft.step(message(1, 2, 2, body)).unwrap();
     assert_eq!(raft.leader(), Some(1));
-    assert_eq!(raft.members(), [2, 3, 4]);
+    assert_eq!(raft.voters(), [2, 3, 4]);
 }
 
 /// A follower that has missed compacted entries catches up by a snapshot, and then by appends.
@@ -68,8 +68,8 @@ fn slow_node_restore() {
     let lead = network.at(1);
     lead.next_entries();
     let applied = lead.core.log.applied;
-    let members = lead.members().to_vec();
-    lead.storage().create_snapshot(applied, &members, "").unwrap();
+    let voters = lead.voters().to_vec();
+    lead.storage().create_snapshot(applied, &voters, "").unwrap();
     lead.storage().compact(applied).unwrap();
 
     network.recover();

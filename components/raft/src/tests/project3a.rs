@@ -6,12 +6,12 @@ use super::network::Network;
 use super::*;
 use crate::RawNode;
 
-/// An applied `AddNode` adds the node to the members.
+/// An applied `AddNode` adds the node to the voters.
 #[test]
 fn add_node() {
     let mut raft = raft(1, &[1], 10, 1);
     raft.apply_conf_change(&super::add_node(2)).unwrap();
-    assert_eq!(raft.members(), [1, 2]);
+    assert_eq!(raft.voters(), [1, 2]);
 }
 
 /// An applied `RemoveNode` removes the node, even the last one.
@@ -19,9 +19,9 @@ fn add_node() {
 fn remove_node() {
     let mut raft = raft(1, &[1, 2], 10, 1);
     raft.apply_conf_change(&super::remove_node(2)).unwrap();
-    assert_eq!(raft.members(), [1]);
+    assert_eq!(raft.voters(), [1]);
     raft.apply_conf_change(&super::remove_node(1)).unwrap();
-    assert!(raft.members().is_empty());
+    assert!(raft.voters().is_empty());
 }
 
 /// After a removal, the leader recomputes the commit index, because the smaller group may already be a majority.
@@ -102,8 +102,8 @@ fn leader_transfer_after_snapshot() {
     let lead = network.at(1);
     lead.next_entries();
     let applied = lead.core.log.applied;
-    let members = lead.members().to_vec();
-    lead.storage().create_snapshot(applied, &members, "").unwrap();
+    let voters = lead.voters().to_vec();
+    lead.storage().create_snapshot(applied, &voters, "").unwrap();
     lead.storage().compact(applied).unwrap();
 
     network.recover();
@@ -131,7 +131,7 @@ fn leader_transfer_to_self() {
     check_leader_transfer_state(&mut network, StateRole::Leader, 1);
 }
 
-/// A transfer to a node that is no member is ignored.
+/// A transfer to a node that is no voter is ignored.
 #[test]
 fn leader_transfer_to_non_existing_node() {
     let mut network = Network::led_by_one(3);
@@ -151,7 +151,7 @@ fn leader_transfer_receive_higher_term_vote() {
     check_leader_transfer_state(&mut network, StateRole::Follower, 2);
 }
 
-/// A transfer to a node that is no member is ignored.
+/// A transfer to a node that is no voter is ignored.
 #[test]
 fn leader_transfer_remove_node() {
     let mut network = Network::led_by_one(3);
@@ -180,7 +180,7 @@ fn leader_transfer_second_transfer_to_another_node() {
     check_leader_transfer_state(&mut network, StateRole::Follower, 2);
 }
 
-/// A node that is no member never campaigns, even if it is told to.
+/// A node that is no voter never campaigns, even if it is told to.
 #[test]
 fn transfer_non_member() {
     let mut raft = raft(1, &[2, 3, 4], 5, 1);

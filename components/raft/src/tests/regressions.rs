@@ -24,13 +24,13 @@ fn ticks_until_campaign(raft: &mut super::TestRaft, limit: u32) -> u32 {
 
 #[test]
 fn rejected_campaigns_do_not_lengthen_later_election_timeouts() {
-    // Node 1 learns that it is not a member, fails to campaign for a long time, and then becomes a
-    // member.
+    // Node 1 learns that it is not a voter, fails to campaign for a long time, and then becomes a
+    // voter.
     let mut raft = raft(1, &[2, 3], 10, 1);
     for _ in 0..1000 {
         raft.tick().unwrap();
     }
-    raft.core.set_members(vec![1, 2, 3]);
+    raft.core.set_voters(vec![1, 2, 3]);
     raft.step(message(2, 1, 1, Body::Heartbeat { commit: 0, round: 0 })).unwrap();
     assert!(ticks_until_campaign(&mut raft, 20) <= 20, "two election timeouts at most");
 }
@@ -76,11 +76,11 @@ fn a_membership_change_from_before_a_snapshot_has_no_effect() {
     let body = Body::Snapshot { snapshot: Box::new(snapshot) };
     node.step(message(1, 2, 1, body)).unwrap();
     assert_eq!(node.apply_conf_change(&change).unwrap().nodes, [1, 2, 3]);
-    assert_eq!(node.raft().members(), [1, 2, 3]);
+    assert_eq!(node.raft().voters(), [1, 2, 3]);
 }
 
 #[test]
-fn a_restarted_voter_waits_although_it_does_not_know_its_members() {
+fn a_restarted_voter_waits_although_it_does_not_know_its_voters() {
     let config = Config { restart_wait_ticks: 10, ..test_config(3, &[], 10, 1) };
     let mut raft = Raft::new(config, MemoryStorage::new(), quiet()).unwrap();
     let ask = || message(2, 3, 2, Body::RequestVote { last: Position::default(), force: false });

@@ -133,12 +133,12 @@ fn installing_node_neither_campaigns_nor_accepts_transfer() {
 }
 
 #[test]
-fn a_change_from_before_a_snapshot_does_not_restore_a_removed_member() {
+fn a_change_from_before_a_snapshot_does_not_restore_a_removed_voter() {
     let mut raft = raft(1, &[1, 2, 3], 10, 1);
     let body = Body::Snapshot { snapshot: Box::new(snapshot(11, 2, &[1, 2])) };
     raft.step(message(2, 1, 2, body)).unwrap();
     // The state machine is still applying entry 5, which added a node. Entry 9 has removed the
     // node.
     raft.apply_conf_change(&add_node(4)).unwrap();
-    assert_eq!(raft.members(), [1, 2]);
+    assert_eq!(raft.voters(), [1, 2]);
 }

@@ -103,10 +103,10 @@ fn every_rare_branch_has_a_script() {
     reaches("replication/wiped_disk", || mark::hits("rejection of accepted entries"));
     reaches("snapshots/late", || mark::hits("snapshot older than the commit index"));
     reaches("snapshots/already_in_the_log", || mark::hits("snapshot of entries that the log has"));
-    reaches("snapshots/before_the_member_was_added", || mark::hits("snapshot without this node"));
-    reaches("membership/add_a_node", || mark::hits("append before the members are known"));
+    reaches("snapshots/before_the_voter_was_added", || mark::hits("snapshot without this node"));
+    reaches("membership/add_a_node", || mark::hits("append before the voters are known"));
     reaches("membership/remove_the_leader", || mark::hits("leader removed"));
-    reaches("transfer/to_a_non_member", || {
+    reaches("transfer/to_a_non_voter", || {
         mark::hits("response from a node that is not a follower")
     });
     reaches("transfer/transfer_times_out", || mark::hits("transfer cancelled"));

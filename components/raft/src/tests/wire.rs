@@ -124,7 +124,7 @@ fn malformed_messages_are_rejected() {
         (&taken, |m| m.snapshot = None, "a snapshot message without a snapshot"),
         (&taken, |m| m.snapshot = Some(Snapshot::default()), "an empty snapshot"),
         (&taken, |m| m.term = 1, "a snapshot from a later term"),
-        (&taken, |m| m.snapshot = Some(snapshot(7, 2, &[1, 0])), "a member with id zero"),
+        (&taken, |m| m.snapshot = Some(snapshot(7, 2, &[1, 0])), "a voter with id zero"),
     ];
     for (good, corrupt, want) in table {
         let mut wire = good.clone();

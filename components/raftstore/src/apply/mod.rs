@@ -38,6 +38,7 @@ pub(crate) use conf_change::changed;
 pub(crate) use entry::{HEAD_BYTES_MAX, changes_region, encode_admin, encode_change_peer};
 pub(crate) use ingest::ingest_bulk;
 pub(crate) use merge::{MERGING, after_merge_step};
+#[cfg(any(test, feature = "testing"))]
 pub(crate) use read::encode_read;
 pub(crate) use write::{encode_write, last_written};
 

@@ -7,16 +7,16 @@
 //! An entry contains the keys that the client is going to read, so that they are checked like those of a write.
 //! The response is a snapshot of the region as it is at the entry.
 
-use bytes::Bytes;
 use codec::varint;
 
-use super::entry::{self, READ};
+use super::entry;
 use super::{Applier, Executed, check_key, malformed};
 use crate::error::RegionError;
 
 /// Encodes a read as the data of an entry.
-pub(crate) fn encode_read(version: u64, keys: &[Bytes]) -> Bytes {
-    let mut data = entry::begin(READ, version, 0);
+#[cfg(any(test, feature = "testing"))]
+pub(crate) fn encode_read(version: u64, keys: &[bytes::Bytes]) -> bytes::Bytes {
+    let mut data = entry::begin(entry::READ, version, 0);
     for key in keys {
         varint::encode_compact(&mut data, key);
     }

@@ -27,6 +27,7 @@ impl Peer {
         }
         match command {
             Command::Write(batch) => check_batch(self.region(), batch),
+            #[cfg(any(test, feature = "testing"))]
             Command::LogRead { keys } => {
                 keys.iter().try_for_each(|key| apply::check_key(self.region(), key))
             }
@@ -60,9 +61,9 @@ impl Peer {
     fn admit_epoch(&self, asked: RegionEpoch, command: &Command) -> Result<(), RegionError> {
         let current = self.region().epoch();
         let matches = match command {
-            Command::Write(_) | Command::LogRead { .. } | Command::Read => {
-                asked.is_same_range_as(&current)
-            }
+            Command::Write(_) | Command::Read => asked.is_same_range_as(&current),
+            #[cfg(any(test, feature = "testing"))]
+            Command::LogRead { .. } => asked.is_same_range_as(&current),
             Command::Admin(Admin::CompactLog { .. }) => true,
             Command::Admin(
                 Admin::ChangePeer { .. }

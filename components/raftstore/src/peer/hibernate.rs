@@ -110,7 +110,7 @@ impl Peer {
                 !is_responsive(context, follower)
             }
         };
-        let voters = self.node.raft().members();
+        let voters = self.node.raft().voters();
         let has_quorum = voters.iter().filter(|id| is_present(**id)).count() > voters.len() / 2;
         has_quorum && self.node.status().followers.iter().all(needs_nothing)
     }

@@ -1,7 +1,7 @@
 //! A peer: one replica of one region, with its Raft node, its storage, and the clients that wait.
 //!
-//! A peer makes decisions, and has no side effects. It puts writes, messages and tasks into an [`Outgoing`], and the
-//! [raft worker](crate::worker::raft) executes them for all peers together. The files:
+//! A peer makes decisions. It reads its log and responds to its clients, but it puts writes, messages and tasks into an
+//! [`Outgoing`], and the [raft worker](crate::worker::raft) executes them for all peers together. The files:
 //!
 //! | file | content |
 //! |---|---|

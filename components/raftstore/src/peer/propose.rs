@@ -40,6 +40,7 @@ impl Peer {
             Command::Write(changes) => {
                 return self.batch_write(context, since, header, changes, reply);
             }
+            #[cfg(any(test, feature = "testing"))]
             Command::LogRead { keys } => {
                 self.propose_batch(context);
                 self.propose(context, apply::encode_read(header.epoch.version, &keys))

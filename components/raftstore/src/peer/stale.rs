@@ -118,10 +118,10 @@ fn is_stale_vote_request(
     message: &RaftMessage,
     wants_vote: bool,
 ) -> bool {
-    wants_vote && epoch.conf_ver < region.epoch().conf_ver && !is_member(region, message)
+    wants_vote && epoch.conf_ver < region.epoch().conf_ver && !is_voter(region, message)
 }
 
-fn is_member(region: &Region, message: &RaftMessage) -> bool {
+fn is_voter(region: &Region, message: &RaftMessage) -> bool {
     let from = message.from_peer.unwrap_or_default();
     region.peer_on_store(StoreId::new(from.store_id)) == Some(&from)
 }

@@ -267,9 +267,9 @@ impl Peer {
             self.periodic.check_failed();
             return;
         }
-        let is_news = self.periodic.size.is_none_or(|before| size < before / 2);
+        let should_report = self.periodic.size.is_none_or(|before| size < before / 2);
         self.periodic.size_known(size);
-        if is_news {
+        if should_report {
             // A merge may be waiting for the size.
             self.send_heartbeat(context, out);
         }

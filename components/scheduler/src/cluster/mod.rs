@@ -31,7 +31,7 @@ use tokens::Tokens;
 const PREPARED_PERCENT: u64 = 80;
 
 /// The longest time that the scheduler waits for these heartbeats.
-const PREPARING_MAX: Duration = Duration::from_mins(5);
+const PREPARE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The known state of the cluster.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ impl Cluster {
                 let all = self.regions.load(store.id()).regions;
                 enough(all - self.regions.leaderless_on(store.id()), all)
             });
-        self.prepared.is_done = is_collected || now.since(prepared.start) > PREPARING_MAX;
+        self.prepared.is_done = is_collected || now.since(prepared.start) > PREPARE_TIMEOUT;
         self.prepared.is_done
     }
 

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use proto::tinykvext::Hold;
-use tinykv_client::txn::LEASE_PREFIX;
+use rpc::lease::LEASE_PREFIX;
 
 use crate::error::{Error, Result};
 

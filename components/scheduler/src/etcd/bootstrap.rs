@@ -20,11 +20,11 @@ use std::time::Duration;
 use proto::etcdserverpb::StatusRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::tinykvext::{MemberStatus, ServerInfoResponse};
+use rpc::diagnostics::{InfoError, ServerClient};
+use rpc::{SchedulerClient, dial};
 use security::Security;
 use server_common::{Diagnostics, listen};
 use slog::{Discard, Logger, info, o};
-use tinykv_client::diagnostics::{InfoError, ServerClient};
-use tinykv_client::{SchedulerClient, dial};
 use tokio::time::timeout;
 use util::Rng;
 
@@ -32,10 +32,10 @@ use super::RETRY_INTERVAL;
 use super::agreement::Agreement;
 use super::supervisor::{Supervisor, WIPED, cannot_run};
 use crate::config::Config;
+use crate::endpoints::first_listening;
+use crate::environment::Environment;
 use crate::error::{Error, NodeError};
 use crate::metadata::{Backend, EngineMetadataStore};
-use crate::node::Environment;
-use crate::rebuild::first_listening;
 use crate::tso::ms;
 
 /// An election takes two syncs in a row, so this timeout suffices for syncs of 600 ms.
@@ -357,8 +357,7 @@ async fn add_member(
         .into());
     }
     let security = security.clone();
-    let settings =
-        tinykv_client::Config { security, scheduler_total: JOIN_TIMEOUT, ..Default::default() };
+    let settings = rpc::Config { security, scheduler_total: JOIN_TIMEOUT, ..Default::default() };
     let client = SchedulerClient::connect(&[&config.join.join(",")], settings, rng).await?;
     Ok(client.add_member(&config.advertised_peer_url(), &config.name).await?)
 }

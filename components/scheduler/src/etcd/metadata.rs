@@ -15,8 +15,8 @@ use super::{Etcd, EtcdClient};
 use crate::error::{Error, Result};
 use crate::key_space::Pair;
 use crate::member::Lease;
+use crate::metadata::records_after;
 use crate::metadata::{Loaded, MetadataStore, RECORDS_MAX, Record};
-use crate::rebuild::records_after;
 use crate::state::State;
 use crate::tso::ms;
 

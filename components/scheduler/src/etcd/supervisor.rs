@@ -20,7 +20,7 @@ use slog::{Logger, info, warn};
 use util::clock::Clock;
 use util::worker::{Alarm, Thread};
 
-use crate::node::Environment;
+use crate::environment::Environment;
 
 /// The name of the socket. etcd requires a port in it.
 const SOCKET: &str = "client:0";
@@ -31,7 +31,7 @@ const RESTART_PAUSE: Duration = Duration::from_millis(500);
 const LIFE_MIN: Duration = Duration::from_secs(10);
 
 /// How long etcd may take to transfer its leadership and stop.
-const STOP_MAX: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Warnings that etcd logs in normal operation.
 const NOISE: [&str; 4] =
@@ -117,7 +117,7 @@ impl Drop for Supervisor {
             let Some(child) = &state.child else { break };
             // An error means that the process has ended.
             let _ = kill_process(Pid::from_child(child), signal);
-            self.shared.changed.wait_while_for(&mut state, |it| it.child.is_some(), STOP_MAX);
+            self.shared.changed.wait_while_for(&mut state, |it| it.child.is_some(), STOP_TIMEOUT);
         }
         drop(state);
         let _ = self.thread.take().map(Thread::join);

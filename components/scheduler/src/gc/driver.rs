@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_server::Kv as _;
+use rpc::Admin;
 use slog::{Logger, debug, warn};
-use tinykv_client::Admin;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::Request;
 use util::shutdown::Stopping;
 use util::worker::Tasks;
 
-use super::{LockFree, Round, Step};
+use super::{Round, Step, UnlockedReplicas};
 use crate::metadata_writer::Task;
 use crate::service::etcd::Etcd;
 use crate::service::record;
@@ -79,46 +79,46 @@ impl Driver {
     }
 
     /// Asks all stores that send heartbeats for their replicas without locks.
-    async fn list_lock_free(&self, admin: &Admin) -> LockFree {
+    async fn list_unlocked(&self, admin: &Admin) -> UnlockedReplicas {
         let mut lists = JoinSet::new();
         let now = self.state.clock.now();
         for store in self.state.core().cluster.stores.members() {
             if !store.is_disconnected(now) {
                 let admin = admin.clone();
                 let id = store.id();
-                lists.spawn(async move { (id, Box::pin(admin.list_lock_free(id)).await) });
+                lists.spawn(async move { (id, Box::pin(admin.list_unlocked(id)).await) });
             }
         }
-        let mut lock_free = LockFree::default();
+        let mut unlocked = UnlockedReplicas::default();
         while let Some(list) = lists.join_next().await {
-            lock_free.0.extend(list.ok());
+            unlocked.0.extend(list.ok());
         }
-        lock_free
+        unlocked
     }
 
-    /// Returns the start of the next page, if the next step would scan a lock-free region.
-    fn skip(&self, round: &Round, lock_free: &LockFree) -> Option<Bytes> {
+    /// Returns the start of the next page, if the next step would scan a region without locks.
+    fn skip(&self, round: &Round, unlocked: &UnlockedReplicas) -> Option<Bytes> {
         let Step::ScanLocks { start, .. } = round.step() else { return None };
         let mut key = Vec::new();
         codec::bytes::encode(&mut key, &start);
-        lock_free.skip(&self.state.core().cluster.regions.at(&key)?.meta)
+        unlocked.skip(&self.state.core().cluster.regions.at(&key)?.meta)
     }
 
     /// Begins or continues a round, and publishes its result.
     async fn finish(
         &self,
-        begun: &mut Option<(Round, LockFree)>,
+        begun: &mut Option<(Round, UnlockedReplicas)>,
         target: u64,
     ) -> Result<(), Failure> {
         let now = compose(self.state.take_timestamps(1)?);
         let admin = self.state.admin().await?;
-        let (round, lock_free) = match begun {
+        let (round, unlocked) = match begun {
             Some(begun) => begun,
-            None if target == 0 => begun.insert((Round::new(0, now), LockFree::default())),
-            None => begun.insert((Round::new(target, now), self.list_lock_free(&admin).await)),
+            None if target == 0 => begun.insert((Round::new(0, now), UnlockedReplicas::default())),
+            None => begun.insert((Round::new(target, now), self.list_unlocked(&admin).await)),
         };
         let wanted = loop {
-            while let Some(next) = self.skip(round, lock_free) {
+            while let Some(next) = self.skip(round, unlocked) {
                 round.scanned(Vec::new(), next);
                 tokio::task::coop::consume_budget().await;
             }
@@ -145,7 +145,7 @@ impl Driver {
 }
 
 /// Executes one step. Returns the result of the round after the last one.
-async fn step(admin: &Admin, round: &mut Round) -> tinykv_client::Result<Option<u64>> {
+async fn step(admin: &Admin, round: &mut Round) -> rpc::Result<Option<u64>> {
     match round.step() {
         Step::ScanLocks { start, max_version } => {
             let (locks, next) = admin.scan_locks(start, max_version).await?;

@@ -10,24 +10,25 @@
 //! service safe point nor a live lock. A round has no durable state: the next leader starts its own.
 
 pub(crate) mod driver;
-mod lock_free;
 mod round;
 mod stall;
+mod unlocked;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::StoreId;
+use proto::Timestamp;
 use proto::tinykvext::{GcStats, GcStatusResponse};
 use serde::{Deserialize, Serialize};
 use util::clock::Instant;
 use util::units::Period;
 
-pub use self::lock_free::LockFree;
 pub use self::round::{Progress, Round, Step};
 use self::stall::Stalls;
+pub use self::unlocked::UnlockedReplicas;
 use crate::cluster::Cluster;
-use crate::tso::{LOGICAL_BITS, Time, ms};
+use crate::tso::{Time, ms};
 
 /// Timestamps have jumped if they advance by this much more than the monotonic clock.
 const JUMP_MIN: Duration = Duration::from_secs(10);
@@ -101,8 +102,8 @@ impl Rounds {
         if config.enabled && is_steady && now.since(self.last) >= config.period.get() {
             self.last = now;
             self.stalls.round_began(now);
-            let aged = physical.saturating_sub(ms(life_time)) << LOGICAL_BITS;
-            return Some(aged.max(self.requested));
+            let aged = Timestamp::from_physical_ms(physical.saturating_sub(ms(life_time)));
+            return Some(aged.get().max(self.requested));
         }
         if self.is_serving {
             self.stalls.round_began(now);
@@ -153,7 +154,7 @@ impl Cluster {
         let stores: Vec<GcStats> =
             self.stores.iter().filter_map(|store| gc.stats(store.id(), time.now)).collect();
         let sum = |of: fn(&GcStats) -> u64| stores.iter().map(of).fold(0, u64::saturating_add);
-        let age_ms = physical.saturating_sub(safe_point >> LOGICAL_BITS);
+        let age_ms = physical.saturating_sub(Timestamp::new(*safe_point).physical_ms());
         GcStatusResponse {
             header: None,
             safe_point: *safe_point,
@@ -181,7 +182,7 @@ mod tests {
     fn poll(rounds: &mut Rounds, now: u64, ahead: u64) -> Option<u64> {
         let instant = Instant::from_start(Duration::from_secs(now));
         let target = rounds.poll(&Config::default(), instant, (now + ahead) * 1000);
-        target.map(|target| (target >> LOGICAL_BITS) / 1000)
+        target.map(|target| Timestamp::new(target).physical_ms() / 1000)
     }
 
     #[test]

@@ -23,9 +23,9 @@ use proto::schedulerpb::{
     UpdateGcSafePointResponse,
 };
 use proto::tinykvext::Hold;
+use rpc::error::Cause;
 use security::Class;
 use server_common::limiter::Permit;
-use tinykv_client::error::Cause;
 use tonic::codegen::BoxStream;
 use tonic::codegen::tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};

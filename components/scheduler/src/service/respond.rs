@@ -28,7 +28,9 @@ pub fn check(state: &State, header: Option<&RequestHeader>) -> Result<(), Status
     let got = header.cluster_id;
     if need != got {
         let text = format!("mismatch cluster id, need {need} but got {got}");
-        return Err(Status::failed_precondition(text));
+        let mut status = Status::failed_precondition(text);
+        status.metadata_mut().insert(proto::OTHER_CLUSTER, 1.into());
+        return Err(status);
     }
     Ok(())
 }

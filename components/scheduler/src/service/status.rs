@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use proto::tinykvext::MemberState;
-use security::ExpiryGauge;
 use serde_json::json;
 use server_common::Diagnostics;
+use server_common::ExpiryGauge;
 use server_common::limiter::{LimitMetrics, Limiter};
 use server_common::pages::{NotReady, StatusSource};
 

@@ -29,7 +29,7 @@ use crate::metrics::SchedulerMetrics;
 use crate::schedule::config::Config;
 use crate::state::State;
 use crate::tick_worker::TickWorker;
-use crate::tso::{LOGICAL_BITS, Tso, compose};
+use crate::tso::{Tso, compose};
 
 /// A metadata writer without a thread.
 struct Fixture {
@@ -259,7 +259,7 @@ fn a_safe_point_in_the_future_is_rejected() {
     fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();
     let now = compose(fixture.state.take_timestamps(1).unwrap());
     assert_eq!(fixture.ask(|reply| Task::UpdateSafePoint(now, reply)).unwrap(), now);
-    let second = 1000 << LOGICAL_BITS;
+    let second = 1000 * proto::Timestamp::PER_MS;
     for future in [now + second, u64::MAX] {
         let rejected = fixture.ask(|reply| Task::UpdateSafePoint(future, reply));
         assert!(matches!(rejected, Err(Error::Invalid(_))), "{rejected:?}");

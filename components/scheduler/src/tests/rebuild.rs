@@ -9,7 +9,6 @@ use proto::{RegionId, StoreId};
 
 use crate::metadata::Loaded;
 use crate::rebuild::plan;
-use crate::tso::LOGICAL_BITS;
 
 fn region(id: u64, [start, end]: [&'static str; 2], version: u64, stores: [u64; 3]) -> Region {
     let peers = stores.map(|store_id| Peer { id: id + store_id, store_id });
@@ -48,10 +47,10 @@ fn timestamps_and_ids_jump_past_all_known_values() {
     let mut all = [1, 2, 3].map(inventory);
     let starts = |all: &[Inventory]| rebuilt(all, &[]).map(|it| (it.timestamp, it.ids)).unwrap();
     assert_eq!(starts(&all), (3_601_000, 1_000_001_000));
-    all[1].records.as_mut().unwrap().timestamp = 2000 << LOGICAL_BITS;
+    all[1].records.as_mut().unwrap().timestamp = 2000 * proto::Timestamp::PER_MS;
     all[0].regions[0].peers[1].id = 5000;
     assert_eq!(starts(&all), (3_602_000, 1_000_005_000));
-    all[0].last_commit = 3000 << LOGICAL_BITS;
+    all[0].last_commit = 3000 * proto::Timestamp::PER_MS;
     assert_eq!(starts(&all).0, 3_603_000);
     all[1].safe_point = 9;
     let Loaded { safe_point, service_safe_points, .. } = rebuilt(&all, &[]).unwrap();

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use proto::Timestamp;
 use proto::tinykvext::TimeSpan;
 
 use crate::error::{Error, Result};
-use crate::tso::LOGICAL_BITS;
 
 /// Maximum number of spans. Most begin with an election.
 const SPANS_MAX: usize = 32;
@@ -58,7 +58,7 @@ impl History {
             self.spans.last(),
         ) {
             (Some(span), _) if span.start_ms <= wall_ms => {
-                return Ok((wall_ms + span.lead_ms) << LOGICAL_BITS);
+                return Ok(Timestamp::from_physical_ms(wall_ms + span.lead_ms).get());
             }
             (Some(next), _) => format!(
                 "the cluster has no record of that time; give a timestamp, or the next known time, which is {}",
@@ -83,8 +83,9 @@ mod tests {
         for (wall_ms, physical_ms) in [(1000, 1000), (2000, 2001), (3000, 9000), (4000, 10_000)] {
             history.observe(Some(wall_ms), physical_ms);
         }
-        let physical =
-            |history: &History, wall_ms| history.resolve(wall_ms).ok().map(|ts| ts >> LOGICAL_BITS);
+        let physical = |history: &History, wall_ms| {
+            history.resolve(wall_ms).ok().map(|ts| ts / Timestamp::PER_MS)
+        };
         for (wall_ms, expected) in
             [(999, None), (1500, Some(1500)), (2500, None), (3500, Some(9500)), (4001, None)]
         {

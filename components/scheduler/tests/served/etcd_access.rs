@@ -5,9 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use engine::{Faults, Faulty, Layout};
+use scheduler::Environment;
 use scheduler::config::Config;
 use scheduler::error::NodeError;
-use scheduler::node::{Environment, Running};
+use scheduler::node::Running;
 use security::ca::CertificateAuthority;
 use server_common::{About, Failure};
 use slog::{Discard, Logger, o};

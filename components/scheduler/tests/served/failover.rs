@@ -12,12 +12,13 @@ use scheduler::config::Config;
 use scheduler::endpoints::Endpoints;
 use scheduler::tso::compose;
 use security::Security;
+use test_support::wait::repeat_until;
 use tonic::Code;
 use tonic::codegen::tokio_stream;
 use util::clock::SystemClock;
 use util::units::Period;
 
-use crate::fixture::{Fixture, channel, config, eventually, store};
+use crate::fixture::{Fixture, channel, config, store};
 use test_support::etcd::{Etcd, free_port};
 
 fn member(etcd: &[String], name: &str) -> Config {
@@ -77,7 +78,7 @@ async fn timestamps_and_ids_increase_across_failovers() {
         let agree = |seen: &Vec<Option<String>>| {
             seen[0].is_some() && seen.iter().all(|leader| *leader == seen[0])
         };
-        let name = eventually(see, agree).await[0].clone().unwrap();
+        let name = repeat_until(see, agree).await[0].clone().unwrap();
         let place = all.iter().position(|(other, _)| *other == name).unwrap();
         let (_, mut leading) = all.remove(place);
         if round == 0 {
@@ -105,7 +106,7 @@ async fn timestamps_and_ids_increase_across_failovers() {
             begun.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             timestamp(&left)
         };
-        let given = eventually(ask, Option::is_some).await.unwrap();
+        let given = repeat_until(ask, Option::is_some).await.unwrap();
         assert!(given - 9 > newest, "{given} after {newest}");
         gaps.push((given >> 18) - (newest >> 18));
         newest = given;
@@ -129,7 +130,7 @@ async fn no_scheduler_leads_while_a_record_is_corrupt() {
     let mut direct = KvClient::new(channel(&etcd.url).await);
     let mut newest = 0;
     for _ in 0..3 {
-        let given = eventually(|| timestamp(&all), Option::is_some).await.unwrap();
+        let given = repeat_until(|| timestamp(&all), Option::is_some).await.unwrap();
         assert!(given - 9 > newest);
         newest = given;
         let key = Bytes::from(format!("/pd/{}/alloc_id", one.cluster_id));
@@ -150,7 +151,7 @@ async fn no_scheduler_leads_while_a_record_is_corrupt() {
         assert_eq!(rejected.code(), Code::Unimplemented);
         let response = direct.delete_range(delete).await.unwrap().into_inner();
         assert_eq!(response.deleted, 1);
-        eventually(|| timestamp(&all), Option::is_none).await;
+        repeat_until(|| timestamp(&all), Option::is_none).await;
         direct.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     }
 }

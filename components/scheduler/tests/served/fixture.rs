@@ -10,9 +10,10 @@ use proto::schedulerpb::{
     BootstrapRequest, GetMembersRequest, PutStoreRequest, RegionHeartbeatRequest, RequestHeader,
     TsoRequest,
 };
+use scheduler::Environment;
 use scheduler::config::Config;
 use scheduler::error::NodeError;
-use scheduler::node::{Environment, Running};
+use scheduler::node::Running;
 use server_common::{About, Failure};
 use slog::{Discard, Logger, o};
 use tokio::sync::mpsc;
@@ -237,22 +238,4 @@ pub(crate) fn region(id: u64, start: &[u8], end: &[u8], stores: &[u64]) -> Regio
         learners: Vec::new(),
         replacement: None,
     }
-}
-
-/// Repeats a request until the response meets the condition, because some effects are visible only later.
-pub(crate) async fn eventually<T, F>(mut ask: impl FnMut() -> F, fits: impl Fn(&T) -> bool) -> T
-where
-    F: Future<Output = T>,
-    T: std::fmt::Debug,
-{
-    let mut last = None;
-    for _ in 0..2000 {
-        let response = ask().await;
-        if fits(&response) {
-            return response;
-        }
-        last = Some(response);
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
-    panic!("the condition was never met: {last:?}");
 }

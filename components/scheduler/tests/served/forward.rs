@@ -10,12 +10,13 @@ use proto::pdpb::pd_client::PdClient;
 use proto::schedulerpb::{AllocIdRequest, PutStoreRequest};
 use scheduler::config::Config;
 use test_support::etcd::Etcd;
+use test_support::wait::repeat_until;
 use tonic::Code;
 use util::clock::SystemClock;
 use util::units::{ByteSize, Period};
 
 use crate::etcd::{NO_SPACE, put, range, read};
-use crate::fixture::{Fixture, channel, config, eventually, store};
+use crate::fixture::{Fixture, channel, config, store};
 
 async fn start(etcd: &Etcd, quota: ByteSize) -> Fixture {
     let mut config = Config { etcd_endpoints: etcd.urls.clone(), ..config() };
@@ -38,7 +39,7 @@ async fn the_old_versions_of_a_key_do_not_fill_etcd() {
     let etcd = Etcd::start().await;
     let fixture = start(&etcd, ByteSize::kib(64)).await;
     let overwrite = || async { fixture.kv().put(put("/tidb/a", &"x".repeat(1000))).await };
-    assert_eq!(eventually(overwrite, Result::is_err).await.unwrap_err().message(), NO_SPACE);
+    assert_eq!(repeat_until(overwrite, Result::is_err).await.unwrap_err().message(), NO_SPACE);
     assert_eq!(fixture.kv().range(read("/tidb/a")).await.unwrap().into_inner().count, 1);
 }
 
@@ -51,7 +52,7 @@ async fn the_schedulers_compact_etcd() {
     let direct = KvClient::new(channel(&etcd.url).await);
     let first =
         || async { direct.clone().range(RangeRequest { revision: 1, ..read("/tidb/a") }).await };
-    let rejected = eventually(first, Result::is_err).await.unwrap_err();
+    let rejected = repeat_until(first, Result::is_err).await.unwrap_err();
     assert!(rejected.message().contains("compacted"), "{rejected}");
 }
 
@@ -59,7 +60,7 @@ async fn wait_until_leading(fixture: &Fixture) {
     let allocate = || async {
         fixture.client.clone().alloc_id(AllocIdRequest { header: fixture.header() }).await
     };
-    eventually(allocate, Result::is_ok).await.unwrap();
+    repeat_until(allocate, Result::is_ok).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,7 +69,7 @@ async fn a_scheduler_starts_on_a_full_etcd_and_frees_its_space() {
     let direct = channel(&etcd.url).await;
     let large = put("/tidb/large", &"x".repeat(100_000));
     let overwrite = || async { KvClient::new(direct.clone()).put(large.clone()).await };
-    assert_eq!(eventually(overwrite, Result::is_err).await.unwrap_err().message(), NO_SPACE);
+    assert_eq!(repeat_until(overwrite, Result::is_err).await.unwrap_err().message(), NO_SPACE);
     wait_until_leading(&start(&etcd, ByteSize::mib(1)).await).await;
     let status =
         MaintenanceClient::new(direct).status(StatusRequest {}).await.unwrap().into_inner();
@@ -96,7 +97,7 @@ async fn service_safe_points_and_stores_do_not_fill_etcd() {
             let request = request.clone();
             async move { pd.update_service_gc_safe_point(request).await }
         };
-        eventually(update, Result::is_ok).await.unwrap();
+        repeat_until(update, Result::is_ok).await.unwrap();
     }
     let status = MaintenanceClient::new(channel(&etcd.url).await).status(StatusRequest {}).await;
     assert!(status.unwrap().into_inner().db_size < 4 << 20);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use proto::etcdserverpb::{PutResponse, RangeRequest};
 use scheduler::config::{Config, Limits};
+use test_support::wait::repeat_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -14,7 +15,7 @@ use util::clock::SystemClock;
 use util::units::ByteSize;
 
 use crate::etcd::{put, range};
-use crate::fixture::{Fixture, Requests, config, eventually};
+use crate::fixture::{Fixture, Requests, config};
 
 async fn limited(limits: Limits) -> Fixture {
     Fixture::with(Config { limits, ..config() }, Arc::new(SystemClock)).await
@@ -90,7 +91,7 @@ async fn a_stream_beyond_the_limit_is_rejected_and_requests_continue() {
     assert_eq!((status.code(), status.message()), expected);
     fixture.kv().put(put("/tidb/k", "v")).await.unwrap();
     drop(first);
-    eventually(open, Result::is_ok).await.unwrap();
+    repeat_until(open, Result::is_ok).await.unwrap();
 }
 
 /// Counts the bytes that arrive until the other side closes the connection.

@@ -8,10 +8,11 @@ use proto::pdpb::{
     ScatterRegionRequest, UpdateServiceGcSafePointRequest,
 };
 use proto::schedulerpb::{GetAllStoresRequest, GetRegionRequest, GetStoreRequest};
+use test_support::wait::repeat_until;
 use tonic::codegen::tokio_stream::{StreamExt as _, iter};
 use tonic::{Code, Status};
 
-use crate::fixture::{Fixture, eventually, region};
+use crate::fixture::{Fixture, region};
 
 fn pd(fixture: &Fixture) -> PdClient {
     PdClient::new(fixture.channel.clone())
@@ -35,7 +36,7 @@ async fn with_regions() -> Fixture {
     heartbeats.report(region(9, b"p", b"z", &[1])).await;
     let last = QueryRegionRequest { header: fixture.header(), ids: vec![9], ..Default::default() };
     let ask = || query(&fixture, vec![last.clone()]);
-    eventually(ask, |found| found.as_ref().unwrap()[0].regions_by_id.len() == 1).await.unwrap();
+    repeat_until(ask, |found| found.as_ref().unwrap()[0].regions_by_id.len() == 1).await.unwrap();
     fixture
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::fixture::{Fixture, config, eventually, region, store};
+use crate::fixture::{Fixture, config, region, store};
 use bytes::Bytes;
 use proto::metapb::{self, Region, RegionEpoch, StoreState};
 use proto::schedulerpb::{
@@ -14,7 +14,7 @@ use proto::schedulerpb::{
     ScanRegionsRequest, ScatterRegionRequest, StoreHeartbeatRequest, StoreStats,
     UpdateGcSafePointRequest,
 };
-use scheduler::tso::LOGICAL_BITS;
+use test_support::wait::repeat_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use util::clock::{ManualClock, SystemClock};
@@ -158,7 +158,7 @@ async fn ten(fixture: &mut Fixture) {
     for number in 0..10u8 {
         stream.report(region(u64::from(number) + 1, &[number], &[number + 1], &[1, 2, 3])).await;
     }
-    eventually(|| get_region(fixture, &[9]), |found| id(found) == Some(10)).await;
+    repeat_until(|| get_region(fixture, &[9]), |found| id(found) == Some(10)).await;
 }
 
 #[tokio::test]
@@ -212,7 +212,7 @@ async fn only_a_current_region_gets_ids_for_a_split() {
         ..region(1, b"", b"a", &[1])
     };
     stream.report(known.clone()).await;
-    eventually(|| get_region(&fixture, b""), |found| id(found) == Some(1)).await;
+    repeat_until(|| get_region(&fixture, b""), |found| id(found) == Some(1)).await;
     let mut ask = async |region: Region| {
         let request = AskSplitRequest { header: fixture.header(), region: Some(region) };
         fixture.client.ask_split(request).await.map(tonic::Response::into_inner)
@@ -256,7 +256,7 @@ async fn a_removed_store_cannot_register_again() {
         async move { client.get_store(get(2)).await.unwrap().into_inner().store.unwrap().state() }
     };
     tokio::time::timeout(Duration::from_secs(30), async {
-        eventually(get_state, |state| *state == StoreState::Tombstone).await;
+        repeat_until(get_state, |state| *state == StoreState::Tombstone).await;
     })
     .await
     .unwrap();
@@ -283,7 +283,7 @@ async fn the_safe_point_never_goes_back() {
     // The largest safe point is also a time: that of the largest timestamp.
     let clock = ManualClock::new();
     let config = config();
-    clock.set_wall(Duration::from_millis(u64::MAX >> LOGICAL_BITS));
+    clock.set_wall(Duration::from_millis(u64::MAX / proto::Timestamp::PER_MS));
     let mut fixture = Fixture::with(config.clone(), Arc::new(clock.clone())).await;
     fixture.bootstrap(1).await;
     let header = fixture.header();
@@ -370,7 +370,7 @@ async fn disk_failure_stops_the_scheduler_within_the_saved_window() {
     let late = fixture.timestamps(2, 1 << 18).await;
     assert!(late.is_err(), "the window is used up, and no other can be saved: {late:?}");
     let reason = || async { fixture.failure.reason().map(str::to_owned) };
-    eventually(reason, Option::is_some).await;
+    repeat_until(reason, Option::is_some).await;
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 const PURGE_RETRY: Duration = Duration::from_mins(10);
 
 /// How long a purge waits for that of another store, whose repair may be blocked.
-const PREDECESSOR_WAIT_MAX: Duration = Duration::from_mins(1);
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) struct Healer {
     kv: Arc<dyn Engine>,
@@ -152,7 +152,7 @@ impl Healer {
 
     /// Waits until the other stores can serve without this one. Returns `false` if the store stops.
     fn await_other_stores(&self) -> Result<bool, NodeError> {
-        let deadline = SystemClock.now() + PREDECESSOR_WAIT_MAX;
+        let deadline = SystemClock.now() + PREDECESSOR_TIMEOUT;
         loop {
             let regions = state::live_regions(&*self.kv)?;
             let check = has_predecessor(&self.scheduler, self.router.store(), &regions);

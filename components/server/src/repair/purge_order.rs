@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use proto::StoreId;
 use proto::metapb::{Peer, Region, StoreState};
-use tinykv_client::diagnostics::{InfoError, ServerClient};
+use rpc::Cluster as _;
+use rpc::diagnostics::{InfoError, ServerClient};
 
 use super::{Blocked, PROBLEMS};
 use crate::scheduler_adapter::SchedulerAdapter;

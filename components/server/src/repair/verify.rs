@@ -11,10 +11,10 @@ use engine::{Damage, Engine};
 use parking_lot::Mutex;
 use proto::StoreId;
 use proto::metapb::Region;
+use rpc::Admin;
+use rpc::admin::Hashed;
 use server_common::Failure;
 use slog::{Logger, info};
-use tinykv_client::Admin;
-use tinykv_client::admin::Hashed;
 
 use super::{Blocked, kv_path};
 use crate::config::Config;

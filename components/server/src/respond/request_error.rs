@@ -1,7 +1,7 @@
 //! Puts the error of a request into the matching field of its response.
 
 use proto::kvrpcpb::{KeyError, KvPair};
-use proto::{OUTCOME_UNKNOWN, errorpb, kvrpcpb, tikvpb, tinykvext};
+use proto::{errorpb, kvrpcpb, tikvpb, tinykvext};
 use storage::{Error, RegionError};
 use tonic::Status;
 
@@ -24,6 +24,8 @@ pub(crate) enum RequestError {
     Storage(Error),
     /// The client gets this text, and must not send the request again.
     Rejected(String),
+    /// The same, but the write may have been applied.
+    Undetermined(String),
     /// The request ends without a response.
     Status(Status),
 }
@@ -79,9 +81,11 @@ impl RequestError {
         let why = match &self {
             RequestError::Storage(error) if error.is_undetermined() => error.to_string(),
             RequestError::Status(status) => status.message().to_owned(),
-            RequestError::Storage(_) | RequestError::Rejected(_) => return self,
+            RequestError::Storage(_)
+            | RequestError::Rejected(_)
+            | RequestError::Undetermined(_) => return self,
         };
-        RequestError::Rejected(format!("{OUTCOME_UNKNOWN}: {why}; read the key to find out"))
+        RequestError::Undetermined(format!("outcome unknown: {why}; read the key to find out"))
     }
 
     /// Returns the response that reports the error, or a status if the response has no field for it.
@@ -89,6 +93,7 @@ impl RequestError {
         let error = match self {
             RequestError::Storage(error) => error,
             RequestError::Rejected(text) => return R::with_error(abort(&text), text),
+            RequestError::Undetermined(text) => return R::undetermined(text),
             RequestError::Status(status) => return Err(status),
         };
         let text = error.to_string();
@@ -109,6 +114,11 @@ pub(crate) trait ErrorResponse: Sized {
 
     /// Reports any other error, as a `KeyError` or as text, depending on the fields of the response.
     fn with_error(key: KeyError, text: String) -> Result<Self, Status>;
+
+    /// Reports that a write may have been applied.
+    fn undetermined(text: String) -> Result<Self, Status> {
+        Self::with_error(abort(&text), text)
+    }
 }
 
 macro_rules! error_responses {
@@ -141,9 +151,8 @@ error_responses! {
         kvrpcpb::ScanResponse, tikvpb::BatchGetResponse
     ];
     (_, error) => Ok(Self { error, ..Self::default() }), [
-        kvrpcpb::RawGetResponse, kvrpcpb::RawPutResponse, kvrpcpb::RawDeleteResponse,
-        kvrpcpb::RawScanResponse, tikvpb::RawBatchPutResponse, tikvpb::RawBatchDeleteResponse,
-        tikvpb::RawDeleteRangeResponse, tikvpb::RawCasResponse, tikvpb::RawGetKeyTtlResponse,
+        kvrpcpb::RawGetResponse, kvrpcpb::RawScanResponse, tikvpb::RawBatchDeleteResponse,
+        tikvpb::RawGetKeyTtlResponse,
         tikvpb::DeleteRangeResponse, tikvpb::UnsafeDestroyRangeResponse,
         tinykvext::TransferLeaderResponse, tinykvext::ChangePeerResponse,
         tinykvext::ComputeHashResponse, tinykvext::ScanChangesResponse,
@@ -157,6 +166,33 @@ error_responses! {
         tikvpb::SplitRegionResponse, kvrpcpb::CheckTxnStatusResponse
     ];
 }
+
+/// These responses also say whether a write with an error may have been applied.
+macro_rules! raw_write_responses {
+    ($($response:ty),+) => {
+        $(impl ErrorResponse for $response {
+            fn with_region_error(error: Box<errorpb::Error>) -> Self {
+                Self { region_error: Some(error), ..Self::default() }
+            }
+
+            fn with_error(_: KeyError, error: String) -> Result<Self, Status> {
+                Ok(Self { error, is_not_done: true, ..Self::default() })
+            }
+
+            fn undetermined(error: String) -> Result<Self, Status> {
+                Ok(Self { error, ..Self::default() })
+            }
+        })+
+    };
+}
+
+raw_write_responses!(
+    kvrpcpb::RawPutResponse,
+    kvrpcpb::RawDeleteResponse,
+    tikvpb::RawBatchPutResponse,
+    tikvpb::RawCasResponse,
+    tikvpb::RawDeleteRangeResponse
+);
 
 fn failed_pair(error: KeyError) -> KvPair {
     KvPair { error: Some(error.into()), ..KvPair::default() }

@@ -19,8 +19,8 @@ use proto::raft_serverpb::{Done, PeerState, RaftApplyState};
 use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{
     BatchRaftMessage, ChangePeerRequest, ChangePeerResponse, ComputeHashRequest,
-    ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, ListLockFreeRequest,
-    ListLockFreeResponse, ListReplicasRequest, ListReplicasResponse, ProbeRequest, ProbeResponse,
+    ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, ListReplicasRequest,
+    ListReplicasResponse, ListUnlockedRequest, ListUnlockedResponse, ProbeRequest, ProbeResponse,
     Progress, ProgressState, RaftStateRequest, RaftStateResponse, RegionLoad, RegionStateRequest,
     RegionStateResponse, Role, ScanChangesRequest, ScanChangesResponse, ScrubRequest,
     ScrubResponse, StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
@@ -294,15 +294,15 @@ impl TinyKvExt for Service {
         page.map(Response::new).ok_or_else(overloaded)
     }
 
-    async fn list_lock_free(
+    async fn list_unlocked(
         &self,
-        request: Request<ListLockFreeRequest>,
-    ) -> RpcResult<ListLockFreeResponse> {
+        request: Request<ListUnlockedRequest>,
+    ) -> RpcResult<ListUnlockedResponse> {
         let router = self.store()?.router.clone();
         let start = request.into_inner().start_id;
         let kv = Arc::clone(&self.kv);
         let page =
-            tokio::task::spawn_blocking(move || kv.list_lock_free(&router, RegionId::new(start)));
+            tokio::task::spawn_blocking(move || kv.list_unlocked(&router, RegionId::new(start)));
         Ok(Response::new(page.await.unwrap_or_default()))
     }
 

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use prost::Message as _;
 use proto::tikvpb::batched_request::Request as AnyRequest;
@@ -48,7 +49,8 @@ use tokio::time::timeout;
 use tonic::codegen::tokio_stream::Stream;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::{RpcRequest, Service, TOO_MANY_REQUESTS};
+use super::table::Batchable;
+use super::{Handler, Service, TOO_MANY_REQUESTS};
 use crate::respond::{
     Protocol, deadline_exceeded, failure, too_many_requests, too_many_streams, unknown_request,
     unmatched_ids,
@@ -226,20 +228,22 @@ impl Exchange {
 
     /// Starts a request, or returns the response that rejects it.
     fn start(&self, id: u64, request: BatchedRequest) -> Option<TaggedResponse> {
-        let lists = request.request.as_ref().map_or(0, |it| list_length(it) + known_locks(it));
-        let bytes = request.encoded_len() + lists * PART_BYTES;
+        let encoded_bytes = request.encoded_len();
         let rejected = |response| Some((id, response));
         let Some(request) = request.request else {
             return rejected(AnyResponse::Failure(failure(&unknown_request())));
         };
+        let listed = list_length(&request);
+        let handler = handler(request);
+        let bytes = encoded_bytes + (listed + handler.known_locks()) * PART_BYTES;
         let Some(permit) = self.reading.acquire_request() else {
-            return rejected(busy(&request, TOO_MANY_REQUESTS));
+            return rejected(handler.reject_busy(TOO_MANY_REQUESTS));
         };
         if !permit.acquire_bytes(bytes) {
-            return rejected(busy(&request, "too many bytes of requests are in progress"));
+            return rejected(handler.reject_busy("too many bytes of requests are in progress"));
         }
         let call = PendingRequest { service: Arc::clone(&self.service), permit, id };
-        self.in_progress.push(call.start(request));
+        self.in_progress.push(handler.start(call));
         None
     }
 
@@ -313,11 +317,7 @@ struct PendingRequest {
 }
 
 impl PendingRequest {
-    async fn execute<C: RpcRequest>(
-        self,
-        call: C,
-        into_any: fn(C::Response) -> AnyResponse,
-    ) -> (TaggedResponse, Permit) {
+    async fn execute<C: Handler + Batchable>(self, call: C) -> (TaggedResponse, Permit) {
         let PendingRequest { service, permit, id } = self;
         let limit = call.context().map_or(0, |context| context.max_execution_duration_ms);
         let limit = Duration::from_millis(limit);
@@ -339,57 +339,95 @@ impl PendingRequest {
             }
             AnyResponse::Failure(failure(&status))
         };
-        ((id, result.map_or_else(fail, into_any)), permit)
+        ((id, result.map_or_else(fail, C::into_any)), permit)
     }
 }
 
-macro_rules! dispatch {
-    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
-        impl PendingRequest {
-            /// Returns the execution of a request; the first poll starts it.
-            fn start(self, request: AnyRequest) -> InProgress {
-                match request {
-                    $(AnyRequest::$batched(request) => {
-                        Box::pin(self.execute(*request, AnyResponse::$batched))
-                    })+
-                }
-            }
-        }
+/// A request of a batch, of any type.
+trait AnyHandler: Send {
+    /// Returns the number of resolved and committed locks in its context.
+    fn known_locks(&self) -> usize;
 
-        impl Service {
-            /// Executes one request of a batch, without a stream. Transactional RPCs need no runtime, and read no
-            /// clock.
-            pub async fn respond(&self, request: AnyRequest) -> AnyResponse {
-                let Some(permit) = self.limiter.admit_rpc(None) else {
-                    return busy(&request, TOO_MANY_REQUESTS);
-                };
-                let result = match request {
-                    $(AnyRequest::$batched(request) => {
-                        let handling = self.handle(Protocol::Tikv, *request, &permit);
-                        Box::pin(handling).await.map(AnyResponse::$batched)
-                    })+
-                };
-                result.unwrap_or_else(|status| AnyResponse::Failure(failure(&status)))
-            }
-        }
+    /// Returns a response with the region error *busy*.
+    fn reject_busy(&self, reason: &'static str) -> AnyResponse;
 
-        /// Returns the number of resolved and committed locks in a request's context.
-        fn known_locks(request: &AnyRequest) -> usize {
-            let context = match request {
-                $(AnyRequest::$batched(request) => request.context.as_ref(),)+
-            };
-            context.map_or(0, |it| it.resolved_locks.len() + it.committed_locks.len())
-        }
+    /// Returns its execution; the first poll starts it.
+    fn start(self: Box<Self>, pending: PendingRequest) -> InProgress;
 
-        /// Returns a response with the region error *busy*.
-        fn busy(request: &AnyRequest, reason: &'static str) -> AnyResponse {
-            match request {
-                $(AnyRequest::$batched(_) => {
-                    AnyResponse::$batched(<$request as RpcRequest>::busy(reason))
-                })+
-            }
-        }
-    };
+    /// Runs only its handler.
+    fn respond<'a>(
+        self: Box<Self>,
+        service: &'a Service,
+        permit: &'a Permit,
+    ) -> BoxFuture<'a, Result<AnyResponse, Status>>;
 }
 
-proto::for_each_rpc!(dispatch);
+impl<C: Handler + Batchable> AnyHandler for C {
+    fn known_locks(&self) -> usize {
+        self.context().map_or(0, |it| it.resolved_locks.len() + it.committed_locks.len())
+    }
+
+    fn reject_busy(&self, reason: &'static str) -> AnyResponse {
+        C::into_any(C::busy(reason))
+    }
+
+    fn start(self: Box<Self>, pending: PendingRequest) -> InProgress {
+        Box::pin(pending.execute(*self))
+    }
+
+    fn respond<'a>(
+        self: Box<Self>,
+        service: &'a Service,
+        permit: &'a Permit,
+    ) -> BoxFuture<'a, Result<AnyResponse, Status>> {
+        Box::pin(async { service.handle(Protocol::Tikv, *self, permit).await.map(C::into_any) })
+    }
+}
+
+fn handler(request: AnyRequest) -> Box<dyn AnyHandler> {
+    match request {
+        AnyRequest::Get(request) => request,
+        AnyRequest::Scan(request) => request,
+        AnyRequest::Prewrite(request) => request,
+        AnyRequest::Commit(request) => request,
+        AnyRequest::Cleanup(request) => request,
+        AnyRequest::BatchGet(request) => request,
+        AnyRequest::BatchRollback(request) => request,
+        AnyRequest::ScanLock(request) => request,
+        AnyRequest::ResolveLock(request) => request,
+        AnyRequest::DeleteRange(request) => request,
+        AnyRequest::RawGet(request) => request,
+        AnyRequest::RawBatchGet(request) => request,
+        AnyRequest::RawPut(request) => request,
+        AnyRequest::RawBatchPut(request) => request,
+        AnyRequest::RawDelete(request) => request,
+        AnyRequest::RawBatchDelete(request) => request,
+        AnyRequest::RawScan(request) => request,
+        AnyRequest::RawDeleteRange(request) => request,
+        AnyRequest::RawBatchScan(request) => request,
+        AnyRequest::Coprocessor(request) => request,
+        AnyRequest::PessimisticLock(request) => request,
+        AnyRequest::PessimisticRollback(request) => request,
+        AnyRequest::CheckTxnStatus(request) => request,
+        AnyRequest::TxnHeartBeat(request) => request,
+        AnyRequest::CheckSecondaryLocks(request) => request,
+        AnyRequest::Flush(request) => request,
+        AnyRequest::BufferBatchGet(request) => request,
+        AnyRequest::RawCompareAndSwap(request) => request,
+        AnyRequest::ScanChanges(request) => request,
+        AnyRequest::AwaitChanges(request) => request,
+        AnyRequest::ReadValues(request) => request,
+    }
+}
+
+impl Service {
+    /// Executes one request of a batch, without a stream. Transactional RPCs need no runtime, and read no clock.
+    pub async fn respond(&self, request: AnyRequest) -> AnyResponse {
+        let handler = handler(request);
+        let Some(permit) = self.limiter.admit_rpc(None) else {
+            return handler.reject_busy(TOO_MANY_REQUESTS);
+        };
+        let result = handler.respond(self, &permit).await;
+        result.unwrap_or_else(|status| AnyResponse::Failure(failure(&status)))
+    }
+}

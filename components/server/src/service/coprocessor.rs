@@ -17,14 +17,15 @@ use storage::RegionError;
 use tokio::sync::Semaphore;
 use util::clock::{Clock, SystemClock};
 
-use super::{Service, context};
+use super::{Handler, Service, context};
+use crate::respond::Protocol;
 use crate::respond::{RequestError, coprocessor_response, thread_panicked};
 
 /// Maximum number of queued plans.
 const WAITING_MAX: usize = 256;
 
 /// How long a plan may run. TinySQL does not wait longer.
-const RUNNING_MAX: Duration = Duration::from_mins(1);
+const PLAN_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Limits the running and the queued plans.
 #[derive(Clone)]
@@ -50,24 +51,29 @@ impl Drop for CancelOnDrop {
     }
 }
 
-impl Service {
-    pub(super) async fn coprocessor(
-        &self,
-        mut request: Request,
+impl Handler for Request {
+    fn unsupported(&self, protocol: Protocol) -> Option<&'static str> {
+        let why = "TiDB's coprocessor is not supported, so TiDB cannot run here; use TinySQL";
+        (protocol == Protocol::Tikv).then_some(why)
+    }
+
+    async fn handle(
+        mut self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<Response, RequestError> {
-        let context = context(request.context.take());
+        let context = context(self.context.take());
         let _plans = permit.begin_plan().await;
-        let Ok(waiting) = self.plan_slots.waiting.try_acquire() else {
+        let Ok(waiting) = service.plan_slots.waiting.try_acquire() else {
             return Err(RegionError::Busy("too many coprocessor requests are queued").into());
         };
-        let running = Arc::clone(&self.plan_slots.running).acquire_owned().await;
+        let running = Arc::clone(&service.plan_slots.running).acquire_owned().await;
         let running = running.expect("the semaphore is never closed");
         drop(waiting);
-        let reader = self.kv.reader(&context, request.start_ts).await?;
+        let reader = service.kv.reader(&context, self.start_ts.into()).await?;
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let _guard = CancelOnDrop(Arc::clone(&is_cancelled));
-        let deadline = SystemClock.now() + RUNNING_MAX;
+        let deadline = SystemClock.now() + PLAN_TIMEOUT;
         let interrupt = move || {
             if is_cancelled.load(Ordering::Relaxed) {
                 Some(Interrupt::Cancelled)
@@ -81,7 +87,7 @@ impl Service {
             // The plan keeps its slot until it ends, even if the client disconnects.
             let _running = running;
             let budget = |bytes| memory.acquire_bytes(bytes);
-            let result = respond(&*reader, &request, &Options::default(), &budget, &interrupt);
+            let result = respond(&*reader, &self, &Options::default(), &budget, &interrupt);
             (result, memory)
         });
         let (result, memory) = plan.await.map_err(|panicked| thread_panicked(&panicked))?;

@@ -22,7 +22,7 @@ impl Dialect {
     pub fn of(user_agent: &str) -> Self {
         let mut products = user_agent.split(' ').filter_map(|product| product.split('/').next());
         let known = products.find_map(|product| match product {
-            tinykv_client::dial::PRODUCT => Some(Dialect::Native),
+            rpc::dial::PRODUCT => Some(Dialect::Native),
             "grpc-go" => Some(Dialect::Go),
             _ => None,
         });

@@ -1,9 +1,11 @@
-//! The gRPC services of a store. Each RPC has a handler, which translates between the wire and the types of
-//! `storage`.
+//! The gRPC services of a store. Each request has a handler, which translates between the wire and the types of
+//! `storage`. That of a put is `impl Handler for RawPutRequest`.
 //!
 //! | module | RPCs |
 //! |---|---|
-//! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the RPC table in [`proto::calls`] |
+//! | `rpcs` | where unary RPCs arrive |
+//! | `raw`, `txn`, `tikv`, `coprocessor` | the handlers of reads and writes |
+//! | `table` | the response type, the effect and the metric of each request |
 //! | `watch` | the changes of a region, and whole watches for clients without our library |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
 //! | `dialect` | the differences between client libraries |
@@ -23,8 +25,10 @@ mod dialect;
 mod limiter;
 mod raw;
 mod read_pool;
+mod rpcs;
 mod split;
 mod store;
+mod table;
 mod tikv;
 mod txn;
 mod unsupported;
@@ -35,31 +39,28 @@ use std::sync::Arc;
 use prost::Message;
 use proto::RegionId;
 use proto::calls::Effect;
-use proto::kvrpcpb::{self, Context, KvPair};
-use proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
-use proto::tikvpb;
-use proto::tikvpb::tikv_server::{Tikv, TikvServer};
-use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
+use proto::kvrpcpb::{Context, KvPair};
+use proto::tikvpb::tikv_server::TikvServer;
+use proto::tinykvpb::tiny_kv_server::TinyKvServer;
 use server_common::Failure;
 use server_common::limiter::{Bounded, Limiter, Permit};
 use slog::{Logger, error, warn};
 use storage::RegionError;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 use util::clock::{Clock, SystemClock};
-use util::metrics::{Labelled, Latency, Registry};
+use util::metrics::Registry;
 
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::disk::{Disk, NoSpace};
-use crate::respond::{ErrorResponse, Protocol, RequestError, busy, standalone};
+use crate::respond::{ErrorResponse, Protocol, RequestError, standalone};
 
-use self::batch::Responses;
 use self::coprocessor::Slots;
 use self::delete_range::LastLockScan;
 pub use self::dialect::Dialect;
 pub use self::limiter::bounded;
 pub(crate) use self::read_pool::BlockingPool;
 pub use self::store::StoreHandle;
-use self::unsupported::Features;
+use self::table::{RequestMetrics, RpcRequest};
 use self::watch::Watches;
 
 /// The state that all handlers share.
@@ -220,7 +221,7 @@ impl Service {
     }
 
     /// Runs the handler of a request that the store supports.
-    async fn handle<C: RpcRequest>(
+    async fn handle<C: Handler>(
         &self,
         protocol: Protocol,
         call: C,
@@ -235,7 +236,7 @@ impl Service {
     }
 
     /// Executes a request that has a permit, and measures its latency.
-    async fn execute<C: RpcRequest>(
+    async fn execute<C: Handler>(
         &self,
         protocol: Protocol,
         call: C,
@@ -256,7 +257,7 @@ impl Service {
     }
 
     /// Executes a unary request if the limit allows it.
-    async fn unary<C: RpcRequest>(
+    async fn unary<C: Handler>(
         &self,
         protocol: Protocol,
         mut request: Request<C>,
@@ -274,166 +275,22 @@ impl Service {
 /// The reason for rejecting a request that got no slot.
 const TOO_MANY_REQUESTS: &str = "too many requests are in progress";
 
-/// A request of the RPC table. Unary and batched requests share the handler.
-trait RpcRequest: Features + Send + 'static {
-    type Response: Message + ErrorResponse + 'static;
-    const EFFECT: Effect;
+/// The handler of a request. Unary and batched requests share it.
+trait Handler: RpcRequest {
+    /// Whether the handler depends on the dialect of the caller, or logs its name.
+    const NEEDS_CALLER: bool = false;
 
-    /// Returns the metric for the latency of this RPC.
-    fn latency(metrics: &RequestMetrics) -> &Latency;
-
-    /// Returns a response with the region error *busy*.
-    fn busy(reason: &'static str) -> Self::Response {
-        Self::Response::with_region_error(busy(reason))
+    /// Returns why the request is rejected, if it asks for a [missing feature](unsupported).
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        None
     }
 
-    fn context(&self) -> Option<&Context>;
-
-    /// Runs the handler.
     fn handle(
         self,
         service: &Service,
         permit: &Permit,
     ) -> impl Future<Output = Result<Self::Response, RequestError>> + Send;
 }
-
-/// Implements [`RpcRequest`] for a request, with its handler and the name of its metric.
-macro_rules! call {
-    ($handler:ident as $metric:ident, $effect:ident: $request:path => $response:path) => {
-        impl RpcRequest for $request {
-            type Response = $response;
-            const EFFECT: Effect = Effect::$effect;
-
-            fn latency(metrics: &RequestMetrics) -> &Latency {
-                &metrics.$metric
-            }
-
-            fn context(&self) -> Option<&Context> {
-                self.context.as_ref()
-            }
-
-            fn handle(
-                self,
-                service: &Service,
-                permit: &Permit,
-            ) -> impl Future<Output = Result<$response, RequestError>> + Send {
-                Service::$handler(service, self, permit)
-            }
-        }
-    };
-}
-
-macro_rules! calls {
-    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
-        /// The latency of each RPC.
-        #[derive(Clone)]
-        struct RequestMetrics {
-            $($method: Latency,)+
-            split_region: Latency,
-        }
-
-        impl RequestMetrics {
-            fn new(latencies: &Labelled<Latency>) -> Self {
-                let split_region = latencies.of("split_region");
-                RequestMetrics { $($method: latencies.of(stringify!($method)),)+ split_region }
-            }
-
-            /// Returns the effect and the latency of each RPC, except for lock scans, which GC sends even in an idle
-            /// cluster.
-            fn all(&self) -> impl Iterator<Item = (Effect, &Latency)> {
-                let all = [$((Effect::$effect, &self.$method),)+].into_iter();
-                all.filter(|(_, latency)| !std::ptr::eq(*latency, &raw const self.kv_scan_lock))
-            }
-        }
-
-        $(call!($method as $method, $effect: $request => $response);)+
-    };
-}
-
-proto::for_each_rpc!(calls);
-
-// The course has its own variants of four RPCs of the table.
-call!(course_prewrite as kv_prewrite, Idempotent:
-    kvrpcpb::PrewriteRequest => kvrpcpb::PrewriteResponse);
-call!(course_commit as kv_commit, Commit: kvrpcpb::CommitRequest => kvrpcpb::CommitResponse);
-call!(course_check_txn_status as kv_check_txn_status, Idempotent:
-    kvrpcpb::CheckTxnStatusRequest => kvrpcpb::CheckTxnStatusResponse);
-call!(course_raw_scan as raw_scan, Read: kvrpcpb::RawScanRequest => kvrpcpb::RawScanResponse);
-
-// A batch cannot contain these RPCs.
-call!(split_region as split_region, Idempotent:
-    tikvpb::SplitRegionRequest => tikvpb::SplitRegionResponse);
-call!(raw_get_key_ttl as raw_get, Read:
-    tikvpb::RawGetKeyTtlRequest => tikvpb::RawGetKeyTtlResponse);
-call!(unsafe_destroy_range as kv_delete_range, Idempotent:
-    tikvpb::UnsafeDestroyRangeRequest => tikvpb::UnsafeDestroyRangeResponse);
-
-macro_rules! serve_tikv {
-    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
-        #[tonic::async_trait]
-        impl Tikv for Service {
-            type BatchCommandsStream = Responses;
-
-            $(async fn $method(&self, request: Request<$request>) -> RpcResult<$response> {
-                self.unary(Protocol::Tikv, request).await
-            })+
-
-            async fn batch_commands(
-                &self,
-                request: Request<Streaming<tikvpb::BatchCommandsRequest>>,
-            ) -> RpcResult<Responses> {
-                self.responses(request).map(Response::new)
-            }
-
-            async fn split_region(
-                &self,
-                request: Request<tikvpb::SplitRegionRequest>,
-            ) -> RpcResult<tikvpb::SplitRegionResponse> {
-                self.unary(Protocol::Tikv, request).await
-            }
-
-            async fn unsafe_destroy_range(
-                &self,
-                request: Request<tikvpb::UnsafeDestroyRangeRequest>,
-            ) -> RpcResult<tikvpb::UnsafeDestroyRangeResponse> {
-                self.unary(Protocol::Tikv, request).await
-            }
-
-            async fn raw_get_key_ttl(
-                &self,
-                request: Request<tikvpb::RawGetKeyTtlRequest>,
-            ) -> RpcResult<tikvpb::RawGetKeyTtlResponse> {
-                self.unary(Protocol::Tikv, request).await
-            }
-        }
-    };
-}
-
-proto::for_each_rpc!(serve_tikv);
-
-macro_rules! serve_course {
-    ($($method:ident: $request:path => $response:path;)+) => {
-        #[tonic::async_trait]
-        impl TinyKv for Service {
-            $(async fn $method(&self, request: Request<$request>) -> RpcResult<$response> {
-                self.unary(Protocol::Course, request).await
-            })+
-
-            async fn raft(&self, request: Request<Streaming<RaftMessage>>) -> RpcResult<Done> {
-                self.store()?.raft(request, std::iter::once, &self.disk).await.map(Response::new)
-            }
-
-            async fn snapshot(
-                &self,
-                request: Request<Streaming<SnapshotChunk>>,
-            ) -> RpcResult<Done> {
-                self.store()?.snapshot(request, &self.disk).await.map(Response::new)
-            }
-        }
-    };
-}
-
-proto::for_each_course_rpc!(serve_course);
 
 /// Returns an error if there is no memory for the messages of so many pairs, in addition to the keys and values.
 fn check_pairs(permit: &Permit, pairs: usize) -> storage::Result<()> {

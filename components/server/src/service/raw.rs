@@ -13,137 +13,138 @@ use proto::tikvpb::{
     RawScanResponse,
 };
 use server_common::limiter::Permit;
-use storage::expiry::{plain, stored_form};
-use storage::{RawPair, RawScan, RegionError, RequestContext};
+use storage::raw::{RawPair, RawPut, RawScan};
+use storage::{RegionError, RequestContext};
 
 use super::read_pool::ResponseMemory;
-use super::{Service, check_pairs, context};
+use super::{Handler, Service, check_pairs, context};
 use crate::respond::RequestError;
 
-impl Service {
-    pub(super) async fn raw_get(
-        &self,
-        request: RawGetRequest,
-        _: &Permit,
-    ) -> Result<RawGetResponse, RequestError> {
-        let found = self.kv.live_get(&context(request.context), &request.cf, request.key).await?;
+impl Handler for RawGetRequest {
+    async fn handle(self, service: &Service, _: &Permit) -> Result<RawGetResponse, RequestError> {
+        let found = service.kv.raw().get(&context(self.context), &self.cf, self.key).await?;
         let not_found = found.is_none();
         let (value, ttl) = found.unwrap_or_default();
         Ok(RawGetResponse { value, not_found, ttl, ..RawGetResponse::default() })
     }
+}
 
-    pub(super) async fn raw_get_key_ttl(
-        &self,
-        request: RawGetKeyTtlRequest,
+impl Handler for RawGetKeyTtlRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<RawGetKeyTtlResponse, RequestError> {
-        let RawGetKeyTtlRequest { context, key, cf } = request;
+        let RawGetKeyTtlRequest { context, key, cf } = self;
         let RawGetResponse { ttl, not_found, .. } =
-            self.raw_get(RawGetRequest { context, key, cf }, permit).await?;
+            RawGetRequest { context, key, cf }.handle(service, permit).await?;
         Ok(RawGetKeyTtlResponse { ttl, not_found, ..RawGetKeyTtlResponse::default() })
     }
+}
 
-    pub(super) async fn raw_batch_get(
-        &self,
-        request: RawBatchGetRequest,
+impl Handler for RawBatchGetRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<RawBatchGetResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
-        let pairs = self.kv.live_batch_get(context, &request.cf, request.keys).await?;
-        Ok(RawBatchGetResponse { region_error: None, pairs: kv_pairs(permit, pairs, plain)? })
+        let pairs = service.kv.raw().batch_get(context, &self.cf, self.keys).await?;
+        Ok(RawBatchGetResponse { region_error: None, pairs: kv_pairs(permit, pairs)? })
     }
+}
 
-    pub(super) async fn raw_put(
-        &self,
-        request: RawPutRequest,
-        _: &Permit,
-    ) -> Result<RawPutResponse, RequestError> {
-        let context = context(request.context);
-        self.check_space(&context)?;
-        let value = stored_form(request.value, request.ttl, self.time_for(&[request.ttl]).await?);
-        if request.ttl == 0 {
-            self.kv.raw_put(&context, &request.cf, request.key, value).await?;
-        } else {
-            let puts = vec![(request.key, Some(value))];
-            Box::pin(self.kv.raw_batch_write(&context, &request.cf, puts)).await?;
-        }
+impl Handler for RawPutRequest {
+    async fn handle(self, service: &Service, _: &Permit) -> Result<RawPutResponse, RequestError> {
+        let context = context(self.context);
+        service.check_space(&context)?;
+        let put = RawPut { key: self.key, value: self.value, ttl_secs: self.ttl };
+        service.kv.raw().put(&context, &self.cf, put).await?;
         Ok(RawPutResponse::default())
     }
+}
 
-    pub(super) async fn raw_batch_put(
-        &self,
-        request: RawBatchPutRequest,
+impl Handler for RawBatchPutRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<RawBatchPutResponse, RequestError> {
-        let context = context(request.context);
-        self.check_space(&context)?;
-        let ttls = if request.ttls.is_empty() { vec![request.ttl] } else { request.ttls };
-        if ttls.len() != 1 && ttls.len() != request.pairs.len() {
+        let context = context(self.context);
+        service.check_space(&context)?;
+        let ttls = if self.ttls.is_empty() { vec![self.ttl] } else { self.ttls };
+        if ttls.len() != 1 && ttls.len() != self.pairs.len() {
             let why = "a batch needs one time to live, or one for each pair";
             return Err(RequestError::Rejected(why.to_owned()));
         }
-        let expires = |pair: &KvPair| codec::expiry::decode(&pair.value).1.is_some();
-        if request.stored_form && request.pairs.iter().any(expires) {
-            // A node without a clock could never read these values.
-            self.kv.expiry_time().await?;
+        let pairs = self.pairs.into_iter().map(|pair| (pair.key, pair.value));
+        if self.stored_form {
+            service.kv.raw().restore(&context, &self.cf, pairs.collect()).await?;
+        } else {
+            let put = |((key, value), &ttl_secs)| RawPut { key, value, ttl_secs };
+            let puts = pairs.zip(ttls.iter().cycle()).map(put).collect();
+            service.kv.raw().batch_put(&context, &self.cf, puts).await?;
         }
-        let now_ms = self.time_for(&ttls).await?;
-        let put = |(KvPair { key, value, .. }, &ttl)| {
-            (key, Some(if request.stored_form { value } else { stored_form(value, ttl, now_ms) }))
-        };
-        let puts = request.pairs.into_iter().zip(ttls.iter().cycle()).map(put).collect();
-        self.kv.raw_batch_write(&context, &request.cf, puts).await?;
         Ok(RawBatchPutResponse::default())
     }
+}
 
-    pub(super) async fn raw_delete(
-        &self,
-        request: RawDeleteRequest,
+impl Handler for RawDeleteRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<RawDeleteResponse, RequestError> {
-        self.kv.raw_delete(&context(request.context), &request.cf, request.key).await?;
+        service.kv.raw().delete(&context(self.context), &self.cf, self.key).await?;
         Ok(RawDeleteResponse::default())
     }
+}
 
-    pub(super) async fn raw_batch_delete(
-        &self,
-        request: RawBatchDeleteRequest,
+impl Handler for RawBatchDeleteRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<RawBatchDeleteResponse, RequestError> {
-        let deletes = request.keys.into_iter().map(|key| (key, None)).collect();
-        self.kv.raw_batch_write(&context(request.context), &request.cf, deletes).await?;
+        service.kv.raw().batch_delete(&context(self.context), &self.cf, self.keys).await?;
         Ok(RawBatchDeleteResponse::default())
     }
+}
 
-    pub(super) async fn raw_delete_range(
-        &self,
-        request: RawDeleteRangeRequest,
+impl Handler for RawDeleteRangeRequest {
+    const NEEDS_CALLER: bool = true;
+
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<RawDeleteRangeResponse, RequestError> {
-        let context = context(request.context);
-        let start = request.start_key;
-        let end = request.end_key;
-        self.log_range_delete("raw", &start, &end);
+        let context = context(self.context);
+        let start = self.start_key;
+        let end = self.end_key;
+        service.log_range_delete("raw", &start, &end);
         let _scans = permit.begin_scan().await;
-        self.kv.raw_delete_range(&context, &request.cf, start, end).await?;
+        service.kv.raw().delete_range(&context, &self.cf, start, end).await?;
         Ok(RawDeleteRangeResponse::default())
     }
+}
 
-    pub(super) async fn raw_compare_and_swap(
-        &self,
-        request: RawCasRequest,
+impl Handler for RawCasRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<RawCasResponse, RequestError> {
-        let context = context(request.context);
-        self.check_space(&context)?;
-        let value = stored_form(request.value, request.ttl, self.time_for(&[request.ttl]).await?);
-        let pair = (request.key, value);
-        let expected = (!request.previous_not_exist).then_some(&request.previous_value[..]);
-        let previous = self.kv.raw_compare_and_swap(&context, &request.cf, pair, expected).await?;
-        let succeed = previous.as_deref() == expected;
+        let context = context(self.context);
+        service.check_space(&context)?;
+        let put = RawPut { key: self.key, value: self.value, ttl_secs: self.ttl };
+        let expected = (!self.previous_not_exist).then_some(self.previous_value);
+        let swap = service.kv.raw().compare_and_swap(&context, &self.cf, put, expected.clone());
+        let previous = swap.await?;
+        let succeed = previous == expected;
         // Only a failed comparison has a response that is larger than its request, and it has written nothing.
         if !succeed && !permit.acquire_bytes(previous.as_ref().map_or(0, Bytes::len)) {
             return Err(RegionError::Busy("responses take too much memory").into());
@@ -155,52 +156,57 @@ impl Service {
             ..RawCasResponse::default()
         })
     }
+}
 
-    pub(super) async fn course_raw_scan(
-        &self,
-        request: kvrpcpb::RawScanRequest,
+impl Handler for kvrpcpb::RawScanRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<kvrpcpb::RawScanResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
-        let kvrpcpb::RawScanRequest { cf, start_key, limit, .. } = request;
-        let rows = self.kv.raw_scan(context, &cf, start_key.clone(), limit).await?;
-        let scan = RawScan { ranges: vec![(start_key, Bytes::new())], limit, ..RawScan::default() };
-        let pairs = self.kv.live_rows(context, &cf, scan, rows).await?;
-        Ok(kvrpcpb::RawScanResponse { kvs: kv_pairs(permit, pairs, plain)?, ..Default::default() })
+        let pairs = service.kv.raw().scan(context, &self.cf, self.start_key, self.limit).await?;
+        Ok(kvrpcpb::RawScanResponse { kvs: kv_pairs(permit, pairs)?, ..Default::default() })
     }
+}
 
-    pub(super) async fn raw_scan(
-        &self,
-        request: RawScanRequest,
+impl Handler for RawScanRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<RawScanResponse, RequestError> {
-        let form = if request.stored_form { std::convert::identity } else { plain };
-        let RawScanRequest { context, start_key, limit, key_only, cf, reverse, end_key, .. } =
-            request;
+        let for_backup = self.stored_form;
+        let RawScanRequest { context, start_key, limit, key_only, cf, reverse, end_key, .. } = self;
         let ranges = vec![KeyRange { start_key, end_key }];
         let each_limit = limit;
         let batch = RawBatchScanRequest { context, ranges, each_limit, key_only, cf, reverse };
-        let kvs = kv_pairs(permit, self.scan_ranges(batch, permit).await?, form)?;
+        let kvs = service.scan_ranges(batch, for_backup, permit).await?;
         Ok(RawScanResponse { region_error: None, kvs })
     }
+}
 
-    pub(super) async fn raw_batch_scan(
-        &self,
-        request: RawBatchScanRequest,
+impl Handler for RawBatchScanRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<RawBatchScanResponse, RequestError> {
-        let kvs = kv_pairs(permit, self.scan_ranges(request, permit).await?, plain)?;
+        let kvs = service.scan_ranges(self, false, permit).await?;
         Ok(RawBatchScanResponse { region_error: None, kvs })
     }
+}
 
+impl Service {
     async fn scan_ranges(
         &self,
         request: RawBatchScanRequest,
+        for_backup: bool,
         permit: &Permit,
-    ) -> storage::Result<Vec<RawPair>> {
+    ) -> storage::Result<Vec<KvPair>> {
         let limit = request.each_limit;
         let reverse = request.reverse;
         let key_only = request.key_only;
@@ -212,24 +218,14 @@ impl Service {
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
-        let scan = RawScan { ranges, limit, reverse, key_only, now_ms: 0 };
-        let rows = self.kv.raw_batch_scan(context, &request.cf, scan.clone()).await?;
-        self.kv.live_rows(context, &request.cf, scan, rows).await
-    }
-
-    /// Returns the time from which times to live count. A write without one does not ask the scheduler.
-    async fn time_for(&self, ttls: &[u64]) -> storage::Result<u64> {
-        if ttls.iter().all(|ttl| *ttl == 0) { Ok(0) } else { self.kv.ttl_start().await }
+        let scan = RawScan { ranges, limit, reverse, key_only, for_backup };
+        kv_pairs(permit, self.kv.raw().batch_scan(context, &request.cf, scan).await?)
     }
 }
 
-/// Returns the pairs of a response. `form` converts the stored form of each value.
-fn kv_pairs(
-    permit: &Permit,
-    pairs: Vec<RawPair>,
-    form: fn(Bytes) -> Bytes,
-) -> storage::Result<Vec<KvPair>> {
+/// Returns the pairs of a response.
+fn kv_pairs(permit: &Permit, pairs: Vec<RawPair>) -> storage::Result<Vec<KvPair>> {
     check_pairs(permit, pairs.len())?;
-    let pair = |(key, stored)| KvPair { key, value: form(stored), ..KvPair::default() };
+    let pair = |(key, value)| KvPair { key, value, ..KvPair::default() };
     Ok(pairs.into_iter().map(pair).collect())
 }

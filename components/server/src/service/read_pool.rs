@@ -118,7 +118,14 @@ mod tests {
     async fn only_a_read_from_the_disk_needs_the_pool() {
         let dir = tempfile::tempdir().unwrap();
         let (engine, pool, kv) = open(dir.path());
-        kv.raw_put(&kvrpcpb::Context::default(), "default", "k".into(), "v".into()).await.unwrap();
+        kv.raw()
+            .put(
+                &kvrpcpb::Context::default(),
+                "default",
+                storage::raw::RawPut::new("k".into(), "v".into()),
+            )
+            .await
+            .unwrap();
         engine.flush().unwrap();
         let service = Service::detached(Arc::new(kv));
         let request = RawGetRequest { key: "k".into(), ..RawGetRequest::default() };
@@ -164,16 +171,18 @@ mod tests {
             ttl: 1000,
             ..Default::default()
         };
-        kv.prewrite(&region, prewrite(10)).await.unwrap();
+        kv.run(&region, prewrite(10.into())).await.unwrap();
         engine.flush().unwrap();
 
         pool.0.forget_permits(THREADS_MAX);
-        let mut commit =
-            pin!(kv.run(&region, Commit { keys: vec!["k".into()], start_ts: 10, commit_ts: 11 }));
+        let mut commit = pin!(kv.run(
+            &region,
+            Commit { keys: vec!["k".into()], start_ts: 10.into(), commit_ts: 11.into() }
+        ));
         assert!(commit.as_mut().now_or_never().is_none(), "the lock is not in the cache");
         // Fills the cache, so that only the latch can stop the next command.
         engine.get(engine::Cf::Lock, b"k").unwrap().unwrap();
-        let mut next = pin!(kv.prewrite(&region, prewrite(20)));
+        let mut next = pin!(kv.run(&region, prewrite(20.into())));
         assert!(next.as_mut().now_or_never().is_none());
         pool.0.add_permits(1);
         commit.await.unwrap();

@@ -14,39 +14,39 @@ use proto::tikvpb::{SplitRegionRequest, SplitRegionResponse};
 use raftstore::{Admin, AdminResponse, RegionError};
 use server_common::limiter::Permit;
 
-use super::{Service, context};
+use super::{Handler, Service, context};
 use crate::respond::{RequestError, thread_panicked};
 
 /// Maximum number of keys in a request. TiKV's Go client sends no more.
 const KEYS_MAX: usize = 2048;
 
-impl Service {
-    pub(super) async fn split_region(
-        &self,
-        request: SplitRegionRequest,
+impl Handler for SplitRegionRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<SplitRegionResponse, RequestError> {
-        let mut context = context(request.context);
-        let mut keys = request.split_keys;
+        let mut context = context(self.context);
+        let mut keys = self.split_keys;
         let region = RegionId::new(context.region_id);
         let delegate =
-            self.store()?.router.delegate(region).ok_or(RegionError::NotFound { region })?;
-        if !request.split_key.is_empty() {
-            keys.push(request.split_key);
+            service.store()?.router.delegate(region).ok_or(RegionError::NotFound { region })?;
+        if !self.split_key.is_empty() {
+            keys.push(self.split_key);
         }
         if keys.is_empty() || keys.len() > KEYS_MAX {
             return Err(RequestError::Rejected(format!("a split needs 1 to {KEYS_MAX} keys")));
         }
         let mut boundaries = BTreeSet::new();
         for key in keys.into_iter().filter(|key| !key.is_empty()) {
-            let wanted = if request.is_raw_kv { key } else { codec::boundary::at(&key).into() };
+            let wanted = if self.is_raw_kv { key } else { codec::boundary::at(&key).into() };
             if wanted != delegate.region.start_key {
-                boundaries.insert(self.boundary(&context, &delegate.region, &wanted).await?);
+                boundaries.insert(service.boundary(&context, &delegate.region, &wanted).await?);
             }
         }
         let mut regions = vec![Region::clone(&delegate.region)];
         for boundary in boundaries.into_iter().rev() {
-            let parts = self.split(&context, regions.remove(0), boundary).await?;
+            let parts = service.split(&context, regions.remove(0), boundary).await?;
             context.region_epoch = parts[0].region_epoch;
             regions.splice(..0, parts);
         }
@@ -55,7 +55,9 @@ impl Service {
         let right = part(1);
         Ok(SplitRegionResponse { region_error: None, left, right, regions })
     }
+}
 
+impl Service {
     async fn boundary(
         &self,
         context: &Context,

@@ -190,30 +190,30 @@ impl StoreHandle {
 /// The memory of the messages of a stream that wait for the Raft thread.
 ///
 /// The thread does not report which messages it has taken. But its queue is in order: if it is shorter than the number
-/// of messages that this stream has sent since a mark, all messages before the mark have been taken.
+/// of messages that this stream has sent since a checkpoint, all messages before the checkpoint have been taken.
 struct Waiting {
     permit: Permit,
-    /// The bytes of the messages before the mark.
-    marked: usize,
-    /// The number of messages after the mark.
+    /// The bytes of the messages before the checkpoint.
+    earlier: usize,
+    /// The number of messages after the checkpoint.
     later: usize,
 }
 
 impl Waiting {
     #[expect(clippy::needless_pass_by_value, reason = "the stream's own permit is not needed")]
     fn new(stream: Arc<Permit>) -> Self {
-        Waiting { permit: stream.for_memory(), marked: 0, later: 0 }
+        Waiting { permit: stream.for_memory(), earlier: 0, later: 0 }
     }
 
     /// Acquires the memory for another message, if the limit allows it. `queued` is the length of the queue.
     fn add(&mut self, bytes: usize, queued: usize) -> bool {
         if queued == 0 {
             self.permit.release_bytes();
-            self.marked = 0;
+            self.earlier = 0;
             self.later = 0;
         } else if queued < self.later {
-            self.permit.release(self.marked);
-            self.marked = self.permit.bytes();
+            self.permit.release(self.earlier);
+            self.earlier = self.permit.bytes();
             self.later = 0;
         }
         let fits = bytes <= SMALL_BYTES || self.permit.acquire_bytes(bytes);
@@ -272,7 +272,7 @@ mod tests {
         assert!(!waiting.add(MIB, 64), "the thread has taken nothing");
         assert!(!waiting.add(MIB, 63), "the consumed message may be another stream's");
         assert!(waiting.add(100, 63) && waiting.add(100, 64), "small messages pass");
-        assert!(waiting.add(MIB, 1), "everything before the mark is gone");
+        assert!(waiting.add(MIB, 1), "everything before the checkpoint is gone");
         assert_eq!(waiting.permit.bytes(), MIB);
         assert!(waiting.add(MIB, 0) && waiting.permit.bytes() == MIB, "the queue was empty");
         assert!(

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::calls::Effect;
 use proto::kvrpcpb::{Action, CommitResponse, GetRequest, GetResponse, KvPair, LockInfo};
 use proto::tikvpb::{
@@ -15,7 +16,6 @@ use proto::tikvpb::{
     ScanLockResponse, TxnHeartBeatRequest, TxnHeartBeatResponse, WakeUpMode,
 };
 use server_common::limiter::Permit;
-use storage::mvcc::TS_MAX;
 use storage::txn::{
     AcquireLocks, Acquired, AsyncCommit, BatchGet, CheckSecondaries, CheckStatus, Commit,
     Heartbeat, Locking, Mutation, Prewrite, PrewriteOptions, Prewritten, PrimaryLock, ReleaseLocks,
@@ -25,7 +25,7 @@ use storage::{Abort, Error, KeyError, RequestContext};
 
 use super::read_pool::ResponseMemory;
 use super::txn::{pair, read_options};
-use super::{Dialect, Service, check_pairs, context};
+use super::{Dialect, Handler, Service, check_pairs, context, unsupported};
 use crate::respond::{
     Protocol, RequestError, for_tikv, key_error, lock_info, pessimistic_lock_info,
 };
@@ -36,28 +36,34 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 /// The `assertion_level` at which a prewrite checks assertions.
 const STRICT_ASSERTIONS: i32 = 2;
 
-impl Service {
-    pub(super) async fn kv_prewrite(
-        &self,
-        mut request: PrewriteRequest,
+impl Handler for PrewriteRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        unsupported::in_mutations(&self.mutations)
+    }
+
+    async fn handle(
+        mut self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<PrewriteResponse, RequestError> {
-        let context = context(request.context.take());
-        let try_one_pc = request.try_one_pc;
-        let is_async = request.use_async_commit;
-        if request.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert)) {
-            self.check_space(&context)?;
+        let context = context(self.context.take());
+        let try_one_pc = self.try_one_pc;
+        let is_async = self.use_async_commit;
+        if self.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert)) {
+            service.check_space(&context)?;
         }
         let budget = ResponseMemory::new(permit);
-        let prewrite = prewrite(request)?;
+        let prewrite = prewrite(self)?;
         let mut response = PrewriteResponse::default();
-        match self.kv.prewrite(RequestContext::new(&context, &budget), prewrite).await {
+        match service.kv.run(RequestContext::new(&context, &budget), prewrite).await {
             Ok(Prewritten::Committed { commit_ts }) if try_one_pc => {
-                response.one_pc_commit_ts = commit_ts;
+                response.one_pc_commit_ts = commit_ts.get();
             }
-            Ok(Prewritten::AsyncLocked { min_commit_ts }) => response.min_commit_ts = min_commit_ts,
+            Ok(Prewritten::AsyncLocked { min_commit_ts }) => {
+                response.min_commit_ts = min_commit_ts.get();
+            }
             Ok(Prewritten::Committed { commit_ts }) if is_async => {
-                response.min_commit_ts = commit_ts;
+                response.min_commit_ts = commit_ts.get();
             }
             // TiKV's Go client fails on a commit timestamp that it has not asked for.
             Ok(Prewritten::Locked | Prewritten::Committed { .. }) => {}
@@ -69,19 +75,17 @@ impl Service {
         }
         Ok(response)
     }
+}
 
-    pub(super) async fn kv_commit(
-        &self,
-        request: CommitRequest,
-        _: &Permit,
-    ) -> Result<CommitResponse, RequestError> {
-        let context = context(request.context);
+impl Handler for CommitRequest {
+    async fn handle(self, service: &Service, _: &Permit) -> Result<CommitResponse, RequestError> {
+        let context = context(self.context);
         let commit = Commit {
-            keys: request.keys,
-            start_ts: request.start_version,
-            commit_ts: request.commit_version,
+            keys: self.keys,
+            start_ts: self.start_version.into(),
+            commit_ts: self.commit_version.into(),
         };
-        match self.kv.commit(&context, commit).await {
+        match service.kv.commit(&context, commit).await {
             // A client may have missed the response to its one-phase commit, and gone on in two phases.
             Err(Error::Key(error))
                 if matches!(*error, KeyError::Abort(Abort::Committed { .. })) => {}
@@ -89,32 +93,37 @@ impl Service {
         }
         Ok(CommitResponse::default())
     }
+}
 
-    pub(super) async fn kv_check_txn_status(
-        &self,
-        mut request: CheckTxnStatusRequest,
+impl Handler for CheckTxnStatusRequest {
+    const NEEDS_CALLER: bool = true;
+
+    async fn handle(
+        mut self,
+        service: &Service,
         _: &Permit,
     ) -> Result<CheckTxnStatusResponse, RequestError> {
-        let context = context(request.context.take());
+        let context = context(self.context.take());
         let mut response = CheckTxnStatusResponse::default();
         let options = StatusOptions {
-            awaits_prewrite: !request.rollback_if_not_exist,
-            resolving_pessimistic_lock: request.resolving_pessimistic_lock,
-            force_sync_commit: request.force_sync_commit,
-            caller_start_ts: request.caller_start_ts,
+            awaits_prewrite: !self.rollback_if_not_exist,
+            resolving_pessimistic_lock: self.resolving_pessimistic_lock,
+            force_sync_commit: self.force_sync_commit,
+            caller_start_ts: self.caller_start_ts.into(),
             ..StatusOptions::default()
         };
         let check = CheckStatus {
-            primary: request.primary_key,
-            lock_ts: request.lock_ts,
-            current_ts: request.current_ts,
+            primary: self.primary_key,
+            lock_ts: self.lock_ts.into(),
+            current_ts: self.current_ts.into(),
             options,
         };
-        let mut status = self.kv.check_status(&context, check.clone()).await?;
-        if matches!(status, TxnStatus::Abandoned { .. }) && !self.dialect.accepts_undecided_status()
+        let mut status = service.kv.check_status(&context, check.clone()).await?;
+        if matches!(status, TxnStatus::Abandoned { .. })
+            && !service.dialect.accepts_undecided_status()
         {
             let roll_back = CheckStatus { options: StatusOptions::default(), ..check };
-            let decided = self.kv.check_status(&context, roll_back).await?;
+            let decided = service.kv.check_status(&context, roll_back).await?;
             if decided != TxnStatus::NeverSeen {
                 status = decided;
             }
@@ -132,7 +141,7 @@ impl Service {
                     PrimaryLock::Pessimistic(locked) => pessimistic_lock_info(&locked),
                 });
             }
-            TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
+            TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts.get(),
             // A pessimistic lock may name an outdated primary key, so the Go client must not cache this rollback.
             TxnStatus::RolledBack if options.resolving_pessimistic_lock => {
                 response.set_action(Action::LockNotExistDoNothing);
@@ -147,50 +156,62 @@ impl Service {
         }
         Ok(response)
     }
+}
 
-    pub(super) async fn kv_check_secondary_locks(
-        &self,
-        request: CheckSecondaryLocksRequest,
+impl Handler for CheckSecondaryLocksRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<CheckSecondaryLocksResponse, RequestError> {
-        let context = context(request.context);
-        let check = CheckSecondaries { keys: request.keys, start_ts: request.start_version };
+        let context = context(self.context);
+        let check = CheckSecondaries { keys: self.keys, start_ts: self.start_version.into() };
         let budget = ResponseMemory::new(permit);
         let mut response = CheckSecondaryLocksResponse::default();
-        match self.kv.run(RequestContext::new(&context, &budget), check).await? {
+        match service.kv.run(RequestContext::new(&context, &budget), check).await? {
             SecondaryStatus::Locked(locks) => {
                 response.locks = locks.iter().map(lock_info).collect();
             }
-            SecondaryStatus::Committed { commit_ts } => response.commit_ts = commit_ts,
+            SecondaryStatus::Committed { commit_ts } => response.commit_ts = commit_ts.get(),
             SecondaryStatus::RolledBack => {}
         }
         Ok(response)
     }
+}
 
-    pub(super) async fn kv_pessimistic_lock(
-        &self,
-        mut request: PessimisticLockRequest,
+impl Handler for PessimisticLockRequest {
+    const NEEDS_CALLER: bool = true;
+
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        unsupported::in_mutations(&self.mutations)
+    }
+
+    async fn handle(
+        mut self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<PessimisticLockResponse, RequestError> {
-        let context = context(request.context.take());
+        let context = context(self.context.take());
         let mut response = PessimisticLockResponse::default();
-        let is_forced = request.wake_up_mode() == WakeUpMode::ForceLock;
-        let wait = match request.wait_timeout {
+        let is_forced = self.wake_up_mode() == WakeUpMode::ForceLock;
+        let wait = match self.wait_timeout {
             0 => DEFAULT_WAIT,
             ms => Duration::from_millis(u64::try_from(ms).unwrap_or(0)),
         };
         let budget = ResponseMemory::new(permit);
-        let result = match acquire_locks(&request, self.dialect) {
-            Ok(locks) => self.kv.lock(RequestContext::new(&context, &budget), locks, wait).await,
+        let result = match acquire_locks(&self, service.dialect) {
+            Ok(locks) => {
+                service.kv.locker().lock(RequestContext::new(&context, &budget), locks, wait).await
+            }
             Err(error) => Err(error),
         };
         match result {
             Ok(keys) if is_forced => response.results = keys.into_iter().map(key_result).collect(),
             Ok(keys) => {
-                if request.return_values || request.check_existence {
+                if self.return_values || self.check_existence {
                     response.not_founds = keys.iter().map(|key| key.value.is_none()).collect();
                 }
-                if request.return_values {
+                if self.return_values {
                     let values = keys.into_iter().map(|key| key.value.unwrap_or_default());
                     response.values = values.collect();
                 }
@@ -198,7 +219,7 @@ impl Service {
             // This may be only a block cache miss, which the caller must see before anything is logged.
             Err(error @ storage::Error::Engine(_)) => return Err(error.into()),
             Err(error) => {
-                response = self.report(Protocol::Tikv, Effect::Idempotent, error.into())?;
+                response = service.report(Protocol::Tikv, Effect::Idempotent, error.into())?;
             }
         }
         if is_forced && !response.errors.is_empty() {
@@ -207,90 +228,80 @@ impl Service {
         }
         Ok(response)
     }
+}
 
-    pub(super) async fn kv_pessimistic_rollback(
-        &self,
-        request: PessimisticRollbackRequest,
+impl Handler for PessimisticRollbackRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<PessimisticRollbackResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         let release = ReleaseLocks {
-            keys: request.keys,
-            start_ts: request.start_version,
-            for_update_ts: request.for_update_ts,
+            keys: self.keys,
+            start_ts: self.start_version.into(),
+            for_update_ts: self.for_update_ts.into(),
         };
-        self.kv.release_locks(&context, release).await?;
+        service.kv.locker().release(&context, release).await?;
         Ok(PessimisticRollbackResponse::default())
     }
+}
 
-    pub(super) async fn kv_txn_heart_beat(
-        &self,
-        request: TxnHeartBeatRequest,
+impl Handler for TxnHeartBeatRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<TxnHeartBeatResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         let heartbeat = Heartbeat {
-            primary: request.primary_lock,
-            start_ts: request.start_version,
-            ttl: request.advise_lock_ttl,
+            primary: self.primary_lock,
+            start_ts: self.start_version.into(),
+            ttl: self.advise_lock_ttl,
         };
-        let lock_ttl = self.kv.heartbeat(&context, heartbeat).await?;
+        let lock_ttl = service.kv.run(&context, heartbeat).await?;
         Ok(TxnHeartBeatResponse { lock_ttl, ..TxnHeartBeatResponse::default() })
     }
+}
 
-    pub(super) async fn kv_batch_get(
-        &self,
-        request: BatchGetRequest,
+impl Handler for BatchGetRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<BatchGetResponse, RequestError> {
-        let mut context = context(request.context);
+        let mut context = context(self.context);
         let options = read_options(&mut context);
-        let mut get = BatchGet { keys: request.keys, version: request.version, options };
+        let mut get = BatchGet { keys: self.keys, version: self.version.into(), options };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let context = RequestContext::new(&context, &budget);
-        let pairs = if request.need_commit_ts {
+        let pairs = if self.need_commit_ts {
             get.options.committed.clear();
-            let rows = Box::pin(self.kv.read(context, WithCommitTs(get))).await?;
+            let rows = Box::pin(service.kv.read(context, WithCommitTs(get))).await?;
             check_pairs(permit, rows.len())?;
-            rows.into_iter().map(|(row, commit_ts)| KvPair { commit_ts, ..pair(row) }).collect()
+            rows.into_iter()
+                .map(|(row, commit_ts)| KvPair { commit_ts: commit_ts.get(), ..pair(row) })
+                .collect()
         } else {
-            let rows = self.kv.read(context, get).await?;
+            let rows = service.kv.read(context, get).await?;
             check_pairs(permit, rows.len())?;
             rows.into_iter().map(pair).collect()
         };
         Ok(BatchGetResponse { region_error: None, pairs })
     }
+}
 
-    /// Serves a get that asks for the commit timestamp, as a batch get of one key.
-    pub(super) async fn get_with_commit_ts(
-        &self,
-        request: GetRequest,
-        permit: &Permit,
-    ) -> Result<GetResponse, RequestError> {
-        let GetRequest { context, key, version, need_commit_ts } = request;
-        let batch = BatchGetRequest { context, keys: vec![key], version, need_commit_ts };
-        Ok(match self.kv_batch_get(batch, permit).await?.pairs.pop() {
-            Some(KvPair { error, value, commit_ts, .. }) => {
-                GetResponse { error, value, commit_ts, ..GetResponse::default() }
-            }
-            None => GetResponse { not_found: true, ..GetResponse::default() },
-        })
-    }
-
-    pub(super) async fn kv_cleanup(
-        &self,
-        request: CleanupRequest,
-        _: &Permit,
-    ) -> Result<CleanupResponse, RequestError> {
+impl Handler for CleanupRequest {
+    async fn handle(self, service: &Service, _: &Permit) -> Result<CleanupResponse, RequestError> {
         let check = CheckStatus {
-            primary: request.key,
-            lock_ts: request.start_version,
+            primary: self.key,
+            lock_ts: self.start_version.into(),
             // Without a current timestamp, a cleanup also rolls back a live transaction.
-            current_ts: if request.current_ts == 0 { TS_MAX } else { request.current_ts },
+            current_ts: if self.current_ts == 0 { Timestamp::MAX } else { self.current_ts.into() },
             options: StatusOptions::default(),
         };
-        let commit_version = match self.kv.check_status(&context(request.context), check).await? {
+        let commit_version = match service.kv.check_status(&context(self.context), check).await? {
             TxnStatus::Alive(lock) => {
                 let locked = match *lock {
                     PrimaryLock::Prewritten { locked, .. } => KeyError::Locked(locked),
@@ -302,36 +313,56 @@ impl Service {
             TxnStatus::RolledBack
             | TxnStatus::Expired
             | TxnStatus::NeverSeen
-            | TxnStatus::Abandoned { .. } => 0,
+            | TxnStatus::Abandoned { .. } => Timestamp::ZERO,
         };
-        Ok(CleanupResponse { commit_version, ..CleanupResponse::default() })
+        Ok(CleanupResponse { commit_version: commit_version.get(), ..CleanupResponse::default() })
     }
+}
 
-    pub(super) async fn kv_scan_lock(
-        &self,
-        request: ScanLockRequest,
+impl Handler for ScanLockRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<ScanLockResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         let scan = ScanLocks {
-            start: request.start_key,
-            end: request.end_key,
-            max_ts: request.max_version,
-            limit: request.limit as usize,
+            start: self.start_key,
+            end: self.end_key,
+            max_ts: self.max_version.into(),
+            limit: self.limit as usize,
         };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let limit = if scan.limit == 0 { usize::MAX } else { scan.limit };
         // Pessimistic locks come first, so that a lock is not missed while a prewrite converts it.
         let mut by_key = BTreeMap::new();
-        if request.with_pessimistic_locks {
-            let locks = self.kv.scan_pessimistic_locks(&context, &scan).await?;
+        if self.with_pessimistic_locks {
+            let locks = service.kv.locker().scan(&context, &scan).await?;
             by_key.extend(locks.iter().map(|it| (it.key.clone(), pessimistic_lock_info(it))));
         }
-        let found = self.kv.scan_locks(RequestContext::new(&context, &budget), scan).await?;
+        let found = service.kv.read(RequestContext::new(&context, &budget), scan).await?;
         by_key.extend(found.locks.iter().map(|it| (it.key.clone(), lock_info(it))));
         let locks = by_key.into_values().take(limit).collect();
         Ok(ScanLockResponse { locks, ..ScanLockResponse::default() })
+    }
+}
+
+impl Service {
+    /// Serves a get that asks for the commit timestamp, as a batch get of one key.
+    pub(super) async fn get_with_commit_ts(
+        &self,
+        request: GetRequest,
+        permit: &Permit,
+    ) -> Result<GetResponse, RequestError> {
+        let GetRequest { context, key, version, need_commit_ts } = request;
+        let batch = BatchGetRequest { context, keys: vec![key], version, need_commit_ts };
+        Ok(match batch.handle(self, permit).await?.pairs.pop() {
+            Some(KvPair { error, value, commit_ts, .. }) => {
+                GetResponse { error, value, commit_ts, ..GetResponse::default() }
+            }
+            None => GetResponse { not_found: true, ..GetResponse::default() },
+        })
     }
 }
 
@@ -345,9 +376,9 @@ fn prewrite(mut request: PrewriteRequest) -> storage::Result<Prewrite> {
         try_one_pc: request.try_one_pc,
         async_commit: request.use_async_commit.then_some(async_commit),
         txn_size: request.txn_size,
-        min_commit_ts: request.min_commit_ts,
-        max_commit_ts: request.max_commit_ts,
-        for_update_ts: request.for_update_ts,
+        min_commit_ts: request.min_commit_ts.into(),
+        max_commit_ts: request.max_commit_ts.into(),
+        for_update_ts: request.for_update_ts.into(),
         locking: locking(&request)?,
         unchecked: unchecked(&request),
         assertions: assertions(&request),
@@ -355,7 +386,7 @@ fn prewrite(mut request: PrewriteRequest) -> storage::Result<Prewrite> {
     Ok(Prewrite {
         mutations: request.mutations.into_iter().map(mutation).collect::<Result<_, _>>()?,
         primary: request.primary_lock,
-        start_ts: request.start_version,
+        start_ts: request.start_version.into(),
         ttl: request.lock_ttl,
         options,
     })
@@ -398,7 +429,7 @@ fn locking(request: &PrewriteRequest) -> storage::Result<Locking> {
     }
     let check = i32::from(PessimisticAction::DoPessimisticCheck);
     let locked = (0..mutations.len()).filter(|&index| actions[index] == check);
-    let locks = locked.map(|index| (mutations[index].key.clone(), expected[index]));
+    let locks = locked.map(|index| (mutations[index].key.clone(), expected[index].into()));
     Ok(Locking::Pessimistic(locks.collect()))
 }
 
@@ -436,8 +467,8 @@ fn acquire_locks(
         keys: mutations.iter().map(|it| it.key.clone()).collect(),
         absent: absent.map(|it| it.key.clone()).collect(),
         primary: request.primary_lock.clone(),
-        start_ts: request.start_version,
-        for_update_ts: request.for_update_ts,
+        start_ts: request.start_version.into(),
+        for_update_ts: request.for_update_ts.into(),
         ttl: request.lock_ttl,
         read: request.return_values || request.check_existence,
         only_if_exists: request.lock_only_if_exists,
@@ -453,6 +484,6 @@ fn key_result(Acquired { value, conflict_ts }: Acquired) -> PessimisticLockKeyRe
         r#type: result.into(),
         existence: value.is_some(),
         value: value.unwrap_or_default(),
-        locked_with_conflict_ts: conflict_ts.unwrap_or(0),
+        locked_with_conflict_ts: conflict_ts.unwrap_or_default().get(),
     }
 }

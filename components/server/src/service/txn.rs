@@ -1,7 +1,6 @@
 //! The handlers of the course's transactional RPCs.
 
-use std::mem::take;
-
+use proto::Timestamp;
 use proto::kvrpcpb;
 use proto::kvrpcpb::{
     Action, BatchRollbackRequest, BatchRollbackResponse, CheckTxnStatusRequest,
@@ -19,87 +18,93 @@ use storage::{Error, KeyError, RequestContext, Retryable};
 
 use super::read_pool::ResponseMemory;
 use super::unsupported::READ_COMMITTED;
-use super::{Service, check_pairs, context};
+use super::{Handler, Service, check_pairs, context};
+use crate::respond::Protocol;
 use crate::respond::{RequestError, key_error, locked_pair};
 
-impl Service {
-    pub(super) async fn kv_get(
-        &self,
-        request: GetRequest,
-        permit: &Permit,
-    ) -> Result<GetResponse, RequestError> {
-        if request.need_commit_ts {
-            return Box::pin(self.get_with_commit_ts(request, permit)).await;
+impl Handler for GetRequest {
+    async fn handle(self, service: &Service, permit: &Permit) -> Result<GetResponse, RequestError> {
+        if self.need_commit_ts {
+            return Box::pin(service.get_with_commit_ts(self, permit)).await;
         }
-        let mut context = context(request.context);
-        let get =
-            Get { key: request.key, version: request.version, options: read_options(&mut context) };
-        Ok(match self.kv.read(&context, get).await? {
+        let mut context = context(self.context);
+        let get = Get {
+            key: self.key,
+            version: self.version.into(),
+            options: read_options(&mut context),
+        };
+        Ok(match service.kv.read(&context, get).await? {
             Some(value) => GetResponse { value, ..GetResponse::default() },
             None => GetResponse { not_found: true, ..GetResponse::default() },
         })
     }
+}
 
-    pub(super) async fn kv_scan(
-        &self,
-        request: ScanRequest,
+impl Handler for ScanRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        (self.sample_step != 0).then_some("sampling is not supported; scan without a sample step")
+    }
+
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<ScanResponse, RequestError> {
-        let mut context = context(request.context);
+        let mut context = context(self.context);
         let scan = Scan {
-            start: request.start_key,
-            limit: request.limit,
-            version: request.version,
-            direction: if request.reverse { Direction::Reverse } else { Direction::Forward },
-            end: request.end_key,
-            keys_only: request.key_only,
+            start: self.start_key,
+            limit: self.limit,
+            version: self.version.into(),
+            direction: if self.reverse { Direction::Reverse } else { Direction::Forward },
+            end: self.end_key,
+            keys_only: self.key_only,
             options: read_options(&mut context),
         };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
-        let rows = self.kv.read(RequestContext::new(&context, &budget), scan).await?;
+        let rows = service.kv.read(RequestContext::new(&context, &budget), scan).await?;
         check_pairs(permit, rows.len())?;
         Ok(ScanResponse { region_error: None, pairs: rows.into_iter().map(pair).collect() })
     }
+}
 
-    pub(super) async fn course_prewrite(
-        &self,
-        request: PrewriteRequest,
+impl Handler for PrewriteRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<PrewriteResponse, RequestError> {
-        let context = context(request.context);
-        let mutations = mutations(request.mutations)
-            .map_err(|error| RequestError::Rejected(error.to_string()))?;
+        let context = context(self.context);
+        let mutations =
+            mutations(self.mutations).map_err(|error| RequestError::Rejected(error.to_string()))?;
         if mutations.iter().any(|mutation| matches!(mutation, Mutation::Put(..))) {
-            self.check_space(&context)?;
+            service.check_space(&context)?;
         }
         let prewrite = Prewrite {
             mutations,
-            primary: request.primary_lock,
-            start_ts: request.start_version,
-            ttl: request.lock_ttl,
-            options: PrewriteOptions { locking: Locking::Course, ..PrewriteOptions::default() },
+            primary: self.primary_lock,
+            start_ts: self.start_version.into(),
+            ttl: self.lock_ttl,
+            options: PrewriteOptions { locking: Locking::Unaware, ..PrewriteOptions::default() },
         };
         // The conflicts that the response reports can be larger than the request.
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
-        let errors = self.kv.prewrite(context, prewrite).await?.into_errors();
+        let errors = service.kv.run(context, prewrite).await?.into_errors();
         Ok(PrewriteResponse { region_error: None, errors: errors.iter().map(key_error).collect() })
     }
+}
 
-    pub(super) async fn course_commit(
-        &self,
-        request: CommitRequest,
-        _: &Permit,
-    ) -> Result<CommitResponse, RequestError> {
-        let context = context(request.context);
+impl Handler for CommitRequest {
+    async fn handle(self, service: &Service, _: &Permit) -> Result<CommitResponse, RequestError> {
+        let context = context(self.context);
         let commit = Commit {
-            keys: request.keys,
-            start_ts: request.start_version,
-            commit_ts: request.commit_version,
+            keys: self.keys,
+            start_ts: self.start_version.into(),
+            commit_ts: self.commit_version.into(),
         };
         let is_single = commit.keys.len() == 1;
-        match self.kv.run(&context, commit).await {
+        match service.kv.run(&context, commit).await {
             // Go TinyKV succeeds for a key that was never prewritten, and the course's tests require it. With more
             // keys, a success would claim that the others are committed.
             Err(Error::Key(error))
@@ -109,23 +114,25 @@ impl Service {
         }
         Ok(CommitResponse::default())
     }
+}
 
-    pub(super) async fn course_check_txn_status(
-        &self,
-        request: CheckTxnStatusRequest,
+impl Handler for CheckTxnStatusRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<CheckTxnStatusResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         let mut response = CheckTxnStatusResponse::default();
         let check = CheckStatus {
-            primary: request.primary_key,
-            lock_ts: request.lock_ts,
-            current_ts: request.current_ts,
+            primary: self.primary_key,
+            lock_ts: self.lock_ts.into(),
+            current_ts: self.current_ts.into(),
             options: StatusOptions::default(),
         };
-        match self.kv.check_status(&context, check).await? {
+        match service.kv.check_status(&context, check).await? {
             TxnStatus::Alive(lock) => response.lock_ttl = lock.ttl(),
-            TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
+            TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts.get(),
             TxnStatus::RolledBack => response.set_action(Action::NoAction),
             TxnStatus::Expired => response.set_action(Action::TtlExpireRollback),
             TxnStatus::NeverSeen => response.set_action(Action::LockNotExistRollback),
@@ -133,35 +140,39 @@ impl Service {
         }
         Ok(response)
     }
+}
 
-    pub(super) async fn kv_batch_rollback(
-        &self,
-        request: BatchRollbackRequest,
+impl Handler for BatchRollbackRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<BatchRollbackResponse, RequestError> {
-        let context = context(request.context);
-        let rollback = Rollback { keys: request.keys, start_ts: request.start_version };
-        self.kv.rollback(&context, rollback).await?;
+        let context = context(self.context);
+        let rollback = Rollback { keys: self.keys, start_ts: self.start_version.into() };
+        service.kv.rollback(&context, rollback).await?;
         Ok(BatchRollbackResponse::default())
     }
+}
 
-    pub(super) async fn kv_resolve_lock(
-        &self,
-        request: ResolveLockRequest,
+impl Handler for ResolveLockRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<ResolveLockResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         // Zero means that the transaction was rolled back.
-        let outcome = |commit: u64| (commit > 0).then_some(commit);
-        let resolve = if request.txn_infos.is_empty() {
-            ResolveLock::new(request.start_version, outcome(request.commit_version))
-                .of_keys(request.keys)
+        let outcome = Timestamp::non_zero;
+        let resolve = if self.txn_infos.is_empty() {
+            ResolveLock::new(self.start_version.into(), outcome(self.commit_version))
+                .of_keys(self.keys)
         } else {
             ResolveLock::of_txns(
-                request.txn_infos.iter().map(|info| (info.txn, outcome(info.status))),
+                self.txn_infos.iter().map(|info| (info.txn.into(), outcome(info.status))),
             )
         };
-        self.kv.resolve_lock(&context, resolve).await?;
+        service.kv.resolve_lock(&context, resolve).await?;
         Ok(ResolveLockResponse::default())
     }
 }
@@ -169,8 +180,8 @@ impl Service {
 /// Takes the transactions whose outcome the client knows out of a context.
 pub(super) fn read_options(context: &mut kvrpcpb::Context) -> ReadOptions {
     ReadOptions {
-        resolved: take(&mut context.resolved_locks),
-        committed: take(&mut context.committed_locks),
+        resolved: context.resolved_locks.drain(..).map(Timestamp::new).collect(),
+        committed: context.committed_locks.drain(..).map(Timestamp::new).collect(),
         read_committed: context.isolation_level == READ_COMMITTED,
     }
 }

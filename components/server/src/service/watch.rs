@@ -21,7 +21,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Status};
 
 use super::read_pool::ResponseMemory;
-use super::{Service, context};
+use super::{Handler, Service, context};
+use crate::respond::Protocol;
 use crate::respond::{RequestError, lock_info, standalone};
 
 /// The stream of a `Watch` RPC.
@@ -55,12 +56,15 @@ impl Watches {
         &self,
         watch: &mut Watch,
     ) -> Result<(WatchResponse, OwnedSemaphorePermit), Status> {
-        let event = watch.next().await.map_err(|error| status(&error))?;
+        let event = watch.recv().await.map_err(|error| status(&error))?;
         let units = units(event.bytes()).min(self.sending_max);
         let permit = Arc::clone(&self.sending).acquire_many_owned(units).await;
         let timestamp = event.at.get();
-        let changes =
-            event.changes.iter().cloned().map(|(key, value)| key_change(key, value, timestamp));
+        let changes = event
+            .changes
+            .iter()
+            .cloned()
+            .map(|(key, value)| key_change(key, value, timestamp.into()));
         Ok((
             WatchResponse { timestamp, changes: changes.collect() },
             permit.expect("it is never closed"),
@@ -72,31 +76,37 @@ fn units(bytes: usize) -> u32 {
     u32::try_from(bytes / SENDING_UNIT).unwrap_or(u32::MAX)
 }
 
-impl Service {
-    pub(super) async fn kv_scan_changes(
-        &self,
-        request: ScanChangesRequest,
+impl Handler for ScanChangesRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        // Such a client would take a deferred value for an empty one.
+        let is_old_watch = self.all_versions && self.list_until == 0;
+        is_old_watch.then_some("watches of version 0.3.0 are not supported; upgrade the client")
+    }
+
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<ScanChangesResponse, RequestError> {
-        let mut region = context(request.context);
+        let mut region = context(self.context);
         let scan = ScanChanges {
-            start: request.start_key,
-            end: request.end_key,
-            since: request.since,
-            until: request.version,
-            resolved: std::mem::take(&mut region.resolved_locks),
-            all_versions: request.all_versions.then_some(AllVersions {
-                until: request.list_until,
-                value_bytes: if request.is_catching_up { 0 } else { LIVE_VALUE_BYTES },
+            start: self.start_key,
+            end: self.end_key,
+            since: self.since.into(),
+            until: self.version.into(),
+            resolved: region.resolved_locks.drain(..).map(Timestamp::new).collect(),
+            all_versions: self.all_versions.then_some(AllVersions {
+                until: self.list_until.into(),
+                value_bytes: if self.is_catching_up { 0 } else { LIVE_VALUE_BYTES },
             }),
         };
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&region, &budget);
         let _scans = permit.begin_scan().await;
-        let found = if request.all_versions {
-            self.kv.watch_changes(context, scan).await?
+        let found = if self.all_versions {
+            service.kv.watches().changes(context, scan).await?
         } else {
-            Ok(self.kv.read(context, scan).await?)
+            Ok(service.kv.read(context, scan).await?)
         };
         let change = |it: Change| KeyChange {
             is_deferred: it.is_deferred,
@@ -107,7 +117,7 @@ impl Service {
                 locks: found.locks.iter().map(lock_info).collect(),
                 changes: found.changes.into_iter().map(change).collect(),
                 next_key: found.next.unwrap_or_default(),
-                complete_until: found.until,
+                complete_until: found.until.get(),
                 has_more: found.has_more,
                 ..ScanChangesResponse::default()
             },
@@ -118,41 +128,47 @@ impl Service {
             },
         })
     }
+}
 
-    pub(super) async fn kv_read_values(
-        &self,
-        request: ReadValuesRequest,
+impl Handler for ReadValuesRequest {
+    async fn handle(
+        self,
+        service: &Service,
         permit: &Permit,
     ) -> Result<ReadValuesResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         let read =
-            ReadValues(request.changes.into_iter().map(|it| (it.key, it.commit_ts)).collect());
+            ReadValues(self.changes.into_iter().map(|it| (it.key, it.commit_ts.into())).collect());
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
-        let values = self.kv.read(RequestContext::new(&context, &budget), read).await?;
+        let values = service.kv.read(RequestContext::new(&context, &budget), read).await?;
         Ok(ReadValuesResponse { values, ..ReadValuesResponse::default() })
     }
+}
 
-    pub(super) async fn kv_await_changes(
-        &self,
-        request: AwaitChangesRequest,
+impl Handler for AwaitChangesRequest {
+    async fn handle(
+        self,
+        service: &Service,
         _: &Permit,
     ) -> Result<AwaitChangesResponse, RequestError> {
-        let context = context(request.context);
+        let context = context(self.context);
         let wait = AwaitChanges {
-            start: request.start_key,
-            end: request.end_key,
-            since: request.since,
-            timeout: Duration::from_millis(request.timeout_ms).min(WAIT_MAX),
+            start: self.start_key,
+            end: self.end_key,
+            since: self.since.into(),
+            timeout: Duration::from_millis(self.timeout_ms).min(WAIT_MAX),
         };
         let may_have_changed = tokio::select! {
             biased;
-            result = self.kv.await_changes(&context, wait) => result?,
-            () = self.limiter.closing() => return Err(RegionError::Busy("the store is stopping").into()),
+            result = service.kv.watches().await_changes(&context, wait) => result?,
+            () = service.limiter.closing() => return Err(RegionError::Busy("the store is stopping").into()),
         };
         Ok(AwaitChangesResponse { may_have_changed, ..AwaitChangesResponse::default() })
     }
+}
 
+impl Service {
     /// Runs a watch as a client of the store's own cluster.
     pub(super) async fn serve_watch(
         &self,
@@ -162,10 +178,10 @@ impl Service {
         let client = &watches.client;
         let WatchRequest { start_key, end_key, since } = request.into_inner();
         let since = match since {
-            0 => client.scheduler().timestamp().await.map_err(|error| status(&error))?,
+            0 => client.timestamp().await.map_err(|error| status(&error))?,
             since => Timestamp::new(since),
         };
-        let watch = client.watch(start_key, end_key, since);
+        let watch = client.watch(start_key..end_key, since);
         let responses = try_unfold((watches, watch, None), |(watches, mut watch, sent)| async {
             // The transport asks for the next message when the last one has left.
             drop(sent);
@@ -184,12 +200,12 @@ impl Service {
     }
 }
 
-fn key_change(key: Bytes, value: Option<Bytes>, commit_ts: u64) -> KeyChange {
+fn key_change(key: Bytes, value: Option<Bytes>, commit_ts: Timestamp) -> KeyChange {
     KeyChange {
         key,
         is_deleted: value.is_none(),
         value: value.unwrap_or_default(),
-        commit_ts,
+        commit_ts: commit_ts.get(),
         is_deferred: false,
     }
 }

@@ -185,7 +185,7 @@ impl Node {
         let ticked = Arc::clone(&kv);
         tokio::spawn(async move {
             loop {
-                ticked.tick_waits();
+                ticked.tick();
                 tokio::task::yield_now().await;
             }
         });

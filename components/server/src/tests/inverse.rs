@@ -7,11 +7,11 @@ use crate::respond::{deadline_exceeded, failure, key_error, region_error, unknow
 use bytes::Bytes;
 use proto::kvrpcpb::{CheckTxnStatusResponse, GetResponse, LockInfo};
 use proto::metapb::{Peer, Region};
+use rpc::failure::{Failure, KeyFailure, Outcome};
 use storage::mvcc::{Lock, WriteKind};
 use storage::{Abort, Error, KeyError, Locked, RegionError, Retryable};
 use tinykv_client::Timestamp;
 use tinykv_client::error::{Cause, Conflict};
-use tinykv_client::failure::{Failure, KeyFailure, Outcome};
 
 fn key() -> Bytes {
     Bytes::from_static(b"k")
@@ -72,7 +72,8 @@ fn every_region_error_has_its_failure_and_outcome() {
 
 #[test]
 fn every_key_error_has_its_failure() {
-    let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, ..Lock::default() };
+    let lock =
+        Lock { primary: key(), ts: 7.into(), ttl: 9, kind: WriteKind::Put, ..Lock::default() };
     let info = LockInfo {
         primary_lock: key(),
         lock_version: 7,
@@ -80,12 +81,16 @@ fn every_key_error_has_its_failure() {
         lock_ttl: 9,
         ..LockInfo::default()
     };
-    let conflict =
-        storage::Conflict { start_ts: 1, conflict_ts: 2, key: key(), primary: Bytes::new() };
+    let conflict = storage::Conflict {
+        start_ts: 1.into(),
+        conflict_ts: 2.into(),
+        key: key(),
+        primary: Bytes::new(),
+    };
     let expected =
         Conflict { started_at: Timestamp::new(1), committed_at: Timestamp::new(2), key: key() };
-    let retryable = Retryable::RolledBack { start_ts: 1 };
-    let abort = Abort::Committed { start_ts: 1, commit_ts: 2 };
+    let retryable = Retryable::RolledBack { start_ts: 1.into() };
+    let abort = Abort::Committed { start_ts: 1.into(), commit_ts: 2.into() };
     let cases = [
         (KeyError::Locked(Locked { key: key(), lock }), KeyFailure::Locked(info)),
         (KeyError::Conflict(conflict), KeyFailure::Final(Cause::Conflict(Box::new(expected)))),

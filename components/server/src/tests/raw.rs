@@ -8,8 +8,8 @@ use proto::tikvpb::{
     KeyRange, RawBatchDeleteRequest, RawBatchGetRequest, RawBatchPutRequest, RawBatchScanRequest,
     RawCasRequest, RawScanRequest,
 };
+use rpc::Rpc;
 use storage::{Kv, Limits, Standalone};
-use tinykv_client::Rpc;
 
 use crate::service::Service;
 

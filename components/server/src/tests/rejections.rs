@@ -9,7 +9,8 @@ use proto::tikvpb::batched_response::Response;
 use proto::tikvpb::{CommitRequest, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_server::TinyKv;
 use server_common::limiter::Limiter;
-use storage::{Changes, Kv, Limits, Pending, RegionError, Standalone, Storage, Wrapper};
+use storage::testing::Wrapper;
+use storage::{Changes, Kv, Limits, Pending, RegionError, Standalone, Storage};
 use tonic::Code;
 
 use super::tikv::{Fixed, put};
@@ -65,10 +66,12 @@ async fn a_missing_feature_is_rejected_by_name_and_nothing_is_written() {
 async fn the_unknown_outcome_of_a_raw_write_is_a_region_error_only_in_tinykvpb() {
     let service = service();
     let response = service.respond(Request::RawPut(raw_put(None).into())).await;
-    let Response::RawPut(kvrpcpb::RawPutResponse { region_error: None, error }) = &response else {
+    let Response::RawPut(kvrpcpb::RawPutResponse { region_error: None, error, is_not_done: false }) =
+        &response
+    else {
         panic!("{response:?}")
     };
-    assert!(error.starts_with(proto::OUTCOME_UNKNOWN), "{error}");
+    assert!(error.starts_with("outcome unknown"), "{error}");
 
     let mut request = tonic::Request::new(raw_put(None));
     request.extensions_mut().insert(Arc::new(Limiter::new(1, 1000).admit_rpc(None).unwrap()));

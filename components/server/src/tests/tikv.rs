@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Layout, Memory};
+use proto::Timestamp;
 use proto::kvrpcpb::{
     Action, Context, GetRequest, KvPair, LockInfo, LockType, ResolveLockRequest, ScanRequest,
     TxnInfo,
@@ -14,8 +15,8 @@ use proto::tikvpb::{
     ForUpdateTsConstraint, LockResult, Mutation, Op, PessimisticAction, PessimisticLockRequest,
     PessimisticRollbackRequest, PrewriteRequest, ScanLockRequest, TxnHeartBeatRequest, WakeUpMode,
 };
+use rpc::Rpc;
 use storage::{Kv, Limits, Pending, Standalone, Timestamps};
-use tinykv_client::Rpc;
 
 use crate::service::{Dialect, Service};
 
@@ -29,8 +30,8 @@ impl Timestamps for Fixed {
         0
     }
 
-    fn next(&self) -> Pending<'_, u64> {
-        Box::pin(async { Ok(COMMIT) })
+    fn next(&self) -> Pending<'_, Timestamp> {
+        Box::pin(async { Ok(COMMIT.into()) })
     }
 }
 

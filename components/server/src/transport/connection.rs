@@ -133,10 +133,10 @@ impl Shared {
     pub(super) async fn connect(
         &self,
         address: &str,
-    ) -> Result<tinykv_client::dial::Connection, TransportError> {
+    ) -> Result<rpc::dial::Connection, TransportError> {
         let url = format!("http://{address}");
         let connecting =
-            tinykv_client::dial::connect(&url, CONNECT_TIMEOUT, KEEPALIVE_INTERVAL, &self.security);
+            rpc::dial::connect(&url, CONNECT_TIMEOUT, KEEPALIVE_INTERVAL, &self.security);
         connecting.await.map_err(|error| TransportError::Connect(address.to_owned(), error))
     }
 }

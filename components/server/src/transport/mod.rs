@@ -55,7 +55,7 @@ pub enum TransportError {
     Scheduler(Box<tinykv_client::Error>),
     /// There is no connection to this address.
     #[error("{0}: {1}")]
-    Connect(String, tinykv_client::dial::DialError),
+    Connect(String, rpc::dial::DialError),
     /// The files of the snapshot cannot be read.
     #[error(transparent)]
     Snapshot(#[from] raftstore::snapshot::Error),

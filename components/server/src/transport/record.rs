@@ -19,7 +19,7 @@ const MESSAGES_MAX: usize = 1024;
 const REGIONS_MAX: usize = 64;
 
 /// How long the store keeps recording a region after the last poll.
-const ASKED_MAX: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The latest messages of the watched regions.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl MessageTrace {
     fn add_at(&self, clock: &dyn Clock, message: &RaftMessage) {
         let mut regions = self.regions();
         let now = clock.now();
-        regions.retain(|_, region| now.since(region.asked) <= ASKED_MAX);
+        regions.retain(|_, region| now.since(region.asked) <= POLL_TIMEOUT);
         self.is_on.store(!regions.is_empty(), Relaxed);
         let Some(region) = regions.get_mut(&RegionId::new(message.region_id)) else { return };
         let Some(inner) = &message.message else { return };
@@ -136,7 +136,7 @@ mod tests {
         }
         assert_eq!(numbers(RegionId::new(2), 0).len(), MESSAGES_MAX);
 
-        clock.advance(ASKED_MAX + Duration::from_millis(1));
+        clock.advance(POLL_TIMEOUT + Duration::from_millis(1));
         send(2);
         assert!(record.regions().is_empty() && !record.is_on.load(Relaxed));
     }

@@ -10,11 +10,9 @@
 //! next to each other, without other keys in between. Regions also order keys by this part.
 
 use codec::{bytes, number};
+use proto::Timestamp;
 
 use crate::error::{Error, Result};
-
-/// The maximum timestamp.
-pub const TS_MAX: u64 = u64::MAX;
 
 /// Returns the first part of a key: the user key in an encoding that sorts like the key itself.
 pub fn encode_user_key(user_key: &[u8]) -> Vec<u8> {
@@ -29,18 +27,23 @@ pub fn encode_bound(user_key: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the key of one version.
-pub fn encode_key(user_key: &[u8], ts: u64) -> Vec<u8> {
+pub fn encode_key(user_key: &[u8], ts: Timestamp) -> Vec<u8> {
     let mut out = Vec::new();
     encode_key_into(&mut out, user_key, ts);
     out
 }
 
 /// Writes the key of one version to a buffer.
-pub(crate) fn encode_key_into(out: &mut Vec<u8>, user_key: &[u8], ts: u64) {
+pub(crate) fn encode_key_into(out: &mut Vec<u8>, user_key: &[u8], ts: Timestamp) {
     out.clear();
     out.reserve(bytes::encoded_len(user_key.len()) + number::ENCODED_LEN);
     bytes::encode(out, user_key);
-    number::encode_u64_desc(out, ts);
+    out.extend(encode_ts(ts));
+}
+
+/// Returns the second part of a key: the timestamp with its bits inverted, so that newer versions come first.
+pub(crate) fn encode_ts(ts: Timestamp) -> [u8; number::ENCODED_LEN] {
+    (!ts.get()).to_be_bytes()
 }
 
 /// Returns the user key of a key with or without a timestamp.
@@ -59,9 +62,11 @@ pub(crate) fn decode_user_key_into(key: &[u8], out: &mut Vec<u8>) -> Result<()> 
 }
 
 /// Splits a key into the encoded user key and the timestamp. It does not decode the user key.
-pub fn split_key(key: &[u8]) -> Result<(&[u8], u64)> {
+pub fn split_key(key: &[u8]) -> Result<(&[u8], Timestamp)> {
     match key.split_last_chunk() {
-        Some((user, ts)) if !user.is_empty() => Ok((user, !u64::from_be_bytes(*ts))),
+        Some((user, ts)) if !user.is_empty() => {
+            Ok((user, Timestamp::new(!u64::from_be_bytes(*ts))))
+        }
         Some(_) | None => Err(malformed(&"shorter than a timestamp")),
     }
 }
@@ -78,14 +83,14 @@ mod tests {
     fn versions_are_adjacent_newest_first() {
         let ascending = [
             encode_user_key(b"a"),
-            encode_key(b"a", TS_MAX),
-            encode_key(b"a", 8),
-            encode_key(b"a", 7),
-            encode_key(b"a", 0),
+            encode_key(b"a", Timestamp::MAX),
+            encode_key(b"a", 8.into()),
+            encode_key(b"a", 7.into()),
+            encode_key(b"a", Timestamp::ZERO),
             encode_user_key(b"a\0"),
-            encode_key(b"a\0", 9),
-            encode_key(b"aaaaaaaa", 9),
-            encode_key(b"b", 9),
+            encode_key(b"a\0", 9.into()),
+            encode_key(b"aaaaaaaa", 9.into()),
+            encode_key(b"b", 9.into()),
         ];
         assert!(ascending.is_sorted_by(|left, right| left < right), "{ascending:x?}");
     }
@@ -98,8 +103,8 @@ mod tests {
         for bytes in [&b""[..], b"abc", b"abc\0\0\0\0\0\xf0", b"abc\x01\0\0\0\0\xfa12345678"] {
             assert!(decode_user_key(bytes).is_err(), "{bytes:?}");
         }
-        let key = encode_key(b"user", 5);
-        assert_eq!(split_key(&key).unwrap(), (encode_user_key(b"user").as_slice(), 5));
+        let key = encode_key(b"user", 5.into());
+        assert_eq!(split_key(&key).unwrap(), (encode_user_key(b"user").as_slice(), 5.into()));
         assert_eq!(decode_user_key(&key).unwrap(), b"user");
     }
 }

@@ -17,18 +17,11 @@
 //! Only the primary lock of an async commit has secondary keys. They can be large, so [`Lock`] does not contain them.
 
 use bytes::Bytes;
+use proto::Timestamp;
 
 use super::write::WriteKind;
 use crate::error::{Error, Result};
 pub use crate::txn_types::Lock;
-
-/// The number of low bits in a timestamp that are a counter within a millisecond.
-pub const LOGICAL_BITS: u32 = 18;
-
-/// Returns the time of a timestamp in milliseconds.
-pub fn physical_ms(ts: u64) -> u64 {
-    ts >> LOGICAL_BITS
-}
 
 /// The length of the record after the primary key.
 const TAIL: usize = 1 + 8 + 8;
@@ -78,7 +71,7 @@ impl Lock {
         let mut out = Vec::with_capacity(self.primary.len() + EXTENSION + value_bytes + TAIL);
         let mut kind = self.kind.to_byte();
         out.extend_from_slice(&self.primary);
-        if self.is_async || self.min_commit_ts != 0 || self.txn_size != 0 {
+        if self.is_async || !self.min_commit_ts.is_zero() || self.txn_size != 0 {
             kind |= HAS_EXTENSION;
             for key in secondaries {
                 out.extend(u16::try_from(key.len()).expect("keys are checked").to_be_bytes());
@@ -86,7 +79,7 @@ impl Lock {
             }
             let size = u32::try_from(out.len() - self.primary.len()).expect("keys are checked");
             out.extend(size.to_be_bytes());
-            out.extend(self.min_commit_ts.to_be_bytes());
+            out.extend(self.min_commit_ts.get().to_be_bytes());
             out.extend(self.txn_size.to_be_bytes());
             out.push(u8::from(self.is_async));
         }
@@ -96,7 +89,7 @@ impl Lock {
             out.push(u8::try_from(value.len()).expect("the value is short"));
         }
         out.push(kind);
-        out.extend(self.ts.to_be_bytes());
+        out.extend(self.ts.get().to_be_bytes());
         out.extend(self.ttl.to_be_bytes());
         out
     }
@@ -130,7 +123,7 @@ impl Lock {
         let kind = WriteKind::from_byte(byte & !(HAS_VALUE | HAS_EXTENSION))
             .filter(|kind| !has_value || *kind == WriteKind::Put)
             .ok_or_else(|| Error::corrupt("lock", format!("there is no kind {byte}")))?;
-        let mut lock = Lock { ts, ttl, kind, ..Lock::default() };
+        let mut lock = Lock { ts: ts.into(), ttl, kind, ..Lock::default() };
         if has_value {
             let [len] = rest.array()?;
             lock.short_value = Some(Bytes::copy_from_slice(rest.take(usize::from(len))?));
@@ -139,7 +132,7 @@ impl Lock {
         if byte & HAS_EXTENSION != 0 {
             lock.is_async = rest.array()? != [0];
             lock.txn_size = rest.number()?;
-            lock.min_commit_ts = rest.number()?;
+            lock.min_commit_ts = rest.number()?.into();
             let size = u32::from_be_bytes(rest.array()?);
             secondaries = rest.take(size as usize)?;
         }
@@ -151,14 +144,14 @@ impl Lock {
     ///
     /// If the transaction has started after `version`, its commit is also later, so the read never
     /// sees it. The same holds if its `min_commit_ts` is after `version`. If it only locks the key, the value does not change.
-    pub fn blocks_read_at(&self, version: u64) -> bool {
+    pub fn blocks_read_at(&self, version: Timestamp) -> bool {
         self.ts.max(self.min_commit_ts) <= version && self.kind != WriteKind::Lock
     }
 
     /// Returns whether other clients may roll the transaction back at `now`, which is the case from
     /// the end of the time to live on. The maximum timestamp forces a rollback, so no lock outlives it.
-    pub fn is_expired_at(&self, now: u64) -> bool {
-        now == u64::MAX || physical_ms(self.ts).saturating_add(self.ttl) <= physical_ms(now)
+    pub fn is_expired_at(&self, now: Timestamp) -> bool {
+        now == Timestamp::MAX || self.ts.physical_ms().saturating_add(self.ttl) <= now.physical_ms()
     }
 }
 
@@ -167,7 +160,7 @@ mod tests {
     use super::*;
 
     fn lock(primary: &'static [u8], kind: WriteKind, ts: u64, ttl: u64) -> Lock {
-        Lock { primary: Bytes::from_static(primary), ts, ttl, kind, ..Lock::default() }
+        Lock { primary: Bytes::from_static(primary), ts: ts.into(), ttl, kind, ..Lock::default() }
     }
 
     #[test]
@@ -188,7 +181,7 @@ mod tests {
         let secondaries = [Bytes::from("a"), Bytes::from(vec![0; 8192])];
         for short_value in [None, Some(Bytes::new()), Some("v".into())] {
             let plain = Lock { short_value, ..lock(b"p", WriteKind::Put, 10, 20) };
-            let lock = Lock { min_commit_ts: 11, is_async: true, txn_size: 3, ..plain };
+            let lock = Lock { min_commit_ts: 11.into(), is_async: true, txn_size: 3, ..plain };
             let record = lock.to_bytes_with_secondaries(&secondaries);
             assert_eq!(Lock::parse(&record).unwrap(), lock);
             assert_eq!(Lock::parse_secondaries(&record).unwrap(), secondaries);
@@ -214,7 +207,7 @@ mod tests {
         ];
         for (kind, version, blocks) in cases {
             assert_eq!(
-                lock(b"p", kind, 10, 0).blocks_read_at(version),
+                lock(b"p", kind, 10, 0).blocks_read_at(version.into()),
                 blocks,
                 "{kind:?} {version}"
             );
@@ -223,12 +216,12 @@ mod tests {
 
     #[test]
     fn a_lock_expires_at_the_end_of_its_time_to_live() {
-        let at = |ms: u64| ms << LOGICAL_BITS;
-        let lock = lock(b"p", WriteKind::Put, at(1000) + 7, 50);
-        assert!(!lock.is_expired_at(at(1050) - 1));
+        let at = Timestamp::from_physical_ms;
+        let lock = lock(b"p", WriteKind::Put, at(1000).get() + 7, 50);
+        assert!(!lock.is_expired_at(at(1050).prev()));
         assert!(lock.is_expired_at(at(1050)));
         let eternal = Lock { ttl: u64::MAX, ..lock };
-        assert!(!eternal.is_expired_at(u64::MAX - 1), "no overflow");
-        assert!(eternal.is_expired_at(u64::MAX), "a forced rollback ends any lock");
+        assert!(!eternal.is_expired_at((u64::MAX - 1).into()), "no overflow");
+        assert!(eternal.is_expired_at(Timestamp::MAX), "a forced rollback ends any lock");
     }
 }

@@ -60,8 +60,9 @@ pub mod scanner;
 pub mod txn;
 pub mod write;
 
-pub use key::{TS_MAX, decode_user_key, encode_bound, encode_key, encode_user_key, split_key};
-pub use lock::{LOGICAL_BITS, Lock, physical_ms};
+pub(crate) use key::encode_ts;
+pub use key::{decode_user_key, encode_bound, encode_key, encode_user_key, split_key};
+pub use lock::Lock;
 pub use reader::MvccReader;
 pub use scanner::{Direction, Row, Scanner, Step, StepRef};
 pub use txn::MvccTxn;

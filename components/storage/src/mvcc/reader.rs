@@ -4,12 +4,13 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
+use proto::Timestamp;
 
-use super::key::{TS_MAX, encode_key_into, split_key};
+use super::key::{encode_key_into, split_key};
 use super::lock::Lock;
 use super::write::{Write, WriteKind};
+use crate::backend::Reader;
 use crate::error::{Error, Result};
-use crate::storage::Reader;
 
 /// Reads keys in a snapshot, one after the other.
 ///
@@ -68,7 +69,7 @@ impl<'a> MvccReader<'a> {
     }
 
     /// Returns the value at `version`, regardless of locks.
-    pub fn value(&mut self, user_key: &[u8], version: u64) -> Result<Option<Bytes>> {
+    pub fn value(&mut self, user_key: &[u8], version: Timestamp) -> Result<Option<Bytes>> {
         let visible = self.walk(user_key, version, |write, _| match write.kind {
             WriteKind::Put => ControlFlow::Break(Some(write.start_ts)),
             WriteKind::Delete => ControlFlow::Break(None),
@@ -84,7 +85,11 @@ impl<'a> MvccReader<'a> {
     }
 
     /// Returns the newest put or delete at `version`, and its commit timestamp.
-    pub fn newest_change(&mut self, user_key: &[u8], version: u64) -> Result<Option<(Write, u64)>> {
+    pub fn newest_change(
+        &mut self,
+        user_key: &[u8],
+        version: Timestamp,
+    ) -> Result<Option<(Write, Timestamp)>> {
         self.walk(user_key, version, |write, ts| match write.kind {
             WriteKind::Put | WriteKind::Delete => ControlFlow::Break((write, ts)),
             WriteKind::Rollback | WriteKind::Lock => ControlFlow::Continue(()),
@@ -99,13 +104,17 @@ impl<'a> MvccReader<'a> {
     }
 
     /// Returns the newest record of a key, of any kind, and its timestamp.
-    pub fn newest_write(&mut self, user_key: &[u8]) -> Result<Option<(Write, u64)>> {
-        self.walk(user_key, TS_MAX, |write, ts| ControlFlow::Break((write, ts)))
+    pub fn newest_write(&mut self, user_key: &[u8]) -> Result<Option<(Write, Timestamp)>> {
+        self.walk(user_key, Timestamp::MAX, |write, ts| ControlFlow::Break((write, ts)))
     }
 
     /// Returns the record of the transaction with this start timestamp, and the timestamp of the
     /// record.
-    pub fn write_of(&mut self, user_key: &[u8], start_ts: u64) -> Result<Option<(Write, u64)>> {
+    pub fn write_of(
+        &mut self,
+        user_key: &[u8],
+        start_ts: Timestamp,
+    ) -> Result<Option<(Write, Timestamp)>> {
         // The record is at the start or soon after it. So the search begins there, and does not read
         // the later versions of a hot key.
         encode_key_into(&mut self.target, user_key, start_ts);
@@ -125,7 +134,7 @@ impl<'a> MvccReader<'a> {
     }
 
     /// Returns the record with exactly this timestamp.
-    pub fn write_at(&mut self, user_key: &[u8], ts: u64) -> Result<Option<Write>> {
+    pub fn write_at(&mut self, user_key: &[u8], ts: Timestamp) -> Result<Option<Write>> {
         encode_key_into(&mut self.target, user_key, ts);
         let record = self.reader.get(Cf::Write, &self.target)?;
         record.map(|record| Write::parse(&record)).transpose()
@@ -136,8 +145,8 @@ impl<'a> MvccReader<'a> {
     pub fn walk<T>(
         &mut self,
         user_key: &[u8],
-        newest: u64,
-        mut visit: impl FnMut(Write, u64) -> ControlFlow<T>,
+        newest: Timestamp,
+        mut visit: impl FnMut(Write, Timestamp) -> ControlFlow<T>,
     ) -> Result<Option<T>> {
         encode_key_into(&mut self.target, user_key, newest);
         let (encoded, _) = split_key(&self.target)?;
@@ -162,6 +171,6 @@ impl<'a> MvccReader<'a> {
 }
 
 /// Creates the error for a put without its value. Both are written together, and deleted together.
-pub(crate) fn value_is_missing(start_ts: u64) -> Error {
+pub(crate) fn value_is_missing(start_ts: Timestamp) -> Error {
     Error::corrupt("write", format!("the value that was put at {start_ts} is missing"))
 }

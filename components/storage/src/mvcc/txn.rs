@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use engine::{Cf, Op, WriteBatch};
+use proto::Timestamp;
 
 use super::key::encode_key;
 use super::lock::Lock;
 use super::reader::MvccReader;
 use super::write::Write;
+use crate::backend::Reader;
 use crate::error::Result;
-use crate::storage::Reader;
 
 /// Converts the locks, values and records of a transaction to puts and deletes in column families.
 ///
@@ -16,19 +17,19 @@ use crate::storage::Reader;
 /// together at the end.
 pub struct MvccTxn<'a> {
     reader: MvccReader<'a>,
-    start_ts: u64,
+    start_ts: Timestamp,
     writes: WriteBatch,
 }
 
 impl<'a> MvccTxn<'a> {
     /// Creates the reader for the transaction with this start timestamp.
-    pub fn new(reader: &'a dyn Reader, start_ts: u64) -> Self {
+    pub fn new(reader: &'a dyn Reader, start_ts: Timestamp) -> Self {
         let reader = MvccReader::new(reader);
         MvccTxn { reader, start_ts, writes: WriteBatch::new() }
     }
 
     /// Returns the start timestamp.
-    pub fn start_ts(&self) -> u64 {
+    pub fn start_ts(&self) -> Timestamp {
         self.start_ts
     }
 
@@ -87,24 +88,24 @@ impl<'a> MvccTxn<'a> {
     }
 
     /// Writes a commit or rollback record with the timestamp `ts`.
-    pub fn put_write(&mut self, user_key: &[u8], ts: u64, write: Write) {
+    pub fn put_write(&mut self, user_key: &[u8], ts: Timestamp, write: Write) {
         self.writes.put(Cf::Write, encode_key(user_key, ts), write.to_bytes());
     }
 
     /// Writes the commit record that replaces `lock`.
-    pub fn put_commit(&mut self, user_key: &[u8], commit_ts: u64, lock: &Lock) {
+    pub fn put_commit(&mut self, user_key: &[u8], commit_ts: Timestamp, lock: &Lock) {
         let write = Write { kind: lock.kind, start_ts: self.start_ts };
         let record = write.to_bytes_with_value(lock.short_value.as_deref());
         self.writes.put(Cf::Write, encode_key(user_key, commit_ts), record);
     }
 
     /// Returns this transaction's record on a key, and its timestamp.
-    pub fn current_write(&mut self, user_key: &[u8]) -> Result<Option<(Write, u64)>> {
+    pub fn current_write(&mut self, user_key: &[u8]) -> Result<Option<(Write, Timestamp)>> {
         self.reader.write_of(user_key, self.start_ts)
     }
 
     /// Returns the newest record on a key of any transaction, and its timestamp.
-    pub fn most_recent_write(&mut self, user_key: &[u8]) -> Result<Option<(Write, u64)>> {
+    pub fn most_recent_write(&mut self, user_key: &[u8]) -> Result<Option<(Write, Timestamp)>> {
         self.reader.newest_write(user_key)
     }
 }

@@ -12,6 +12,7 @@
 
 use crate::error::{Error, Result};
 pub use crate::txn_types::WriteKind;
+use proto::Timestamp;
 
 impl WriteKind {
     /// Returns the byte of this kind in records.
@@ -42,7 +43,7 @@ pub struct Write {
     /// The kind of the change.
     pub kind: WriteKind,
     /// The start timestamp of the transaction. A long value is stored under it.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
 }
 
 /// The length of a record without a value.
@@ -61,7 +62,7 @@ impl Write {
     pub fn to_bytes_with_value(self, short_value: Option<&[u8]>) -> Vec<u8> {
         let mut out = Vec::with_capacity(LEN + short_value.map_or(0, |value| 1 + value.len()));
         out.push(self.kind.to_byte());
-        out.extend_from_slice(&self.start_ts.to_be_bytes());
+        out.extend_from_slice(&self.start_ts.get().to_be_bytes());
         if let Some(value) = short_value {
             out.push(SHORT_VALUE);
             out.extend_from_slice(value);
@@ -88,7 +89,7 @@ impl Write {
             [SHORT_VALUE, value @ ..] if kind == WriteKind::Put => Some(value),
             _ => return Err(Error::corrupt("write", "unknown bytes follow its timestamp")),
         };
-        Ok((Write { kind, start_ts: u64::from_be_bytes(*start_ts) }, short_value))
+        Ok((Write { kind, start_ts: u64::from_be_bytes(*start_ts).into() }, short_value))
     }
 }
 
@@ -105,7 +106,7 @@ mod tests {
             (WriteKind::Lock, u64::MAX, [4, 255, 255, 255, 255, 255, 255, 255, 255]),
         ];
         for (kind, start_ts, bytes) in cases {
-            let write = Write { kind, start_ts };
+            let write = Write { kind, start_ts: start_ts.into() };
             assert_eq!(write.to_bytes(), bytes);
             assert_eq!(Write::parse(&bytes).unwrap(), write);
         }

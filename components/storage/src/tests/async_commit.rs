@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use util::mark;
 
 use super::fixture::{Recorder, keys, put, wait};
 use super::local_recovery::with_local_recovery;
-use crate::mvcc::{LOGICAL_BITS, TS_MAX};
 use crate::txn::{
     AsyncCommit, CheckStatus, Commit, Get, Heartbeat, Locking, Mutation, Prewrite, PrewriteOptions,
     Prewritten, PrimaryLock, ResolveLock, Rollback, StatusOptions, TxnStatus,
@@ -17,15 +17,15 @@ use crate::txn::{
 use crate::{Error, KeyError, Kv, Limits, Pending, Result, Timestamps};
 
 const TTL: u64 = 50;
-const EXPIRED: u64 = TTL << LOGICAL_BITS;
+const EXPIRED: u64 = TTL * Timestamp::PER_MS;
 
 /// Issues the timestamps 100, 200, and so on.
 #[derive(Default)]
 struct Hundreds(AtomicU64);
 
 impl Timestamps for Hundreds {
-    fn next(&self) -> Pending<'_, u64> {
-        Box::pin(async { Ok(self.0.fetch_add(100, Relaxed) + 100) })
+    fn next(&self) -> Pending<'_, Timestamp> {
+        Box::pin(async { Ok(Timestamp::new(self.0.fetch_add(100, Relaxed) + 100)) })
     }
 
     fn now_ms(&self) -> u64 {
@@ -42,11 +42,11 @@ impl Store {
     }
 
     fn prewrite(&self, prewrite: Prewrite) -> Prewritten {
-        wait(self.0.prewrite(&Context::default(), prewrite)).unwrap()
+        wait(self.0.run(&Context::default(), prewrite)).unwrap()
     }
 
     fn get(&self, key: &'static str, version: u64) -> Result<Option<Bytes>> {
-        wait(self.0.read(&Context::default(), Get::new(key.into(), version)))
+        wait(self.0.read(&Context::default(), Get::new(key.into(), version.into())))
     }
 
     fn check(
@@ -55,18 +55,22 @@ impl Store {
         current_ts: u64,
         caller_start_ts: u64,
     ) -> Result<TxnStatus> {
-        let options = StatusOptions { caller_start_ts, ..StatusOptions::default() };
-        let check = CheckStatus { primary: primary.into(), lock_ts: 10, current_ts, options };
+        let options =
+            StatusOptions { caller_start_ts: caller_start_ts.into(), ..StatusOptions::default() };
+        let check = CheckStatus {
+            primary: primary.into(),
+            lock_ts: 10.into(),
+            current_ts: current_ts.into(),
+            options,
+        };
         wait(self.0.check_status(&Context::default(), check))
     }
 
     fn commit(&self, key: &[u8], commit_ts: u64) -> Result<()> {
-        wait(
-            self.0.commit(
-                &Context::default(),
-                Commit { keys: keys(&[key]), start_ts: 10, commit_ts },
-            ),
-        )
+        wait(self.0.commit(
+            &Context::default(),
+            Commit { keys: keys(&[key]), start_ts: 10.into(), commit_ts: commit_ts.into() },
+        ))
     }
 }
 
@@ -76,7 +80,7 @@ fn two_phase(key: &[u8]) -> Prewrite {
     Prewrite {
         mutations: vec![put(key, b"v")],
         primary: "a".into(),
-        start_ts: 10,
+        start_ts: 10.into(),
         ttl: TTL,
         options,
     }
@@ -86,12 +90,12 @@ fn two_phase(key: &[u8]) -> Prewrite {
 fn asynchronous(key: &[u8]) -> Prewrite {
     let mut prewrite = two_phase(key);
     prewrite.options.async_commit = Some(AsyncCommit { secondaries: keys(&[b"b"]) });
-    prewrite.options.max_commit_ts = TS_MAX;
+    prewrite.options.max_commit_ts = Timestamp::MAX;
     prewrite
 }
 
 fn locked_at(min_commit_ts: u64) -> Prewritten {
-    Prewritten::AsyncLocked { min_commit_ts }
+    Prewritten::AsyncLocked { min_commit_ts: min_commit_ts.into() }
 }
 
 #[test]
@@ -101,12 +105,15 @@ fn recovery_commits_at_the_largest_timestamp_of_the_locks() {
     assert_eq!(store.prewrite(asynchronous(b"a")), locked_at(100));
     assert_eq!(store.prewrite(asynchronous(b"b")), locked_at(200));
     // A heartbeat rewrites the primary lock, and must keep its secondary keys.
-    let heartbeat = Heartbeat { primary: "a".into(), start_ts: 10, ttl: 2 * TTL };
-    wait(store.0.heartbeat(&Context::default(), heartbeat)).unwrap();
+    let heartbeat = Heartbeat { primary: "a".into(), start_ts: 10.into(), ttl: 2 * TTL };
+    wait(store.0.run(&Context::default(), heartbeat)).unwrap();
     assert!(matches!(store.check("a", EXPIRED, 0), Ok(TxnStatus::Alive(_))));
-    assert_eq!(store.check("a", 2 * EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 200 });
+    assert_eq!(
+        store.check("a", 2 * EXPIRED, 0).unwrap(),
+        TxnStatus::Committed { commit_ts: 200.into() }
+    );
     assert_eq!(mark::hits("a recovery commits a transaction"), 1);
-    assert_eq!(store.prewrite(asynchronous(b"a")), Prewritten::Committed { commit_ts: 200 });
+    assert_eq!(store.prewrite(asynchronous(b"a")), Prewritten::Committed { commit_ts: 200.into() });
 }
 
 #[test]
@@ -122,7 +129,7 @@ fn one_ordinary_lock_makes_the_transaction_two_phase() {
     let store = Store::new();
     store.prewrite(asynchronous(b"a"));
     let mut declined = asynchronous(b"b");
-    declined.options.max_commit_ts = 150;
+    declined.options.max_commit_ts = 150.into();
     assert_eq!(store.prewrite(declined), Prewritten::Locked);
     assert_eq!(store.prewrite(asynchronous(b"b")), Prewritten::Locked, "a retry");
     assert_eq!(store.check("a", EXPIRED, 0).unwrap(), TxnStatus::RolledBack);
@@ -134,7 +141,7 @@ fn a_request_that_only_checks_neither_fetches_nor_declines() {
     store.prewrite(asynchronous(b"a"));
     let mut retry = asynchronous(b"a");
     retry.mutations.push(Mutation::CheckNotExists("c".into()));
-    retry.options.max_commit_ts = 150;
+    retry.options.max_commit_ts = 150.into();
     assert_eq!(store.prewrite(retry.clone()), locked_at(100));
     retry.mutations.remove(0);
     assert_eq!(store.prewrite(retry), locked_at(11));
@@ -147,7 +154,10 @@ fn a_checked_key_in_the_list_of_secondaries_is_locked() {
     let check =
         Prewrite { mutations: vec![Mutation::CheckNotExists("b".into())], ..asynchronous(b"b") };
     assert_eq!(store.prewrite(check), locked_at(11));
-    assert_eq!(store.check("a", EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 100 });
+    assert_eq!(
+        store.check("a", EXPIRED, 0).unwrap(),
+        TxnStatus::Committed { commit_ts: 100.into() }
+    );
 }
 
 #[test]
@@ -155,7 +165,7 @@ fn reads_pass_an_async_lock_only_below_its_timestamp() {
     let store = Store::new();
     store.prewrite(asynchronous(b"a"));
     assert_eq!(store.get("a", 99).unwrap(), None);
-    for version in [100, TS_MAX] {
+    for version in [100, u64::MAX] {
         assert!(store.get("a", version).is_err(), "{version}");
     }
 }
@@ -165,10 +175,11 @@ fn the_rollback_of_an_async_secondary_first_ends_the_primary() {
     let store = Store::new();
     store.prewrite(asynchronous(b"a"));
     store.prewrite(asynchronous(b"b"));
-    let rollback = Rollback { keys: keys(&[b"b"]), start_ts: 10 };
+    let rollback = Rollback { keys: keys(&[b"b"]), start_ts: 10.into() };
     wait(store.0.rollback(&Context::default(), rollback)).unwrap();
     // A recovery has seen both locks, and continues now.
-    wait(store.0.resolve_lock(&Context::default(), ResolveLock::new(10, Some(200)))).unwrap();
+    wait(store.0.resolve_lock(&Context::default(), ResolveLock::new(10.into(), Some(200.into()))))
+        .unwrap();
     assert_eq!(store.get("a", 300).unwrap(), None);
 }
 
@@ -176,14 +187,14 @@ fn the_rollback_of_an_async_secondary_first_ends_the_primary() {
 fn secondary_keys_that_recovery_could_not_check_are_rejected() {
     let mut prewrite = asynchronous(b"a");
     prewrite.options.async_commit.as_mut().unwrap().secondaries.push(Bytes::new());
-    let result = wait(Store::new().0.prewrite(&Context::default(), prewrite));
+    let result = wait(Store::new().0.run(&Context::default(), prewrite));
     assert!(matches!(result, Err(Error::Invalid(_))), "{result:?}");
 }
 
 #[test]
 fn a_reader_pushes_only_a_transaction_that_can_commit_later() {
     let mut pushable = two_phase(b"a");
-    pushable.options.min_commit_ts = 11;
+    pushable.options.min_commit_ts = 11.into();
     for (prewrite, can_be_pushed) in
         [(pushable, true), (two_phase(b"a"), false), (asynchronous(b"a"), false)]
     {
@@ -203,7 +214,7 @@ fn a_reader_pushes_only_a_transaction_that_can_commit_later() {
 fn pushes_reject_a_commit_only_once() {
     let store = Store::new();
     let mut pushable = two_phase(b"a");
-    pushable.options.min_commit_ts = 11;
+    pushable.options.min_commit_ts = 11.into();
     store.prewrite(pushable);
     let passes = |reader_ts| {
         let Ok(TxnStatus::Alive(lock)) = store.check("a", 150, reader_ts) else {
@@ -222,7 +233,7 @@ fn a_read_of_the_newest_version_passes_any_two_phase_lock() {
     for (prewrite, can_pass) in [(two_phase(b"a"), true), (asynchronous(b"a"), false)] {
         let store = Store::new();
         store.prewrite(prewrite);
-        let Ok(TxnStatus::Alive(lock)) = store.check("a", 150, TS_MAX) else {
+        let Ok(TxnStatus::Alive(lock)) = store.check("a", 150, u64::MAX) else {
             panic!("it is alive")
         };
         assert!(
@@ -248,7 +259,10 @@ fn a_status_check_at_a_secondary_key_follows_the_real_primary() {
     store.prewrite(two_phase(b"a"));
     store.prewrite(two_phase(b"b"));
     store.commit(b"a", 20).unwrap();
-    assert_eq!(store.check("b", EXPIRED, 0).unwrap(), TxnStatus::Committed { commit_ts: 20 });
+    assert_eq!(
+        store.check("b", EXPIRED, 0).unwrap(),
+        TxnStatus::Committed { commit_ts: 20.into() }
+    );
 }
 
 #[test]
@@ -257,10 +271,11 @@ fn a_lock_is_resolved_although_its_commit_timestamp_is_taken() {
     let store = Store::new();
     store.prewrite(two_phase(b"b"));
     store.commit(b"b", 20).unwrap();
-    let mut late = Prewrite { start_ts: 15, ..two_phase(b"b") };
+    let mut late = Prewrite { start_ts: 15.into(), ..two_phase(b"b") };
     late.options.unchecked.insert("b".into());
     assert_eq!(store.prewrite(late), Prewritten::Locked);
-    wait(store.0.resolve_lock(&Context::default(), ResolveLock::new(15, Some(20)))).unwrap();
+    wait(store.0.resolve_lock(&Context::default(), ResolveLock::new(15.into(), Some(20.into()))))
+        .unwrap();
     assert_eq!(mark::hits("a lock cannot be committed at the timestamp of its primary key"), 1);
     assert_eq!(store.get("b", 30).unwrap(), Some("v".into()));
 }
@@ -270,9 +285,9 @@ fn a_lock_expires_whatever_its_client_asks_for() {
     let store = Store::new();
     store.prewrite(Prewrite { ttl: u64::MAX, ..two_phase(b"a") });
     let limit = Limits::default().lock_ttl_ms;
-    let heartbeat = Heartbeat { primary: "a".into(), start_ts: 10, ttl: u64::MAX };
-    assert_eq!(wait(store.0.heartbeat(&Context::default(), heartbeat)).unwrap(), limit);
-    assert_eq!(store.check("a", limit << LOGICAL_BITS, 0).unwrap(), TxnStatus::Expired);
+    let heartbeat = Heartbeat { primary: "a".into(), start_ts: 10.into(), ttl: u64::MAX };
+    assert_eq!(wait(store.0.run(&Context::default(), heartbeat)).unwrap(), limit);
+    assert_eq!(store.check("a", limit * Timestamp::PER_MS, 0).unwrap(), TxnStatus::Expired);
 }
 
 #[test]
@@ -283,12 +298,16 @@ fn writes_at_future_timestamps_are_rejected() {
     let context = Context::default();
     store.prewrite(two_phase(b"a"));
     let results = [
-        wait(store.0.prewrite(&context, Prewrite { start_ts: NANOSECONDS, ..two_phase(b"b") }))
+        wait(store.0.run(&context, Prewrite { start_ts: NANOSECONDS.into(), ..two_phase(b"b") }))
             .map(drop),
         store.commit(b"a", NANOSECONDS),
         store.check("a", 20, NANOSECONDS).map(drop),
-        wait(store.0.resolve_lock(&context, ResolveLock::new(10, Some(NANOSECONDS)))),
-        wait(store.0.rollback(&context, Rollback { keys: keys(&[b"b"]), start_ts: NANOSECONDS })),
+        wait(store.0.resolve_lock(&context, ResolveLock::new(10.into(), Some(NANOSECONDS.into())))),
+        wait(
+            store
+                .0
+                .rollback(&context, Rollback { keys: keys(&[b"b"]), start_ts: NANOSECONDS.into() }),
+        ),
     ];
     assert_eq!(mark::hits("a timestamp is in the future"), 5);
     for result in results {

@@ -23,25 +23,29 @@ fn ask(builder: &Builder, context: RequestContext<'_>, limit: u8) -> [Result<usi
     let scan = Scan {
         start: start.clone(),
         limit: limit.into(),
-        version: 10,
+        version: 10.into(),
         direction,
         ..Default::default()
     };
-    let locks =
-        ScanLocks { start: start.clone(), end: Bytes::new(), max_ts: 100, limit: limit.into() };
+    let locks = ScanLocks {
+        start: start.clone(),
+        end: Bytes::new(),
+        max_ts: 100.into(),
+        limit: limit.into(),
+    };
     let mutations = (0..limit).map(|key| delete(&[b'l', key])).collect();
     let prewrite = Prewrite {
         mutations,
         primary: Bytes::from_static(b"p"),
-        start_ts: 60,
+        start_ts: 60.into(),
         ttl: 0,
         ..Default::default()
     };
     [
         wait(builder.kv.read(context, scan)).map(|rows| rows.len()),
-        wait(builder.kv.raw_scan(context, "", start, limit.into())).map(|pairs| pairs.len()),
-        wait(builder.kv.scan_locks(context, locks)).map(|found| found.locks.len()),
-        wait(builder.kv.prewrite(context, prewrite)).map(|it| it.into_errors().len()),
+        wait(builder.kv.raw().scan(context, "", start, limit.into())).map(|pairs| pairs.len()),
+        wait(builder.kv.read(context, locks)).map(|found| found.locks.len()),
+        wait(builder.kv.run(context, prewrite)).map(|it| it.into_errors().len()),
     ]
 }
 
@@ -88,7 +92,7 @@ fn a_rejected_prewrite_reports_conflicts_up_to_a_limit() {
     let mutations: Vec<_> = (0..1000).map(|n| delete(&key(n))).collect();
     let prewrite = builder.prewrite(&mutations);
     mark::reset();
-    let rejected = builder.run(prewrite).unwrap();
+    let rejected = builder.conflicts(prewrite).unwrap();
     assert_eq!(mark::hits("a rejected prewrite does not report all conflicts"), 1);
     assert!(rejected.iter().all(|error| matches!(error, KeyError::Locked(_))));
     let bytes: usize = rejected.iter().map(|error| error.keys().1.len()).sum();
@@ -105,15 +109,15 @@ fn prewrite_over_budget_writes_nothing() {
     let prewrite = |keys: u8| Prewrite {
         mutations: (0..keys).map(|key| delete(&[key])).collect(),
         primary: vec![7; 8 << 10].into(),
-        start_ts: 60,
+        start_ts: 60.into(),
         ttl: 0,
         ..Default::default()
     };
-    let rejected = wait(builder.kv.prewrite(RequestContext::new(&region, &budget), prewrite(100)));
+    let rejected = wait(builder.kv.run(RequestContext::new(&region, &budget), prewrite(100)));
     let Err(Error::Region(error)) = rejected else { panic!("{rejected:?}") };
     assert!(matches!(*error, RegionError::Busy(_)), "{error}");
     assert_eq!(builder.storage.writes(), 0);
     used.store(0, Ordering::Relaxed);
-    let written = wait(builder.kv.prewrite(RequestContext::new(&region, &budget), prewrite(5)));
+    let written = wait(builder.kv.run(RequestContext::new(&region, &budget), prewrite(5)));
     assert_eq!(written.unwrap().into_errors(), []);
 }

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use engine::{Cf, Engine, Layout, Memory};
 use parking_lot::Mutex;
 use proto::RegionId;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use proto::metapb::Region;
 use raftstore::RegionSnapshot;
 
 use super::fixture::wait;
-use crate::mvcc::LOGICAL_BITS;
-use crate::region_reader::{RegionReader, lock_key};
-use crate::{Changes, Kv, Limits, Pending, Reader, Stamp, Standalone, Storage, Timestamps};
+use crate::backend::region_reader::{RegionReader, lock_key};
+use crate::{Changes, Kv, Limits, Pending, Reader, Standalone, Storage, TermEpoch, Timestamps};
 
 pub(super) struct Clocked {
     pub(super) engine: Arc<dyn Engine>,
@@ -35,7 +35,7 @@ impl Clocked {
         let store = Arc::new(Clocked {
             inner: Standalone::unsynced(Arc::clone(&engine)).unwrap(),
             engine,
-            last_ts: AtomicU64::new(1 << LOGICAL_BITS),
+            last_ts: AtomicU64::new(Timestamp::PER_MS),
             term: AtomicU64::new(1),
             delays: AtomicBool::new(false),
             delayed: Mutex::default(),
@@ -54,7 +54,7 @@ impl Clocked {
     }
 
     pub(super) fn pass_ms(&self, ms: u64) {
-        self.last_ts.fetch_add(ms << LOGICAL_BITS, Relaxed);
+        self.last_ts.fetch_add(ms * Timestamp::PER_MS, Relaxed);
     }
 
     pub(super) fn finish_write(&self) {
@@ -64,12 +64,12 @@ impl Clocked {
 }
 
 impl Timestamps for Clocked {
-    fn next(&self) -> Pending<'_, u64> {
-        Box::pin(async { Ok(self.ts()) })
+    fn next(&self) -> Pending<'_, Timestamp> {
+        Box::pin(async { Ok(self.ts().into()) })
     }
 
     fn now_ms(&self) -> u64 {
-        self.last_ts.load(Relaxed) >> LOGICAL_BITS
+        self.last_ts.load(Relaxed) / Timestamp::PER_MS
     }
 }
 
@@ -90,19 +90,19 @@ impl Storage for Clocked {
         Box::pin(std::future::pending())
     }
 
-    fn still_leads(&self, _: RegionId, stamp: Stamp) -> bool {
-        stamp.term == self.term.load(Relaxed)
+    fn still_leads(&self, _: RegionId, term_epoch: TermEpoch) -> bool {
+        term_epoch.term == self.term.load(Relaxed)
     }
 
     fn raw_cf(&self, _: Cf) -> Option<Cf> {
         Some(Cf::Raw)
     }
 
-    fn safe_point(&self) -> u64 {
+    fn safe_point(&self) -> Timestamp {
         self.inner.safe_point()
     }
 
-    fn raise_safe_point(&self, safe_point: u64) -> Pending<'_, u64> {
+    fn raise_safe_point(&self, safe_point: Timestamp) -> Pending<'_, Timestamp> {
         self.inner.raise_safe_point(safe_point)
     }
 }

@@ -9,9 +9,9 @@ use proto::kvrpcpb::Context;
 use util::worker::Inline;
 
 use super::fixture::{keys, wait};
-use crate::storage::{Changes, Pending, Storage};
-use crate::txn::Latches;
-use crate::{Error, GroupWriter, RegionError, Stamp, Standalone};
+use crate::backend::{Changes, Pending, Storage};
+use crate::pipeline::Latches;
+use crate::{Error, GroupWriter, RegionError, Standalone, TermEpoch};
 
 /// A storage, and a function that continues its writes.
 pub(super) struct Subject {
@@ -182,7 +182,7 @@ fn latches_outlive_the_caller_until_the_write_is_decided(subject: &Subject) {
     let latches = Latches::new(10);
     let held = latches.try_acquire(keys(&[b"a"])).unwrap();
     let batch = put(Cf::Default, &[("a", "1")]);
-    let changes = Changes::new(Stamp::NONE, batch, Some(held));
+    let changes = Changes::new(TermEpoch::NONE, batch, Some(held));
     // The client disconnects before its write is executed.
     drop(subject.storage.write(&subject.region, changes));
     if subject.get(Cf::Default, b"a").is_none() {
@@ -194,19 +194,19 @@ fn latches_outlive_the_caller_until_the_write_is_decided(subject: &Subject) {
 }
 
 fn the_safe_point_only_rises(subject: &Subject) {
-    assert_eq!(subject.storage.safe_point(), 0);
-    assert_eq!(subject.wait(subject.storage.raise_safe_point(7)).unwrap(), 7);
-    assert_eq!(subject.wait(subject.storage.raise_safe_point(5)).unwrap(), 7);
-    assert_eq!(subject.storage.safe_point(), 7);
+    assert_eq!(subject.storage.safe_point(), 0.into());
+    assert_eq!(subject.wait(subject.storage.raise_safe_point(7.into())).unwrap(), 7.into());
+    assert_eq!(subject.wait(subject.storage.raise_safe_point(5.into())).unwrap(), 7.into());
+    assert_eq!(subject.storage.safe_point(), 7.into());
 }
 
 #[test]
 fn safe_point_is_durable_and_corruption_is_detected() {
     let engine = Arc::new(Faulty::new(Layout::Kv, Faults::none()));
     let storage = Standalone::unsynced(Arc::clone(&engine) as _).unwrap();
-    wait(storage.raise_safe_point(7)).unwrap();
+    wait(storage.raise_safe_point(7.into())).unwrap();
     let engine = Arc::new(engine.crash(0));
-    assert_eq!(Standalone::unsynced(Arc::clone(&engine) as _).unwrap().safe_point(), 7);
+    assert_eq!(Standalone::unsynced(Arc::clone(&engine) as _).unwrap().safe_point(), 7.into());
 
     let mut batch = WriteBatch::new();
     batch.put(Cf::Local, &b"\x01gc-safe-point"[..], "seven");

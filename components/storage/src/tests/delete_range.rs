@@ -14,7 +14,7 @@ fn version(key: &[u8], start_ts: u64, commit_ts: u64) -> [Row; 2] {
 }
 
 fn range(version: u64) -> DeleteRange {
-    DeleteRange { start: Bytes::from("b"), end: Bytes::from("y"), version }
+    DeleteRange { start: Bytes::from("b"), end: Bytes::from("y"), version: version.into() }
 }
 
 #[test]
@@ -46,8 +46,15 @@ fn paged_delete_range_deletes_oldest_version_first() {
     let builder = Builder::with(&rows);
     let context = Context::default();
     let reader = wait(builder.kv.storage().snapshot(&context)).unwrap();
-    let first = wait(range(200).execute(&*reader)).unwrap().writes;
-    assert_eq!(first.ops()[0], Op::Delete { cf: Cf::Write, key: encode_key(&key, 3).into() });
+    let first = wait(builder.kv.pipeline.read_phase(range(200), &reader, &crate::Unlimited))
+        .unwrap()
+        .1
+        .0
+        .writes;
+    assert_eq!(
+        first.ops()[0],
+        Op::Delete { cf: Cf::Write, key: encode_key(&key, 3.into()).into() }
+    );
     assert!(
         matches!(first.ops().last(), Some(Op::DeleteRange { .. })),
         "backups detect the deletion by this range delete"

@@ -4,17 +4,19 @@ use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
 use engine::{Cf, WriteBatch};
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use util::mark;
 
 use super::fixture::{Builder, Row, delete, lock, put, value, wait, write};
+use crate::backend::{Changes, Storage};
+use crate::gc::GC_PAGE_DELETES;
 use crate::limits::ROW_OVERHEAD_BYTES;
 use crate::mvcc::WriteKind::{Delete, Put, Rollback};
 use crate::mvcc::scanner::RECORDS_PER_YIELD;
-use crate::mvcc::{Direction, TS_MAX, encode_key};
-use crate::storage::{Changes, Storage};
+use crate::mvcc::{Direction, encode_key};
+use crate::raw::RawPut;
 use crate::txn::check_status::TxnStatus;
-use crate::txn::gc::GC_PAGE_DELETES;
 use crate::txn::resolve_lock::{RESOLVE_PAGE_KEYS, SEARCH_PAGE_LOCKS};
 use crate::txn::rollback::ROLLBACK_PAGE_KEYS;
 use crate::txn::scan_changes::CHANGES_PAGE_KEYS;
@@ -24,14 +26,19 @@ use crate::txn::{
 use crate::{Abort, Error, KeyError, Kv, Limits};
 
 fn get(builder: &Builder, key: &'static [u8], version: u64) -> crate::Result<Option<Bytes>> {
-    let get = Get::new(Bytes::from_static(key), version);
+    let get = Get::new(Bytes::from_static(key), version.into());
     wait(builder.kv.read(&Context::default(), get))
 }
 
 fn scan(builder: &Builder, start: &'static [u8], limit: u32) -> crate::Result<usize> {
     let start = Bytes::from_static(start);
-    let scan =
-        Scan { start, limit, version: 1000, direction: Direction::Forward, ..Default::default() };
+    let scan = Scan {
+        start,
+        limit,
+        version: 1000.into(),
+        direction: Direction::Forward,
+        ..Default::default()
+    };
     wait(builder.kv.read(&Context::default(), scan)).map(|rows| rows.len())
 }
 
@@ -53,7 +60,7 @@ fn oversized_or_empty_input_is_rejected() {
     let prewrite = |mutation: Mutation, primary: &Bytes| Prewrite {
         mutations: vec![mutation],
         primary: primary.clone(),
-        start_ts: 10,
+        start_ts: 10.into(),
         ttl: 0,
         ..Default::default()
     };
@@ -69,19 +76,31 @@ fn oversized_or_empty_input_is_rejected() {
     }
     for key in [Bytes::new(), long.clone()] {
         let keys = vec![k.clone(), key.clone()];
-        assert!(is_invalid(builder.run(Commit { keys, start_ts: 10, commit_ts: 11 })));
-        let check =
-            CheckStatus { primary: key.clone(), lock_ts: 10, current_ts: 11, ..Default::default() };
+        assert!(is_invalid(builder.run(Commit {
+            keys,
+            start_ts: 10.into(),
+            commit_ts: 11.into()
+        })));
+        let check = CheckStatus {
+            primary: key.clone(),
+            lock_ts: 10.into(),
+            current_ts: 11.into(),
+            ..Default::default()
+        };
         assert!(is_invalid(builder.run(check)));
         let region = Context::default();
-        assert!(is_invalid(wait(builder.kv.raw_put(&region, "", key.clone(), k.clone()))));
-        assert!(is_invalid(wait(builder.kv.raw_delete(&region, "", key.clone()))));
-        assert!(is_invalid(wait(builder.kv.raw_get(&region, "", key.clone()))));
+        assert!(is_invalid(wait(builder.kv.raw().put(
+            &region,
+            "",
+            RawPut::new(key.clone(), k.clone())
+        ))));
+        assert!(is_invalid(wait(builder.kv.raw().delete(&region, "", key.clone()))));
+        assert!(is_invalid(wait(builder.kv.raw().get(&region, "", key.clone()))));
     }
     let region = Context::default();
-    assert!(is_invalid(wait(builder.kv.raw_put(&region, "", k, huge))));
+    assert!(is_invalid(wait(builder.kv.raw().put(&region, "", RawPut::new(k, huge)))));
     let after_longest = [&long[..], b"\0"].concat().into();
-    assert!(is_invalid(wait(builder.kv.raw_scan(&region, "", after_longest, 1))));
+    assert!(is_invalid(wait(builder.kv.raw().scan(&region, "", after_longest, 1))));
     assert_eq!(builder.lens(), (0, 0, 0));
 }
 
@@ -90,9 +109,11 @@ fn the_longest_key_and_an_empty_value_are_stored_and_found() {
     let mut builder = Builder::new();
     let key = vec![0xff; 8 << 10];
     let prewrite = builder.prewrite(&[put(&key, b"")]);
-    assert_eq!(builder.run(prewrite).unwrap(), []);
-    builder.run(Commit { keys: vec![key.clone().into()], start_ts: 100, commit_ts: 101 }).unwrap();
-    let get = Get::new(key.into(), TS_MAX);
+    assert_eq!(builder.conflicts(prewrite).unwrap(), []);
+    builder
+        .run(Commit { keys: vec![key.clone().into()], start_ts: 100.into(), commit_ts: 101.into() })
+        .unwrap();
+    let get = Get::new(key.into(), Timestamp::MAX);
     let found = wait(builder.kv.read(&Context::default(), get)).unwrap();
     assert_eq!(found, Some(Bytes::new()), "an empty value is a value");
 }
@@ -107,14 +128,14 @@ fn prewrite_size_includes_repeated_primary_key() {
     let mut prewrite = Prewrite { primary: long, ..builder.prewrite(&many(20_000)) };
     assert!(is_invalid(builder.run(prewrite.clone())));
     prewrite.mutations.truncate(1000);
-    assert_eq!(builder.run(prewrite).unwrap(), []);
+    assert_eq!(builder.conflicts(prewrite).unwrap(), []);
     assert_eq!(builder.lens(), (0, 1000, 0));
 
     let too_many = builder.prewrite(&many(limits.request_keys + 1));
     let commit = Commit {
         keys: too_many.mutations.iter().map(|mutation| mutation.key().clone()).collect(),
-        start_ts: 10,
-        commit_ts: 11,
+        start_ts: 10.into(),
+        commit_ts: 11.into(),
     };
     assert!(is_invalid(builder.run(too_many)) && is_invalid(builder.run(commit)));
     let huge = vec![7; limits.value_bytes];
@@ -124,7 +145,7 @@ fn prewrite_size_includes_repeated_primary_key() {
         builder.run(prewrite)
     }));
     let fits = builder.prewrite(&values[..2]);
-    assert_eq!(builder.run(fits).unwrap(), []);
+    assert_eq!(builder.conflicts(fits).unwrap(), []);
     assert_eq!(builder.lens(), (2, 1002, 0));
 }
 
@@ -133,16 +154,26 @@ fn the_maximum_timestamp_is_rejected_for_writes() {
     let builder = Builder::new();
     let k = || Bytes::from_static(b"k");
     let mutations = vec![delete(b"k")];
-    let prewrite =
-        Prewrite { mutations, primary: k(), start_ts: TS_MAX, ttl: 1, ..Default::default() };
+    let prewrite = Prewrite {
+        mutations,
+        primary: k(),
+        start_ts: Timestamp::MAX,
+        ttl: 1,
+        ..Default::default()
+    };
     assert!(is_invalid(builder.run(prewrite)));
-    let commit = Commit { keys: vec![k()], start_ts: 1, commit_ts: TS_MAX };
+    let commit = Commit { keys: vec![k()], start_ts: 1.into(), commit_ts: Timestamp::MAX };
     assert!(is_invalid(builder.run(commit)));
-    let rollback = crate::txn::Rollback { keys: vec![k()], start_ts: TS_MAX };
+    let rollback = crate::txn::Rollback { keys: vec![k()], start_ts: Timestamp::MAX };
     assert!(is_invalid(builder.run(rollback)));
-    let check = CheckStatus { primary: k(), lock_ts: TS_MAX, current_ts: 1, ..Default::default() };
+    let check = CheckStatus {
+        primary: k(),
+        lock_ts: Timestamp::MAX,
+        current_ts: 1.into(),
+        ..Default::default()
+    };
     assert!(is_invalid(builder.run(check)));
-    let resolve = ResolveLock::new(1, Some(TS_MAX));
+    let resolve = ResolveLock::new(1.into(), Some(Timestamp::MAX));
     assert!(is_invalid(wait(builder.kv.resolve_lock(&Context::default(), resolve))));
     assert_eq!(builder.lens(), (0, 0, 0));
 }
@@ -152,14 +183,19 @@ fn the_maximum_timestamp_is_rejected_for_writes() {
 #[test]
 fn commit_retry_below_safe_point_does_not_report_rollback() {
     let builder = Builder::with(&[lock(b"k", b"k", Put, 30, 1)]);
-    wait(builder.kv.raise_safe_point(20)).unwrap();
+    wait(builder.kv.raise_safe_point(20.into())).unwrap();
     let k = Bytes::from_static(b"k");
-    let commit = Commit { keys: vec![k.clone(), k], start_ts: 10, commit_ts: 12 };
+    let commit = Commit { keys: vec![k.clone(), k], start_ts: 10.into(), commit_ts: 12.into() };
     let rejected = builder.run(commit.clone()).unwrap_err().to_string();
     assert!(rejected.contains("older than the safe point"), "{rejected}");
     // A slow reader leaves a rollback record.
     builder
-        .run(CheckStatus { primary: "k".into(), lock_ts: 10, current_ts: 40, ..Default::default() })
+        .run(CheckStatus {
+            primary: "k".into(),
+            lock_ts: 10.into(),
+            current_ts: 40.into(),
+            ..Default::default()
+        })
         .unwrap();
     assert_eq!(builder.run(commit).unwrap_err().to_string(), rejected);
 }
@@ -168,21 +204,21 @@ fn commit_retry_below_safe_point_does_not_report_rollback() {
 fn txn_record_lookup_skips_later_versions() {
     let builder = Builder::with(&[write(b"k", 11, Rollback, 11), write(b"k", 12, Delete, 10)]);
     let mut batch = WriteBatch::new();
-    batch.put(Cf::Write, encode_key(b"k", 20), "unreadable");
+    batch.put(Cf::Write, encode_key(b"k", 20.into()), "unreadable");
     wait(builder.storage.write(&Context::default(), Changes::blind(batch))).unwrap();
     let status = builder.run(CheckStatus {
         primary: "k".into(),
-        lock_ts: 10,
-        current_ts: 40,
+        lock_ts: 10.into(),
+        current_ts: 40.into(),
         ..Default::default()
     });
-    assert_eq!(status.unwrap(), TxnStatus::Committed { commit_ts: 12 });
+    assert_eq!(status.unwrap(), TxnStatus::Committed { commit_ts: 12.into() });
 }
 
 #[test]
 fn a_rollback_looks_at_a_repeated_key_once() {
     let keys = ["a", "b", "a", "a"].map(Bytes::from).to_vec();
-    let pages: Vec<_> = crate::txn::Rollback { keys, start_ts: 1 }.pages().collect();
+    let pages: Vec<_> = crate::txn::Rollback { keys, start_ts: 1.into() }.pages().collect();
     assert_eq!(pages.len(), 1);
     assert_eq!(pages[0].keys, ["a", "b"]);
 }
@@ -206,7 +242,7 @@ fn oversized_scan_fails_instead_of_truncating() {
     assert_eq!(scan(&builder, b"", 5).unwrap(), 5, "exactly at the limit");
     mark::reset();
     assert!(matches!(scan(&builder, b"", 6), Err(Error::TooLarge { limit: 825 })));
-    let raw = wait(builder.kv.raw_scan(&Context::default(), "default", Bytes::new(), 6));
+    let raw = wait(builder.kv.raw().scan(&Context::default(), "default", Bytes::new(), 6));
     assert!(matches!(raw, Err(Error::TooLarge { .. })));
     assert_eq!(mark::hits("a response would exceed its limit"), 2);
 }
@@ -236,8 +272,13 @@ fn long_empty_scan_yields() {
     for direction in [Direction::Forward, Direction::Reverse] {
         mark::reset();
         let region = Context::default();
-        let query =
-            Scan { start: Bytes::new(), limit: 3, version: 1000, direction, ..Default::default() };
+        let query = Scan {
+            start: Bytes::new(),
+            limit: 3,
+            version: 1000.into(),
+            direction,
+            ..Default::default()
+        };
         let (pauses, rows) = pauses(builder.kv.read(&region, query));
         assert!(pauses >= 2, "{direction:?}: {pauses}");
         assert!(mark::hits("a scan pauses") >= 2, "{direction:?}");
@@ -246,7 +287,7 @@ fn long_empty_scan_yields() {
         assert_eq!(rows, [numbered(per_yield + 1), numbered(deleted)], "{direction:?}");
     }
     let (pauses, found) =
-        pauses(builder.kv.raw_scan(&Context::default(), "write", Bytes::new(), u32::MAX));
+        pauses(builder.kv.raw().scan(&Context::default(), "write", Bytes::new(), u32::MAX));
     assert!(pauses >= 2, "{pauses}");
     assert_eq!(found.unwrap().len(), deleted + 1);
 }
@@ -257,15 +298,15 @@ fn standalone_raw_requests_have_three_column_families() {
     let region = Context::default();
     let key = || Bytes::from_static(b"k");
     for name in ["", "default", "write", "lock"] {
-        wait(builder.kv.raw_put(&region, name, key(), Bytes::from(name))).unwrap();
+        wait(builder.kv.raw().put(&region, name, RawPut::new(key(), Bytes::from(name)))).unwrap();
     }
-    let found = |name| wait(builder.kv.raw_get(&region, name, key())).unwrap();
+    let found = |name| wait(builder.kv.raw().get(&region, name, key())).unwrap().map(|it| it.0);
     assert_eq!(found(""), Some(Bytes::from("default")), "an empty name means default");
     assert_eq!(found("lock"), Some(Bytes::from("lock")));
     for name in ["local", "raft", "Default", "default "] {
-        let error = wait(builder.kv.raw_get(&region, name, key())).unwrap_err();
+        let error = wait(builder.kv.raw().get(&region, name, key())).unwrap_err();
         assert!(error.to_string().contains(&format!("{name:?}")), "{error}");
-        assert!(is_invalid(wait(builder.kv.raw_put(&region, name, key(), key()))));
+        assert!(is_invalid(wait(builder.kv.raw().put(&region, name, RawPut::new(key(), key())))));
     }
 }
 
@@ -289,11 +330,11 @@ fn corrupt_records_cause_errors() {
         assert!(corrupt(Cf::Lock, b"a".to_vec(), record).iter().all(is_corrupt), "{record:?}");
     }
     for record in [&b""[..], b"\x01short", b"\x00\0\0\0\0\0\0\0\x01", b"\x05\0\0\0\0\0\0\0\x01"] {
-        let results = corrupt(Cf::Write, encode_key(b"a", 3), record);
+        let results = corrupt(Cf::Write, encode_key(b"a", 3.into()), record);
         assert!(results.iter().all(is_corrupt), "{record:?}");
     }
     // A put without its value. A prewrite does not read values.
-    let results = corrupt(Cf::Write, encode_key(b"a", 3), b"\x01\0\0\0\0\0\0\0\x63");
+    let results = corrupt(Cf::Write, encode_key(b"a", 3.into()), b"\x01\0\0\0\0\0\0\0\x63");
     assert!(is_corrupt(&results[0]) && is_corrupt(&results[1]) && results[2].is_ok());
     // A key with a wrong encoding, or without a timestamp.
     assert!(is_corrupt(&corrupt(Cf::Write, b"a".to_vec(), b"\x01\0\0\0\0\0\0\0\x01")[1]));
@@ -303,7 +344,8 @@ fn corrupt_records_cause_errors() {
 fn a_lock_that_claims_to_be_a_rollback_is_not_committed() {
     let rows = [lock(b"a", b"a", Rollback, 10, 0)];
     let builder = Builder::with(&rows);
-    let commit = Commit { keys: vec![Bytes::from_static(b"a")], start_ts: 10, commit_ts: 11 };
+    let commit =
+        Commit { keys: vec![Bytes::from_static(b"a")], start_ts: 10.into(), commit_ts: 11.into() };
     assert!(matches!(builder.run(commit), Err(Error::Corrupt { record: "lock", .. })));
     builder.check_untouched(&rows);
 }
@@ -313,7 +355,7 @@ fn a_rejected_prewrite_locks_nothing_and_reports_all_conflicts() {
     let rows = [lock(b"b", b"p", Put, 90, 0), value(b"c", 95, b"v"), write(b"c", 105, Put, 95)];
     let mut builder = Builder::with(&rows);
     let prewrite = builder.prewrite(&[put(b"a", b"1"), put(b"b", b"1"), delete(b"c")]);
-    let rejected = builder.run(prewrite).unwrap();
+    let rejected = builder.conflicts(prewrite).unwrap();
     assert!(matches!(&rejected[..], [KeyError::Locked(_), KeyError::Conflict(_)]), "{rejected:?}");
     assert_eq!(builder.lens(), (1, 1, 1));
     builder.check_untouched(&rows);
@@ -322,11 +364,17 @@ fn a_rejected_prewrite_locks_nothing_and_reports_all_conflicts() {
 #[test]
 fn live_lock_never_reports_zero_ttl() {
     // The clock of the client is behind the lock.
-    let lock_ts = 50 << crate::mvcc::LOGICAL_BITS;
+    let lock_ts = 50 * Timestamp::PER_MS;
     let builder = Builder::with(&[lock(b"a", b"a", Put, lock_ts, 0)]);
     let primary = Bytes::from_static(b"a");
-    let status =
-        builder.run(CheckStatus { primary, lock_ts, current_ts: 1, ..Default::default() }).unwrap();
+    let status = builder
+        .run(CheckStatus {
+            primary,
+            lock_ts: lock_ts.into(),
+            current_ts: 1.into(),
+            ..Default::default()
+        })
+        .unwrap();
     assert!(matches!(status, TxnStatus::Alive(lock) if lock.ttl() == 1));
 }
 
@@ -335,31 +383,31 @@ fn commit_without_lock_or_record_is_rejected_below_safe_point() {
     let builder = Builder::new();
     let commit = |start_ts| {
         let keys = vec![Bytes::from_static(b"a")];
-        builder.rejected(Commit { keys, start_ts, commit_ts: 40 })
+        builder.rejected(Commit { keys, start_ts, commit_ts: 40.into() })
     };
-    wait(builder.kv.raise_safe_point(20)).unwrap();
+    wait(builder.kv.raise_safe_point(20.into())).unwrap();
     for (start_ts, is_too_old) in [(10, true), (20, true), (21, false)] {
-        assert_eq!(matches!(commit(start_ts), KeyError::Abort(_)), is_too_old, "{start_ts}");
+        assert_eq!(matches!(commit(start_ts.into()), KeyError::Abort(_)), is_too_old, "{start_ts}");
     }
 }
 
 #[test]
 fn reads_are_rejected_below_the_safe_point_and_prewrites_also_at_it() {
     let builder = Builder::new();
-    wait(builder.kv.raise_safe_point(20)).unwrap();
+    wait(builder.kv.raise_safe_point(20.into())).unwrap();
     let error = get(&builder, b"a", 19).unwrap_err();
-    let rejected = KeyError::Abort(Abort::BelowSafePoint { ts: 19, safe_point: 20 });
+    let rejected = KeyError::Abort(Abort::BelowSafePoint { ts: 19.into(), safe_point: 20.into() });
     assert_eq!(error.as_key_error(), Some(&rejected));
     assert!(get(&builder, b"a", 20).is_ok());
     let prewrite = |start_ts| {
         let primary = Bytes::from_static(b"a");
         let mutations = vec![delete(b"a")];
         builder
-            .run(Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() })
+            .conflicts(Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() })
             .unwrap()
     };
-    assert_eq!(prewrite(20).len(), 1);
-    assert_eq!(prewrite(21), []);
+    assert_eq!(prewrite(20.into()).len(), 1);
+    assert_eq!(prewrite(21.into()), []);
 }
 
 #[test]
@@ -367,7 +415,7 @@ fn a_rollback_of_many_keys_is_done_in_pages() {
     let builder = Builder::new();
     let count = 3 * ROLLBACK_PAGE_KEYS + 1;
     let keys = (0..count).map(|n| Bytes::copy_from_slice(&numbered(n))).collect();
-    let rollback = crate::txn::Rollback { keys, start_ts: 10 };
+    let rollback = crate::txn::Rollback { keys, start_ts: 10.into() };
     let pages: Vec<usize> = rollback.clone().pages().map(|page| page.keys.len()).collect();
     let page = ROLLBACK_PAGE_KEYS;
     assert_eq!(pages, [page, page, page, 1]);
@@ -384,7 +432,7 @@ fn all_locks_of_a_transaction_are_resolved_in_pages_and_no_others() {
     let mut rows: Vec<Row> = (0..others).map(|n| lock(&numbered(n), b"p", Put, 11, 0)).collect();
     rows.extend((0..ours).map(|n| lock(&numbered(others + n), b"p", Delete, 10, 0)));
     let builder = Builder::with(&rows);
-    let resolve = ResolveLock::new(10, Some(20));
+    let resolve = ResolveLock::new(10.into(), Some(20.into()));
     wait(builder.kv.resolve_lock(&Context::default(), resolve)).unwrap();
     assert_eq!(builder.lens(), (0, others, ours));
     assert_eq!(builder.storage.writes(), 3);
@@ -399,9 +447,9 @@ fn old_locks_are_returned_in_pages() {
     let mut start = Bytes::new();
     let mut page_sizes = Vec::new();
     loop {
-        let scan = ScanLocks { start, end: Bytes::new(), max_ts: 20, limit: 3 };
-        let found = wait(builder.kv.scan_locks(&Context::default(), scan)).unwrap();
-        assert!(found.locks.iter().all(|locked| locked.lock.ts == 10));
+        let scan = ScanLocks { start, end: Bytes::new(), max_ts: 20.into(), limit: 3 };
+        let found = wait(builder.kv.read(&Context::default(), scan)).unwrap();
+        assert!(found.locks.iter().all(|locked| locked.lock.ts == 10.into()));
         page_sizes.push(found.locks.len());
         let Some(next) = found.next else { break };
         start = next;
@@ -417,8 +465,8 @@ fn a_page_of_locks_is_short_only_at_the_end_of_its_range() {
     rows.extend([b"a", b"c", b"d"].map(|key| lock(key, b"p", Put, 10, 0)));
     let builder = Builder::with(&rows);
     for (end, limit, count) in [("", 2, 2), ("", 0, 3), ("d", 9, 2)] {
-        let scan = ScanLocks { start: Bytes::new(), end: end.into(), max_ts: 20, limit };
-        let found = wait(builder.kv.scan_locks(&Context::default(), scan)).unwrap();
+        let scan = ScanLocks { start: Bytes::new(), end: end.into(), max_ts: 20.into(), limit };
+        let found = wait(builder.kv.read(&Context::default(), scan)).unwrap();
         assert_eq!(found.locks.len(), count, "{end} {limit}");
     }
 }
@@ -428,7 +476,7 @@ fn many_transactions_are_resolved_in_one_write() {
     let builder = Builder::with(
         &[(b"a", 10), (b"b", 11), (b"c", 12)].map(|(key, ts)| lock(key, b"p", Put, ts, 0)),
     );
-    let resolve = ResolveLock::of_txns([(10, Some(20)), (12, None)]);
+    let resolve = ResolveLock::of_txns([(10.into(), Some(20.into())), (12.into(), None)]);
     wait(builder.kv.resolve_lock(&Context::default(), resolve)).unwrap();
     builder.check(&[
         write(b"a", 20, Put, 10),
@@ -453,7 +501,7 @@ fn changes_are_returned_in_pages() {
     let mut start = Bytes::new();
     let mut sizes = Vec::new();
     loop {
-        let scan = ScanChanges { start, since: 15, until: 30, ..Default::default() };
+        let scan = ScanChanges { start, since: 15.into(), until: 30.into(), ..Default::default() };
         let found = wait(builder.kv.read(&Context::default(), scan)).unwrap();
         sizes.push(found.changes.len());
         let Some(next) = found.next else { break };
@@ -465,15 +513,15 @@ fn changes_are_returned_in_pages() {
 #[test]
 fn changes_since_a_timestamp_before_the_safe_point_are_rejected() {
     let builder = Builder::with(&[write(b"a", 12, Delete, 11)]);
-    wait(builder.kv.raise_safe_point(20)).unwrap();
+    wait(builder.kv.raise_safe_point(20.into())).unwrap();
     let changes = |since, until| {
         let scan = ScanChanges { start: Bytes::new(), since, until, ..Default::default() };
         wait(builder.kv.read(&Context::default(), scan)).map(|found| found.changes.len())
     };
-    let rejected = KeyError::Abort(Abort::BelowSafePoint { ts: 19, safe_point: 20 });
-    assert_eq!(changes(19, 30).unwrap_err().as_key_error(), Some(&rejected));
-    assert_eq!(changes(20, 30).unwrap(), 0);
-    assert!(is_invalid(changes(31, 30)));
+    let rejected = KeyError::Abort(Abort::BelowSafePoint { ts: 19.into(), safe_point: 20.into() });
+    assert_eq!(changes(19.into(), 30.into()).unwrap_err().as_key_error(), Some(&rejected));
+    assert_eq!(changes(20.into(), 30.into()).unwrap(), 0);
+    assert!(is_invalid(changes(31.into(), 30.into())));
 }
 
 #[test]
@@ -489,9 +537,9 @@ fn a_key_with_more_garbage_than_a_page_is_collected_in_several() {
         rows.push(write(key, end, Delete, end - 1));
         rows.extend([value(b"b", 1, b"v"), write(b"b", 2, Put, 1)]);
         let builder = Builder::with(&rows);
-        wait(builder.kv.raise_safe_point(end)).unwrap();
+        wait(builder.kv.raise_safe_point(end.into())).unwrap();
         mark::reset();
-        let removed = wait(builder.kv.collect_garbage(&Context::default(), end)).unwrap();
+        let removed = wait(builder.kv.collect_garbage(&Context::default(), end.into())).unwrap();
         assert!(mark::hits("a page of garbage was full") > 1);
         assert_eq!(removed, versions + 1);
         builder.check_untouched(&[value(b"b", 1, b"v"), write(b"b", 2, Put, 1)]);
@@ -501,18 +549,20 @@ fn a_key_with_more_garbage_than_a_page_is_collected_in_several() {
 
 #[test]
 fn a_lock_that_was_resolved_after_the_search_is_ignored() {
-    use crate::txn::{Command, Paged, View};
+    use crate::pipeline::{Command as _, View};
     let builder = Builder::with(&[lock(b"a", b"a", Put, 10, 0), value(b"a", 10, b"v")]);
     let region = Context::default();
-    let mut resolve = ResolveLock::new(10, Some(20));
+    let mut resolve = ResolveLock::new(10.into(), Some(20.into()));
     let limits = Limits::default();
     let reader = wait(builder.storage.snapshot(&region)).unwrap();
     let table = crate::txn::LockTable::default();
     let locks = &crate::txn::StagedLocks::new(&table);
-    let view = View { reader: &*reader, locks, safe_point: 0, limits, budget: &crate::Unlimited };
+    let view =
+        View { reader: &*reader, locks, safe_point: 0.into(), limits, budget: &crate::Unlimited };
     let page = resolve.find(&view).unwrap();
-    assert_eq!(page.keys(), [Bytes::from_static(b"a")]);
-    builder.run(Commit { keys: page.keys(), start_ts: 10, commit_ts: 20 }).unwrap();
+    let keys = page.latches().into_lock_keys();
+    assert_eq!(keys, [Bytes::from_static(b"a")]);
+    builder.run(Commit { keys, start_ts: 10.into(), commit_ts: 20.into() }).unwrap();
 
     mark::reset();
     builder.run(page).unwrap();
@@ -526,14 +576,14 @@ fn late_prewrite_is_rejected_or_ignored() {
     let rows = [write(b"a", 100, Rollback, 100)];
     let mut builder = Builder::with(&rows);
     let late = builder.prewrite(&[put(b"a", b"v")]);
-    let rejected = builder.run(late).unwrap();
+    let rejected = builder.conflicts(late).unwrap();
     assert!(matches!(&rejected[..], [KeyError::Conflict(_)]), "{rejected:?}");
     assert_eq!(mark::hits("a prewrite came after its rollback"), 1);
 
     let rows = [value(b"a", 100, b"v"), write(b"a", 110, Put, 100)];
     let mut builder = Builder::with(&rows);
     let repeated = builder.prewrite(&[put(b"a", b"v")]);
-    assert_eq!(builder.run(repeated).unwrap(), []);
+    assert_eq!(builder.conflicts(repeated).unwrap(), []);
     assert_eq!(mark::hits("a prewrite came after its commit"), 1);
     assert_eq!(builder.lens(), (1, 0, 1));
     builder.check_untouched(&rows);
@@ -546,8 +596,8 @@ fn status_check_requires_the_primary_key() {
     let builder = Builder::with(&rows);
     let check = CheckStatus {
         primary: Bytes::from_static(b"b"),
-        lock_ts: 10,
-        current_ts: TS_MAX,
+        lock_ts: 10.into(),
+        current_ts: Timestamp::MAX,
         ..Default::default()
     };
     let error = builder.run(check).unwrap_err();

@@ -7,9 +7,10 @@ use engine::Cf;
 use proto::kvrpcpb::Context;
 use test_support::trace::{Kind, Recording};
 
-use super::fixture::{Builder, Request, put, value, wait, write};
+use super::fixture::{Builder, put, value, wait, write};
 use crate::mvcc::{Lock, Write, WriteKind, decode_user_key, encode_key, split_key};
-use crate::txn::{Commit, Get, Prewrite};
+use crate::pipeline::{Command, Response};
+use crate::txn::{Commit, Get, Prewrite, Prewritten};
 
 const ACCOUNTS: [&str; 2] = ["ann", "bob"];
 
@@ -56,15 +57,13 @@ impl Bank {
     }
 
     /// Runs a request on one account. Returns its response, unless it has failed.
-    fn run<R: Request<Output: Debug>>(
-        &mut self,
-        text: &str,
-        account: &str,
-        request: R,
-    ) -> Option<R::Output> {
+    fn run<R: Command>(&mut self, text: &str, account: &str, request: R) -> Option<Response<R>>
+    where
+        Response<R>: Debug,
+    {
         let result = self.builder.run(request);
         let shown = result.as_ref().map_or_else(ToString::to_string, |it| format!("{it:?}"));
-        let shown = if matches!(&*shown, "()" | "[]") { "done" } else { &shown };
+        let shown = if matches!(&*shown, "()" | "Locked") { "done" } else { &shown };
         self.recording.text(Kind::Note, format!("{text}: {shown}"));
         self.draw(account);
         result.ok()
@@ -72,8 +71,9 @@ impl Bank {
 
     /// Returns the balance at a timestamp, or `None` if the account is locked.
     fn get(&mut self, version: u64, account: &'static str) -> Option<u64> {
-        let found =
-            wait(self.builder.kv.read(&Context::default(), Get::new(account.into(), version)));
+        let found = wait(
+            self.builder.kv.read(&Context::default(), Get::new(account.into(), version.into())),
+        );
         let balance = found.ok().flatten().map(|it| String::from_utf8_lossy(&it).parse().unwrap());
         let shown = balance.map_or("it is locked".to_owned(), |it: u64| it.to_string());
         self.recording.text(Kind::Note, format!("transaction {version} reads {account}: {shown}"));
@@ -83,14 +83,22 @@ impl Bank {
     /// Returns whether the account is locked. The primary key is always the first account.
     fn prewrite(&mut self, start_ts: u64, account: &str, balance: u64) -> bool {
         let mutations = vec![put(account.as_bytes(), balance.to_string().as_bytes())];
-        let prewrite =
-            Prewrite { mutations, primary: ACCOUNTS[0].into(), start_ts, ..Default::default() };
+        let prewrite = Prewrite {
+            mutations,
+            primary: ACCOUNTS[0].into(),
+            start_ts: start_ts.into(),
+            ..Default::default()
+        };
         let text = format!("transaction {start_ts} prewrites {account} = {balance}");
-        self.run(&text, account, prewrite).is_some_and(|conflicts| conflicts.is_empty())
+        self.run(&text, account, prewrite) == Some(Prewritten::Locked)
     }
 
     fn commit(&mut self, start_ts: u64, account: &'static str, commit_ts: u64) -> bool {
-        let commit = Commit { keys: vec![Bytes::from(account)], start_ts, commit_ts };
+        let commit = Commit {
+            keys: vec![Bytes::from(account)],
+            start_ts: start_ts.into(),
+            commit_ts: commit_ts.into(),
+        };
         let text = format!("transaction {start_ts} commits {account} at {commit_ts}");
         self.run(&text, account, commit).is_some()
     }
@@ -143,12 +151,12 @@ mod project4c {
         assert_eq!(bank.get(11, "bob"), None, "the lock must stop the reader");
         let check = CheckStatus {
             primary: "ann".into(),
-            lock_ts: 10,
-            current_ts: 11,
+            lock_ts: 10.into(),
+            current_ts: 11.into(),
             ..Default::default()
         };
         bank.run("the reader checks transaction 10 at its primary, ann", "ann", check);
-        let rollback = Rollback { keys: vec!["bob".into()], start_ts: 10 };
+        let rollback = Rollback { keys: vec!["bob".into()], start_ts: 10.into() };
         bank.run("the reader rolls transaction 10 back at bob", "bob", rollback);
         if bank.prewrite(10, "ann", 70) {
             bank.commit(10, "ann", 12);

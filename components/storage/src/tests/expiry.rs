@@ -9,20 +9,19 @@ use proto::kvrpcpb::Context;
 use super::clocked::Clocked;
 use super::fixture::{keys, wait};
 use super::one_phase::waiting;
-use crate::expiry::{plain, stored_form};
-use crate::{Kv, RawScan};
+use crate::Kv;
+use crate::raw::{RawPut, RawScan};
 
-fn value(kv: &Kv, value: &'static str, ttl: u64) -> Bytes {
-    stored_form(value.into(), ttl, wait(kv.expiry_time()).unwrap())
+fn expiring(key: &'static str, ttl_secs: u64) -> RawPut {
+    RawPut { key: key.into(), value: "v".into(), ttl_secs }
 }
 
-fn put(kv: &Kv, key: &'static str, ttl: u64) {
-    let puts = vec![(key.into(), Some(value(kv, "v", ttl)))];
-    wait(kv.raw_batch_write(&Context::default(), "", puts)).unwrap();
+fn put(kv: &Kv, key: &'static str, ttl_secs: u64) {
+    wait(kv.raw().put(&Context::default(), "", expiring(key, ttl_secs))).unwrap();
 }
 
 fn ttl(kv: &Kv, key: &'static str) -> Option<u64> {
-    wait(kv.live_get(&Context::default(), "", key.into())).unwrap().map(|(_, ttl)| ttl)
+    wait(kv.raw().get(&Context::default(), "", key.into())).unwrap().map(|(_, ttl)| ttl)
 }
 
 #[test]
@@ -38,22 +37,32 @@ fn an_expired_key_is_invisible_to_every_read() {
     assert_eq!(["a", "b", "d"].map(|key| ttl(&kv, key)), [None, Some(0), Some(1)]);
 
     let shown = |pairs: Vec<(Bytes, Bytes)>| -> Vec<u8> {
-        pairs.into_iter().flat_map(|(key, stored)| [key, plain(stored)].concat()).collect()
+        pairs.into_iter().flat_map(|(key, value)| [key, value].concat()).collect()
     };
-    let found = wait(kv.live_batch_get((&region).into(), "", keys(&[b"a", b"b", b"d"])));
+    let found = wait(kv.raw().batch_get(&region, "", keys(&[b"a", b"b", b"d"])));
     assert_eq!(shown(found.unwrap()), b"bvdv");
     for (reverse, key_only, expected) in [(false, false, "bvdv"), (true, true, "db")] {
-        let scan =
-            RawScan { ranges: vec![Default::default()], limit: 2, reverse, key_only, now_ms: 0 };
-        let rows = wait(kv.raw_batch_scan(&region, "", scan.clone())).unwrap();
-        let rows = wait(kv.live_rows((&region).into(), "", scan, rows)).unwrap();
+        let scan = RawScan {
+            ranges: vec![Default::default()],
+            limit: 2,
+            reverse,
+            key_only,
+            for_backup: false,
+        };
+        let rows = wait(kv.raw().batch_scan(&region, "", scan)).unwrap();
         assert_eq!(shown(rows), expected.as_bytes(), "expired keys must not shorten a page");
     }
     let swap = |key: &'static str, expected| {
-        wait(kv.raw_compare_and_swap(&region, "", (key.into(), "new".into()), expected)).unwrap()
+        wait(kv.raw().compare_and_swap(
+            &region,
+            "",
+            RawPut::new(key.into(), "new".into()),
+            expected,
+        ))
+        .unwrap()
     };
     assert_eq!(
-        [swap("a", Some(b"v")), swap("a", None), swap("d", None)],
+        [swap("a", Some("v".into())), swap("a", None), swap("d", None)],
         [None, None, Some("v".into())]
     );
     assert_eq!(ttl(&kv, "a"), Some(0), "the second swap has written the key");
@@ -65,10 +74,9 @@ fn a_read_waits_for_a_swap_that_renews_its_key() {
     let region = Context::default();
     put(&kv, "lease", 1);
     store.delays.store(true, Relaxed);
-    let renewal = ("lease".into(), value(&kv, "v", 9));
-    drop(waiting(kv.raw_compare_and_swap(&region, "", renewal, Some(b"v"))));
+    drop(waiting(kv.raw().compare_and_swap(&region, "", expiring("lease", 9), Some("v".into()))));
     store.pass_ms(1000);
-    let read = waiting(kv.live_get(&region, "", "lease".into()));
+    let read = waiting(kv.raw().get(&region, "", "lease".into()));
     store.finish_write();
     assert_eq!(wait(read).unwrap(), Some(("v".into(), 8)));
 }
@@ -81,13 +89,11 @@ fn a_scan_waits_for_a_swap_behind_its_first_page() {
         put(&kv, key, ttl);
     }
     store.delays.store(true, Relaxed);
-    let renewal = ("lease".into(), value(&kv, "v", 9));
-    drop(waiting(kv.raw_compare_and_swap(&region, "", renewal, Some(b"v"))));
+    drop(waiting(kv.raw().compare_and_swap(&region, "", expiring("lease", 9), Some("v".into()))));
     store.pass_ms(1000);
     let scan = RawScan { ranges: vec![Default::default()], limit: 1, ..RawScan::default() };
-    let rows = wait(kv.raw_batch_scan(&region, "", scan.clone())).unwrap();
-    let rows = waiting(kv.live_rows((&region).into(), "", scan, rows));
-    let batch = waiting(kv.live_batch_get((&region).into(), "", keys(&[b"lease"])));
+    let rows = waiting(kv.raw().batch_scan(&region, "", scan));
+    let batch = waiting(kv.raw().batch_get(&region, "", keys(&[b"lease"])));
     store.finish_write();
     assert_eq!(wait(rows).unwrap()[0].0, "lease");
     assert_eq!(wait(batch).unwrap().len(), 1);
@@ -103,7 +109,7 @@ fn only_expired_values_are_removed() {
     put(&kv, "renewed", 5);
     put(&kv, "permanent", 0);
     store.pass_ms(1000);
-    wait(kv.delete_if_expired(&Context::default(), all.map(Bytes::from).into())).unwrap();
+    wait(kv.raw().delete_if_expired(&Context::default(), all.map(Bytes::from).into())).unwrap();
     let has = |cf| all.map(|key| store.engine.get(cf, key.as_bytes()).unwrap().is_some());
     assert_eq!((has(Cf::Raw), has(Cf::Expiry)), ([false, true, true], [false, true, false]));
 }

@@ -13,10 +13,12 @@ use engine::{Cf, KeyRange, Op, WriteBatch};
 use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 
+use crate::backend::{Changes, Pending, Storage};
 use crate::mvcc::{Lock, Write, WriteKind, decode_user_key, encode_key, split_key};
-use crate::storage::{Changes, Pending, Storage};
-use crate::txn::{CheckStatus, Command, Commit, Mutation, Prewrite, Rollback};
-use crate::{KeyError, Kv, Limits, Result, Standalone, Wrapper};
+use crate::pipeline::{Command, Response};
+use crate::testing::Wrapper;
+use crate::txn::{CheckStatus, Commit, Mutation, Prewrite, Rollback};
+use crate::{KeyError, Kv, Limits, Result, Standalone};
 
 /// How often a future is polled before the test fails.
 const POLLS_MAX: usize = 1_000_000;
@@ -125,24 +127,31 @@ impl fmt::Display for Row {
 /// D(key, ts) = value.
 pub(super) fn value(key: &[u8], ts: u64, value: &[u8]) -> Row {
     let value = Bytes::copy_from_slice(value);
-    Row { cf: Cf::Default, key: encode_key(key, ts).into(), value }
+    Row { cf: Cf::Default, key: encode_key(key, ts.into()).into(), value }
 }
 
 /// W(key, ts) = kind(start).
 pub(super) fn write(key: &[u8], ts: u64, kind: WriteKind, start_ts: u64) -> Row {
-    let record = Write { kind, start_ts }.to_bytes();
-    Row { cf: Cf::Write, key: encode_key(key, ts).into(), value: record.into() }
+    let record = Write { kind, start_ts: start_ts.into() }.to_bytes();
+    Row { cf: Cf::Write, key: encode_key(key, ts.into()).into(), value: record.into() }
 }
 
 /// W(key, ts) = put(start) with a short value.
 pub(super) fn short_put(key: &[u8], ts: u64, start_ts: u64, value: &[u8]) -> Row {
-    let record = Write { kind: WriteKind::Put, start_ts }.to_bytes_with_value(Some(value));
-    Row { cf: Cf::Write, key: encode_key(key, ts).into(), value: record.into() }
+    let record =
+        Write { kind: WriteKind::Put, start_ts: start_ts.into() }.to_bytes_with_value(Some(value));
+    Row { cf: Cf::Write, key: encode_key(key, ts.into()).into(), value: record.into() }
 }
 
 /// L(key) = (primary, kind, ts, ttl).
 pub(super) fn lock(key: &[u8], primary: &[u8], kind: WriteKind, ts: u64, ttl: u64) -> Row {
-    let lock = Lock { primary: Bytes::copy_from_slice(primary), ts, ttl, kind, ..Lock::default() };
+    let lock = Lock {
+        primary: Bytes::copy_from_slice(primary),
+        ts: ts.into(),
+        ttl,
+        kind,
+        ..Lock::default()
+    };
     Row { cf: Cf::Lock, key: Bytes::copy_from_slice(key), value: lock.to_bytes().into() }
 }
 
@@ -162,30 +171,6 @@ pub(super) fn delete(key: &[u8]) -> Mutation {
 /// Returns the limits with which all values are in `default`, as in the course.
 pub(super) fn course_limits() -> Limits {
     Limits { short_value_bytes: 0, ..Limits::default() }
-}
-
-/// A command or a prewrite.
-pub(super) trait Request {
-    type Output;
-
-    fn run(self, kv: &Kv) -> Result<Self::Output>;
-}
-
-impl<C: Command> Request for C {
-    type Output = C::Output;
-
-    fn run(self, kv: &Kv) -> Result<C::Output> {
-        wait(kv.run(&Context::default(), self))
-    }
-}
-
-impl Request for Prewrite {
-    /// The conflicts.
-    type Output = Vec<KeyError>;
-
-    fn run(self, kv: &Kv) -> Result<Vec<KeyError>> {
-        Ok(wait(kv.prewrite(&Context::default(), self))?.into_errors())
-    }
 }
 
 /// A server with a storage in memory. Its first request has the start timestamp 100.
@@ -226,7 +211,7 @@ impl Builder {
         Prewrite {
             mutations: mutations.to_vec(),
             primary,
-            start_ts: self.next_ts(),
+            start_ts: self.next_ts().into(),
             ttl: 0,
             ..Default::default()
         }
@@ -234,11 +219,11 @@ impl Builder {
 
     pub(super) fn commit(&mut self, of: &[&[u8]]) -> Commit {
         let start_ts = self.next_ts();
-        Commit { keys: keys(of), start_ts, commit_ts: start_ts + 10 }
+        Commit { keys: keys(of), start_ts: start_ts.into(), commit_ts: (start_ts + 10).into() }
     }
 
     pub(super) fn rollback(&mut self, of: &[&[u8]]) -> Rollback {
-        Rollback { keys: keys(of), start_ts: self.next_ts() }
+        Rollback { keys: keys(of), start_ts: self.next_ts().into() }
     }
 
     pub(super) fn check_status(&mut self, primary: &[u8]) -> CheckStatus {
@@ -247,27 +232,32 @@ impl Builder {
         let current_ts = (6 << 40) + low;
         CheckStatus {
             primary: Bytes::copy_from_slice(primary),
-            lock_ts,
-            current_ts,
+            lock_ts: lock_ts.into(),
+            current_ts: current_ts.into(),
             ..Default::default()
         }
     }
 
-    pub(super) fn run<C: Request>(&self, command: C) -> Result<C::Output> {
-        command.run(&self.kv)
+    pub(super) fn run<C: Command>(&self, command: C) -> Result<Response<C>> {
+        wait(self.kv.run(&Context::default(), command))
+    }
+
+    /// Runs a prewrite, and returns its conflicts.
+    pub(super) fn conflicts(&self, prewrite: Prewrite) -> Result<Vec<KeyError>> {
+        Ok(self.run(prewrite)?.into_errors())
     }
 
     /// Runs a prewrite without its check, which rejects a key that appears twice. Two
     /// tests of the course contain such a prewrite.
     pub(super) fn run_unchecked(&self, prewrite: Prewrite) -> Result<Vec<KeyError>> {
-        Ok(wait(self.kv.perform_prewrite((&Context::default()).into(), prewrite))?.into_errors())
+        Ok(wait(self.kv.pipeline.perform((&Context::default()).into(), prewrite))?.into_errors())
     }
 
     /// Runs a command that the state of a key does not permit. Returns the key error.
     #[track_caller]
-    pub(super) fn rejected<C: Request>(&self, command: C) -> KeyError
+    pub(super) fn rejected<C: Command>(&self, command: C) -> KeyError
     where
-        C::Output: std::fmt::Debug,
+        Response<C>: std::fmt::Debug,
     {
         let error =
             self.run(command).expect_err("the command must be rejected, but its response is");

@@ -40,9 +40,13 @@ impl Fixture {
         let mut batch = WriteBatch::new();
         let start_ts = ts - 1;
         for key in (0..keys).map(u16::to_be_bytes) {
-            batch.put(Cf::Write, encode_key(&key, ts), Write { kind, start_ts }.to_bytes());
+            batch.put(
+                Cf::Write,
+                encode_key(&key, ts.into()),
+                Write { kind, start_ts: start_ts.into() }.to_bytes(),
+            );
             if kind == Put {
-                batch.put(Cf::Default, encode_key(&key, start_ts), vec![0; 91]);
+                batch.put(Cf::Default, encode_key(&key, start_ts.into()), vec![0; 91]);
             }
         }
         let subject = &self.subject;
@@ -50,7 +54,7 @@ impl Fixture {
     }
 
     fn step(&mut self, safe_point: u64) -> Option<Duration> {
-        self.subject.wait(Box::pin(self.gc_worker.step(safe_point, self.now))).unwrap()
+        self.subject.wait(Box::pin(self.gc_worker.step(safe_point.into(), self.now))).unwrap()
     }
 
     /// Collects until no region is due, and returns the number of pages.
@@ -67,7 +71,7 @@ impl Fixture {
     fn has_first_key(&self) -> bool {
         let reader =
             self.subject.wait(self.subject.storage.snapshot(&self.subject.region)).unwrap();
-        MvccReader::new(&*reader).value(&[0, 0], 1000).unwrap().is_some()
+        MvccReader::new(&*reader).value(&[0, 0], 1000.into()).unwrap().is_some()
     }
 }
 
@@ -107,7 +111,7 @@ fn the_safe_point_is_written_with_the_first_deletes() {
     fixture.commit(5, Delete, 10);
     fixture.step(20);
     fixture.step(20);
-    assert_eq!(fixture.kv.get(Cf::Write, &encode_key(&[0, 0], 10)).unwrap(), None);
+    assert_eq!(fixture.kv.get(Cf::Write, &encode_key(&[0, 0], 10.into())).unwrap(), None);
     assert_eq!(raftstore::state::safe_point(&*fixture.kv).unwrap(), 20);
     assert_eq!(fixture.gc_worker.stats(fixture.now).regions_pending, 1);
 }
@@ -125,7 +129,7 @@ fn gc_restart_never_resurrects_a_deleted_key() {
         }
         fixture.gc_worker = GcWorker::new(fixture.router.clone()).with_page(1);
         assert_eq!(fixture.pages(60), 6 - done.max(1), "each record that is left is read once");
-        assert_eq!(fixture.kv.get(Cf::Write, &encode_key(&[0, 0], 50)).unwrap(), None);
+        assert_eq!(fixture.kv.get(Cf::Write, &encode_key(&[0, 0], 50.into())).unwrap(), None);
         assert!(!fixture.has_first_key());
     }
 }
@@ -141,7 +145,8 @@ fn rejected_gc_page_is_retried() {
     for _ in 0..raftstore::Config::default().inbox_size {
         fixture.router.command(header, Command::Read, Reply::from_fn(|_: CommandResult| ()));
     }
-    let busy = fixture.subject.wait(Box::pin(fixture.gc_worker.step(40, fixture.now))).unwrap_err();
+    let busy =
+        fixture.subject.wait(Box::pin(fixture.gc_worker.step(40.into(), fixture.now))).unwrap_err();
     assert!(busy.to_string().contains("busy"), "{busy}");
     (fixture.subject.run_pending)();
     assert_eq!((fixture.pages(40), fixture.gc_stats()), (2, (0, 0, 3)));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use util::Rng;
 
 use super::fixture::keys;
-use crate::txn::{Acquire, LatchGuard, Latches};
+use crate::pipeline::latches::{Acquire, LatchGuard, Latches};
 use crate::{Error, RegionError};
 
 /// Counts how often a waker was called.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 
 use crate::txn::{
@@ -18,7 +19,7 @@ pub(super) fn with_local_recovery(kv: Kv) -> Arc<Kv> {
 struct Local(Weak<Kv>);
 
 impl Recovery for Local {
-    fn recover(&self, lock: Undecided, current_ts: u64) -> Pending<'_, ()> {
+    fn recover(&self, lock: Undecided, current_ts: Timestamp) -> Pending<'_, ()> {
         let kv = self.0.upgrade().expect("its `Kv` calls the recovery");
         Box::pin(async move {
             match lock {
@@ -32,7 +33,12 @@ impl Recovery for Local {
     }
 }
 
-async fn async_primary(kv: &Kv, primary: Locked, keys: Vec<Bytes>, current_ts: u64) -> Result<()> {
+async fn async_primary(
+    kv: &Kv,
+    primary: Locked,
+    keys: Vec<Bytes>,
+    current_ts: Timestamp,
+) -> Result<()> {
     let start_ts = primary.lock.ts;
     let mut commit_ts = primary.lock.min_commit_ts;
     // One key at a time, so that other requests come in between.
@@ -43,16 +49,16 @@ async fn async_primary(kv: &Kv, primary: Locked, keys: Vec<Bytes>, current_ts: u
             }
             SecondaryStatus::Locked(_) => return follow(kv, &primary, current_ts, true).await,
             SecondaryStatus::Committed { commit_ts } => {
-                return resolve(kv, &primary, Some(commit_ts)).await;
+                return resolve(kv, &primary, Some(commit_ts.get())).await;
             }
             SecondaryStatus::RolledBack => return resolve(kv, &primary, None).await,
         }
     }
     util::mark!("a recovery commits a transaction");
-    resolve(kv, &primary, Some(commit_ts)).await
+    resolve(kv, &primary, Some(commit_ts.get())).await
 }
 
-async fn not_primary(kv: &Kv, locked: Locked, current_ts: u64) -> Result<()> {
+async fn not_primary(kv: &Kv, locked: Locked, current_ts: Timestamp) -> Result<()> {
     let options = StatusOptions { resolving_pessimistic_lock: true, ..StatusOptions::default() };
     if let Err(error) = status(kv, &locked, current_ts, options).await
         && let Some(KeyError::PrimaryMismatch(other)) = error.as_key_error()
@@ -63,7 +69,12 @@ async fn not_primary(kv: &Kv, locked: Locked, current_ts: u64) -> Result<()> {
     follow(kv, &locked, current_ts, false).await
 }
 
-async fn follow(kv: &Kv, locked: &Locked, current_ts: u64, force_sync_commit: bool) -> Result<()> {
+async fn follow(
+    kv: &Kv,
+    locked: &Locked,
+    current_ts: Timestamp,
+    force_sync_commit: bool,
+) -> Result<()> {
     let options = StatusOptions { force_sync_commit, ..StatusOptions::default() };
     let commit_ts = match status(kv, locked, current_ts, options).await? {
         TxnStatus::Alive(_) | TxnStatus::Abandoned { .. } => return Ok(()),
@@ -76,7 +87,7 @@ async fn follow(kv: &Kv, locked: &Locked, current_ts: u64, force_sync_commit: bo
 async fn status(
     kv: &Kv,
     locked: &Locked,
-    current_ts: u64,
+    current_ts: Timestamp,
     options: StatusOptions,
 ) -> Result<TxnStatus> {
     let primary = locked.lock.primary.clone();
@@ -85,6 +96,7 @@ async fn status(
 }
 
 async fn resolve(kv: &Kv, locked: &Locked, commit_ts: Option<u64>) -> Result<()> {
-    let resolve = ResolveLock::new(locked.lock.ts, commit_ts).of_keys(vec![locked.key.clone()]);
+    let resolve = ResolveLock::new(locked.lock.ts, commit_ts.map(Timestamp::new))
+        .of_keys(vec![locked.key.clone()]);
     kv.resolve_lock(&Context::default(), resolve).await
 }

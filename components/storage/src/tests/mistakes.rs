@@ -6,6 +6,7 @@ mod project1 {
     use bytes::Bytes;
     use proto::kvrpcpb::Context;
 
+    use crate::raw::RawPut;
     use crate::tests::fixture::wait;
     use crate::{Kv, Limits, Standalone};
 
@@ -13,7 +14,12 @@ mod project1 {
     fn node() -> Kv {
         let kv = Kv::new(Arc::new(Standalone::in_memory()), Limits::default());
         for key in ["a", "b"] {
-            wait(kv.raw_put(&Context::default(), "default", key.into(), Bytes::new())).unwrap();
+            wait(kv.raw().put(
+                &Context::default(),
+                "default",
+                RawPut::new(key.into(), Bytes::new()),
+            ))
+            .unwrap();
         }
         kv
     }
@@ -21,15 +27,16 @@ mod project1 {
     /// An empty value is a value, and differs from a missing key.
     #[test]
     fn an_empty_value_is_found() {
-        let found = wait(node().raw_get(&Context::default(), "default", "a".into()));
-        assert_eq!(found.unwrap(), Some(Bytes::new()));
+        let found = wait(node().raw().get(&Context::default(), "default", "a".into()));
+        assert_eq!(found.unwrap(), Some((Bytes::new(), 0)));
     }
 
     /// A scan begins at its start key, and returns at most `limit` keys, also if the limit is zero.
     #[test]
     fn a_scan_has_a_start_and_a_limit() {
         for (start, limit, want) in [("a", 0, &[][..]), ("a", 1, &["a"]), ("aa", 9, &["b"])] {
-            let pairs = wait(node().raw_scan(&Context::default(), "default", start.into(), limit));
+            let pairs =
+                wait(node().raw().scan(&Context::default(), "default", start.into(), limit));
             let keys: Vec<Bytes> = pairs.unwrap().into_iter().map(|(key, _)| key).collect();
             assert_eq!(keys, want, "the keys from {start:?} on, with the limit {limit}");
         }
@@ -39,16 +46,19 @@ mod project1 {
     #[test]
     fn a_long_key_is_rejected() {
         let key = Bytes::from(vec![0; engine::MAX_KEY_BYTES + 1]);
-        assert!(wait(node().raw_put(&Context::default(), "default", key, "v".into())).is_err());
+        assert!(
+            wait(node().raw().put(&Context::default(), "default", RawPut::new(key, "v".into())))
+                .is_err()
+        );
     }
 }
 
 mod project4a {
     use proto::kvrpcpb::Context;
 
+    use crate::backend::Storage as _;
     use crate::mvcc::MvccReader;
     use crate::mvcc::WriteKind::{Lock, Put, Rollback};
-    use crate::storage::Storage as _;
     use crate::tests::fixture::{Builder, short_put, value, wait, write};
 
     /// A record that does not change the value, such as a rollback, does not hide the put below it.
@@ -61,7 +71,10 @@ mod project4a {
             write(b"k", 5, Lock, 4),
         ];
         let reader = wait(Builder::with(&rows).storage.snapshot(&Context::default())).unwrap();
-        assert_eq!(MvccReader::new(&*reader).value(b"k", 9).unwrap().unwrap_or_default(), "v");
+        assert_eq!(
+            MvccReader::new(&*reader).value(b"k", 9.into()).unwrap().unwrap_or_default(),
+            "v"
+        );
     }
 
     /// A short value is in its write record, and not in the column family `default`.
@@ -69,7 +82,10 @@ mod project4a {
     fn a_short_value_is_found() {
         let builder = Builder::with(&[short_put(b"k", 2, 1, b"v")]);
         let reader = wait(builder.storage.snapshot(&Context::default())).unwrap();
-        assert_eq!(MvccReader::new(&*reader).value(b"k", 9).unwrap().unwrap_or_default(), "v");
+        assert_eq!(
+            MvccReader::new(&*reader).value(b"k", 9.into()).unwrap().unwrap_or_default(),
+            "v"
+        );
     }
 }
 
@@ -82,7 +98,7 @@ mod project4b {
     fn has_conflict(rows: &[Row]) -> bool {
         let mut builder = Builder::with(rows);
         let prewrite = builder.prewrite(&[put(&[3], &[42])]);
-        matches!(builder.run(prewrite).unwrap()[..], [KeyError::Conflict(_)])
+        matches!(builder.conflicts(prewrite).unwrap()[..], [KeyError::Conflict(_)])
     }
 
     /// A prewrite that finds its own lock succeeds, because its first response may be lost.
@@ -91,7 +107,7 @@ mod project4b {
         let mut builder = Builder::new();
         let prewrite = builder.prewrite(&[put(&[3], &[42])]);
         for _ in 0..2 {
-            let rejected = builder.run(prewrite.clone()).unwrap();
+            let rejected = builder.conflicts(prewrite.clone()).unwrap();
             assert_eq!(rejected, [], "a transaction's own lock is not a conflict");
         }
     }

@@ -10,15 +10,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::Cf;
 use proptest::prelude::*;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use util::mark;
 
 use super::fixture::{Builder, Row as Record, lock, short_put, value, wait, write};
+use crate::backend::{Reader, Storage};
 use crate::mvcc::{
     Direction, Lock, MvccReader, Row, Scanner, Write, WriteKind, decode_user_key, encode_key,
     split_key,
 };
-use crate::storage::{Reader, Storage};
 use crate::txn::{BatchGet, Change, Get, Mutation, Prewrite, ReadOptions, Scan, ScanChanges};
 
 /// Keys with common prefixes, with zero bytes, and with lengths around the groups of eight bytes.
@@ -119,7 +120,7 @@ impl Model {
     fn lock(&mut self, key: &'static [u8], kind: WriteKind, ts: u64) {
         let primary = Bytes::from_static(b"primary");
         self.records.push(lock(key, &primary, kind, ts, 0));
-        self.locks.insert(key, Lock { primary, ts, ttl: 0, kind, ..Lock::default() });
+        self.locks.insert(key, Lock { primary, ts: ts.into(), ttl: 0, kind, ..Lock::default() });
     }
 
     fn value(&self, key: &[u8], version: u64) -> Option<Bytes> {
@@ -129,7 +130,7 @@ impl Model {
     fn row(&self, key: &'static [u8], version: u64) -> Option<Row> {
         let key_bytes = Bytes::from_static(key);
         if let Some(lock) = self.locks.get(key)
-            && lock.ts <= version
+            && lock.ts <= version.into()
             && lock.kind != WriteKind::Lock
         {
             return Some(Row::Locked(crate::Locked { key: key_bytes, lock: lock.clone() }));
@@ -150,12 +151,12 @@ impl Model {
             let mut points = MvccReader::new(reader);
             for key in KEYS {
                 assert_eq!(
-                    points.value(key, version).unwrap(),
+                    points.value(key, version.into()).unwrap(),
                     self.value(key, version),
                     "{key:?}"
                 );
                 let mut single = MvccReader::new(reader);
-                assert_eq!(single.value(key, version).unwrap(), self.value(key, version));
+                assert_eq!(single.value(key, version.into()).unwrap(), self.value(key, version));
                 assert_eq!(single.lock(key).unwrap().as_ref(), self.locks.get(key));
             }
             for (start, end) in ranges() {
@@ -165,7 +166,7 @@ impl Model {
                 expected.reverse();
                 let found = rows(reader, start, end, version, Direction::Reverse);
                 assert_eq!(found, expected, "reverse at {version} {start:?}..{end:?}");
-                let scanner = Scanner::new(reader, start, end, version, Direction::Reverse);
+                let scanner = Scanner::new(reader, start, end, version.into(), Direction::Reverse);
                 let mut keys = scanner.unwrap().keys_only(true);
                 let keys = std::iter::from_fn(|| keys.next_row().unwrap());
                 assert!(
@@ -180,15 +181,20 @@ impl Model {
     /// Compares the changes between `since` and each later timestamp with those of the model.
     fn check_changes(&self, builder: &Builder, since: u64) {
         for version in since..=self.end + 1 {
-            let is_blocked = |lock: &&Lock| lock.ts <= version && lock.kind != WriteKind::Lock;
+            let is_blocked =
+                |lock: &&Lock| lock.ts <= version.into() && lock.kind != WriteKind::Lock;
             let mut keys = KEYS;
             keys.sort_unstable();
             let newest = |key: &&'static [u8]| {
                 let (ts, value) = self.versions.get(*key)?.range(..=version).next_back()?;
                 (*ts > since).then(|| change(key, *ts, value.clone()))
             };
-            let query =
-                ScanChanges { start: Bytes::new(), since, until: version, ..Default::default() };
+            let query = ScanChanges {
+                start: Bytes::new(),
+                since: since.into(),
+                until: version.into(),
+                ..Default::default()
+            };
             let found = wait(builder.kv.read(&Context::default(), query)).unwrap();
             let locks = self.locks.values().filter(is_blocked).count();
             assert_eq!(found.locks.len(), locks);
@@ -203,10 +209,10 @@ impl Model {
                 inside.map(move |(ts, value)| change(key, *ts, value.clone()))
             };
             let query = ScanChanges {
-                since,
-                until: version,
+                since: since.into(),
+                until: version.into(),
                 all_versions: Some(crate::txn::AllVersions {
-                    until: version,
+                    until: version.into(),
                     value_bytes: usize::MAX,
                 }),
                 ..Default::default()
@@ -219,7 +225,7 @@ impl Model {
 }
 
 fn change(key: &'static [u8], commit_ts: u64, value: Option<Bytes>) -> Change {
-    Change { is_deferred: false, key: Bytes::from_static(key), commit_ts, value }
+    Change { is_deferred: false, key: Bytes::from_static(key), commit_ts: commit_ts.into(), value }
 }
 
 /// Prewrites a transaction for each key, and returns what a reader knows about them, and the rows that it must find.
@@ -240,13 +246,19 @@ fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (Read
             let primary = Bytes::from("p");
             assert_eq!(
                 builder
-                    .run(Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() })
+                    .conflicts(Prewrite {
+                        mutations,
+                        primary,
+                        start_ts: start_ts.into(),
+                        ttl: 0,
+                        ..Default::default()
+                    })
                     .unwrap(),
                 []
             );
         }
-        known.resolved.extend((outcome == 1).then_some(start_ts));
-        known.committed.extend((outcome == 2).then_some(start_ts));
+        known.resolved.extend((outcome == 1).then_some(Timestamp::new(start_ts)));
+        known.committed.extend((outcome == 2).then_some(Timestamp::new(start_ts)));
         if outcome == 3 {
             let lock = MvccReader::new(&*reader(builder)).lock(&key).unwrap().unwrap();
             rows.push(Row::Locked(crate::Locked { key, lock }));
@@ -262,11 +274,14 @@ fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (Read
 fn check_tikv_reads(builder: &Builder, known: &ReadOptions, mut all: Vec<Row>, limit: u32) {
     let context = Context::default();
     let version = 1000;
-    let batch =
-        BatchGet { keys: KEYS.map(Bytes::from_static).into(), version, options: known.clone() };
+    let batch = BatchGet {
+        keys: KEYS.map(Bytes::from_static).into(),
+        version: version.into(),
+        options: known.clone(),
+    };
     assert_eq!(wait(builder.kv.read(&context, batch)).unwrap(), all);
     for row in &all {
-        let get = Get { key: row.key().clone(), version, options: known.clone() };
+        let get = Get { key: row.key().clone(), version: version.into(), options: known.clone() };
         let found = wait(builder.kv.read(&context, get));
         match row {
             Row::Value { value, .. } => assert_eq!(found.unwrap().unwrap(), *value),
@@ -286,8 +301,13 @@ fn check_tikv_reads(builder: &Builder, known: &ReadOptions, mut all: Vec<Row>, l
             for (start, end, direction) in
                 [(lower, upper, Direction::Forward), (upper, lower, Direction::Reverse)]
             {
-                let scan =
-                    Scan { start: start.into(), limit, version, direction, ..Default::default() };
+                let scan = Scan {
+                    start: start.into(),
+                    limit,
+                    version: version.into(),
+                    direction,
+                    ..Default::default()
+                };
                 let scan = Scan { end: end.into(), keys_only, options: known.clone(), ..scan };
                 let found = wait(builder.kv.read(&context, scan)).unwrap();
                 assert_eq!(found, expected[..expected.len().min(limit as usize)]);
@@ -303,7 +323,7 @@ fn ranges() -> [(&'static [u8], &'static [u8]); 6] {
 
 fn rows(reader: &dyn Reader, start: &[u8], end: &[u8], at: u64, way: Direction) -> Vec<Row> {
     // Small chunks, so that the scan fetches several.
-    let scanner = Scanner::new(reader, start, end, at, way).unwrap();
+    let scanner = Scanner::new(reader, start, end, at.into(), way).unwrap();
     let mut scanner = scanner.expect_rows(1 + usize::try_from(at % 3).unwrap());
     std::iter::from_fn(|| scanner.next_row().unwrap()).collect()
 }
@@ -360,9 +380,9 @@ proptest! {
         let model = Model::new(&steps, &[]);
         let builder = Builder::with(&model.records);
         let safe_point = at.min(model.end);
-        wait(builder.kv.raise_safe_point(safe_point)).unwrap();
+        wait(builder.kv.raise_safe_point(safe_point.into())).unwrap();
         let region = Context::default();
-        wait(builder.kv.collect_garbage(&region, safe_point)).unwrap();
+        wait(builder.kv.collect_garbage(&region, safe_point.into())).unwrap();
         model.check(&*reader(&builder), safe_point);
         model.check_changes(&builder, safe_point);
 
@@ -374,7 +394,7 @@ proptest! {
             let (user, ts) = split_key(&key).unwrap();
             let (Write { kind, .. }, short_value) = Write::parse_with_value(&record).unwrap();
             puts += usize::from(kind == WriteKind::Put && short_value.is_none());
-            if ts <= safe_point {
+            if ts <= safe_point.into() {
                 prop_assert_eq!(kind, WriteKind::Put);
                 prop_assert!(old.insert(user.to_vec(), ts).is_none());
             }

@@ -8,18 +8,18 @@ use std::task::{self, Poll, Wake, Waker};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use util::mark;
 
 use super::fixture::{Builder, Recorder, keys, put, short_put, wait};
-use crate::mvcc::{Direction, TS_MAX};
+use crate::mvcc::Direction;
+use crate::testing::Wrapper;
 use crate::txn::{
     Change, Commit, DeleteRange, Get, Mutation, Prewrite, PrewriteOptions, Prewritten, Rollback,
     Scan, ScanChanges,
 };
-use crate::{
-    Changes, KeyError, Kv, Limits, Pending, RegionError, Result, Storage, Timestamps, Wrapper,
-};
+use crate::{Changes, KeyError, Kv, Limits, Pending, RegionError, Result, Storage, Timestamps};
 
 /// A sentinel timestamp: the scheduler has not responded yet.
 const PENDING: u64 = 0;
@@ -40,11 +40,11 @@ impl Timestamps for Fixture {
         0
     }
 
-    fn next(&self) -> Pending<'_, u64> {
+    fn next(&self) -> Pending<'_, Timestamp> {
         Box::pin(poll_fn(|_| match self.now.load(Relaxed) {
             PENDING => Poll::Pending,
             UNREACHABLE => Poll::Ready(Err(RegionError::Busy("no timestamp").into())),
-            _ => Poll::Ready(Ok(self.now.fetch_add(10, Relaxed))),
+            _ => Poll::Ready(Ok(self.now.fetch_add(10, Relaxed).into())),
         }))
     }
 }
@@ -98,7 +98,7 @@ fn prewrite(start_ts: u64, mutations: &[Mutation]) -> Prewrite {
     Prewrite {
         mutations: mutations.to_vec(),
         primary: mutations[0].key().clone(),
-        start_ts,
+        start_ts: start_ts.into(),
         ttl: 9,
         ..Default::default()
     }
@@ -111,7 +111,7 @@ fn one_phase() -> PrewriteOptions {
 async fn commit(builder: &Builder, start_ts: u64, mutations: &[Mutation]) -> Prewritten {
     builder
         .kv
-        .prewrite(
+        .run(
             &Context::default(),
             Prewrite { options: one_phase(), ..prewrite(start_ts, mutations) },
         )
@@ -120,7 +120,7 @@ async fn commit(builder: &Builder, start_ts: u64, mutations: &[Mutation]) -> Pre
 }
 
 async fn get(builder: &Builder, key: &'static str, version: u64) -> Result<Option<Bytes>> {
-    builder.kv.read(&Context::default(), Get::new(key.into(), version)).await
+    builder.kv.read(&Context::default(), Get::new(key.into(), version.into())).await
 }
 
 /// Starts a request that must not finish yet.
@@ -138,7 +138,9 @@ fn a_short_value_is_one_record_after_one_phase_or_two() {
         wait(commit(&builder, 10, &[put(b"a", &value)]));
         assert_eq!((builder.storage.writes(), builder.lens()), (1, (values, 0, 1)));
         builder.run(prewrite(11, &[put(b"b", &value)])).unwrap();
-        builder.run(Commit { keys: keys(&[b"b"]), start_ts: 11, commit_ts: 20 }).unwrap();
+        builder
+            .run(Commit { keys: keys(&[b"b"]), start_ts: 11.into(), commit_ts: 20.into() })
+            .unwrap();
         assert_eq!(builder.lens(), (2 * values, 0, 2));
         for key in ["a", "b"] {
             assert_eq!(wait(get(&builder, key, 19)).unwrap(), None);
@@ -156,11 +158,17 @@ fn readers_wait_for_abandoned_one_phase_commit() {
     let scan = |start: &'static str, direction| {
         kv.read(
             &region,
-            Scan { start: start.into(), limit: 9, version: 25, direction, ..Default::default() },
+            Scan {
+                start: start.into(),
+                limit: 9,
+                version: 25.into(),
+                direction,
+                ..Default::default()
+            },
         )
     };
     mark::reset();
-    let gets = [25, TS_MAX].map(|version| waiting(get(&builder, "k", version)));
+    let gets = [25, u64::MAX].map(|version| waiting(get(&builder, "k", version)));
     let scans = [
         scan("k", Direction::Forward),
         scan("l", Direction::Reverse),
@@ -169,16 +177,16 @@ fn readers_wait_for_abandoned_one_phase_commit() {
     .map(waiting);
     let backup = waiting(kv.read(
         &region,
-        ScanChanges { start: "".into(), since: 5, until: 25, ..Default::default() },
+        ScanChanges { start: "".into(), since: 5.into(), until: 25.into(), ..Default::default() },
     ));
-    let plan = waiting(kv.reader(&region, 25));
+    let plan = waiting(kv.reader(&region, 25.into()));
 
     // These reads cannot see the commit.
     wait(get(&builder, "k", 9)).unwrap();
     wait(get(&builder, "j", 25)).unwrap();
     wait(scan("l", Direction::Forward)).unwrap();
     wait(scan("k", Direction::Reverse)).unwrap();
-    wait(kv.reader(&Context { region_id: 7, ..Context::default() }, 25)).unwrap();
+    wait(kv.reader(&Context { region_id: 7, ..Context::default() }, 25.into())).unwrap();
     assert_eq!(mark::hits("a read waits for a one-phase commit"), 7);
 
     wait(fixture.inner().write(&region, changes)).unwrap();
@@ -186,10 +194,15 @@ fn readers_wait_for_abandoned_one_phase_commit() {
     assert_eq!(scans.map(|scan| wait(scan).unwrap().len()), [1, 1, 1]);
     assert_eq!(
         wait(backup).unwrap().changes,
-        [Change { is_deferred: false, key: "k".into(), commit_ts: 20, value: Some("v".into()) }]
+        [Change {
+            is_deferred: false,
+            key: "k".into(),
+            commit_ts: 20.into(),
+            value: Some("v".into())
+        }]
     );
     let reader = wait(plan).unwrap();
-    assert!(crate::mvcc::MvccReader::new(&*reader).value(b"k", 25).unwrap().is_some());
+    assert!(crate::mvcc::MvccReader::new(&*reader).value(b"k", 25.into()).unwrap().is_some());
 }
 
 #[test]
@@ -205,7 +218,7 @@ fn the_delete_of_a_range_waits_for_a_commit() {
     let (builder, fixture) = store();
     let region = Context::default();
     let changes = fixture.abandon_commit(&builder);
-    let range = DeleteRange { start: "a".into(), end: "z".into(), version: 25 };
+    let range = DeleteRange { start: "a".into(), end: "z".into(), version: 25.into() };
     let delete = waiting(builder.kv.delete_range(&region, range));
     wait(fixture.inner().write(&region, changes)).unwrap();
     wait(delete).unwrap();
@@ -244,7 +257,10 @@ fn one_phase_retry_finds_its_commit_below_newer_records() {
     let (builder, _) = store();
     let mutations = [Mutation::Insert("k".into(), "v".into())];
     let check = || {
-        assert_eq!(wait(commit(&builder, 10, &mutations)), Prewritten::Committed { commit_ts: 20 });
+        assert_eq!(
+            wait(commit(&builder, 10, &mutations)),
+            Prewritten::Committed { commit_ts: 20.into() }
+        );
     };
     check();
     check();
@@ -259,7 +275,7 @@ fn one_phase_retry_finds_its_commit_below_newer_records() {
 #[test]
 fn a_late_request_does_not_commit_after_the_rollback_of_one_key() {
     let (builder, _) = store();
-    builder.run(Rollback { keys: keys(&[b"b"]), start_ts: 10 }).unwrap();
+    builder.run(Rollback { keys: keys(&[b"b"]), start_ts: 10.into() }).unwrap();
     let late = wait(commit(&builder, 10, &[put(b"a", b"v"), put(b"b", b"v")]));
     assert!(matches!(late, Prewritten::Rejected(_)), "{late:?}");
     assert_eq!(builder.lens(), (0, 0, 1));
@@ -273,21 +289,25 @@ fn unsuitable_commit_ts_falls_back_or_fails() {
     {
         let (builder, fixture) = store();
         let mutations = [put(b"k", b"v")];
-        let send =
-            |max_commit_ts| {
-                fixture.now.store(now, Relaxed);
-                let options =
-                    PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, ..one_phase() };
-                wait(builder.kv.prewrite(
-                    &Context::default(),
-                    Prewrite { options, ..prewrite(10, &mutations) },
-                ))
+        let send = |max_commit_ts| {
+            fixture.now.store(now, Relaxed);
+            let options = PrewriteOptions {
+                min_commit_ts: min_commit_ts.into(),
+                max_commit_ts,
+                for_update_ts: for_update_ts.into(),
+                ..one_phase()
             };
+            wait(
+                builder
+                    .kv
+                    .run(&Context::default(), Prewrite { options, ..prewrite(10, &mutations) }),
+            )
+        };
         if now <= 50 {
-            assert!(!send(0).unwrap_err().is_undetermined());
+            assert!(!send(0.into()).unwrap_err().is_undetermined());
             assert_eq!(builder.storage.writes(), 0);
         }
-        assert_eq!(send(50).unwrap(), Prewritten::Locked);
+        assert_eq!(send(50.into()).unwrap(), Prewritten::Locked);
         fixture.now.store(40, Relaxed);
         assert_eq!(wait(commit(&builder, 10, &mutations)), Prewritten::Locked);
         assert_eq!(builder.lens(), (0, 1, 0));
@@ -314,8 +334,7 @@ fn an_insert_and_a_check_reject_a_key_with_a_value() {
 fn a_commit_without_its_primary_key_is_invalid() {
     let (builder, _) = store();
     let request = Prewrite { primary: "p".into(), ..prewrite(10, &[put(b"k", b"v")]) };
-    let rejected = wait(
-        builder.kv.prewrite(&Context::default(), Prewrite { options: one_phase(), ..request }),
-    );
+    let rejected =
+        wait(builder.kv.run(&Context::default(), Prewrite { options: one_phase(), ..request }));
     assert!(matches!(rejected, Err(crate::Error::Invalid(_))), "{rejected:?}");
 }

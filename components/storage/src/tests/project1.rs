@@ -8,7 +8,8 @@ use engine::{Cf, Engine, KeyRange, WriteBatch};
 use proto::kvrpcpb::Context;
 
 use super::fixture::wait;
-use crate::storage::{Changes, Reader};
+use crate::backend::{Changes, Reader};
+use crate::raw::RawPut;
 use crate::{Kv, Limits, Standalone};
 
 struct Server {
@@ -58,19 +59,22 @@ impl Server {
     }
 
     fn raw_get(&self, cf: &str, key: &[u8]) -> Option<Bytes> {
-        wait(self.kv.raw_get(&Context::default(), cf, bytes(key))).unwrap()
+        wait(self.kv.raw().get(&Context::default(), cf, bytes(key)))
+            .unwrap()
+            .map(|(value, _)| value)
     }
 
     fn raw_put(&self, cf: &str, key: &[u8], value: &[u8]) {
-        wait(self.kv.raw_put(&Context::default(), cf, bytes(key), bytes(value))).unwrap();
+        wait(self.kv.raw().put(&Context::default(), cf, RawPut::new(bytes(key), bytes(value))))
+            .unwrap();
     }
 
     fn raw_delete(&self, key: &[u8]) {
-        wait(self.kv.raw_delete(&Context::default(), "default", bytes(key))).unwrap();
+        wait(self.kv.raw().delete(&Context::default(), "default", bytes(key))).unwrap();
     }
 
     fn raw_scan(&self, start: &[u8], limit: u32) -> Vec<(Bytes, Bytes)> {
-        wait(self.kv.raw_scan(&Context::default(), "default", bytes(start), limit)).unwrap()
+        wait(self.kv.raw().scan(&Context::default(), "default", bytes(start), limit)).unwrap()
     }
 }
 

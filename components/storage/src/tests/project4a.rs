@@ -7,8 +7,8 @@ use engine::{Cf, Op};
 use proto::kvrpcpb::Context;
 
 use super::fixture::{Builder, Row, value, wait, write};
+use crate::backend::{Reader, Storage};
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_key};
-use crate::storage::{Reader, Storage};
 
 const KEY: &[u8] = &[16, 240];
 
@@ -32,7 +32,7 @@ fn deleted() -> Vec<Row> {
 /// Returns the lock for two of the tests.
 fn sample_lock() -> Lock {
     let primary = Bytes::from_static(&[16]);
-    Lock { primary, kind: WriteKind::Rollback, ts: 100, ttl: 100_000, ..Lock::default() }
+    Lock { primary, kind: WriteKind::Rollback, ts: 100.into(), ttl: 100_000, ..Lock::default() }
 }
 
 fn put_op(cf: Cf, key: Vec<u8>, value: Vec<u8>) -> Op {
@@ -41,14 +41,14 @@ fn put_op(cf: Cf, key: Vec<u8>, value: Vec<u8>) -> Op {
 
 /// Returns what a transaction with this start timestamp reads.
 fn get_value(rows: &[Row], start_ts: u64, key: &[u8]) -> Option<Bytes> {
-    MvccTxn::new(&*reader(rows), start_ts).get_value(key).unwrap()
+    MvccTxn::new(&*reader(rows), start_ts.into()).get_value(key).unwrap()
 }
 
 /// A lock is in `lock` under the plain user key, because a key has at most one.
 #[test]
 fn put_lock() {
     let reader = reader(&[]);
-    let mut txn = MvccTxn::new(&*reader, 42);
+    let mut txn = MvccTxn::new(&*reader, 42.into());
     txn.put_lock(&Bytes::from_static(&[1]), &sample_lock());
     let record = [16, 3, 0, 0, 0, 0, 0, 0, 0, 100, 0, 0, 0, 0, 0, 1, 134, 160];
     assert_eq!(txn.writes(), [put_op(Cf::Lock, vec![1], record.to_vec())]);
@@ -58,20 +58,20 @@ fn put_lock() {
 #[test]
 fn put_write() {
     let reader = reader(&[]);
-    let mut txn = MvccTxn::new(&*reader, 0);
-    txn.put_write(KEY, 0, Write { kind: WriteKind::Delete, start_ts: 100 });
+    let mut txn = MvccTxn::new(&*reader, 0.into());
+    txn.put_write(KEY, 0.into(), Write { kind: WriteKind::Delete, start_ts: 100.into() });
     let record = [2, 0, 0, 0, 0, 0, 0, 0, 100];
-    assert_eq!(txn.writes(), [put_op(Cf::Write, encode_key(KEY, 0), record.to_vec())]);
+    assert_eq!(txn.writes(), [put_op(Cf::Write, encode_key(KEY, 0.into()), record.to_vec())]);
 }
 
 /// A value is in `default` under the start timestamp, because the commit timestamp does not exist yet.
 #[test]
 fn put_value() {
     let reader = reader(&[]);
-    let mut txn = MvccTxn::new(&*reader, 453_325_345);
+    let mut txn = MvccTxn::new(&*reader, 453_325_345.into());
     let fibonacci = [1, 1, 2, 3, 5, 8, 13];
     txn.put_value(&[32], Bytes::copy_from_slice(&fibonacci));
-    let key = encode_key(&[32], 453_325_345);
+    let key = encode_key(&[32], 453_325_345.into());
     assert_eq!(txn.writes(), [put_op(Cf::Default, key, fibonacci.to_vec())]);
 }
 
@@ -79,9 +79,9 @@ fn put_value() {
 #[test]
 fn get_lock() {
     let lock = sample_lock();
-    let row = super::fixture::lock(&[1], &lock.primary, lock.kind, lock.ts, lock.ttl);
+    let row = super::fixture::lock(&[1], &lock.primary, lock.kind, lock.ts.get(), lock.ttl);
     let reader = reader(&[row]);
-    let txn = MvccTxn::new(&*reader, 42);
+    let txn = MvccTxn::new(&*reader, 42.into());
     assert_eq!(txn.get_lock(&[1]).unwrap(), Some(lock));
     assert_eq!(txn.get_lock(&[2]).unwrap(), None);
 }
@@ -90,7 +90,7 @@ fn get_lock() {
 #[test]
 fn delete_lock() {
     let reader = reader(&[]);
-    let mut txn = MvccTxn::new(&*reader, 42);
+    let mut txn = MvccTxn::new(&*reader, 42.into());
     txn.delete_lock(&Bytes::from_static(&[1]));
     assert_eq!(txn.writes(), [Op::Delete { cf: Cf::Lock, key: Bytes::from_static(&[1]) }]);
 }
@@ -99,9 +99,9 @@ fn delete_lock() {
 #[test]
 fn delete_value() {
     let reader = reader(&[]);
-    let mut txn = MvccTxn::new(&*reader, 63_454_245);
+    let mut txn = MvccTxn::new(&*reader, 63_454_245.into());
     txn.delete_value(&[17, 255, 0]);
-    let key = encode_key(&[17, 255, 0], 63_454_245).into();
+    let key = encode_key(&[17, 255, 0], 63_454_245.into()).into();
     assert_eq!(txn.writes(), [Op::Delete { cf: Cf::Default, key }]);
 }
 
@@ -153,9 +153,9 @@ fn current_write() {
     let reader = reader(&two());
     let of = |start_ts| MvccTxn::new(&*reader, start_ts).current_write(KEY).unwrap();
     let put = |start_ts| Write { kind: WriteKind::Put, start_ts };
-    assert_eq!(of(50), Some((put(50), 52)));
-    assert_eq!(of(40), Some((put(40), 42)));
-    assert_eq!(of(41), None);
+    assert_eq!(of(50.into()), Some((put(50.into()), 52.into())));
+    assert_eq!(of(40.into()), Some((put(40.into()), 42.into())));
+    assert_eq!(of(41.into()), None);
 }
 
 /// The newest record of exactly this key is found, whatever its kind and the reader's timestamp.
@@ -164,12 +164,16 @@ fn most_recent_write() {
     let newest = |rows: &[Row], start_ts, key: &[u8]| {
         MvccTxn::new(&*reader(rows), start_ts).most_recent_write(key).unwrap()
     };
-    let put = Write { kind: WriteKind::Put, start_ts: 50 };
-    assert_eq!(newest(&[], 50, KEY), None);
-    assert_eq!(newest(&two(), 50, KEY), Some((put, 52)));
-    assert_eq!(newest(&two(), 50, &[16]), None, "a prefix of a key is a different key");
-    let deleted = newest(&deleted(), 50, KEY);
-    assert_eq!(deleted, Some((Write { kind: WriteKind::Delete, start_ts: 50 }, 52)));
-    assert_eq!(newest(&two(), 5000, KEY), Some((put, 52)));
-    assert_eq!(newest(&two(), 1, KEY), Some((put, 52)), "regardless of the start timestamp");
+    let put = Write { kind: WriteKind::Put, start_ts: 50.into() };
+    assert_eq!(newest(&[], 50.into(), KEY), None);
+    assert_eq!(newest(&two(), 50.into(), KEY), Some((put, 52.into())));
+    assert_eq!(newest(&two(), 50.into(), &[16]), None, "a prefix of a key is a different key");
+    let deleted = newest(&deleted(), 50.into(), KEY);
+    assert_eq!(deleted, Some((Write { kind: WriteKind::Delete, start_ts: 50.into() }, 52.into())));
+    assert_eq!(newest(&two(), 5000.into(), KEY), Some((put, 52.into())));
+    assert_eq!(
+        newest(&two(), 1.into(), KEY),
+        Some((put, 52.into())),
+        "regardless of the start timestamp"
+    );
 }

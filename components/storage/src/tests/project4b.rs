@@ -4,13 +4,12 @@ use bytes::Bytes;
 use proto::kvrpcpb::Context;
 
 use super::fixture::{Builder, Row, delete, lock, put, value, wait, write};
-use crate::mvcc::TS_MAX;
 use crate::mvcc::WriteKind::{Delete, Put, Rollback};
 use crate::txn::Get;
 use crate::{KeyError, Result, Retryable};
 
 fn get(builder: &Builder, key: &[u8], version: u64) -> Result<Option<Bytes>> {
-    let get = Get::new(Bytes::copy_from_slice(key), version);
+    let get = Get::new(Bytes::copy_from_slice(key), version.into());
     wait(builder.kv.read(&Context::default(), get))
 }
 
@@ -27,7 +26,7 @@ fn committed(key: &[u8], start_ts: u64, commit_ts: u64, of: &[u8]) -> [Row; 2] {
 #[test]
 fn get_value() {
     let builder = Builder::with(&committed(&[99], 50, 54, &[42]));
-    assert_eq!(found(&builder, &[99], TS_MAX), Some(vec![42]));
+    assert_eq!(found(&builder, &[99], u64::MAX), Some(vec![42]));
 }
 
 /// A get returns the committed value, and changes nothing.
@@ -42,14 +41,14 @@ fn get_value_ts() {
 /// A key without records has no value, whatever its neighbours have.
 #[test]
 fn get_empty() {
-    assert_eq!(found(&Builder::new(), &[100], TS_MAX), None);
+    assert_eq!(found(&Builder::new(), &[100], u64::MAX), None);
 }
 
 /// A key without records has no value, whatever its neighbours have.
 #[test]
 fn get_none() {
     let rows = [committed(&[99], 50, 54, &[42]), committed(&[101], 50, 54, &[42])].concat();
-    assert_eq!(found(&Builder::with(&rows), &[100], TS_MAX), None);
+    assert_eq!(found(&Builder::with(&rows), &[100], u64::MAX), None);
 }
 
 /// A get returns the newest value that was committed at or before its timestamp.
@@ -98,7 +97,7 @@ fn get_locked() {
     let error = get(&builder, &[99], 300).unwrap_err();
     let Some(KeyError::Locked(locked)) = error.as_key_error() else { panic!("{error}") };
     assert_eq!((&locked.key[..], &locked.lock.primary[..]), (&[99][..], &[99][..]));
-    assert_eq!(locked.lock.ts, 200);
+    assert_eq!(locked.lock.ts, 200.into());
 }
 
 /// A command without keys succeeds, and writes nothing.
@@ -106,7 +105,7 @@ fn get_locked() {
 fn empty_prewrite() {
     let mut builder = Builder::new();
     let prewrite = builder.prewrite(&[]);
-    assert_eq!(builder.run(prewrite).unwrap(), []);
+    assert_eq!(builder.conflicts(prewrite).unwrap(), []);
     assert_eq!(builder.lens().0, 0);
 }
 
@@ -116,7 +115,7 @@ fn single_prewrite() {
     let mut builder = Builder::new();
     let mut prewrite = builder.prewrite(&[put(&[3], &[42])]);
     prewrite.ttl = 1000;
-    assert_eq!(builder.run(prewrite).unwrap(), []);
+    assert_eq!(builder.conflicts(prewrite).unwrap(), []);
     builder.check_lens((1, 1, 0));
     builder.check(&[value(&[3], 100, &[42]), lock(&[3], &[1], Put, 100, 1000)]);
 }
@@ -127,8 +126,8 @@ fn prewrite_locked() {
     let mut builder = Builder::new();
     let first = builder.prewrite(&[put(&[3], &[42])]);
     let second = builder.prewrite(&[put(&[3], &[53])]);
-    assert_eq!(builder.run(first).unwrap(), []);
-    let rejected = builder.run(second).unwrap();
+    assert_eq!(builder.conflicts(first).unwrap(), []);
+    let rejected = builder.conflicts(second).unwrap();
     assert!(matches!(&rejected[..], [KeyError::Locked(_)]), "{rejected:?}");
     builder.check_lens((1, 1, 0));
     builder.check(&[value(&[3], 100, &[42]), lock(&[3], &[1], Put, 100, 0)]);
@@ -139,7 +138,7 @@ fn prewrite_locked() {
 fn prewrite_written() {
     let mut builder = Builder::with(&committed(&[3], 80, 101, &[5]));
     let prewrite = builder.prewrite(&[put(&[3], &[42])]);
-    let rejected = builder.run(prewrite).unwrap();
+    let rejected = builder.conflicts(prewrite).unwrap();
     assert!(matches!(&rejected[..], [KeyError::Conflict(_)]), "{rejected:?}");
     builder.check_lens((1, 0, 1));
     builder.check(&[value(&[3], 80, &[5])]);
@@ -150,7 +149,7 @@ fn prewrite_written() {
 fn prewrite_written_no_conflict() {
     let mut builder = Builder::with(&committed(&[3], 80, 90, &[5]));
     let prewrite = builder.prewrite(&[put(&[3], &[42])]);
-    assert_eq!(builder.run(prewrite).unwrap(), []);
+    assert_eq!(builder.conflicts(prewrite).unwrap(), []);
     builder.check_lens((2, 1, 1));
     builder.check(&[value(&[3], 80, &[5]), value(&[3], 100, &[42])]);
     builder.check(&[lock(&[3], &[1], Put, 100, 0)]);
@@ -162,7 +161,7 @@ fn multiple_prewrites() {
     let mut builder = Builder::new();
     for (key, of) in [(3, 42), (4, 53)] {
         let prewrite = builder.prewrite(&[put(&[key], &[of])]);
-        assert_eq!(builder.run(prewrite).unwrap(), []);
+        assert_eq!(builder.conflicts(prewrite).unwrap(), []);
     }
     builder.check_lens((2, 2, 0));
     builder.check(&[value(&[3], 100, &[42]), lock(&[3], &[1], Put, 100, 0)]);
@@ -285,7 +284,8 @@ fn commit_conflict_race() {
     let mut builder = Builder::with(&rows);
     let commit = builder.commit(&[&[3]]);
     let rejected = builder.rejected(commit);
-    let lost = Retryable::LockLost { start_ts: 100, holder_ts: 90, key: vec![3].into() };
+    let lost =
+        Retryable::LockLost { start_ts: 100.into(), holder_ts: 90.into(), key: vec![3].into() };
     assert_eq!(rejected, KeyError::Retryable(lost));
     builder.check_lens((1, 1, 0));
     builder.check_untouched(&rows);

@@ -1,6 +1,7 @@
 //! The course's tests of project 4C: scan, check, rollback and resolve.
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 
 use super::fixture::{Builder, Row, lock, value, wait, write};
@@ -62,7 +63,7 @@ fn rollback_committed() {
     let rows = [value(&[3], 100, &[42]), write(&[3], 110, Put, 100)];
     let mut builder = Builder::with(&rows);
     let rollback = builder.rollback(&[&[3]]);
-    let committed = Abort::Committed { start_ts: 100, commit_ts: 110 };
+    let committed = Abort::Committed { start_ts: 100.into(), commit_ts: 110.into() };
     assert_eq!(builder.rejected(rollback), KeyError::Abort(committed));
     builder.check_lens((1, 0, 1));
     builder.check_untouched(&rows);
@@ -137,7 +138,7 @@ fn check_txn_status_committed() {
     let rows = [value(&[3], T, &[42]), write(&[3], T, Put, T)];
     let mut builder = Builder::with(&rows);
     let check = builder.check_status(&[3]);
-    assert_eq!(builder.run(check).unwrap(), TxnStatus::Committed { commit_ts: T });
+    assert_eq!(builder.run(check).unwrap(), TxnStatus::Committed { commit_ts: T.into() });
     builder.check_lens((1, 0, 1));
     builder.check_untouched(&rows);
 }
@@ -153,7 +154,7 @@ fn check_txn_status_no_lock_no_write() {
 }
 
 fn resolve(builder: &Builder, start_ts: u64, commit_ts: Option<u64>) {
-    let resolve = ResolveLock::new(start_ts, commit_ts);
+    let resolve = ResolveLock::new(start_ts.into(), commit_ts.map(Timestamp::new));
     wait(builder.kv.resolve_lock(&Context::default(), resolve)).unwrap();
 }
 
@@ -249,7 +250,13 @@ fn scan_fixture() -> Builder {
 
 fn scan(builder: &Builder, start: &[u8], limit: u32, version: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     let start = Bytes::copy_from_slice(start);
-    let scan = Scan { start, limit, version, direction: Direction::Forward, ..Default::default() };
+    let scan = Scan {
+        start,
+        limit,
+        version: version.into(),
+        direction: Direction::Forward,
+        ..Default::default()
+    };
     let rows = wait(builder.kv.read(&Context::default(), scan)).unwrap();
     let pairs = rows.into_iter().map(|row| match row {
         Found::Value { key, value } => (key.to_vec(), value.to_vec()),

@@ -14,10 +14,12 @@ use util::Rng;
 use util::reply::{Abandoned, Reply};
 
 use super::fixture::wait;
-use super::si_model::slow::Stamped;
-use crate::yield_now::YieldNow;
+use super::si_model::slow::InTerm;
+use crate::pipeline::YieldNow;
+use crate::raw::RawPut;
+use crate::testing::Wrapper;
 use crate::{
-    Changes, Kv, Limits, Pending, Reader, RegionError, Result, Stamp, Standalone, Storage, Wrapper,
+    Changes, Kv, Limits, Pending, Reader, RegionError, Result, Standalone, Storage, TermEpoch,
 };
 
 const KEY: &[u8] = b"k";
@@ -33,7 +35,7 @@ impl Abandoned for WriteOutcome {
 /// A storage with one key. A swap writes `+` and the value that it has expected, so each write can be judged alone.
 struct Register {
     inner: Standalone,
-    stamp: Mutex<Stamp>,
+    term_epoch: Mutex<TermEpoch>,
     in_flight: Mutex<Vec<(Changes, Reply<WriteOutcome>)>>,
 }
 
@@ -45,15 +47,15 @@ impl Wrapper for Register {
     fn snapshot<'a>(&'a self, context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
         Box::pin(async move {
             let reader = self.inner.snapshot(context).await?;
-            let stamp = *self.stamp.lock();
+            let term_epoch = *self.term_epoch.lock();
             YieldNow::default().await;
-            Ok(Arc::new(Stamped { reader, stamp }) as Arc<dyn Reader>)
+            Ok(Arc::new(InTerm { reader, term_epoch }) as Arc<dyn Reader>)
         })
     }
 
     fn write<'a>(&'a self, _context: &'a Context, changes: Changes) -> Pending<'a, ()> {
         let (reply, response) = Reply::new();
-        if [Stamp::NONE, *self.stamp.lock()].contains(&changes.stamp) {
+        if [TermEpoch::NONE, *self.term_epoch.lock()].contains(&changes.term_epoch) {
             self.in_flight.lock().push((changes, reply));
         } else {
             reply.respond(WriteOutcome(Err(RegionError::Busy("the region has changed").into())));
@@ -65,8 +67,8 @@ impl Wrapper for Register {
 impl Register {
     fn open() -> (Arc<Self>, Kv) {
         let inner = Standalone::in_memory();
-        let stamp = Stamp { term: 1, ..Stamp::NONE }.into();
-        let register = Arc::new(Register { inner, stamp, in_flight: Mutex::default() });
+        let term_epoch = TermEpoch { term: 1, ..TermEpoch::NONE }.into();
+        let register = Arc::new(Register { inner, term_epoch, in_flight: Mutex::default() });
         let kv = Kv::new(Arc::clone(&register) as Arc<dyn Storage>, Limits::default());
         (register, kv)
     }
@@ -94,11 +96,11 @@ impl Register {
     /// Another store writes the key, after an election or a split. Then the key comes back.
     fn write_elsewhere(&self, rng: &mut Rng) {
         self.in_flight.lock().clear();
-        let mut stamp = self.stamp.lock();
+        let mut term_epoch = self.term_epoch.lock();
         if rng.chance(1, 2) {
-            stamp.term += 2;
+            term_epoch.term += 2;
         } else {
-            stamp.epoch.version += 2;
+            term_epoch.epoch.version += 2;
         }
         let mut batch = engine::WriteBatch::new();
         batch.put(Cf::Default, KEY, Bytes::from(rng.below(1000).to_string()));
@@ -142,14 +144,17 @@ async fn request(kv: &Kv, number: u64, swaps: &Cell<u64>) -> Result<()> {
     let key = Bytes::from_static(KEY);
     let value = Bytes::from(number.to_string());
     match number % 8 {
-        PUT => kv.raw_put(&region, "", key, value).await,
-        1 => kv.raw_delete(&region, "", key).await,
-        2 => kv.raw_batch_write(&region, "", vec![(key, Some(value))]).await,
-        3 => kv.raw_delete_range(&region, "", "a".into(), "z".into()).await,
+        PUT => kv.raw().put(&region, "", RawPut::new(key, value)).await,
+        1 => kv.raw().delete(&region, "", key).await,
+        2 => kv.raw().batch_put(&region, "", vec![RawPut::new(key, value)]).await,
+        3 => kv.raw().delete_range(&region, "", "a".into(), "z".into()).await,
         _ => {
-            let seen = kv.raw_get(&region, "", key.clone()).await?;
+            let seen = kv.raw().get(&region, "", key.clone()).await?.map(|(value, _)| value);
             let value = [&b"+"[..], seen.as_deref().unwrap_or_default()].concat().into();
-            let found = kv.raw_compare_and_swap(&region, "", (key, value), seen.as_deref()).await?;
+            let found = kv
+                .raw()
+                .compare_and_swap(&region, "", RawPut::new(key, value), seen.clone())
+                .await?;
             swaps.set(swaps.get() + u64::from(found == seen));
             Ok(())
         }
@@ -178,7 +183,7 @@ fn no_write_comes_between_the_comparison_and_the_swap() {
             register.apply_one(&mut rng);
             requests.retain_mut(Request::continues);
         }
-        assert_eq!((requests.len(), kv.raw_latches.commands()), (0, 0), "seed {seed}");
+        assert_eq!((requests.len(), kv.pipeline.raw_latches.commands()), (0, 0), "seed {seed}");
     }
     assert!(swaps.get() > 200, "only {swaps:?} swaps have succeeded");
 }

@@ -7,19 +7,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Cf, Engine, Layout, Memory, Op, WriteBatch};
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Region, RegionEpoch};
 use raftstore::RegionSnapshot;
 
 use super::fixture::{delete, keys, put, wait};
-use crate::mvcc::{Direction, Row, TS_MAX, encode_user_key};
-use crate::region_reader::{RegionReader, lock_key};
-use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
+use crate::backend::region_reader::{RegionReader, lock_key};
+use crate::backend::{Changes, Pending, Reader, Storage, TermEpoch};
+use crate::mvcc::{Direction, Row, encode_user_key};
+use crate::raw::RawPut;
+use crate::testing::Wrapper;
 use crate::txn::{
     AcquireLocks, CheckStatus, Commit, DeleteRange, Get, LockTable, Mutation, PessimisticLock,
     Prewrite, ReleaseLocks, ResolveLock, Rollback, Scan, TxnStatus,
 };
-use crate::{Error, Kv, Limits, RegionError, Result, Standalone, Wrapper};
+use crate::{Error, Kv, Limits, RegionError, Result, Standalone};
 
 /// The user key at which the second region starts.
 const BOUNDARY: &[u8] = b"m";
@@ -54,8 +57,8 @@ impl Wrapper for RegionStorage {
             changes.batch.ops(),
             [Op::Put { cf: Cf::Raw, .. } | Op::DeleteRange { cf: Cf::Raw, .. }, ..]
         );
-        let expected = if is_raw { Stamp::NONE } else { reader.stamp() };
-        assert_eq!(changes.stamp, expected, "a write has the stamp of its snapshot");
+        let expected = if is_raw { TermEpoch::NONE } else { reader.term_epoch() };
+        assert_eq!(changes.term_epoch, expected, "a write has the term_epoch of its snapshot");
         let encode = |cf: Cf, key: &Bytes| {
             let key = if cf == Cf::Lock { lock_key(key) } else { key.clone() };
             reader.check(&key).expect("commands check their keys before they decide");
@@ -99,8 +102,9 @@ fn regions() -> (Kv, Kv) {
 fn prewrite(kv: &Kv, mutations: &[Mutation], start_ts: u64) -> Result<()> {
     let mutations = mutations.to_vec();
     let primary = Bytes::from_static(b"a");
-    let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0, ..Default::default() };
-    let rejected = wait(kv.prewrite(&Context::default(), prewrite))?.into_errors();
+    let prewrite =
+        Prewrite { mutations, primary, start_ts: start_ts.into(), ttl: 0, ..Default::default() };
+    let rejected = wait(kv.run(&Context::default(), prewrite))?.into_errors();
     assert_eq!(rejected, []);
     Ok(())
 }
@@ -109,7 +113,7 @@ fn scan(kv: &Kv, start: &'static [u8], direction: Direction) -> Result<Vec<Row>>
     let start = Bytes::from_static(start);
     wait(kv.read(
         &Context::default(),
-        Scan { start, limit: 100, version: 100, direction, ..Default::default() },
+        Scan { start, limit: 100, version: 100.into(), direction, ..Default::default() },
     ))
 }
 
@@ -133,16 +137,23 @@ fn a_key_outside_of_the_region_is_rejected_by_every_command() {
         let one = || Bytes::copy_from_slice(outside);
         let results = [
             prewrite(&kv, &[delete(b"z"), put(outside, b"v")], 10),
-            wait(kv.run(&region, Commit { keys: both(), start_ts: 10, commit_ts: 11 })),
-            wait(kv.rollback(&region, Rollback { keys: both(), start_ts: 10 })),
+            wait(
+                kv.run(&region, Commit { keys: both(), start_ts: 10.into(), commit_ts: 11.into() }),
+            ),
+            wait(kv.rollback(&region, Rollback { keys: both(), start_ts: 10.into() })),
             wait(kv.run(
                 &region,
-                CheckStatus { primary: one(), lock_ts: 10, current_ts: 11, ..Default::default() },
+                CheckStatus {
+                    primary: one(),
+                    lock_ts: 10.into(),
+                    current_ts: 11.into(),
+                    ..Default::default()
+                },
             ))
             .map(drop),
-            wait(kv.read(&region, Get::new(one(), 11))).map(drop),
-            wait(kv.raw_get(&region, "", one())).map(drop),
-            wait(kv.raw_scan(&region, "", one(), 1)).map(drop),
+            wait(kv.read(&region, Get::new(one(), 11.into()))).map(drop),
+            wait(kv.raw().get(&region, "", one())).map(drop),
+            wait(kv.raw().scan(&region, "", one(), 1)).map(drop),
             scan(&kv, b"a", Direction::Forward).map(drop),
             scan(&kv, b"", Direction::Forward).map(drop),
         ];
@@ -167,18 +178,22 @@ fn cross_region_txn_is_resolved_per_region() {
     let found = shown(&scan(&right, b"m", Direction::Forward).unwrap());
     assert_eq!(found, ["m locked", "mmmmmmmmmmmm locked"]);
 
-    let commit = Commit { keys: keys(&[b"a"]), start_ts: 10, commit_ts: 12 };
+    let commit = Commit { keys: keys(&[b"a"]), start_ts: 10.into(), commit_ts: 12.into() };
     wait(left.run(&region, commit)).unwrap();
-    let check =
-        CheckStatus { primary: "a".into(), lock_ts: 10, current_ts: TS_MAX, ..Default::default() };
+    let check = CheckStatus {
+        primary: "a".into(),
+        lock_ts: 10.into(),
+        current_ts: Timestamp::MAX,
+        ..Default::default()
+    };
     let status = wait(left.run(&region, check)).unwrap();
-    assert_eq!(status, TxnStatus::Committed { commit_ts: 12 });
+    assert_eq!(status, TxnStatus::Committed { commit_ts: 12.into() });
 
-    wait(right.resolve_lock(&region, ResolveLock::new(10, Some(12)))).unwrap();
+    wait(right.resolve_lock(&region, ResolveLock::new(10.into(), Some(12.into())))).unwrap();
     assert_eq!(shown(&scan(&right, b"m", Direction::Forward).unwrap()), ["m=1", "mmmmmmmmmmmm=1"]);
     let found = shown(&scan(&left, b"", Direction::Forward).unwrap());
     assert_eq!(found, ["a=1", "lzzzzzzzzz locked"], "the other region has its own locks");
-    wait(left.resolve_lock(&region, ResolveLock::new(10, Some(12)))).unwrap();
+    wait(left.resolve_lock(&region, ResolveLock::new(10.into(), Some(12.into())))).unwrap();
     let found = shown(&scan(&left, b"", Direction::Reverse).unwrap());
     assert_eq!(found, ["lzzzzzzzzz=1", "a=1"], "a scan must end at the region boundary");
 }
@@ -189,16 +204,16 @@ fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
     let region = Context::default();
     let parts = [(left, "b"), (right, "y")];
     for (kv, key) in &parts {
-        wait(kv.raw_put(&region, "", (*key).into(), Bytes::new())).unwrap();
+        wait(kv.raw().put(&region, "", RawPut::new((*key).into(), Bytes::new()))).unwrap();
     }
     for (kv, key) in parts {
         for reverse in [false, true] {
             let ranges = vec![("a".into(), "z".into()), ("c".into(), "d".into())];
-            let scan = crate::RawScan { ranges, limit: 9, reverse, ..Default::default() };
-            let found = wait(kv.raw_batch_scan(&region, "", scan)).unwrap();
+            let scan = crate::raw::RawScan { ranges, limit: 9, reverse, ..Default::default() };
+            let found = wait(kv.raw().batch_scan(&region, "", scan)).unwrap();
             assert_eq!(found, [(Bytes::from(key), Bytes::new())]);
         }
-        let outside = wait(kv.raw_batch_get(&region, "", keys(&[b"b", b"y"])));
+        let outside = wait(kv.raw().batch_get(&region, "", keys(&[b"b", b"y"])));
         assert!(matches!(outside, Err(Error::Region(_))), "{outside:?}");
     }
 }
@@ -207,11 +222,11 @@ fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
 fn a_range_delete_latches_only_its_region() {
     let (left, _) = regions();
     let region = Context::default();
-    let _latches =
-        [&left.latches, &left.raw_latches].map(|it| it.try_acquire(keys(&[b"y"])).unwrap());
-    let range = DeleteRange { start: "a".into(), end: Bytes::new(), version: 9 };
+    let _latches = [&left.pipeline.latches, &left.pipeline.raw_latches]
+        .map(|it| it.try_acquire(keys(&[b"y"])).unwrap());
+    let range = DeleteRange { start: "a".into(), end: Bytes::new(), version: 9.into() };
     wait(left.delete_range(&region, range)).unwrap();
-    wait(left.raw_delete_range(&region, "", "a".into(), Bytes::new())).unwrap();
+    wait(left.raw().delete_range(&region, "", "a".into(), Bytes::new())).unwrap();
 }
 
 #[test]
@@ -219,12 +234,12 @@ fn cluster_raw_requests_have_only_default_column_family() {
     let (kv, _) = regions();
     let region = Context::default();
     let key = || Bytes::from_static(b"k");
-    wait(kv.raw_put(&region, "default", key(), key())).unwrap();
-    assert_eq!(wait(kv.raw_get(&region, "default", key())).unwrap(), Some(key()));
+    wait(kv.raw().put(&region, "default", RawPut::new(key(), key()))).unwrap();
+    assert_eq!(wait(kv.raw().get(&region, "default", key())).unwrap(), Some((key(), 0)));
     for name in ["write", "lock"] {
-        let put = wait(kv.raw_put(&region, name, key(), key()));
+        let put = wait(kv.raw().put(&region, name, RawPut::new(key(), key())));
         assert!(matches!(put, Err(Error::Invalid(_))), "{name}: {put:?}");
-        let scan = wait(kv.raw_scan(&region, name, key(), 1));
+        let scan = wait(kv.raw().scan(&region, name, key(), 1));
         assert!(matches!(scan, Err(Error::Invalid(_))), "{name}: {scan:?}");
     }
 }
@@ -235,7 +250,7 @@ fn a_region_with_transactional_data_is_split_only_at_encoded_keys() {
     let region = Context::default();
     let boundary = |wanted: &[u8]| wait(kv.choose_boundary(&region, wanted));
     assert_eq!(boundary(b"c").unwrap(), "c");
-    assert_eq!(boundary(&crate::mvcc::encode_key(b"c", 7)).unwrap(), encode_user_key(b"c"));
+    assert_eq!(boundary(&crate::mvcc::encode_key(b"c", 7.into())).unwrap(), encode_user_key(b"c"));
     prewrite(&kv, &[put(b"a", b"1")], 10).unwrap();
     assert_eq!(boundary(b"c").unwrap(), encode_user_key(b"c"));
     for wanted in [BOUNDARY, b"\0", &[b'c'; 9000]] {
@@ -252,8 +267,8 @@ fn a_pessimistic_lock_belongs_to_its_region_and_its_term() {
     let acquire =
         AcquireLocks { keys: keys.clone(), primary: primary.clone(), ..AcquireLocks::default() };
     assert!(matches!(wait(right.run(&context, acquire)), Err(Error::Region(_))));
-    let release = ReleaseLocks { keys, start_ts: 10, for_update_ts: 10 };
-    assert!(matches!(wait(right.release_locks(&context, release)), Err(Error::Region(_))));
+    let release = ReleaseLocks { keys, start_ts: 10.into(), for_update_ts: 10.into() };
+    assert!(matches!(wait(right.locker().release(&context, release)), Err(Error::Region(_))));
 
     let [left, right] = [left, right].map(|kv| wait(kv.storage().snapshot(&context)).unwrap());
     let other_term = wait(Standalone::in_memory().snapshot(&context)).unwrap();
@@ -261,12 +276,15 @@ fn a_pessimistic_lock_belongs_to_its_region_and_its_term() {
     table.put(
         &*left,
         b"a",
-        PessimisticLock { primary, start_ts: 10, ttl: 1, for_update_ts: 10 },
-        0,
+        PessimisticLock { primary, start_ts: 10.into(), ttl: 1, for_update_ts: 10.into() },
+        0.into(),
     );
     let table = crate::txn::StagedLocks::new(&table);
     assert_eq!(
-        (table.keys_of(&*left, |ts| ts == 10).len(), table.keys_of(&*right, |ts| ts == 10).len()),
+        (
+            table.keys_of(&*left, |ts| ts == 10.into()).len(),
+            table.keys_of(&*right, |ts| ts == 10.into()).len()
+        ),
         (1, 0)
     );
     assert!(table.get(&*left, b"a").is_some());

@@ -25,8 +25,8 @@ use util::clock::{Clock, ManualClock};
 use util::worker::Inline;
 
 use super::contract::Subject;
+use crate::backend::Changes;
 use crate::mvcc::encode_user_key;
-use crate::storage::Changes;
 use crate::{Error, RegionError, Replicated};
 
 const REGION: RegionId = RegionId::new(2);
@@ -183,19 +183,19 @@ fn waiting() -> (Subject, Arc<dyn Engine>) {
 fn a_write_that_was_computed_in_another_term_is_rejected() {
     let (subject, _) = waiting();
     let reader = subject.wait(subject.storage.snapshot(&subject.region)).unwrap();
-    let stamp = reader.stamp();
-    assert!(stamp.term > 0, "a snapshot has its term");
-    assert_eq!(Some(stamp.epoch), subject.region.region_epoch);
+    let term_epoch = reader.term_epoch();
+    assert!(term_epoch.term > 0, "a snapshot has its term");
+    assert_eq!(Some(term_epoch.epoch), subject.region.region_epoch);
 
     let mut changes = Changes::blind(put(Cf::Default, b"k", b"v"));
-    changes.stamp = stamp;
-    changes.stamp.term -= 1;
+    changes.term_epoch = term_epoch;
+    changes.term_epoch.term -= 1;
     let rejected = subject.wait(subject.storage.write(&subject.region, changes)).unwrap_err();
     let Error::Region(error) = rejected else { panic!("{rejected}") };
     assert!(matches!(*error, RegionError::Busy(_)), "certainly not written: {error}");
 
     let mut changes = Changes::blind(put(Cf::Default, b"k", b"v"));
-    changes.stamp = stamp;
+    changes.term_epoch = term_epoch;
     subject.wait(subject.storage.write(&subject.region, changes)).unwrap();
     assert_eq!(reader.get(Cf::Default, b"k").unwrap(), None, "a snapshot does not change");
 }

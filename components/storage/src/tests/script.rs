@@ -32,11 +32,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::Cf;
 use goldenscript::{ArgumentConsumer, Command, Context as ScriptContext, Runner};
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use util::mark;
 
 use super::fixture::{Recorder, course_limits, wait};
-use crate::mvcc::{Direction, LOGICAL_BITS, Lock, Row, TS_MAX, Write, decode_user_key, split_key};
+use crate::mvcc::{Direction, Lock, Row, Write, decode_user_key, split_key};
 use crate::txn::{
     CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Rollback, Scan, ScanLocks, TxnStatus,
 };
@@ -151,8 +152,14 @@ impl Script {
                 let keys = client.keys(args);
                 let named = client.buffer.iter().filter(|mutation| keys.contains(mutation.key()));
                 let mutations = named.cloned().collect();
-                let prewrite = Prewrite { mutations, primary, start_ts, ttl, ..Default::default() };
-                let rejected = match wait(self.kv.prewrite(&region, prewrite)) {
+                let prewrite = Prewrite {
+                    mutations,
+                    primary,
+                    start_ts: start_ts.into(),
+                    ttl,
+                    ..Default::default()
+                };
+                let rejected = match wait(self.kv.run(&region, prewrite)) {
                     Ok(prewritten) => prewritten.into_errors(),
                     Err(error) => return Ok(rejection(&error)),
                 };
@@ -167,11 +174,15 @@ impl Script {
             }
             "commit" => {
                 let commit_ts = timestamp(args.next_pos().ok_or("when?")?)?;
-                let commit = Commit { keys: client.keys(args), start_ts, commit_ts };
+                let commit = Commit {
+                    keys: client.keys(args),
+                    start_ts: start_ts.into(),
+                    commit_ts: commit_ts.into(),
+                };
                 Ok(done("committed", wait(self.kv.run(&region, commit))))
             }
             "rollback" => {
-                let rollback = Rollback { keys: client.keys(args), start_ts };
+                let rollback = Rollback { keys: client.keys(args), start_ts: start_ts.into() };
                 Ok(done("rolled back", wait(self.kv.rollback(&region, rollback))))
             }
             _ => Err(format!("no command {verb} of a client").into()),
@@ -217,7 +228,7 @@ impl Script {
     }
 
     fn get(&self, key: &str, version: u64) -> String {
-        match wait(self.kv.read(&Context::default(), Get::new(text(key), version))) {
+        match wait(self.kv.read(&Context::default(), Get::new(text(key), version.into()))) {
             Ok(None) => format!("{key}: none\n"),
             Ok(Some(value)) => format!("{key} = {}\n", show(&value)),
             Err(error) => rejection(&error),
@@ -231,7 +242,7 @@ impl Script {
             Some("reverse") => Direction::Reverse,
             Some(_) | None => Direction::Forward,
         };
-        let scan = Scan { start, limit, version, direction, ..Default::default() };
+        let scan = Scan { start, limit, version: version.into(), direction, ..Default::default() };
         match wait(self.kv.read(&Context::default(), scan)) {
             Ok(rows) => Ok(rows.iter().map(row_text).collect()),
             Err(error) => Ok(rejection(&error)),
@@ -239,12 +250,17 @@ impl Script {
     }
 
     fn check(&self, primary: Bytes, lock_ts: u64, current_ts: u64) -> crate::Result<TxnStatus> {
-        let check = CheckStatus { primary, lock_ts, current_ts, ..Default::default() };
+        let check = CheckStatus {
+            primary,
+            lock_ts: lock_ts.into(),
+            current_ts: current_ts.into(),
+            ..Default::default()
+        };
         wait(self.kv.run(&Context::default(), check))
     }
 
     fn resolve(&self, start_ts: u64, commit_ts: Option<u64>) -> String {
-        let resolve = ResolveLock::new(start_ts, commit_ts);
+        let resolve = ResolveLock::new(start_ts.into(), commit_ts.map(Timestamp::new));
         done("resolved", wait(self.kv.resolve_lock(&Context::default(), resolve)))
     }
 
@@ -254,13 +270,15 @@ impl Script {
             return Ok(format!("{key} is not locked\n"));
         };
         let lock = Lock::parse(record)?;
-        let status = self.check(lock.primary.clone(), lock.ts, now)?;
+        let status = self.check(lock.primary.clone(), lock.ts.get(), now)?;
         let mut output = format!("{}: {}\n", show(&lock.primary), status_text(&status));
         output += &match status {
             TxnStatus::Alive(_) | TxnStatus::Abandoned { .. } => "wait\n".to_owned(),
-            TxnStatus::Committed { commit_ts } => self.resolve(lock.ts, Some(commit_ts)),
+            TxnStatus::Committed { commit_ts } => {
+                self.resolve(lock.ts.get(), Some(commit_ts.get()))
+            }
             TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen => {
-                self.resolve(lock.ts, None)
+                self.resolve(lock.ts.get(), None)
             }
         };
         Ok(output)
@@ -271,14 +289,20 @@ impl Script {
         let ts = timestamp(args.next_pos().ok_or("up to when?")?)?;
         match verb {
             "locks" => {
-                let scan =
-                    ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts: ts, limit: 100 };
-                let found = wait(self.kv.scan_locks(&region, scan))?;
+                let scan = ScanLocks {
+                    start: Bytes::new(),
+                    end: Bytes::new(),
+                    max_ts: ts.into(),
+                    limit: 100,
+                };
+                let found = wait(self.kv.read(&region, scan))?;
                 let rows = found.locks.into_iter().map(|locked| row_text(&Row::Locked(locked)));
                 Ok(rows.collect())
             }
-            "safe-point" => Ok(format!("{}\n", stamp(wait(self.kv.raise_safe_point(ts))?))),
-            _ => match wait(self.kv.collect_garbage(&region, ts)) {
+            "safe-point" => {
+                Ok(format!("{}\n", term_epoch(wait(self.kv.raise_safe_point(ts.into()))?.get())))
+            }
+            _ => match wait(self.kv.collect_garbage(&region, ts.into())) {
                 Ok(removed) => Ok(format!("{removed} records\n")),
                 Err(error) => Ok(rejection(&error)),
             },
@@ -290,7 +314,7 @@ impl Script {
         for (key, record) in self.storage.rows(Cf::Lock) {
             let lock = Lock::parse(&record).unwrap();
             let kind = lock.kind;
-            let ts = stamp(lock.ts);
+            let ts = term_epoch(lock.ts.get());
             let primary = show(&lock.primary);
             let key = show(&key);
             writeln!(
@@ -302,8 +326,13 @@ impl Script {
         }
         for (key, record) in self.storage.rows(Cf::Write) {
             let Write { kind, start_ts } = Write::parse(&record).unwrap();
-            writeln!(output, "write   {} = {kind:?} start={}", version(&key), stamp(start_ts))
-                .unwrap();
+            writeln!(
+                output,
+                "write   {} = {kind:?} start={}",
+                version(&key),
+                term_epoch(start_ts.get())
+            )
+            .unwrap();
         }
         for (key, value) in self.storage.rows(Cf::Default) {
             writeln!(output, "default {} = {}", version(&key), show(&value)).unwrap();
@@ -322,23 +351,23 @@ fn show(bytes: &[u8]) -> String {
 
 fn version(key: &[u8]) -> String {
     let user_key = decode_user_key(key).unwrap();
-    format!("{}@{}", show(&user_key), stamp(split_key(key).unwrap().1))
+    format!("{}@{}", show(&user_key), term_epoch(split_key(key).unwrap().1.get()))
 }
 
 fn at(args: &mut ArgumentConsumer<'_>) -> Result<u64, Box<dyn Error>> {
-    args.take_key("at").map_or(Ok(TS_MAX), timestamp)
+    args.take_key("at").map_or(Ok(u64::MAX), timestamp)
 }
 
 fn timestamp(text: &str) -> Result<u64, Box<dyn Error>> {
     match text.strip_suffix("ms") {
-        Some(ms) => Ok(ms.parse::<u64>()? << LOGICAL_BITS),
-        None if text == "max" => Ok(TS_MAX),
+        Some(ms) => Ok(ms.parse::<u64>()? * Timestamp::PER_MS),
+        None if text == "max" => Ok(u64::MAX),
         None => Ok(text.parse()?),
     }
 }
 
-fn stamp(ts: u64) -> String {
-    if ts >= 1 << LOGICAL_BITS { format!("{}ms", ts >> LOGICAL_BITS) } else { ts.to_string() }
+fn term_epoch(ts: u64) -> String {
+    if ts >= Timestamp::PER_MS { format!("{}ms", ts / Timestamp::PER_MS) } else { ts.to_string() }
 }
 
 fn row_text(row: &Row) -> String {
@@ -352,7 +381,9 @@ fn status_text(status: &TxnStatus) -> String {
     match status {
         TxnStatus::Alive(lock) => format!("alive, time to live {} ms", lock.ttl()),
         TxnStatus::Abandoned { .. } => "abandoned".to_owned(),
-        TxnStatus::Committed { commit_ts } => format!("committed at {}", stamp(*commit_ts)),
+        TxnStatus::Committed { commit_ts } => {
+            format!("committed at {}", term_epoch((*commit_ts).get()))
+        }
         TxnStatus::RolledBack => "was rolled back".to_owned(),
         TxnStatus::Expired => "expired, rolled back now".to_owned(),
         TxnStatus::NeverSeen => "never seen, rolled back now".to_owned(),
@@ -380,10 +411,10 @@ fn key_error(error: &KeyError) -> String {
         KeyError::Locked(locked) => {
             let key = show(&locked.key);
             let primary = show(&locked.lock.primary);
-            format!("{key} is locked by {}, primary {primary}", stamp(locked.lock.ts))
+            format!("{key} is locked by {}, primary {primary}", term_epoch(locked.lock.ts.get()))
         }
         KeyError::Conflict(conflict) => {
-            let at = stamp(conflict.conflict_ts);
+            let at = term_epoch(conflict.conflict_ts.get());
             format!("conflict on {} at {at}", show(&conflict.key))
         }
         KeyError::AlreadyExists { .. }
@@ -399,16 +430,24 @@ fn key_error(error: &KeyError) -> String {
         | KeyError::Abort(Abort::Prewritten { .. }) => error.to_string(),
         KeyError::Retryable(Retryable::RolledBack { .. }) => "it was rolled back".to_owned(),
         KeyError::Retryable(Retryable::LockLost { holder_ts, .. }) => {
-            format!("its lock is lost, {} holds the key", stamp(*holder_ts))
+            format!("its lock is lost, {} holds the key", term_epoch((*holder_ts).get()))
         }
         KeyError::Abort(Abort::Committed { commit_ts, .. }) => {
-            format!("it is committed at {}", stamp(*commit_ts))
+            format!("it is committed at {}", term_epoch((*commit_ts).get()))
         }
         KeyError::Abort(Abort::BelowSafePoint { ts, safe_point }) => {
-            format!("{} is below the safe point {}", stamp(*ts), stamp(*safe_point))
+            format!(
+                "{} is below the safe point {}",
+                term_epoch((*ts).get()),
+                term_epoch((*safe_point).get())
+            )
         }
         KeyError::Abort(Abort::TimestampTaken { ts, start_ts }) => {
-            format!("{} is taken by the transaction of {}", stamp(*ts), stamp(*start_ts))
+            format!(
+                "{} is taken by the transaction of {}",
+                term_epoch((*ts).get()),
+                term_epoch((*start_ts).get())
+            )
         }
     }
 }

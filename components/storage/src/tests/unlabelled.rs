@@ -6,7 +6,7 @@ use engine::{Cf, Durability, Engine, KeyRange, Layout, Memory, WriteBatch};
 use super::fixture::keys;
 use crate::mvcc;
 use crate::mvcc::decode_user_key;
-use crate::txn::Latches;
+use crate::pipeline::Latches;
 
 #[test]
 fn acquire_latches() {
@@ -36,10 +36,10 @@ fn encode_key() {
         (&[42, 0, 5], !98_753_868, [42, 0, 5, 0, 0, 0, 0, 0, 250, 0, 0, 0, 0, 5, 226, 221, 76]),
     ];
     for (key, ts, bytes) in cases {
-        assert_eq!(mvcc::encode_key(key, ts), bytes, "{key:?} {ts}");
+        assert_eq!(mvcc::encode_key(key, ts.into()), bytes, "{key:?} {ts}");
     }
-    assert!(mvcc::encode_key(&[42], 238) < mvcc::encode_key(&[200], 0));
-    assert!(mvcc::encode_key(&[42], 238) < mvcc::encode_key(&[42, 0], 0));
+    assert!(mvcc::encode_key(&[42], 238.into()) < mvcc::encode_key(&[200], 0.into()));
+    assert!(mvcc::encode_key(&[42], 238.into()) < mvcc::encode_key(&[42, 0], 0.into()));
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn decode_key() {
         (&[42, 0, 5], 234_234),
     ];
     for (key, ts) in cases {
-        assert_eq!(decode_user_key(&mvcc::encode_key(key, ts)).unwrap(), key);
+        assert_eq!(decode_user_key(&mvcc::encode_key(key, ts.into())).unwrap(), key);
     }
 }
 

@@ -8,14 +8,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::RegionId;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use proto::tinykvext::WaitFor;
 use util::mark::hits;
 
 use super::fixture::{Builder, put, wait};
+use crate::testing::Wrapper;
 use crate::txn::{AcquireLocks, Acquired, ReleaseLocks};
 use crate::{
-    Error, KeyError, Kv, Limits, Pending, Reader, RegionError, Result, Standalone, Storage, Wrapper,
+    Error, KeyError, Kv, Limits, Pending, Reader, RegionError, Result, Standalone, Storage,
 };
 
 struct WakeFlag(AtomicBool);
@@ -70,14 +72,15 @@ fn request_for<'a>(kv: &'a Kv, keys: &str, start_ts: u64, timeout: Duration) -> 
     let command = AcquireLocks {
         keys: letters(keys),
         primary: "p".into(),
-        start_ts,
-        for_update_ts: start_ts,
+        start_ts: start_ts.into(),
+        for_update_ts: start_ts.into(),
         ttl: 3000,
         read: true,
         force: keys.len() == 1,
         ..AcquireLocks::default()
     };
-    let future = Box::pin(async move { kv.lock(&Context::default(), command, timeout).await });
+    let future =
+        Box::pin(async move { kv.locker().lock(&Context::default(), command, timeout).await });
     Request { future, wakes: Arc::new(WakeFlag(AtomicBool::new(true))) }
 }
 
@@ -96,14 +99,18 @@ fn waiter<'a>(kv: &'a Kv, keys: &str, start_ts: u64) -> Request<'a> {
 }
 
 fn release(kv: &Kv, keys: &str, start_ts: u64) {
-    let release = ReleaseLocks { keys: letters(keys), start_ts, for_update_ts: u64::MAX };
-    wait(kv.release_locks(&Context::default(), release)).unwrap();
+    let release = ReleaseLocks {
+        keys: letters(keys),
+        start_ts: start_ts.into(),
+        for_update_ts: Timestamp::MAX,
+    };
+    wait(kv.locker().release(&Context::default(), release)).unwrap();
 }
 
 /// Lets two ticks pass, and returns the wait-for edges that the store then reports.
 fn stalled(kv: &Kv) -> Vec<WaitFor> {
-    assert!(kv.tick_waits().is_empty(), "a new holder is not reported");
-    kv.tick_waits()
+    assert!(kv.tick().is_empty(), "a new holder is not reported");
+    kv.tick()
 }
 
 #[test]
@@ -124,7 +131,7 @@ fn released_lock_goes_to_oldest_waiter() {
     assert!(newcomer.waits() && young.has_locked());
     release(&kv, "k", 30);
     assert!(newcomer.has_locked());
-    assert_eq!(kv.lock_waiters(), 0);
+    assert_eq!(kv.locker().waiters(), 0);
 }
 
 #[test]
@@ -133,14 +140,14 @@ fn waiter_gets_lock_and_new_value_after_commit() {
     let prewrite = store.prewrite(&[put(b"k", b"new")]);
     let mut commit = store.commit(&[b"k"]);
     commit.start_ts = prewrite.start_ts;
-    commit.commit_ts = 200;
-    assert!(store.run(prewrite).unwrap().is_empty());
+    commit.commit_ts = 200.into();
+    assert!(store.conflicts(prewrite).unwrap().is_empty());
     let mut plain = waiter(&store.kv, "kl", 110);
     let mut forced = waiter(&store.kv, "k", 120);
     store.run(commit).unwrap();
     assert!(matches!(plain.key_error(), KeyError::Conflict(_)));
     let acquired = forced.respond().unwrap().unwrap().remove(0);
-    assert_eq!((acquired.value, acquired.conflict_ts), (Some("new".into()), Some(200)));
+    assert_eq!((acquired.value, acquired.conflict_ts), (Some("new".into()), Some(200.into())));
 }
 
 #[test]
@@ -169,10 +176,10 @@ fn wait_timeout_returns_the_blocking_lock() {
         let mut request = request_for(&kv, "k", 20, Duration::from_millis(millis));
         for _ in 0..ticks {
             assert!(request.waits());
-            kv.tick_waits();
+            kv.tick();
         }
         assert!(
-            matches!(request.key_error(), KeyError::PessimisticallyLocked(held) if held.lock.start_ts == 10)
+            matches!(request.key_error(), KeyError::PessimisticallyLocked(held) if held.lock.start_ts == 10.into())
         );
     }
     assert_eq!(hits("a wait for a lock times out"), 3);
@@ -184,7 +191,7 @@ fn waiters_per_key_are_limited() {
     hold(&kv, "klm", 1);
     let mut crowd: Vec<_> = (10..10_010).map(|ts| request(&kv, "k", ts)).collect();
     crowd.retain_mut(|request| !request.is_busy());
-    assert_eq!((crowd.len(), kv.lock_waiters()), (384, 384));
+    assert_eq!((crowd.len(), kv.locker().waiters()), (384, 384));
     assert_eq!(hits("too many requests wait for locks"), 10_000 - 384);
     crowd.extend((20_000..20_384).map(|ts| waiter(&kv, "l", ts)));
     assert!(request(&kv, "m", 5).is_busy(), "the store has a limit too");
@@ -192,7 +199,7 @@ fn waiters_per_key_are_limited() {
     release(&kv, "k", 1);
     assert!(crowd[0].has_locked() && crowd[1].waits());
     drop(crowd);
-    assert_eq!(kv.lock_waiters(), 0);
+    assert_eq!(kv.locker().waiters(), 0);
 }
 
 /// A region that can begin to reject all requests.
@@ -223,7 +230,7 @@ fn region_errors_reach_waiters_within_a_tick() {
         hold(&kv, "k", 10);
         let waiters = [20, 30, 40].map(|ts| waiter(&kv, "k", ts));
         *region.1.lock() = Some(change.clone());
-        kv.tick_waits();
+        kv.tick();
         for mut waiter in waiters {
             assert_eq!(waiter.respond().unwrap().unwrap_err().to_string(), change.to_string());
         }
@@ -240,14 +247,15 @@ fn a_cycle_over_three_stores_has_one_victim() {
     let [mut old, mut middle, mut young, mut outside] =
         [(1, 10), (2, 20), (0, 30), (0, 40)].map(|(store, ts)| waiter(&stores[store], "k", ts));
     let all: Vec<_> = stores.iter().flat_map(stalled).collect();
-    stores[0].break_deadlocks(&[WaitFor { waiter: 10, holder: 20 }]);
+    stores[0].locker().break_deadlocks(&[WaitFor { waiter: 10, holder: 20 }]);
     assert!(young.waits(), "a chain is no cycle");
     for kv in &stores {
-        kv.break_deadlocks(&all);
+        kv.locker().break_deadlocks(&all);
     }
     assert_eq!(hits("a deadlock is broken"), 1);
-    let cycle = vec![10, 20, 30];
-    let deadlock = KeyError::Deadlock { start_ts: 30, holder_ts: 10, key: "k".into(), cycle };
+    let cycle = [10, 20, 30].map(Timestamp::new).to_vec();
+    let deadlock =
+        KeyError::Deadlock { start_ts: 30.into(), holder_ts: 10.into(), key: "k".into(), cycle };
     assert_eq!(young.key_error(), deadlock);
     release(&stores[2], "k", 30);
     assert!(middle.has_locked() && old.waits() && outside.waits());
@@ -265,7 +273,9 @@ fn local_deadlock_is_detected_after_lock_changes_holder() {
     assert!(next.has_locked() && repeated.has_locked() && between.waits());
     let mut closing = waiter(&kv, "b", 20);
     stalled(&kv);
-    kv.break_deadlocks(&[]);
-    assert!(matches!(last.key_error(), KeyError::Deadlock { holder_ts: 20, .. }));
+    kv.locker().break_deadlocks(&[]);
+    assert!(
+        matches!(last.key_error(), KeyError::Deadlock { holder_ts, .. } if holder_ts.get() == 20)
+    );
     assert!(closing.waits() && between.waits());
 }

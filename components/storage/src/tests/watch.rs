@@ -21,11 +21,11 @@ fn prewrite(store: &Clocked, kv: &Kv, key: &'static str, bytes: usize, try_one_p
     let prewrite = Prewrite {
         mutations: vec![put(key.as_bytes(), &vec![7; bytes])],
         primary: key.into(),
-        start_ts: store.ts(),
+        start_ts: store.ts().into(),
         ttl: 3000,
         options: PrewriteOptions { try_one_pc, ..PrewriteOptions::default() },
     };
-    assert_eq!(wait(kv.prewrite(&Context::default(), prewrite)).unwrap().into_errors(), []);
+    assert_eq!(wait(kv.run(&Context::default(), prewrite)).unwrap().into_errors(), []);
 }
 
 fn commit(store: &Clocked, kv: &Kv, key: &'static str) {
@@ -35,8 +35,8 @@ fn commit(store: &Clocked, kv: &Kv, key: &'static str) {
 /// Waits for the range from `b` to `m`, for at most 30 ticks.
 async fn await_changes(kv: &Kv, since: u64) -> bool {
     let timeout = Duration::from_secs(3);
-    let request = AwaitChanges { start: "b".into(), end: "m".into(), since, timeout };
-    kv.await_changes(&Context::default(), request).await.unwrap()
+    let request = AwaitChanges { start: "b".into(), end: "m".into(), since: since.into(), timeout };
+    kv.watches().await_changes(&Context::default(), request).await.unwrap()
 }
 
 /// Creates the index, and returns a timestamp after its floor.
@@ -50,12 +50,12 @@ fn page(kv: &Kv, since: u64, until: u64) -> WatchPage {
     let scan = ScanChanges {
         start: "b".into(),
         end: "m".into(),
-        since,
-        until,
-        all_versions: Some(AllVersions { until, value_bytes: usize::MAX }),
+        since: since.into(),
+        until: until.into(),
+        all_versions: Some(AllVersions { until: until.into(), value_bytes: usize::MAX }),
         resolved: Vec::new(),
     };
-    wait(kv.watch_changes(&Context::default(), scan)).unwrap()
+    wait(kv.watches().changes(&Context::default(), scan)).unwrap()
 }
 
 fn changed(store: &Clocked, kv: &Kv, since: u64) -> Vec<Bytes> {
@@ -70,7 +70,7 @@ fn ticks_until_woken(kv: &Kv, wait: impl Future<Output = bool>) -> (u32, bool) {
         if let Poll::Ready(response) = wait.as_mut().poll(&mut context) {
             return (ticks, response);
         }
-        kv.tick_waits();
+        kv.tick();
     }
     panic!("the wait does not end");
 }
@@ -107,7 +107,7 @@ fn a_wait_ends_for_a_range_delete_beside_its_range() {
     commit(&store, &kv, "x");
     let since = open(&store, &kv);
     let before = waiting(await_changes(&kv, since));
-    let range = DeleteRange { start: "x".into(), end: "y".into(), version: store.ts() };
+    let range = DeleteRange { start: "x".into(), end: "y".into(), version: store.ts().into() };
     wait(kv.delete_range(&Context::default(), range)).unwrap();
     assert_eq!(ticks_until_woken(&kv, before), (0, true));
 }
@@ -151,10 +151,13 @@ fn the_changes_of_a_hot_key_come_in_several_pages() {
         while since < until {
             let found = page(&kv, since, until).unwrap();
             assert!(
-                found.changes.iter().all(|it| (since + 1..=found.until).contains(&it.commit_ts))
+                found
+                    .changes
+                    .iter()
+                    .all(|it| (since + 1..=found.until.get()).contains(&it.commit_ts.get()))
             );
             pages.push(found.changes.len());
-            since = found.until;
+            since = found.until.get();
         }
         assert_eq!((pages.len(), pages.iter().sum()), (3, versions), "{pages:?}");
     }
@@ -175,10 +178,15 @@ fn a_page_defers_values_and_says_whether_later_changes_exist() {
     for key in ["a", "b", "c", "d"] {
         prewrite(&store, &kv, key, 600 << 10, true);
     }
-    let all_versions = Some(AllVersions { until: store.ts(), value_bytes: 1000 });
+    let all_versions = Some(AllVersions { until: store.ts().into(), value_bytes: 1000 });
     let list = || {
-        let scan = ScanChanges { since, until: store.ts(), all_versions, ..ScanChanges::default() };
-        wait(kv.watch_changes(&region, scan)).unwrap().unwrap()
+        let scan = ScanChanges {
+            since: since.into(),
+            until: store.ts().into(),
+            all_versions,
+            ..ScanChanges::default()
+        };
+        wait(kv.watches().changes(&region, scan)).unwrap().unwrap()
     };
     assert!(!list().has_more);
     commit(&store, &kv, "later");
@@ -190,7 +198,7 @@ fn a_page_defers_values_and_says_whether_later_changes_exist() {
     let sizes =
         || wait(kv.read(&region, read.clone())).unwrap().iter().map(Bytes::len).collect::<Vec<_>>();
     assert_eq!(sizes(), [600 << 10; 2]);
-    let range = DeleteRange { start: "b".into(), end: "c".into(), version: store.ts() };
+    let range = DeleteRange { start: "b".into(), end: "c".into(), version: store.ts().into() };
     wait(kv.delete_range(&region, range)).unwrap();
     assert_eq!(sizes(), [600 << 10]);
 }
@@ -199,8 +207,8 @@ fn a_page_defers_values_and_says_whether_later_changes_exist() {
 fn a_watch_below_the_safe_point_has_lost_its_history() {
     let (store, kv) = Clocked::start();
     let since = store.ts();
-    wait(kv.raise_safe_point(since + 1)).unwrap();
-    assert_eq!(page(&kv, since, store.ts()), Err(HistoryLost::SafePoint(since + 1)));
+    wait(kv.raise_safe_point((since + 1).into())).unwrap();
+    assert_eq!(page(&kv, since, store.ts()), Err(HistoryLost::SafePoint((since + 1).into())));
 }
 
 /// Otherwise a scan and a watch from its timestamp would both miss the delete.
@@ -210,10 +218,10 @@ fn a_read_after_the_timestamp_of_a_range_delete_waits_for_it() {
     let region = Context::default();
     commit(&store, &kv, "c");
     store.delays.store(true, Relaxed);
-    let range = DeleteRange { start: "b".into(), end: "d".into(), version: store.ts() };
+    let range = DeleteRange { start: "b".into(), end: "d".into(), version: store.ts().into() };
     drop(waiting(kv.delete_range(&region, range)));
-    wait(kv.read(&region, Get::new("d".into(), store.ts()))).unwrap();
-    let inside = waiting(kv.read(&region, Get::new("c".into(), store.ts())));
+    wait(kv.read(&region, Get::new("d".into(), store.ts().into()))).unwrap();
+    let inside = waiting(kv.read(&region, Get::new("c".into(), store.ts().into())));
     store.finish_write();
     assert_eq!(wait(inside).unwrap(), None);
 }

@@ -18,15 +18,18 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use proto::Timestamp;
 
-use super::one_phase::Writer;
 use super::prewrite::FreeKeys;
 use super::rollback::put_rollback;
-use super::{Command, KEYS_PER_YIELD, Outcome, Prewrite, Prewritten, View, check_write_ts};
+use super::{
+    Command, KEYS_PER_YIELD, Latched, Outcome, Prewrite, Prewritten, ReadPhase, View,
+    check_write_ts,
+};
 use crate::error::{Error, Locked, Result};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{Lock, MvccTxn, WriteKind, encode_user_key};
-use crate::yield_now::YieldNow;
+use crate::pipeline::{Writer, YieldNow};
 
 /// The maximum size of the secondary keys. The response to a status check contains them, and TiKV's Rust client
 /// accepts 4 MiB.
@@ -60,7 +63,7 @@ pub(super) enum EarlierLocks {
     #[default]
     None,
     /// All are async, and this is their largest `min_commit_ts`.
-    Async(u64),
+    Async(Timestamp),
     /// At least one is an ordinary lock.
     Ordinary,
 }
@@ -90,13 +93,13 @@ impl Prewrite {
             EarlierLocks::Ordinary => return Ok(None),
             EarlierLocks::Async(ts) => ts,
             // Not zero, which would mean that the store declines.
-            EarlierLocks::None => self.start_ts + 1,
+            EarlierLocks::None => self.start_ts.next(),
         };
         // Recovery must find the same commit timestamp as the client, and may not know of the keys that are only
         // checked. So a request that locks no others neither fetches a timestamp nor declines.
         let mut new_locks = free.unlocked.iter().map(|&(index, _)| &self.mutations[index]);
         let ts = if new_locks.all(|it| it.only_checks() && *it.key() != self.primary) {
-            self.start_ts + 1
+            self.start_ts.next()
         } else {
             let Some(ts) = self.publish(writer).await? else { return Ok(None) };
             ts
@@ -115,7 +118,7 @@ pub struct CheckSecondaries {
     /// The user keys.
     pub keys: Vec<Bytes>,
     /// The start timestamp of the transaction.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
 }
 
 /// The state of some secondary keys.
@@ -126,32 +129,34 @@ pub enum SecondaryStatus {
     /// The transaction is committed.
     Committed {
         /// The commit timestamp.
-        commit_ts: u64,
+        commit_ts: Timestamp,
     },
     /// The transaction can never commit.
     RolledBack,
 }
 
 impl Command for CheckSecondaries {
-    type Output = SecondaryStatus;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         check_write_ts(self.start_ts)?;
         limits.check_count(self.keys.len())?;
         self.keys.iter().try_for_each(|key| limits.check_key(key))
     }
 
-    fn keys(&self) -> Vec<Bytes> {
-        self.keys.clone()
+    fn latches(&self) -> Latched {
+        Latched::Keys(self.keys.clone())
     }
 
-    fn newest_ts(&self) -> u64 {
+    fn newest_ts(&self) -> Timestamp {
         self.start_ts
     }
 
-    fn unlocks(&self, _response: &SecondaryStatus) -> Option<u64> {
+    fn unlocks(&self, _: &Outcome<SecondaryStatus>) -> Option<Timestamp> {
         Some(self.start_ts)
     }
+}
+
+impl ReadPhase for CheckSecondaries {
+    type Output = Outcome<SecondaryStatus>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<SecondaryStatus>> {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);

@@ -1,12 +1,13 @@
 //! Reads several keys at a timestamp. The course does not have this command.
 
 use bytes::Bytes;
+use proto::Timestamp;
 
-use super::{Get, KEYS_PER_YIELD, Keys, Query, ReadOptions, View};
+use super::{Get, KEYS_PER_YIELD, Keys, Query, ReadOptions, ReadPhase, View};
 use crate::error::{KeyError, Result};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{MvccReader, Row};
-use crate::yield_now::YieldNow;
+use crate::pipeline::YieldNow;
 
 /// Reads several keys of a region in one snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,28 +15,30 @@ pub struct BatchGet {
     /// The user keys.
     pub keys: Vec<Bytes>,
     /// The timestamp to read at.
-    pub version: u64,
+    pub version: Timestamp,
     /// The locks that do not stop the read.
     pub options: ReadOptions,
 }
 
 impl Query for BatchGet {
-    /// The keys with a value or a lock, in the order of the request.
-    type Output = Vec<Row>;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         self.options.check(limits)?;
         limits.check_count(self.keys.len())?;
         self.keys.iter().try_for_each(|key| limits.check_key(key))
     }
 
-    fn version(&self) -> u64 {
+    fn version(&self) -> Timestamp {
         self.version
     }
 
-    fn reads(&self) -> (Keys<'_>, u64) {
+    fn reads(&self) -> (Keys<'_>, Timestamp) {
         (Keys::Many(&self.keys), self.version)
     }
+}
+
+impl ReadPhase for BatchGet {
+    /// The keys with a value or a lock, in the order of the request.
+    type Output = Vec<Row>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
@@ -68,28 +71,30 @@ impl Query for BatchGet {
 pub struct WithCommitTs(pub BatchGet);
 
 impl Query for WithCommitTs {
-    type Output = Vec<(Row, u64)>;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         self.0.check(limits)
     }
 
-    fn version(&self) -> u64 {
+    fn version(&self) -> Timestamp {
         self.0.version
     }
 
-    fn reads(&self) -> (Keys<'_>, u64) {
+    fn reads(&self) -> (Keys<'_>, Timestamp) {
         self.0.reads()
     }
+}
 
-    async fn execute(&self, view: &View<'_>) -> Result<Vec<(Row, u64)>> {
+impl ReadPhase for WithCommitTs {
+    type Output = Vec<(Row, Timestamp)>;
+
+    async fn execute(&self, view: &View<'_>) -> Result<Vec<(Row, Timestamp)>> {
         let mut rows = Vec::new();
         for (count, row) in (1..).zip(self.0.execute(view).await?) {
             if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             let change = MvccReader::new(view.reader).newest_change(row.key(), self.0.version)?;
-            rows.push((row, change.map_or(0, |(_, commit_ts)| commit_ts)));
+            rows.push((row, change.map_or(Timestamp::ZERO, |(_, commit_ts)| commit_ts)));
         }
         Ok(rows)
     }

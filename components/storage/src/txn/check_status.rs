@@ -10,12 +10,13 @@
 //! - A pessimistic lock may name an outdated primary key, which must not decide about the transaction.
 
 use bytes::Bytes;
+use proto::Timestamp;
 
 use super::rollback::{put_rollback, rollback_lock};
-use super::{Command, Outcome, View, check_write_ts};
+use super::{Command, Latched, Outcome, ReadPhase, View, check_write_ts};
 use crate::error::{Error, KeyError, Locked, PessimisticallyLocked, Result};
 use crate::limits::Limits;
-use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
+use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
 
 /// Checks the status of a transaction at its primary key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,9 +24,9 @@ pub struct CheckStatus {
     /// The primary key.
     pub primary: Bytes,
     /// The start timestamp of the transaction.
-    pub lock_ts: u64,
+    pub lock_ts: Timestamp,
     /// The current timestamp of the client.
-    pub current_ts: u64,
+    pub current_ts: Timestamp,
     /// What TiKV's protocol adds.
     pub options: StatusOptions,
 }
@@ -41,7 +42,7 @@ pub struct StatusOptions {
     /// Whether an async lock expires like an ordinary one, because the transaction has fallen back to two phases.
     pub force_sync_commit: bool,
     /// The timestamp of a reader that does not want to wait: a live transaction must commit after it. Zero is none.
-    pub caller_start_ts: u64,
+    pub caller_start_ts: Timestamp,
     /// Whether a push has already made a commit fail, so that the reader must not push further. The store sets this.
     pub is_committing: bool,
 }
@@ -54,7 +55,7 @@ pub enum TxnStatus {
     /// The transaction is committed.
     Committed {
         /// The commit timestamp.
-        commit_ts: u64,
+        commit_ts: Timestamp,
     },
     /// The transaction was rolled back before this request.
     RolledBack,
@@ -98,26 +99,28 @@ impl PrimaryLock {
 }
 
 impl Command for CheckStatus {
-    type Output = TxnStatus;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         check_write_ts(self.lock_ts)?;
         limits.check_key(&self.primary)
     }
 
-    fn keys(&self) -> Vec<Bytes> {
-        vec![self.primary.clone()]
+    fn latches(&self) -> Latched {
+        Latched::Keys(vec![self.primary.clone()])
     }
 
-    fn newest_ts(&self) -> u64 {
+    fn newest_ts(&self) -> Timestamp {
         // A read at the maximum timestamp pushes nothing.
         let pushed = self.options.caller_start_ts;
-        self.lock_ts.max(if pushed == TS_MAX { 0 } else { pushed })
+        self.lock_ts.max(if pushed == Timestamp::MAX { Timestamp::ZERO } else { pushed })
     }
 
-    fn unlocks(&self, status: &TxnStatus) -> Option<u64> {
-        (!matches!(status, TxnStatus::Alive(_))).then_some(self.lock_ts)
+    fn unlocks(&self, outcome: &Outcome<TxnStatus>) -> Option<Timestamp> {
+        (!matches!(outcome.response, TxnStatus::Alive(_))).then_some(self.lock_ts)
     }
+}
+
+impl ReadPhase for CheckStatus {
+    type Output = Outcome<TxnStatus>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<TxnStatus>> {
         let key = &self.primary;
@@ -176,12 +179,13 @@ impl CheckStatus {
         let reader_ts = self.options.caller_start_ts;
         // Only a client that sets `min_commit_ts` commits again with a later timestamp. A read of the newest
         // version has no snapshot to protect, so it needs no later commit.
-        let can_pass = reader_ts == TS_MAX || (reader_ts != 0 && lock.min_commit_ts != 0);
-        let needs_push = reader_ts != TS_MAX && lock.min_commit_ts <= reader_ts;
+        let can_pass =
+            reader_ts == Timestamp::MAX || (!reader_ts.is_zero() && !lock.min_commit_ts.is_zero());
+        let needs_push = reader_ts != Timestamp::MAX && lock.min_commit_ts <= reader_ts;
         let must_wait = lock.is_async || (needs_push && self.options.is_committing);
         let is_pushed = can_pass && !must_wait;
         if is_pushed && needs_push {
-            lock.min_commit_ts = reader_ts + 1;
+            lock.min_commit_ts = reader_ts.next();
             txn.put_lock(&key, &lock);
         }
         let secondaries = if lock.is_async { txn.reader().secondaries(&key)? } else { Vec::new() };

@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use proto::Timestamp;
 
-use super::{Command, KEYS_PER_YIELD, Outcome, View, check_write_ts};
+use super::{Command, KEYS_PER_YIELD, Latched, Outcome, ReadPhase, View, check_write_ts};
 use crate::error::{Abort, Error, KeyError, Result, Retryable};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
-use crate::yield_now::YieldNow;
+use crate::pipeline::YieldNow;
 
 /// Commits prewritten keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,27 +25,29 @@ pub struct Commit {
     /// The user keys.
     pub keys: Vec<Bytes>,
     /// The start timestamp of the transaction.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
     /// The commit timestamp.
-    pub commit_ts: u64,
+    pub commit_ts: Timestamp,
 }
 
 impl Command for Commit {
-    type Output = ();
-
     fn check(&self, limits: &Limits) -> Result<()> {
         check_timestamps(self.start_ts, self.commit_ts)?;
         limits.check_count(self.keys.len())?;
         self.keys.iter().try_for_each(|key| limits.check_key(key))
     }
 
-    fn keys(&self) -> Vec<Bytes> {
-        self.keys.clone()
+    fn latches(&self) -> Latched {
+        Latched::Keys(self.keys.clone())
     }
 
-    fn newest_ts(&self) -> u64 {
+    fn newest_ts(&self) -> Timestamp {
         self.commit_ts
     }
+}
+
+impl ReadPhase for Commit {
+    type Output = Outcome<()>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);
@@ -97,7 +100,7 @@ impl Commit {
         view: &View<'_>,
         txn: &mut MvccTxn<'_>,
         key: &Bytes,
-        holder_ts: Option<u64>,
+        holder_ts: Option<Timestamp>,
     ) -> Result<()> {
         let start_ts = self.start_ts;
         let rejected = match (own_record(view, txn, key)?, holder_ts) {
@@ -119,7 +122,11 @@ impl Commit {
 
 /// Returns the record of the transaction on a key, and its timestamp. Fails if GC may have deleted
 /// the record of its commit; a status check may have written a rollback since.
-fn own_record(view: &View<'_>, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<Option<(Write, u64)>> {
+fn own_record(
+    view: &View<'_>,
+    txn: &mut MvccTxn<'_>,
+    key: &Bytes,
+) -> Result<Option<(Write, Timestamp)>> {
     let record = txn.current_write(key)?;
     let ts = txn.start_ts();
     if view.may_be_collected(ts) && record.is_none_or(|(it, _)| it.kind == WriteKind::Rollback) {
@@ -130,7 +137,7 @@ fn own_record(view: &View<'_>, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<Opt
 }
 
 /// Fails if the commit timestamp is not greater than the start timestamp, or if it is the maximum.
-pub(super) fn check_timestamps(start_ts: u64, commit_ts: u64) -> Result<()> {
+pub(super) fn check_timestamps(start_ts: Timestamp, commit_ts: Timestamp) -> Result<()> {
     if commit_ts <= start_ts {
         let reason = format!("commit version {commit_ts} is not above start version {start_ts}");
         return Err(Error::invalid(reason));
@@ -143,7 +150,7 @@ pub(super) fn commit_lock(
     txn: &mut MvccTxn<'_>,
     key: &Bytes,
     lock: &Lock,
-    commit_ts: u64,
+    commit_ts: Timestamp,
 ) -> Result<()> {
     if lock.kind == WriteKind::Rollback {
         return Err(Error::corrupt("lock", "its kind is rollback"));

@@ -16,15 +16,15 @@
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, WriteBatch};
+use proto::Timestamp;
 
-use super::{KEYS_PER_YIELD, Outcome, check_write_ts};
+use super::{Command, KEYS_PER_YIELD, Latched, Outcome, ReadPhase, View, check_write_ts};
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::mvcc::{
     Write, WriteKind, decode_user_key, encode_bound, encode_key, encode_user_key, split_key,
 };
-use crate::storage::Reader;
-use crate::yield_now::YieldNow;
+use crate::pipeline::{Decision, Writer, YieldNow};
 
 /// The maximum size of a write batch. Only a range in which thousands of records are kept needs a second one.
 const WRITE_BYTES_MAX: usize = 1 << 20;
@@ -37,20 +37,38 @@ pub struct DeleteRange {
     /// The user key before which the range ends. Empty means no end.
     pub end: Bytes,
     /// Commits after this timestamp stay.
-    pub version: u64,
+    pub version: Timestamp,
 }
 
 /// What one write of a range delete achieves.
-pub(crate) struct Deleted {
+pub struct Deleted {
     /// The user key at which to continue if the batch is full.
     pub(crate) next: Option<Bytes>,
     /// Whether the range has a lock, or a commit after the version.
     pub(crate) has_remainder: bool,
 }
 
-impl DeleteRange {
-    pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
-        if self.version == 0 {
+/// The deletes of one write, which still need their timestamp.
+pub struct PendingDeletes(pub(crate) Outcome<Deleted>);
+
+impl Decision<DeleteRange> for PendingDeletes {
+    type Response = Deleted;
+
+    async fn finish(
+        self,
+        range: &DeleteRange,
+        writer: &mut Writer<'_>,
+    ) -> Result<Outcome<Deleted>> {
+        if !self.0.writes.is_empty() {
+            writer.delete_range(range).await?;
+        }
+        Ok(self.0)
+    }
+}
+
+impl Command for DeleteRange {
+    fn check(&self, limits: &Limits) -> Result<()> {
+        if self.version.is_zero() {
             return Err(Error::invalid("a range delete needs a timestamp"));
         }
         check_write_ts(self.version)?;
@@ -58,8 +76,21 @@ impl DeleteRange {
         limits.check_start(&self.end)
     }
 
-    /// Returns one batch of deletes. The caller latches the range.
-    pub(crate) async fn execute(&self, reader: &dyn Reader) -> Result<Outcome<Deleted>> {
+    fn latches(&self) -> Latched {
+        Latched::Range(self.start.clone(), self.end.clone())
+    }
+
+    fn newest_ts(&self) -> Timestamp {
+        self.version
+    }
+}
+
+impl ReadPhase for DeleteRange {
+    type Output = PendingDeletes;
+
+    /// Returns one batch of deletes.
+    async fn execute(&self, view: &View<'_>) -> Result<PendingDeletes> {
+        let reader = view.reader;
         let start = encode_user_key(&self.start);
         reader.check(&start)?;
         let end = encode_bound(&self.end);
@@ -104,9 +135,12 @@ impl DeleteRange {
             // An empty range makes the region count a range delete, even if only single versions are deleted.
             deletes.batch.delete_range(Cf::Write, start.clone(), start);
         }
-        Ok(Outcome { writes: deletes.batch, response: Deleted { next, has_remainder } })
+        let response = Deleted { next, has_remainder };
+        Ok(PendingDeletes(Outcome { writes: deletes.batch, response }))
     }
+}
 
+impl DeleteRange {
     /// Returns the record at the cursor if it is to be deleted.
     fn old_commit(&self, cursor: &dyn Cursor) -> Result<Option<Write>> {
         let write = Write::parse(cursor.value())?;
@@ -122,7 +156,7 @@ impl DeleteRange {
         deletes: &mut Deletes,
     ) -> Result<()> {
         let newest = encode_key(key, self.version);
-        cursor.seek_for_prev(&encode_key(key, 0))?;
+        cursor.seek_for_prev(&encode_key(key, Timestamp::ZERO))?;
         while cursor.is_valid() && cursor.key() >= newest.as_slice() && !deletes.is_full() {
             if let Some(write) = self.old_commit(cursor)? {
                 deletes.batch.delete(Cf::Write, cursor.key().to_vec());

@@ -1,11 +1,12 @@
 //! Reads one key at a timestamp.
 
 use bytes::Bytes;
+use proto::Timestamp;
 
-use super::{Keys, Query, ReadOptions, View};
+use super::{Keys, Query, ReadOptions, ReadPhase, View};
 use crate::error::{KeyError, Locked, Result};
 use crate::limits::Limits;
-use crate::mvcc::{Lock, MvccReader, Row, TS_MAX, encode_user_key};
+use crate::mvcc::{Lock, MvccReader, Row, encode_user_key};
 
 /// Reads one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,27 +14,29 @@ pub struct Get {
     /// The user key.
     pub key: Bytes,
     /// The timestamp to read at.
-    pub version: u64,
+    pub version: Timestamp,
     /// The locks that do not stop the read.
     pub options: ReadOptions,
 }
 
 impl Query for Get {
-    /// The value, which may be empty.
-    type Output = Option<Bytes>;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         self.options.check(limits)?;
         limits.check_key(&self.key)
     }
 
-    fn version(&self) -> u64 {
+    fn version(&self) -> Timestamp {
         self.version
     }
 
-    fn reads(&self) -> (Keys<'_>, u64) {
+    fn reads(&self) -> (Keys<'_>, Timestamp) {
         (Keys::One(&self.key), self.version)
     }
+}
+
+impl ReadPhase for Get {
+    /// The value, which may be empty.
+    type Output = Option<Bytes>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Option<Bytes>> {
         view.reader.check(&encode_user_key(&self.key))?;
@@ -50,7 +53,7 @@ impl Query for Get {
 
 impl Get {
     /// Creates a read that stops at locks.
-    pub fn new(key: Bytes, version: u64) -> Self {
+    pub fn new(key: Bytes, version: Timestamp) -> Self {
         Get { key, version, options: ReadOptions::default() }
     }
 
@@ -69,6 +72,6 @@ impl Get {
     /// the transaction is not committed. It does not ignore a lock on another key, because then the
     /// transaction may already be committed. So may an async commit, whose locks it never ignores.
     fn may_bypass_lock(&self, lock: &Lock) -> bool {
-        self.version == TS_MAX && lock.primary == self.key && !lock.is_async
+        self.version == Timestamp::MAX && lock.primary == self.key && !lock.is_async
     }
 }

@@ -1,8 +1,9 @@
 //! Keeps a transaction alive. Only the primary lock's TTL determines expiry, so the other locks need no heartbeat.
 
 use bytes::Bytes;
+use proto::Timestamp;
 
-use super::{Command, Outcome, PessimisticLock, View};
+use super::{Command, Latched, Outcome, PessimisticLock, ReadPhase, View};
 use crate::error::{KeyError, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, encode_user_key};
@@ -13,22 +14,28 @@ pub struct Heartbeat {
     /// The primary key.
     pub primary: Bytes,
     /// The start timestamp of the transaction.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
     /// The time to live in milliseconds, counted from the start of the transaction.
     pub ttl: u64,
 }
 
 impl Command for Heartbeat {
-    /// The new time to live, which is never less than the old one.
-    type Output = u64;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_key(&self.primary)
     }
 
-    fn keys(&self) -> Vec<Bytes> {
-        vec![self.primary.clone()]
+    fn latches(&self) -> Latched {
+        Latched::Keys(vec![self.primary.clone()])
     }
+
+    fn lock_ttl(&mut self) -> Option<(Timestamp, &mut u64)> {
+        Some((self.start_ts, &mut self.ttl))
+    }
+}
+
+impl ReadPhase for Heartbeat {
+    /// The new time to live, which is never less than the old one.
+    type Output = Outcome<u64>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<u64>> {
         let key = &self.primary;
@@ -53,7 +60,7 @@ impl Command for Heartbeat {
             return Err(KeyError::TxnNotFound { start_ts, primary: key.clone() }.into());
         };
         let ttl = lock.ttl.max(self.ttl);
-        view.locks.put(key.clone(), PessimisticLock { ttl, ..lock }, 0);
+        view.locks.put(key.clone(), PessimisticLock { ttl, ..lock }, Timestamp::ZERO);
         Ok(Outcome::unchanged(ttl))
     }
 }

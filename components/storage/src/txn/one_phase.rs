@@ -16,28 +16,13 @@
 //! Unlike here, TiKV computes the commit timestamp from the highest read timestamp (`max_ts`). That saves a round trip
 //! to the scheduler, but timestamps are then no longer unique.
 
-use proto::RegionId;
-
 use super::async_commit::EarlierLocks;
 use super::prewrite::FreeKeys;
-use super::{KEYS_PER_YIELD, LatchGuard, Outcome, Prewrite, PrewriteOptions, Prewritten};
-use crate::budget::Budget;
+use super::{KEYS_PER_YIELD, Outcome, Prewrite, PrewriteOptions, Prewritten};
 use crate::error::{Error, Result};
-use crate::limits::Limits;
 use crate::mvcc::MvccTxn;
-use crate::storage::Reader;
-use crate::timestamps::Oracle;
-use crate::yield_now::YieldNow;
-
-/// What a prewrite needs between its read phase and its write.
-pub(crate) struct Writer<'a> {
-    pub(crate) region: RegionId,
-    pub(crate) reader: &'a dyn Reader,
-    pub(crate) latches: &'a LatchGuard,
-    pub(crate) oracle: &'a Oracle,
-    pub(crate) limits: &'a Limits,
-    pub(crate) budget: &'a dyn Budget,
-}
+use crate::pipeline::{Writer, YieldNow};
+use proto::Timestamp;
 
 impl Prewrite {
     /// Returns the records that both phases together would leave, or `None` if the store declines.
@@ -67,12 +52,11 @@ impl Prewrite {
     }
 
     /// Publishes the keys, and fetches a timestamp for the commit. Returns `None` if the store declines.
-    pub(super) async fn publish(&self, writer: &Writer<'_>) -> Result<Option<u64>> {
-        writer.latches.publish(writer.region, self.start_ts);
-        let fetched = writer.oracle.next().await;
+    pub(super) async fn publish(&self, writer: &Writer<'_>) -> Result<Option<Timestamp>> {
+        let fetched = writer.commit_ts(self.start_ts).await;
         match fetched.and_then(|ts| self.check_commit_ts(ts)) {
             Ok(ts) => Ok(Some(ts)),
-            Err(error) if self.options.max_commit_ts == 0 => Err(error),
+            Err(error) if self.options.max_commit_ts.is_zero() => Err(error),
             Err(_) => {
                 util::mark!("a one-phase or async commit is declined");
                 Ok(None)
@@ -80,10 +64,10 @@ impl Prewrite {
         }
     }
 
-    fn check_commit_ts(&self, ts: u64) -> Result<u64> {
+    fn check_commit_ts(&self, ts: Timestamp) -> Result<Timestamp> {
         let PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, .. } = self.options;
         let is_early = ts <= self.start_ts.max(for_update_ts) || ts < min_commit_ts;
-        if is_early || (1..ts).contains(&max_commit_ts) {
+        if is_early || (!max_commit_ts.is_zero() && max_commit_ts < ts) {
             return Err(Error::invalid(format!(
                 "the request permits no commit at {ts}; take its timestamps from the scheduler"
             )));

@@ -13,15 +13,15 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use engine::WriteBatch;
+use proto::Timestamp;
 
 use super::async_commit::{AsyncCommit, EarlierLocks};
-use super::one_phase::Writer;
-use super::{KEYS_PER_YIELD, Locking, Outcome, View, check_write_ts};
+use super::{Command, KEYS_PER_YIELD, Latched, Locking, Outcome, ReadPhase, View, check_write_ts};
 use crate::budget::Reservation;
 use crate::error::{Abort, AssertionFailed, Conflict, Error, KeyError, Locked, Result, Retryable};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
-use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
-use crate::yield_now::YieldNow;
+use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
+use crate::pipeline::{Decision, Writer, YieldNow};
 
 /// The maximum size of the conflicts in a response. The client resolves these locks and retries,
 /// so it finds the other conflicts later.
@@ -35,7 +35,7 @@ pub struct Prewrite {
     /// The primary key.
     pub primary: Bytes,
     /// The start timestamp of the transaction.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
     /// The time to live of the locks in milliseconds, counted from the start of the transaction.
     /// After it, other clients may roll the transaction back.
     pub ttl: u64,
@@ -51,12 +51,12 @@ pub struct PrewriteOptions {
     /// Asks for an async commit.
     pub async_commit: Option<AsyncCommit>,
     /// The lowest timestamp for the commit. Unless it is zero, readers may push it.
-    pub min_commit_ts: u64,
+    pub min_commit_ts: Timestamp,
     /// The highest timestamp for a one-phase or async commit. A client that sends zero has no limit, but cannot fall back to 2PC. It
     /// gets an error instead.
-    pub max_commit_ts: u64,
+    pub max_commit_ts: Timestamp,
     /// The newest timestamp at which the transaction has read under a pessimistic lock.
-    pub for_update_ts: u64,
+    pub for_update_ts: Timestamp,
     /// The pessimistic locks of the transaction.
     pub locking: Locking,
     /// The keys that a pessimistic transaction has not locked, and writes without a check for write conflicts.
@@ -75,12 +75,12 @@ pub enum Prewritten {
     /// All keys have the locks of an async commit. The transaction commits at the largest of these timestamps.
     AsyncLocked {
         /// The largest `min_commit_ts` in the locks.
-        min_commit_ts: u64,
+        min_commit_ts: Timestamp,
     },
     /// This request or an earlier one has committed the transaction.
     Committed {
         /// The commit timestamp.
-        commit_ts: u64,
+        commit_ts: Timestamp,
     },
     /// Keys have conflicts, and this request has written nothing.
     Rejected(Vec<KeyError>),
@@ -141,9 +141,8 @@ impl Mutation {
     }
 }
 
-impl Prewrite {
-    /// Fails if the request is invalid.
-    pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
+impl Command for Prewrite {
+    fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_key(&self.primary)?;
         limits.check_count(self.mutations.len())?;
         check_write_ts(self.start_ts)?;
@@ -169,28 +168,36 @@ impl Prewrite {
         limits.check_prewrite(bytes)
     }
 
-    /// Returns the newest timestamp of the request, which must not be in the future.
-    pub(crate) fn newest_ts(&self) -> u64 {
+    fn latches(&self) -> Latched {
+        Latched::Keys(self.mutations.iter().map(|mutation| mutation.key().clone()).collect())
+    }
+
+    fn newest_ts(&self) -> Timestamp {
         self.start_ts.max(self.options.for_update_ts).max(self.options.min_commit_ts)
     }
 
-    /// Returns the keys to latch.
-    pub(crate) fn keys(&self) -> Vec<Bytes> {
-        self.mutations.iter().map(|mutation| mutation.key().clone()).collect()
+    fn lock_ttl(&mut self) -> Option<(Timestamp, &mut u64)> {
+        Some((self.start_ts, &mut self.ttl))
+    }
+
+    fn unlocks(&self, checked: &Checked) -> Option<Timestamp> {
+        (!matches!(checked, Checked::Rejected(_))).then_some(self.start_ts)
     }
 }
 
 /// The result of checking all keys for conflicts.
-pub(crate) enum Checked {
+pub enum Checked {
+    /// No key has a conflict.
     Free(FreeKeys),
     /// The request is a retry, and the transaction is committed at this timestamp.
-    Committed(u64),
+    Committed(Timestamp),
+    /// The conflicts.
     Rejected(Vec<KeyError>),
 }
 
 /// The keys of a prewrite without conflicts.
 #[derive(Default)]
-pub(crate) struct FreeKeys {
+pub struct FreeKeys {
     /// The indexes of the mutations that still need a lock, each with its time to live.
     pub(super) unlocked: Vec<(usize, u64)>,
     /// What earlier copies of the request have written.
@@ -207,14 +214,20 @@ enum KeyState {
     Rejected(KeyError),
 }
 
-impl Prewrite {
-    /// Checks all keys for conflicts. This is the read phase; [`Kv::prewrite`](crate::Kv::prewrite) continues with `decide`.
-    pub(crate) async fn check_keys(&self, view: &View<'_>) -> Result<Checked> {
+impl ReadPhase for Prewrite {
+    type Output = Checked;
+
+    /// Checks all keys for conflicts.
+    async fn execute(&self, view: &View<'_>) -> Result<Checked> {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);
         let mut free = FreeKeys::default();
         let mut rejected = Vec::new();
         let mut size = ResponseSize::new(&view.limits, view.budget);
-        for (count, mutation) in (1..).zip(&self.mutations) {
+        // A retry must reach a key with its commit record before the list of conflicts is full.
+        let mut order: Vec<usize> = (0..self.mutations.len()).collect();
+        order.sort_by_key(|index| self.mutations[*index].only_checks());
+        for (count, index) in (1..).zip(order) {
+            let mutation = &self.mutations[index];
             if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
@@ -226,7 +239,7 @@ impl Prewrite {
             view.reader.check(&encode_user_key(mutation.key()))?;
             match self.check_conflict(view, &mut txn, mutation)? {
                 KeyState::Free(_) if !self.locks(mutation) => {}
-                KeyState::Free(ttl) => free.unlocked.push((count - 1, ttl)),
+                KeyState::Free(ttl) => free.unlocked.push((index, ttl)),
                 KeyState::Duplicate(lock) => free.earlier.add(&lock),
                 KeyState::Rejected(error) => {
                     // The conflict may be the transaction's own commit, or may have come after it.
@@ -254,7 +267,42 @@ impl Prewrite {
         }
         Ok(if rejected.is_empty() { Checked::Free(free) } else { Checked::Rejected(rejected) })
     }
+}
 
+impl Decision<Prewrite> for Checked {
+    type Response = Prewritten;
+
+    /// Only a [one-phase](super::one_phase) or [async](super::async_commit) commit waits for a timestamp.
+    async fn finish(
+        self,
+        prewrite: &Prewrite,
+        writer: &mut Writer<'_>,
+    ) -> Result<Outcome<Prewritten>> {
+        let free = match self {
+            Checked::Free(free) => free,
+            Checked::Committed(commit_ts) => {
+                return Ok(Outcome::unchanged(Prewritten::Committed { commit_ts }));
+            }
+            Checked::Rejected(rejected) => {
+                return Ok(Outcome::unchanged(Prewritten::Rejected(rejected)));
+            }
+        };
+        let shortcut = if prewrite.options.try_one_pc {
+            prewrite.commit_in_one_phase(&free, writer).await?
+        } else if prewrite.options.async_commit.is_some() {
+            prewrite.lock_async(&free, writer).await?
+        } else {
+            None
+        };
+        if let Some(outcome) = shortcut {
+            return Ok(outcome);
+        }
+        let locks = prewrite.lock(&free, writer, None).await?;
+        Ok(Outcome { writes: locks, response: Prewritten::Locked })
+    }
+}
+
+impl Prewrite {
     fn check_conflict(
         &self,
         view: &View<'_>,
@@ -279,7 +327,7 @@ impl Prewrite {
             }
             self.check_write(write, ts)
         };
-        if let Some(conflict_ts) = txn.reader().walk(key, TS_MAX, check)?.flatten() {
+        if let Some(conflict_ts) = txn.reader().walk(key, Timestamp::MAX, check)?.flatten() {
             let error = if admitted.is_replaced {
                 KeyError::Retryable(Retryable::PessimisticLockNotFound {
                     start_ts: self.start_ts,
@@ -291,7 +339,7 @@ impl Prewrite {
             return Ok(KeyState::Rejected(error));
         }
         if matches!(mutation, Mutation::Insert(..) | Mutation::CheckNotExists(_))
-            && txn.reader().value(key, TS_MAX)?.is_some()
+            && txn.reader().value(key, Timestamp::MAX)?.is_some()
         {
             return Ok(KeyState::Rejected(KeyError::AlreadyExists { key: key.clone() }));
         }
@@ -300,7 +348,7 @@ impl Prewrite {
 
     fn check_assertion(&self, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<Option<KeyState>> {
         let Some(&asserted) = self.options.assertions.get(key) else { return Ok(None) };
-        let change = txn.reader().newest_change(key, TS_MAX)?;
+        let change = txn.reader().newest_change(key, Timestamp::MAX)?;
         let exists = change.is_some_and(|(write, _)| write.kind == WriteKind::Put);
         let newest = change.map(|(write, commit_ts)| (write.start_ts, commit_ts));
         let failed = AssertionFailed { start_ts: self.start_ts, key: key.clone(), exists, newest };
@@ -308,7 +356,7 @@ impl Prewrite {
     }
 
     /// Returns the error for a write conflict on a key.
-    pub(super) fn conflict(&self, key: &Bytes, conflict_ts: u64) -> KeyError {
+    pub(super) fn conflict(&self, key: &Bytes, conflict_ts: Timestamp) -> KeyError {
         let key = key.clone();
         let primary = self.primary.clone();
         KeyError::Conflict(Conflict { start_ts: self.start_ts, conflict_ts, key, primary })
@@ -325,7 +373,7 @@ impl Prewrite {
 
     /// Checks one record of a key, which has the timestamp `ts`. The caller starts with the newest one. Breaks with the
     /// timestamp of a conflict, or with `None` if older records do not matter.
-    fn check_write(&self, write: Write, ts: u64) -> ControlFlow<Option<u64>> {
+    fn check_write(&self, write: Write, ts: Timestamp) -> ControlFlow<Option<Timestamp>> {
         if ts < self.start_ts {
             return ControlFlow::Break(None);
         }
@@ -346,41 +394,12 @@ impl Prewrite {
         !mutation.only_checks() || self.options.async_commit.is_some()
     }
 
-    /// Returns what to write after the keys were checked. This may wait for a timestamp, but reads nothing.
-    pub(crate) async fn decide(
-        &self,
-        checked: Checked,
-        writer: &Writer<'_>,
-    ) -> Result<Outcome<Prewritten>> {
-        let free = match checked {
-            Checked::Free(free) => free,
-            Checked::Committed(commit_ts) => {
-                return Ok(Outcome::unchanged(Prewritten::Committed { commit_ts }));
-            }
-            Checked::Rejected(rejected) => {
-                return Ok(Outcome::unchanged(Prewritten::Rejected(rejected)));
-            }
-        };
-        let shortcut = if self.options.try_one_pc {
-            self.commit_in_one_phase(&free, writer).await?
-        } else if self.options.async_commit.is_some() {
-            self.lock_async(&free, writer).await?
-        } else {
-            None
-        };
-        if let Some(outcome) = shortcut {
-            return Ok(outcome);
-        }
-        let locks = self.lock(&free, writer, None).await?;
-        Ok(Outcome { writes: locks, response: Prewritten::Locked })
-    }
-
     /// Returns the changes that lock the free keys. An async commit passes the timestamp that it has fetched.
     pub(super) async fn lock(
         &self,
         free: &FreeKeys,
         writer: &Writer<'_>,
-        async_ts: Option<u64>,
+        async_ts: Option<Timestamp>,
     ) -> Result<WriteBatch> {
         let mut txn = MvccTxn::new(writer.reader, self.start_ts);
         // Each lock repeats the primary key, so a small request can become a large write.

@@ -11,6 +11,7 @@
 //! A wrong list harms only its own read, because nothing is written.
 
 use engine::Cf;
+use proto::Timestamp;
 
 use super::View;
 use crate::error::{Locked, Result};
@@ -22,9 +23,9 @@ use crate::mvcc::{MvccReader, Row, WriteKind, encode_key};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions {
     /// Transactions that are rolled back, or commit after the timestamp of the read.
-    pub resolved: Vec<u64>,
+    pub resolved: Vec<Timestamp>,
     /// Transactions that are committed at or before the timestamp of the read.
-    pub committed: Vec<u64>,
+    pub committed: Vec<Timestamp>,
     /// Whether the read ignores all locks. It may then miss a part of a committed transaction.
     pub read_committed: bool,
 }
@@ -35,12 +36,17 @@ impl ReadOptions {
     }
 
     /// Returns whether the read ignores the locks of a transaction.
-    pub(super) fn ignores(&self, start_ts: u64) -> bool {
+    pub(super) fn ignores(&self, start_ts: Timestamp) -> bool {
         self.read_committed || self.resolved.contains(&start_ts)
     }
 
     /// Returns the row that a read at `version` finds at a locked key.
-    pub(super) fn row(&self, view: &View<'_>, locked: Locked, version: u64) -> Result<Option<Row>> {
+    pub(super) fn row(
+        &self,
+        view: &View<'_>,
+        locked: Locked,
+        version: Timestamp,
+    ) -> Result<Option<Row>> {
         let Locked { key, lock } = locked;
         let value = if self.ignores(lock.ts) {
             MvccReader::new(view.reader).value(&key, version)?

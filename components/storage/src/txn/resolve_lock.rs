@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange, WriteBatch};
+use proto::Timestamp;
 
 use super::commit::{check_timestamps, commit_lock};
 use super::rollback::rollback_lock;
-use super::{Command, Outcome, Paged, View};
+use super::{Command, Latched, Outcome, ReadPhase, View};
 use crate::error::{Abort, Error, KeyError, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccReader, MvccTxn};
@@ -28,7 +29,7 @@ pub const SEARCH_PAGE_LOCKS: usize = 4096;
 const FOUND_BYTES_MAX: usize = 1 << 20;
 
 /// The commit timestamps of transactions by their start timestamps; `None` after a rollback.
-type Outcomes = Arc<BTreeMap<u64, Option<u64>>>;
+type Outcomes = Arc<BTreeMap<Timestamp, Option<Timestamp>>>;
 
 /// Resolves the locks of transactions that have ended.
 ///
@@ -44,19 +45,19 @@ pub struct ResolveLock {
 
 impl ResolveLock {
     /// Commits all locks of a transaction, or rolls them back if `commit_ts` is `None`.
-    pub fn new(start_ts: u64, commit_ts: Option<u64>) -> Self {
+    pub fn new(start_ts: Timestamp, commit_ts: Option<Timestamp>) -> Self {
         Self::of_txns([(start_ts, commit_ts)])
     }
 
     /// Like `new`, for many transactions with one scan.
-    pub fn of_txns(txns: impl IntoIterator<Item = (u64, Option<u64>)>) -> Self {
+    pub fn of_txns(txns: impl IntoIterator<Item = (Timestamp, Option<Timestamp>)>) -> Self {
         let outcomes = Arc::new(txns.into_iter().collect());
         ResolveLock { outcomes, next: Some(Bytes::new()), keys: Vec::new() }
     }
 
     /// Returns the newest commit timestamp. A rollback only removes locks, so its timestamp may be in the future.
-    pub(crate) fn newest_ts(&self) -> u64 {
-        self.outcomes.values().flatten().copied().max().unwrap_or(0)
+    pub(crate) fn newest_ts(&self) -> Timestamp {
+        self.outcomes.values().flatten().copied().max().unwrap_or_default()
     }
 
     /// Restricts the request to these keys. An empty list means all keys.
@@ -64,19 +65,16 @@ impl ResolveLock {
     pub fn of_keys(self, keys: Vec<Bytes>) -> Self {
         ResolveLock { next: keys.is_empty().then(Bytes::new), keys, ..self }
     }
-}
 
-impl Paged for ResolveLock {
-    type Page = ResolvePage;
-
-    fn check(&self, limits: &Limits) -> Result<()> {
+    pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
         self.keys.iter().try_for_each(|key| limits.check_key(key))?;
         self.outcomes.iter().try_for_each(|(&start_ts, commit_ts)| {
             commit_ts.map_or(Ok(()), |commit_ts| check_timestamps(start_ts, commit_ts))
         })
     }
 
-    fn find(&mut self, view: &View<'_>) -> Result<ResolvePage> {
+    /// Returns the next page. It may have no keys, if the search has reached its limit of records.
+    pub(crate) fn find(&mut self, view: &View<'_>) -> Result<ResolvePage> {
         let outcomes = Arc::clone(&self.outcomes);
         let Some(start) = self.next.take() else {
             let keys = self.keys.split_off(self.keys.len().saturating_sub(RESOLVE_PAGE_KEYS));
@@ -92,9 +90,7 @@ impl Paged for ResolveLock {
         Ok(ResolvePage { keys, outcomes })
     }
 
-    fn done(&mut self, _response: ()) {}
-
-    fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.next.is_none() && self.keys.is_empty()
     }
 }
@@ -107,15 +103,17 @@ pub struct ResolvePage {
 }
 
 impl Command for ResolvePage {
-    type Output = ();
-
     fn check(&self, _limits: &Limits) -> Result<()> {
         Ok(()) // `ResolveLock` has found or checked the keys
     }
 
-    fn keys(&self) -> Vec<Bytes> {
-        self.keys.clone()
+    fn latches(&self) -> Latched {
+        Latched::Keys(self.keys.clone())
     }
+}
+
+impl ReadPhase for ResolvePage {
+    type Output = Outcome<()>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
         let mut writes = WriteBatch::new();

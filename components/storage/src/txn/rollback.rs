@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use proto::Timestamp;
 
-use super::{Command, Outcome, View, check_write_ts};
+use super::{Command, Latched, Outcome, ReadPhase, View, check_write_ts};
 use crate::error::{Abort, KeyError, Locked, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
@@ -25,7 +26,7 @@ pub struct Rollback {
     /// The user keys.
     pub keys: Vec<Bytes>,
     /// The start timestamp of the transaction.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
 }
 
 impl Rollback {
@@ -42,20 +43,22 @@ impl Rollback {
 }
 
 impl Command for Rollback {
-    type Output = ();
-
     fn check(&self, limits: &Limits) -> Result<()> {
         check_write_ts(self.start_ts)?;
         self.keys.iter().try_for_each(|key| limits.check_key(key))
     }
 
-    fn keys(&self) -> Vec<Bytes> {
-        self.keys.clone()
+    fn latches(&self) -> Latched {
+        Latched::Keys(self.keys.clone())
     }
 
-    fn unlocks(&self, _response: &()) -> Option<u64> {
+    fn unlocks(&self, _: &Outcome<()>) -> Option<Timestamp> {
         Some(self.start_ts)
     }
+}
+
+impl ReadPhase for Rollback {
+    type Output = Outcome<()>;
 
     /// Rolls back each key. It must be in the region, and `check_async` must allow it.
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
@@ -85,7 +88,7 @@ impl Rollback {
         }
     }
 
-    /// Fails with the lock of an async commit whose primary key this write leaves alone. A [recovery](crate::recovery)
+    /// Fails with the lock of an async commit whose primary key this write leaves alone. A [recovery](crate::txn::recovery)
     /// may have seen the lock, and be about to commit that key.
     fn check_async(&self, key: &Bytes, lock: Option<&Lock>) -> Result<()> {
         match lock.filter(|lock| lock.is_async && !self.keys.contains(&lock.primary)) {

@@ -1,13 +1,14 @@
 //! Reads a range of keys at a timestamp.
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::region::is_before_end;
 
-use super::{Keys, Query, ReadOptions, View};
+use super::{Keys, Query, ReadOptions, ReadPhase, View};
 use crate::error::Result;
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{Direction, Row, Scanner, Step, encode_user_key};
-use crate::yield_now::YieldNow;
+use crate::pipeline::YieldNow;
 
 /// Reads the keys from `start` on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub struct Scan {
     /// The maximum number of rows. The response has fewer rows only at the end of the region.
     pub limit: u32,
     /// The timestamp to read at.
-    pub version: u64,
+    pub version: Timestamp,
     /// The direction.
     pub direction: Direction,
     /// Whether the values in the response are empty.
@@ -30,23 +31,25 @@ pub struct Scan {
 }
 
 impl Query for Scan {
-    /// The keys with a value or a lock, in order. Both count towards the limit.
-    type Output = Vec<Row>;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         self.options.check(limits)?;
         limits.check_start(&self.start)?;
         limits.check_start(&self.end)
     }
 
-    fn version(&self) -> u64 {
+    fn version(&self) -> Timestamp {
         self.version
     }
 
-    fn reads(&self) -> (Keys<'_>, u64) {
+    fn reads(&self) -> (Keys<'_>, Timestamp) {
         let (lower, upper) = self.bounds();
         (Keys::Range(lower, upper), self.version)
     }
+}
+
+impl ReadPhase for Scan {
+    /// The keys with a value or a lock, in order. Both count towards the limit.
+    type Output = Vec<Row>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Vec<Row>> {
         let mut rows = Vec::new();

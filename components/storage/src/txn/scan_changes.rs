@@ -18,16 +18,18 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
+use proto::Timestamp;
 
 use super::resolve_lock::find_locks;
-use super::{KEYS_PER_YIELD, Keys, Query, View};
+use super::{KEYS_PER_YIELD, Keys, Query, ReadPhase, View};
 use crate::error::{Error, Locked, Result};
 use crate::limits::{Limits, ResponseSize};
+use crate::mvcc::encode_ts;
 use crate::mvcc::reader::value_is_missing;
 use crate::mvcc::{
-    TS_MAX, Write, WriteKind, decode_user_key, encode_bound, encode_key, encode_user_key, split_key,
+    Write, WriteKind, decode_user_key, encode_bound, encode_key, encode_user_key, split_key,
 };
-use crate::yield_now::YieldNow;
+use crate::pipeline::YieldNow;
 
 /// The number of keys that one request reads, with or without a change.
 pub const CHANGES_PAGE_KEYS: usize = 65_536;
@@ -61,11 +63,11 @@ pub struct ScanChanges {
     /// The user key before which the search ends. Empty means the end of the region.
     pub end: Bytes,
     /// Changes at or before this timestamp are left out.
-    pub since: u64,
+    pub since: Timestamp,
     /// The timestamp to read at. Later changes are left out.
-    pub until: u64,
+    pub until: Timestamp,
     /// The start timestamps of transactions that commit after `until`. Their locks are ignored.
-    pub resolved: Vec<u64>,
+    pub resolved: Vec<Timestamp>,
     /// If set, every change of a key is returned, and not only the newest one.
     pub all_versions: Option<AllVersions>,
 }
@@ -74,7 +76,7 @@ pub struct ScanChanges {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AllVersions {
     /// Later changes are left out, but the page says whether there are any.
-    pub until: u64,
+    pub until: Timestamp,
     /// A page has this many bytes of values from outside the commit records. Further ones are deferred.
     pub value_bytes: usize,
 }
@@ -85,7 +87,7 @@ pub struct Change {
     /// The user key.
     pub key: Bytes,
     /// The commit timestamp.
-    pub commit_ts: u64,
+    pub commit_ts: Timestamp,
     /// The new value, or `None` for a delete.
     pub value: Option<Bytes>,
     /// Whether the value is left empty, for a later [`ReadValues`].
@@ -100,7 +102,7 @@ pub struct ChangesFound {
     /// The changes in key order, and for each key the oldest first.
     pub changes: Vec<Change>,
     /// The changes are complete up to this timestamp. If a key has too many, it is lower than requested.
-    pub until: u64,
+    pub until: Timestamp,
     /// Whether the keys of this page may have changes after `until`.
     pub has_more: bool,
     /// The key at which the next request continues, or `None` at the end of the region.
@@ -108,8 +110,6 @@ pub struct ChangesFound {
 }
 
 impl Query for ScanChanges {
-    type Output = ChangesFound;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         if self.since > self.listed_until() {
             return Err(Error::invalid("the end timestamp is before the start timestamp"));
@@ -120,13 +120,17 @@ impl Query for ScanChanges {
     }
 
     /// Returns `since`, which must not be below the safe point.
-    fn version(&self) -> u64 {
+    fn version(&self) -> Timestamp {
         self.since
     }
 
-    fn reads(&self) -> (Keys<'_>, u64) {
+    fn reads(&self) -> (Keys<'_>, Timestamp) {
         (Keys::Range(&self.start, &self.end), self.until)
     }
+}
+
+impl ReadPhase for ScanChanges {
+    type Output = ChangesFound;
 
     async fn execute(&self, view: &View<'_>) -> Result<ChangesFound> {
         self.search(view, None).await
@@ -187,7 +191,7 @@ impl ScanChanges {
             let records = self.records(cursor.as_mut(), &user, &mut found.until).await?;
             for (position, (commit_ts, record)) in records.into_iter().enumerate() {
                 if position > 0 && size.bytes() >= self.page_bytes() {
-                    found.until = commit_ts - 1;
+                    found.until = commit_ts.prev();
                     break;
                 }
                 let key = Bytes::from(decode_user_key(&user)?);
@@ -200,7 +204,7 @@ impl ScanChanges {
         Ok(found)
     }
 
-    fn listed_until(&self) -> u64 {
+    fn listed_until(&self) -> Timestamp {
         self.all_versions.map_or(self.until, |it| it.until.min(self.until))
     }
 
@@ -214,10 +218,10 @@ impl ScanChanges {
         &self,
         cursor: &mut dyn Cursor,
         user: &[u8],
-        until: &mut u64,
-    ) -> Result<VecDeque<(u64, Vec<u8>)>> {
+        until: &mut Timestamp,
+    ) -> Result<VecDeque<(Timestamp, Vec<u8>)>> {
         if split_key(cursor.key())?.1 > *until {
-            cursor.seek(&[user, &(!*until).to_be_bytes()].concat())?;
+            cursor.seek(&[user, &encode_ts(*until)].concat())?;
         }
         let mut records = VecDeque::new();
         let mut visited = 0_usize;
@@ -235,7 +239,7 @@ impl ScanChanges {
             if records.len() > VERSIONS_MAX
                 && let Some((newest_ts, _)) = records.pop_back()
             {
-                *until = newest_ts - 1;
+                *until = newest_ts.prev();
             }
             visited += 1;
             if visited.is_multiple_of(SEARCH_KEYS_PER_YIELD) {
@@ -268,7 +272,7 @@ fn seek_candidate<'a>(
 fn read_change(
     view: &View<'_>,
     key: Bytes,
-    commit_ts: u64,
+    commit_ts: Timestamp,
     record: &[u8],
     value_bytes: &mut usize,
 ) -> Result<Change> {
@@ -295,25 +299,27 @@ fn long_value(view: &View<'_>, key: &[u8], put: Write) -> Result<Bytes> {
 /// Reads the values of deferred changes, by their keys and commit timestamps. The result ends when it is large enough,
 /// or before a change that GC or a range delete has removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReadValues(pub Vec<(Bytes, u64)>);
+pub struct ReadValues(pub Vec<(Bytes, Timestamp)>);
 
 impl Query for ReadValues {
-    type Output = Vec<Bytes>;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_count(self.0.len())?;
         self.0.iter().try_for_each(|(key, _)| limits.check_key(key))
     }
 
     /// A commit record that still exists is valid, however old.
-    fn version(&self) -> u64 {
-        TS_MAX
+    fn version(&self) -> Timestamp {
+        Timestamp::MAX
     }
 
     /// The changes are committed, so no write in flight matters.
-    fn reads(&self) -> (Keys<'_>, u64) {
-        (Keys::Many(&[]), 0)
+    fn reads(&self) -> (Keys<'_>, Timestamp) {
+        (Keys::Many(&[]), Timestamp::ZERO)
     }
+}
+
+impl ReadPhase for ReadValues {
+    type Output = Vec<Bytes>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Vec<Bytes>> {
         let mut size = ResponseSize::new(&view.limits, view.budget);
@@ -351,5 +357,5 @@ fn leave(cursor: &mut dyn Cursor, user: &[u8]) -> Result<bool> {
         cursor.next()?;
     }
     // The oldest possible version has the timestamp zero, which is inverted.
-    Ok(cursor.seek(&[user, &u64::MAX.to_be_bytes(), &[0]].concat())?)
+    Ok(cursor.seek(&[user, &encode_ts(Timestamp::ZERO), &[0]].concat())?)
 }

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use engine::KeyRange;
+use proto::Timestamp;
 
-use super::View;
 use super::resolve_lock::find_locks;
+use super::{Keys, Query, ReadPhase, View};
 use crate::error::{Locked, Result};
 use crate::limits::{Limits, ResponseSize};
-use crate::yield_now::YieldNow;
+use crate::pipeline::YieldNow;
 
 /// Searches for the locks of transactions that started at or before a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +18,7 @@ pub struct ScanLocks {
     /// The user key before which the search ends. Empty means the end of the region.
     pub end: Bytes,
     /// The maximum start timestamp.
-    pub max_ts: u64,
+    pub max_ts: Timestamp,
     /// The maximum number of locks. Zero means all.
     pub limit: usize,
 }
@@ -31,15 +32,29 @@ pub struct LocksFound {
     pub next: Option<Bytes>,
 }
 
-impl ScanLocks {
-    pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
+impl Query for ScanLocks {
+    fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_start(&self.start)?;
         limits.check_start(&self.end)
     }
 
+    /// GC deletes no locks.
+    fn version(&self) -> Timestamp {
+        Timestamp::MAX
+    }
+
+    /// An async commit may already have its commit timestamp, although a lock is not written yet.
+    fn reads(&self) -> (Keys<'_>, Timestamp) {
+        (Keys::Range(&self.start, &self.end), self.max_ts)
+    }
+}
+
+impl ReadPhase for ScanLocks {
+    type Output = LocksFound;
+
     /// Returns fewer locks than the limit only if there are no more. TiKV's clients rely on this before they advance the
     /// safe point.
-    pub(crate) async fn execute(&self, view: &View<'_>) -> Result<LocksFound> {
+    async fn execute(&self, view: &View<'_>) -> Result<LocksFound> {
         let limit = if self.limit == 0 { usize::MAX } else { self.limit };
         let mut size = ResponseSize::new(&view.limits, view.budget);
         let mut locks = Vec::new();

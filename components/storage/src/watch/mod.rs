@@ -2,7 +2,7 @@
 //!
 //! A client reads the changes of its range at a new timestamp, which is an ordinary read ([`ScanChanges`]). This module
 //! tells the client when to read ([`AwaitChanges`]), and makes the read cheap (`recent`). Waiters are only hints: a
-//! lost wake-up delays a change until the client's next progress mark.
+//! lost wake-up delays a change until the client's next progress notification.
 
 mod recent;
 mod watched;
@@ -12,16 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::{Cf, KeyRange};
 use proto::RegionId;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 
 use self::recent::Candidates;
 pub(crate) use self::watched::Watched;
-use crate::budget::{RequestContext, Unlimited};
+use crate::budget::RequestContext;
 use crate::error::{Abort, KeyError, Result};
-use crate::kv::Kv;
 use crate::mvcc::{encode_bound, encode_user_key};
-use crate::read_phase::{ReadPhase, Short};
-use crate::txn::{ChangesFound, Query as _, ScanChanges, View};
+use crate::pipeline::{Pipeline, Query as _, ReadPhase, View};
+use crate::txn::{ChangesFound, ScanChanges};
 
 /// Waits until a range of one region may have changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct AwaitChanges {
     /// The user key before which the range ends. Empty means the end of the region.
     pub end: Bytes,
     /// Changes at or before this timestamp are known.
-    pub since: u64,
+    pub since: Timestamp,
     /// How long to wait.
     pub timeout: Duration,
 }
@@ -41,26 +41,30 @@ pub struct AwaitChanges {
 pub enum HistoryLost {
     /// GC may have removed changes.
     #[error("its timestamp is below the safe point {0}")]
-    SafePoint(u64),
+    SafePoint(Timestamp),
     /// A range delete leaves no record for each key.
     #[error("a range of keys was deleted at {0}")]
-    RangeDelete(u64),
+    RangeDelete(Timestamp),
 }
 
 /// The changes, unless some of them are gone.
 pub type WatchPage = std::result::Result<ChangesFound, HistoryLost>;
 
-impl Kv {
+/// Serves the requests of watches. [`Kv::watches`](crate::Kv::watches) returns it.
+#[derive(Clone, Copy)]
+pub struct Watches<'a>(pub(crate) &'a Pipeline);
+
+impl Watches<'_> {
     /// Returns a page of the changes that a watch needs.
-    pub async fn watch_changes<'a>(
-        &self,
+    pub async fn changes<'a>(
+        self,
         context: impl Into<RequestContext<'a>>,
         scan: ScanChanges,
     ) -> Result<WatchPage> {
         let context = context.into();
-        scan.check(self.limits())?;
-        self.await_commits(context.region, scan.reads()).await?;
-        let reader = match self.snapshot_at(context.region, scan.since).await {
+        scan.check(&self.0.limits)?;
+        self.0.await_commits(context.region, scan.reads()).await?;
+        let reader = match self.0.snapshot_at(context.region, scan.since).await {
             Ok(reader) => reader,
             Err(error) => {
                 let Some(KeyError::Abort(Abort::BelowSafePoint { safe_point, .. })) =
@@ -73,26 +77,26 @@ impl Kv {
         };
         let region = RegionId::new(context.region.region_id);
         // A watch that is catching up sends no waits, and will need the index. This read does not.
-        let _ = self.watched.open_index(region, reader.stamp(), &self.oracle).await;
-        let candidates = self.watched.candidates(region, reader.stamp(), &scan);
-        Ok(self.read_phase(WatchRead { scan, candidates }, &reader, context.budget).await?.1)
+        let _ = self.0.watched.open_index(region, reader.term_epoch(), &self.0.oracle).await;
+        let candidates = self.0.watched.candidates(region, reader.term_epoch(), &scan);
+        Ok(self.0.read_phase(WatchRead { scan, candidates }, &reader, context.budget).await?.1)
     }
 
     /// Returns whether the range may have changed, or false after the timeout.
-    pub async fn await_changes(&self, context: &Context, request: AwaitChanges) -> Result<bool> {
-        self.limits().check_start(&request.start)?;
-        self.limits().check_start(&request.end)?;
-        let stamp = self.storage().snapshot(context).await?.stamp();
+    pub async fn await_changes(self, context: &Context, request: AwaitChanges) -> Result<bool> {
+        self.0.limits.check_start(&request.start)?;
+        self.0.limits.check_start(&request.end)?;
+        let term_epoch = self.0.storage.snapshot(context).await?.term_epoch();
         let region = RegionId::new(context.region_id);
-        self.watched.open_index(region, stamp, &self.oracle).await?;
-        let mut wait = self.watched.register(region, stamp, &request)?;
+        self.0.watched.open_index(region, term_epoch, &self.0.oracle).await?;
+        let mut wait = self.0.watched.register(region, term_epoch, &request)?;
         // A lock that this snapshot misses finds the waiter.
-        let reader = self.storage().snapshot(context).await?;
+        let reader = self.0.storage.snapshot(context).await?;
         let AwaitChanges { start, end, since, .. } = request;
-        let find_lock = Short(move |view: &View<'_>| {
+        let find_lock = move |view: &View<'_>| {
             Ok(view.reader.cursor(Cf::Lock, KeyRange::new(&start, &end))?.seek_to_first()?)
-        });
-        let (_, has_lock) = self.read_phase(find_lock, &reader, &Unlimited).await?;
+        };
+        let has_lock = self.0.look_up(&reader, find_lock).await?;
         drop(reader);
         wait.catch_up(since, has_lock);
         Ok((&mut wait.response).await.0)
@@ -108,14 +112,15 @@ struct WatchRead {
 impl ReadPhase for WatchRead {
     type Output = WatchPage;
 
-    async fn read(&self, view: &View<'_>) -> Result<Self::Output> {
+    async fn execute(&self, view: &View<'_>) -> Result<Self::Output> {
         let Candidates { keys, excludes_range_deletes } = &self.candidates;
         // The index is exact, but new in each term. The region's record survives, but may cover too much.
         if !excludes_range_deletes {
             let ScanChanges { start, end, .. } = &self.scan;
             let start = encode_user_key(start);
             let end = encode_bound(end);
-            let deleted_at = view.reader.range_deletes()?.last_in(KeyRange::new(&start, &end));
+            let deleted_at =
+                Timestamp::new(view.reader.range_deletes()?.last_in(KeyRange::new(&start, &end)));
             if deleted_at > self.scan.since {
                 return Ok(Err(HistoryLost::RangeDelete(deleted_at)));
             }

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use engine::KeyRange;
+use proto::Timestamp;
 
-use crate::latches::Keys;
-use crate::mvcc::LOGICAL_BITS;
-use crate::timestamps::AHEAD_MAX_MS;
+use crate::pipeline::latches::Keys;
+use crate::pipeline::timestamps::AHEAD_MAX_MS;
 
 /// Maximum number of records. A search reads them under a mutex for which writers wait.
 const RECORDS_MAX: usize = 16_384;
@@ -21,7 +21,7 @@ const RECORD_BYTES: usize = 128;
 /// The commit of a key, or the delete of a range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Record {
-    pub(super) ts: u64,
+    pub(super) ts: Timestamp,
     pub(super) key: Bytes,
     /// The end of a deleted range, which starts at `key`.
     pub(super) end: Option<Bytes>,
@@ -55,11 +55,11 @@ pub(super) struct RecentCommits {
     records: BTreeSet<Record>,
     bytes: usize,
     /// A timestamp that was issued after the index was created, once the store has got one.
-    opened_at: Option<u64>,
+    opened_at: Option<Timestamp>,
     /// The highest timestamp of a record that was evicted.
-    evicted: u64,
+    evicted: Timestamp,
     /// The same for range deletes.
-    evicted_range_delete: u64,
+    evicted_range_delete: Timestamp,
 }
 
 impl RecentCommits {
@@ -67,7 +67,7 @@ impl RecentCommits {
         self.opened_at.is_some()
     }
 
-    pub(super) fn open(&mut self, now: u64) {
+    pub(super) fn open(&mut self, now: Timestamp) {
         self.opened_at.get_or_insert(now);
     }
 
@@ -92,25 +92,35 @@ impl RecentCommits {
     }
 
     /// Returns the records of a range with timestamps after `since`.
-    fn after<'a>(&'a self, since: u64, range: KeyRange<'a>) -> impl Iterator<Item = &'a Record> {
-        let first = Record { ts: since.saturating_add(1), key: Bytes::new(), end: None };
+    fn after<'a>(
+        &'a self,
+        since: Timestamp,
+        range: KeyRange<'a>,
+    ) -> impl Iterator<Item = &'a Record> {
+        let first = Record { ts: since.next(), key: Bytes::new(), end: None };
         self.records.range(first..).filter(move |record| record.touches(range))
     }
 
     /// Whether a range may have changed after `since`.
-    pub(super) fn may_have_changed(&self, since: u64, range: KeyRange<'_>) -> bool {
+    pub(super) fn may_have_changed(&self, since: Timestamp, range: KeyRange<'_>) -> bool {
         self.opened_at.is_none_or(|opened_at| since < opened_at.max(self.evicted))
             || self.after(since, range).next().is_some()
     }
 
     /// Returns what may have changed in a range after `since`.
-    pub(super) fn candidates(&self, since: u64, until: u64, range: KeyRange<'_>) -> Candidates {
-        let reaches_back = |opened_at: &u64| since >= self.evicted_range_delete.max(*opened_at);
+    pub(super) fn candidates(
+        &self,
+        since: Timestamp,
+        until: Timestamp,
+        range: KeyRange<'_>,
+    ) -> Candidates {
+        let reaches_back =
+            |opened_at: &Timestamp| since >= self.evicted_range_delete.max(*opened_at);
         let Some(opened_at) = self.opened_at.filter(reaches_back) else {
             return Candidates::default();
         };
         // Stores accept commit timestamps that are slightly ahead of the scheduler. That of a range delete never is.
-        let floor = (opened_at + (AHEAD_MAX_MS << LOGICAL_BITS)).max(self.evicted);
+        let floor = opened_at.plus_ms(AHEAD_MAX_MS).max(self.evicted);
         let mut keys = (since >= floor).then(BTreeSet::new);
         let mut excludes_range_deletes = true;
         for record in self.after(since, range) {

@@ -6,16 +6,17 @@ use bytes::Bytes;
 use engine::{Cf, KeyRange, Op, WriteBatch};
 use parking_lot::Mutex;
 use proto::RegionId;
+use proto::Timestamp;
 use util::reply::{Abandoned, Reply, ResponseFuture};
 
 use super::AwaitChanges;
 use super::recent::{Candidates, RecentCommits, Record};
+use crate::backend::{Storage, TermEpoch};
 use crate::error::{RegionError, Result};
 use crate::mvcc::{Write, WriteKind, decode_user_key, split_key};
-use crate::storage::{Stamp, Storage};
-use crate::timestamps::Oracle;
+use crate::pipeline::timestamps::Oracle;
+use crate::txn::pessimistic::waits::WAIT_TICK;
 use crate::txn::{DeleteRange, ScanChanges};
-use crate::waits::WAIT_TICK;
 
 /// The memory of all indexes. Each region gets an equal share.
 const INDEX_BYTES_TOTAL: usize = 32 << 20;
@@ -59,7 +60,7 @@ impl Waiter {
 
 /// One region, for one term and one range.
 struct WatchedRegion {
-    stamp: Stamp,
+    term_epoch: TermEpoch,
     recent: RecentCommits,
     waiters: BTreeMap<u64, Waiter>,
     /// Distinguishes it from earlier and later indexes of the region.
@@ -82,19 +83,19 @@ impl State {
         INDEX_BYTES_TOTAL / self.regions.len().max(1)
     }
 
-    /// Returns a region, which is watched from now on. `stamp` is that of a snapshot of it.
-    fn region(&mut self, region: RegionId, stamp: Stamp) -> &mut WatchedRegion {
+    /// Returns a region, which is watched from now on. `term_epoch` is that of a snapshot of it.
+    fn region(&mut self, region: RegionId, term_epoch: TermEpoch) -> &mut WatchedRegion {
         self.last_id += 1;
         let State { last_id: id, now, .. } = *self;
         let new = || WatchedRegion {
-            stamp,
+            term_epoch,
             recent: RecentCommits::default(),
             waiters: BTreeMap::new(),
             id,
             used_at: now,
         };
         let watched = self.regions.entry(region).or_insert_with(new);
-        if !watched.stamp.has_same_writer(stamp) {
+        if !watched.term_epoch.has_same_writer(term_epoch) {
             *watched = new();
         }
         watched.used_at = now;
@@ -113,14 +114,14 @@ impl Watched {
         Watched { state: Mutex::default(), waits_max }
     }
 
-    /// Makes sure that a region has an index with a floor. `stamp` is that of a snapshot of the region.
+    /// Makes sure that a region has an index with a floor. `term_epoch` is that of a snapshot of the region.
     pub(super) async fn open_index(
         &self,
         region: RegionId,
-        stamp: Stamp,
+        term_epoch: TermEpoch,
         oracle: &Oracle,
     ) -> Result<()> {
-        let id = match self.state.lock().region(region, stamp) {
+        let id = match self.state.lock().region(region, term_epoch) {
             watched if watched.recent.is_open() => return Ok(()),
             watched => watched.id,
         };
@@ -132,11 +133,11 @@ impl Watched {
         Ok(())
     }
 
-    /// Adds a waiter. `stamp` is that of a snapshot of the region.
+    /// Adds a waiter. `term_epoch` is that of a snapshot of the region.
     pub(super) fn register(
         &self,
         region: RegionId,
-        stamp: Stamp,
+        term_epoch: TermEpoch,
         request: &AwaitChanges,
     ) -> Result<Wait<'_>> {
         let mut state = self.state.lock();
@@ -146,7 +147,7 @@ impl Watched {
         state.waits += 1;
         state.last_id += 1;
         let State { last_id: id, now, .. } = *state;
-        let watched = state.region(region, stamp);
+        let watched = state.region(region, term_epoch);
         let ticks = request.timeout.as_millis() / WAIT_TICK.as_millis();
         let deadline = now.saturating_add(u64::try_from(ticks).unwrap_or(u64::MAX));
         let (reply, response) = Reply::new();
@@ -156,15 +157,16 @@ impl Watched {
         Ok(Wait { watched: self, region, id, response })
     }
 
-    /// Returns what a scan has to read, if the index knows. `stamp` is that of its snapshot, which was taken before.
+    /// Returns what a scan has to read, if the index knows. `term_epoch` is that of its snapshot, which was taken before.
     pub(super) fn candidates(
         &self,
         region: RegionId,
-        stamp: Stamp,
+        term_epoch: TermEpoch,
         scan: &ScanChanges,
     ) -> Candidates {
         let state = self.state.lock();
-        let watched = state.regions.get(&region).filter(|it| it.stamp.has_same_writer(stamp));
+        let watched =
+            state.regions.get(&region).filter(|it| it.term_epoch.has_same_writer(term_epoch));
         let range = KeyRange::new(&scan.start, &scan.end);
         watched.map(|it| it.recent.candidates(scan.since, scan.until, range)).unwrap_or_default()
     }
@@ -190,7 +192,7 @@ impl Watched {
         &self,
         region: RegionId,
         range: &DeleteRange,
-        ts: u64,
+        ts: Timestamp,
     ) -> Wakes<'_> {
         let key = Bytes::copy_from_slice(&range.start);
         let records = vec![Record { ts, key, end: Some(Bytes::copy_from_slice(&range.end)) }];
@@ -211,7 +213,7 @@ impl Watched {
                 due.reply.respond(MayHaveChanged(due.has_lock));
             }
             watched.recent.shrink(bytes_max);
-            now - watched.used_at < IDLE_TICKS && storage.still_leads(*region, watched.stamp)
+            now - watched.used_at < IDLE_TICKS && storage.still_leads(*region, watched.term_epoch)
         });
     }
 }
@@ -278,7 +280,7 @@ pub(super) struct Wait<'a> {
 
 impl Wait<'_> {
     /// Wakes the waiter if it has missed a change. `has_lock` was determined after its registration.
-    pub(super) fn catch_up(&self, since: u64, has_lock: bool) {
+    pub(super) fn catch_up(&self, since: Timestamp, has_lock: bool) {
         let mut state = self.watched.state.lock();
         let now = state.now;
         let Some(watched) = state.regions.get_mut(&self.region) else { return };

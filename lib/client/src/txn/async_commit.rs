@@ -19,14 +19,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use proto::kvrpcpb::{KeyError, LockInfo, ResolveLockRequest, ResolveLockResponse};
 use proto::tikvpb::{Mutation, PrewriteRequest, PrewriteResponse};
+use rpc::keys::encode;
 
 use super::commit::{Committer, Progress};
-use super::encode;
 use super::phase::{self, Phase, Prewrite};
-use crate::environment::Environment;
-use crate::error::{Cause, Result};
-use crate::request::Operation;
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
+use rpc::Environment;
+use rpc::error::{Cause, Result};
+use rpc::request::Operation;
 
 /// The limits on the keys, which the primary lock contains. They are those of TiKV's Go client.
 const KEYS_MAX: usize = 256;
@@ -87,7 +87,7 @@ impl Phase for AsyncPrewrite {
 
 /// Removes the locks of a transaction that can never commit. Unlike a rollback, this does not need the primary key.
 struct Discard {
-    start_ts: u64,
+    start_ts: Timestamp,
 }
 
 impl Phase for Discard {
@@ -96,7 +96,7 @@ impl Phase for Discard {
 
     fn request(&self, items: &[Bytes]) -> ResolveLockRequest {
         ResolveLockRequest {
-            start_version: self.start_ts,
+            start_version: self.start_ts.get(),
             keys: items.to_vec(),
             ..Default::default()
         }
@@ -140,7 +140,7 @@ impl<E: Environment> Committer<E> {
             self.roll_back();
             if matches!(result, None | Some(Err(Cause::Exhausted))) {
                 // One of the keys never gets an async lock, so no recovery can commit the transaction.
-                let discard = Discard { start_ts: self.prewrite.start.ts.get() };
+                let discard = Discard { start_ts: self.prewrite.start.ts };
                 phase::spawn(&self.requests, discard, self.keys.clone());
             }
         }

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use proto::region::is_before_end;
 use proto::tinykvext::{KeyChange, ScanChangesRequest, ScanChangesResponse};
+use rpc::keys::{encode, first_key};
 
-use super::{Snapshot, encode, first_key};
-use crate::environment::Environment;
-use crate::error::{Cause, Result};
+use super::Snapshot;
 use crate::into_bytes::IntoBytes;
-use crate::request::{Operation, Requests, check_error};
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
+use rpc::Environment;
+use rpc::error::{Cause, Result};
+use rpc::request::{Operation, Requests, check_error};
 
 /// A part of the changes, and where the next page begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,7 +39,7 @@ impl Snapshot {
             version: self.version().get(),
             ..ScanChangesRequest::default()
         };
-        let (response, next) = self.requests.scan_changes(request).await?;
+        let (response, next) = scan_changes(&self.requests, request).await?;
         let changes = response.changes.into_iter().map(into_pair).collect();
         Ok(ChangesPage { changes, next })
     }
@@ -49,32 +50,30 @@ pub(crate) fn into_pair(change: KeyChange) -> (Bytes, Option<Bytes>) {
     (change.key, (!change.is_deleted).then_some(change.value))
 }
 
-impl<E: Environment> Requests<E> {
-    /// Reads one page, after resolving its locks. Returns it with the start of the next page in the range.
-    pub(crate) async fn scan_changes(
-        &self,
-        request: ScanChangesRequest,
-    ) -> Result<(ScanChangesResponse, Option<Bytes>)> {
-        let region_key = encode(&request.start_key);
-        let scan = async |operation: &mut Operation| loop {
-            let (mut response, region) = self.send(operation, &region_key, &request).await?;
-            if response.is_history_lost {
-                return Err(Cause::HistoryLost(response.error));
-            }
-            check_error(std::mem::take(&mut response.error))?;
-            if !response.locks.is_empty() {
-                let version = Timestamp::new(request.version);
-                Box::pin(self.resolve_for_read(operation, response.locks, version)).await?;
-                continue;
-            }
-            let next = if response.next_key.is_empty() {
-                first_key(&region.end_key)
-            } else {
-                response.next_key.clone()
-            };
-            let is_inside = !next.is_empty() && is_before_end(&next, &request.end_key);
-            return Ok((response, is_inside.then_some(next)));
+/// Reads one page, after resolving its locks. Returns it with the start of the next page in the range.
+pub(crate) async fn scan_changes(
+    requests: &Requests<impl Environment>,
+    request: ScanChangesRequest,
+) -> Result<(ScanChangesResponse, Option<Bytes>)> {
+    let region_key = encode(&request.start_key);
+    let scan = async |operation: &mut Operation| loop {
+        let (mut response, region) = requests.send(operation, &region_key, &request).await?;
+        if response.is_history_lost {
+            return Err(Cause::HistoryLost(response.error));
+        }
+        check_error(std::mem::take(&mut response.error))?;
+        if !response.locks.is_empty() {
+            let version = Timestamp::new(request.version);
+            Box::pin(requests.resolve_for_read(operation, response.locks, version)).await?;
+            continue;
+        }
+        let next = if response.next_key.is_empty() {
+            first_key(&region.end_key)
+        } else {
+            response.next_key.clone()
         };
-        self.run("read changes", scan).await
-    }
+        let is_inside = !next.is_empty() && is_before_end(&next, &request.end_key);
+        return Ok((response, is_inside.then_some(next)));
+    };
+    requests.run("read changes", scan).await
 }

@@ -23,16 +23,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::tikvpb::Mutation;
+use rpc::keys::encode;
 use tokio::sync::oneshot;
 
-use super::outcomes::TxnOutcome;
+use super::Transaction;
 use super::phase::{self, BATCH_BYTES, Commit, Phase, Prewrite, Rollback};
-use super::{Transaction, encode};
-use crate::environment::Environment;
-use crate::error::{Cause, Result};
-use crate::failure::check_key_error;
-use crate::request::{Operation, Requests};
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
+use rpc::Environment;
+use rpc::error::{Cause, Result};
+use rpc::failure::check_key_error;
+use rpc::request::{Operation, Requests};
 
 /// A committed transaction.
 #[derive(Debug)]
@@ -126,7 +126,7 @@ impl<E: Environment> Committer<E> {
 
     /// Does what is left of a commit with locks.
     async fn finish(&self, progress: Progress, mutations: Vec<Mutation>) -> Result<Committed> {
-        let start_ts = self.prewrite.start.ts.get();
+        let start_ts = self.prewrite.start.ts;
         let (at, done) = match progress {
             Progress::Nothing => self.commit_primary(self.prewrite_all(mutations).await?).await?,
             Progress::Prewritten => {
@@ -135,8 +135,8 @@ impl<E: Environment> Committer<E> {
             Progress::Committed(at) => (at, 0),
         };
         // The application's next transaction may find these locks, and need not wait for them.
-        self.requests.txn_outcomes.insert(start_ts, TxnOutcome::CommittedAt(at));
-        let commit = Commit { start_ts, commit_ts: at.get() };
+        self.requests.note_commit(start_ts, at);
+        let commit = Commit { start_ts, commit_ts: at };
         let secondaries = phase::spawn(&self.requests, commit, self.keys[done..].to_vec());
         Ok(Committed { at: Some(at), secondaries })
     }
@@ -168,7 +168,7 @@ impl<E: Environment> Committer<E> {
     /// Commits the primary key, and the other keys in its request. Returns the commit timestamp, which a reader may have
     /// pushed beyond `at`, and the number of keys.
     async fn commit_primary(&self, at: Timestamp) -> Result<(Timestamp, usize)> {
-        let commit = Commit { start_ts: self.prewrite.start.ts.get(), commit_ts: at.get() };
+        let commit = Commit { start_ts: self.prewrite.start.ts, commit_ts: at };
         let total = self.requests.config.commit_total;
         let mut operation = self.requests.operation("commit");
         let attempts = self.try_commit_primary(&mut operation, commit);
@@ -192,7 +192,7 @@ impl<E: Environment> Committer<E> {
             if response.error.as_ref().is_some_and(|error| error.commit_ts_expired.is_some()) {
                 // The primary is still locked, and no earlier attempt can commit it any more.
                 operation.set_known();
-                commit.commit_ts = self.commit_timestamp(operation).await?.get();
+                commit.commit_ts = self.commit_timestamp(operation).await?;
                 continue;
             }
             let result = check_key_error(response.error);
@@ -200,7 +200,7 @@ impl<E: Environment> Committer<E> {
             if matches!(result, Err(Cause::RolledBack(_))) {
                 operation.set_known();
             }
-            return result.map(|()| (Timestamp::new(commit.commit_ts), keys.len()));
+            return result.map(|()| (commit.commit_ts, keys.len()));
         }
     }
 
@@ -217,7 +217,7 @@ impl<E: Environment> Committer<E> {
 
     /// Rolls the locks back in the background. A prewrite that arrives later fails.
     pub(super) fn roll_back(&self) {
-        let rollback = Rollback { start_ts: self.prewrite.start.ts.get() };
+        let rollback = Rollback { start_ts: self.prewrite.start.ts };
         phase::spawn(&self.requests, rollback, self.keys.clone());
     }
 }

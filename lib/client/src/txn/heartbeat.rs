@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::select;
 use proto::tikvpb::TxnHeartBeatRequest;
+use rpc::keys::encode;
 use tokio::sync::oneshot;
-use util::clock::{Clock, Instant};
+use util_core::clock::{Clock, Instant};
 
-use super::encode;
-use crate::environment::Environment;
-use crate::request::Requests;
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
+use rpc::Environment;
+use rpc::request::Requests;
 
 /// The TTL of a lock, counted from its request or the last heartbeat.
 const TTL_MS: u64 = 3000;

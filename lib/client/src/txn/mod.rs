@@ -2,7 +2,7 @@
 //!
 //! A transaction reads the data at its start timestamp, and buffers its writes. The commit writes all of them
 //! at one later timestamp, or nothing. If another transaction has written one of the keys since the start,
-//! the commit fails with a [conflict](crate::error::Conflict). The caller has to start again *with new
+//! the commit fails with a [conflict](rpc::error::Conflict). The caller has to start again *with new
 //! reads*: the same writes, computed from the old reads, would overwrite the other transaction.
 //!
 //! Two transactions that each read what the other one writes can both commit (write skew).
@@ -21,13 +21,11 @@
 //! ```text
 //!   Transaction = Snapshot (snapshot)  reads at the start timestamp
 //!               + Buffer   (buffer)    writes until the commit
-//!               + Lease    (lease)     protects it from GC
+//!               + Lease                protects it from GC
 //!               + Locks    (pessimistic, heartbeat)   locks before the commit
 //!       commit -> one_phase            one request, if all keys are in one region
 //!              -> async_commit         one round of requests, if the keys are few
 //!              -> phase                prewrite, commit, rollback, region by region
-//!                 resolve              locks of other transactions; caches their status in outcomes
-//!       recover                        for stores: transactions whose client has failed
 //!       transact                       runs a transaction again after a conflict, with locks
 //! ```
 //!
@@ -40,13 +38,9 @@ mod buffer;
 mod changes;
 mod commit;
 mod heartbeat;
-pub(crate) mod lease;
 mod one_phase;
-pub(crate) mod outcomes;
 mod pessimistic;
 mod phase;
-mod recover;
-mod resolve;
 mod snapshot;
 mod transact;
 
@@ -55,41 +49,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use rpc::keys::{check_key, check_value};
 use tokio::sync::oneshot;
 
 use self::buffer::{Buffer, Write};
 pub use self::changes::ChangesPage;
-pub(crate) use self::changes::into_pair;
+pub(crate) use self::changes::{into_pair, scan_changes};
 pub use self::commit::Committed;
-pub use self::lease::LEASE_PREFIX;
-use self::lease::Lease;
 use self::pessimistic::Locks;
 pub use self::phase::batch_len;
-#[doc(hidden)]
-pub use self::recover::Recoverer;
-pub(crate) use self::resolve::status_request;
 pub use self::snapshot::Snapshot;
 pub(crate) use self::snapshot::is_rejected;
-use crate::environment::{Environment, Network};
-use crate::error::{Cause, Error, Result};
-use crate::into_bytes::{IntoBytes, prefix_end};
-use crate::paged_scan::{Direction, Page};
-use crate::request::{Requests, after, check_key, check_value};
-use crate::timestamp::Timestamp;
-
-/// Returns a transactional key in region key encoding (memcomparable).
-pub(crate) fn encode(key: &[u8]) -> Bytes {
-    let mut encoded = Vec::with_capacity(key.len() + key.len() / 8 + 9);
-    codec::bytes::encode(&mut encoded, key);
-    encoded.into()
-}
-
-/// Returns the first user key at or after the boundary of a region. The end of a region that contains an encoded key
-/// gives an empty key only if it is the end of the key space.
-pub(crate) fn first_key(boundary: &[u8]) -> Bytes {
-    codec::boundary::first_key(boundary).into()
-}
+use crate::KeyRange;
+use crate::into_bytes::IntoBytes;
+use crate::scan::{Pairs, Position, Scan, Source};
+use proto::Timestamp;
+use rpc::error::{Cause, Error, Result};
+use rpc::lease::Lease;
+use rpc::request::Requests;
+use rpc::{Environment, Network};
 
 /// How a transaction runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,6 +92,8 @@ pub struct Transaction<E: Environment = Network> {
     has_read: AtomicBool,
     /// The keys that a serializable transaction has read.
     reads: Mutex<BTreeSet<Bytes>>,
+    /// The last error of a read or a lock. The application may return it as an error of its own type.
+    last_failure: Mutex<Option<Error>>,
     _lease: Lease<E>,
 }
 
@@ -124,6 +106,7 @@ impl<E: Environment> Transaction<E> {
             locks: Locks::new(Arc::clone(requests), start),
             has_read: AtomicBool::new(false),
             reads: Mutex::default(),
+            last_failure: Mutex::default(),
             _lease: Lease::new(requests, start),
         }
     }
@@ -147,7 +130,7 @@ impl<E: Environment> Transaction<E> {
             Some(Write::Lock) | None => {
                 let value = match self.locks.held.get(&key) {
                     Some(held) if held.at >= self.version() => held.value.clone(),
-                    Some(_) | None => self.snapshot.get(&key).await?,
+                    Some(_) | None => self.noting_failure(self.snapshot.get(&key).await)?,
                 };
                 self.note_reads([&key]);
                 Ok(value)
@@ -164,7 +147,7 @@ impl<E: Environment> Transaction<E> {
             .into_iter()
             .map(IntoBytes::into_bytes)
             .partition(|key| self.buffer.get(key).is_some() || self.locks.held.contains_key(key));
-        let mut found = self.snapshot.batch_get(others.clone()).await?;
+        let mut found = self.noting_failure(self.snapshot.batch_get(others.clone()).await)?;
         self.note_reads(&others);
         for key in own {
             found.extend(self.get(key.clone()).await?.map(|value| (key, value)));
@@ -172,97 +155,39 @@ impl<E: Environment> Transaction<E> {
         Ok(found)
     }
 
-    /// Returns the first `limit` pairs from `start` to `end`, exclusive, with the transaction's own writes.
-    /// An empty `end` stands for the end of the key space.
-    pub async fn scan(
-        &self,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        self.scan_in(Direction::Forward, start, end, limit).await
+    /// Returns a scan of a range, with the transaction's own writes.
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan<'_> {
+        Scan::new(self, range.into(), snapshot::PAGE)
     }
 
-    /// Like [`scan`](Self::scan), in either direction.
-    pub async fn scan_in(
-        &self,
-        direction: Direction,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        let start = start.into_bytes();
-        let end = end.into_bytes();
-        // Each buffered write may hide one pair of the snapshot, so the client reads as many more. Buffered
-        // writes after the last pair of the snapshot then never appear too early.
-        let enough = limit.saturating_add(self.buffer.count(&start, &end));
-        let read = self.snapshot.scan_in(direction, start.clone(), end.clone(), enough).await?;
-        let mut pairs = self.buffer.overlay(read, &start, &end);
-        if direction == Direction::Reverse {
+    /// Reads the next page of a scan.
+    async fn read_page(&self, scan: &mut Position) -> Result<Pairs> {
+        let wanted = scan.page;
+        let mut pairs = Vec::new();
+        while pairs.is_empty() && scan.has_more() {
+            let Position { mut start, mut end, .. } = scan.clone();
+            // Each buffered write may hide one pair of the snapshot, so the client reads more.
+            let hidden = self.buffer.count(&start, &end).min(snapshot::PAGE as usize);
+            scan.page = scan.page.saturating_add(u32::try_from(hidden).unwrap_or_default());
+            let read = self.noting_failure(self.snapshot.read_page(scan).await)?;
+            scan.page = scan.page.min(wanted);
+            // Buffered writes beyond the part that was read must not appear too early.
+            match scan.next() {
+                Some(next) if scan.is_reverse => start = next,
+                Some(next) => end = next,
+                None => {}
+            }
+            pairs = self.buffer.overlay(read, &start, &end);
+        }
+        if scan.is_reverse {
             pairs.reverse();
         }
-        pairs.truncate(limit);
+        if pairs.len() > wanted as usize {
+            pairs.truncate(wanted as usize);
+            scan.resume_after(&pairs[pairs.len() - 1].0);
+        }
         self.note_reads(pairs.iter().map(|(key, _)| key));
         Ok(pairs)
-    }
-
-    /// Returns a page of at most `limit` pairs, as [`Snapshot::scan_page`] does, with the transaction's own writes.
-    pub async fn scan_page(
-        &self,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: u32,
-    ) -> Result<Page> {
-        self.scan_page_in(Direction::Forward, start, end, limit).await
-    }
-
-    /// Like [`scan_page`](Self::scan_page), in either direction.
-    pub async fn scan_page_in(
-        &self,
-        direction: Direction,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: u32,
-    ) -> Result<Page> {
-        let mut start = start.into_bytes();
-        let mut end = end.into_bytes();
-        let is_reverse = direction == Direction::Reverse;
-        loop {
-            let read =
-                self.snapshot.scan_page_in(direction, start.clone(), end.clone(), limit).await?;
-            let mut next = read.next;
-            let (from, to) = match &next {
-                Some(next) if is_reverse => (next, &end),
-                Some(next) => (&start, next),
-                None => (&start, &end),
-            };
-            let mut pairs = self.buffer.overlay(read.pairs, from, to);
-            if is_reverse {
-                pairs.reverse();
-            }
-            if pairs.len() > limit as usize {
-                pairs.truncate(limit as usize);
-                next =
-                    pairs.last().map(|(key, _)| if is_reverse { key.clone() } else { after(key) });
-            }
-            self.note_reads(pairs.iter().map(|(key, _)| key));
-            match next {
-                Some(next) if pairs.is_empty() && is_reverse => end = next,
-                Some(next) if pairs.is_empty() => start = next,
-                next => return Ok(Page { pairs, next }),
-            }
-        }
-    }
-
-    /// Returns the first `limit` pairs whose keys start with `prefix`, with the transaction's own writes.
-    pub async fn scan_prefix(
-        &self,
-        prefix: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        let start = prefix.into_bytes();
-        let end = prefix_end(&start);
-        self.scan(start, end, limit).await
     }
 
     /// Writes a key. The value may be empty.
@@ -282,6 +207,10 @@ impl<E: Environment> Transaction<E> {
     /// commit, one of the two fails.
     pub fn lock(&mut self, key: impl IntoBytes) -> Result<()> {
         self.write("lock", key.into_bytes(), Write::Lock)
+    }
+
+    fn noting_failure<T>(&self, result: Result<T>) -> Result<T> {
+        result.inspect_err(|error| *self.last_failure.lock() = Some(error.clone()))
     }
 
     fn note_reads<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes>) {
@@ -317,5 +246,11 @@ impl<E: Environment> Transaction<E> {
         receiver
             .await
             .unwrap_or_else(|_| Err(Error::without_attempts("commit", Cause::Undetermined)))
+    }
+}
+
+impl<E: Environment> Source for &Transaction<E> {
+    fn read<'a>(&'a self, position: &'a mut Position) -> BoxFuture<'a, Result<Pairs>> {
+        Box::pin(self.read_page(position))
     }
 }

@@ -13,15 +13,16 @@ use std::pin::pin;
 
 use proto::kvrpcpb::GetRequest;
 use proto::tikvpb::{Mutation, PrewriteRequest};
+use rpc::keys::encode;
+use rpc::locks::resolve::status_request;
 
 use super::commit::{Committer, Progress};
 use super::phase::{BATCH_BYTES, BULK_BYTES, Phase};
-use super::{encode, status_request};
-use crate::environment::Environment;
-use crate::error::{Cause, Result};
-use crate::failure::{Outcome, locks_of};
-use crate::request::Operation;
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
+use rpc::Environment;
+use rpc::error::{Cause, Result};
+use rpc::failure::{Outcome, locks_of};
+use rpc::request::Operation;
 
 impl<E: Environment> Committer<E> {
     /// Commits sorted writes with one request, if that is possible.
@@ -54,11 +55,11 @@ impl<E: Environment> Committer<E> {
         if operation.is_unknown() {
             let mut status = Box::pin(self.decide());
             match requests.within(requests.config.commit_total, status.as_mut()).await.flatten() {
-                Some(0) => {
+                Some(Timestamp::ZERO) => {
                     operation.set_known();
                     self.roll_back();
                 }
-                Some(at) => return Ok(Progress::Committed(Timestamp::new(at))),
+                Some(at) => return Ok(Progress::Committed(at)),
                 None => {}
             }
         }
@@ -115,26 +116,29 @@ impl<E: Environment> Committer<E> {
     }
 
     /// Rolls the transaction back unless it is committed. Returns the commit timestamp or zero, if the store knows it.
-    async fn decide(&self) -> Option<u64> {
+    async fn decide(&self) -> Option<Timestamp> {
         let requests = &self.requests;
         let primary = &self.prewrite.primary;
         let key = encode(primary);
-        let start_ts = self.prewrite.start.ts.get();
+        let start_ts = self.prewrite.start.ts;
         let mut operation = requests.operation("commit");
-        let check = status_request(primary.clone(), start_ts, u64::MAX);
+        let check = status_request(primary.clone(), start_ts, Timestamp::MAX);
         let (status, _) = requests.send(&mut operation, &key, &check).await.ok()?;
         if status.error.is_some() || status.lock_ttl > 0 {
             return None;
         }
         if status.commit_version == 0 {
             // If garbage collection may have removed the commit record, the store rejects this read.
-            let get =
-                GetRequest { key: primary.clone(), version: start_ts, ..GetRequest::default() };
+            let get = GetRequest {
+                key: primary.clone(),
+                version: start_ts.get(),
+                ..GetRequest::default()
+            };
             let (read, _) = requests.send(&mut operation, &key, &get).await.ok()?;
             if read.error.is_some_and(|error| error.locked.is_none()) {
                 return None;
             }
         }
-        Some(status.commit_version)
+        Some(status.commit_version.into())
     }
 }

@@ -19,17 +19,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::tikvpb::{Mutation, Op, PessimisticLockRequest, WakeUpMode};
+use rpc::keys::{check_key, encode};
 
+use super::Transaction;
 use super::buffer::Write;
 use super::heartbeat::{Heartbeat, Start};
 use super::phase::{self, Release};
-use super::{Transaction, encode};
-use crate::environment::Environment;
-use crate::error::{Cause, Conflict, Error, Result};
-use crate::failure::locks_of;
 use crate::into_bytes::IntoBytes;
-use crate::request::{Operation, Requests, check_key};
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
+use rpc::Environment;
+use rpc::error::{Cause, Conflict, Error, Result};
+use rpc::failure::locks_of;
+use rpc::request::{Operation, Requests};
 
 /// How long a request waits at the store before the client checks that the holder of the lock is alive.
 const WAIT: Duration = Duration::from_secs(1);
@@ -104,7 +105,7 @@ impl<E: Environment> Transaction<E> {
             Ok(held)
         });
         // A deadlock ends only when its victim releases its locks.
-        let held = held.inspect_err(|_| self.locks.release())?;
+        let held = self.noting_failure(held).inspect_err(|_| self.locks.release())?;
         if !has_read {
             self.snapshot.version = held.at;
         }
@@ -192,7 +193,7 @@ impl<E: Environment> Locks<E> {
         self.heartbeat = None;
         let mut keys = std::mem::take(&mut self.requested);
         keys.sort();
-        phase::spawn(&self.requests, Release { start_ts: self.start.ts.get() }, keys);
+        phase::spawn(&self.requests, Release { start_ts: self.start.ts }, keys);
     }
 }
 

@@ -7,21 +7,23 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use proto::kvrpcpb::{GetRequest, KvPair, ScanRequest};
 use proto::region::{ends_within, is_before_end};
+use rpc::keys::{check_key, encode, first_key};
 
-use super::{encode, first_key};
-use crate::environment::{Environment, Network};
-use crate::error::{Cause, Result};
-use crate::failure::KeyFailure;
-use crate::into_bytes::{IntoBytes, prefix_end};
-use crate::paged_scan::{Direction, Page, PagedScan};
-use crate::region_cache::Route;
-use crate::request::{Operation, Requests, check_key};
-use crate::timestamp::Timestamp;
+use crate::KeyRange;
+use crate::into_bytes::IntoBytes;
+use crate::scan::{Pairs, Position, Scan, Source};
+use proto::Timestamp;
+use rpc::Route;
+use rpc::error::{Cause, Result};
+use rpc::failure::KeyFailure;
+use rpc::request::{Operation, Requests};
+use rpc::{Environment, Network};
 
 /// Maximum number of pairs in a response.
-const PAGE: u32 = 256;
+pub(super) const PAGE: u32 = 256;
 
 /// The data at a timestamp.
 pub struct Snapshot<E = Network> {
@@ -74,57 +76,18 @@ impl<E: Environment> Snapshot<E> {
         }
     }
 
-    /// Returns the first `limit` pairs from `start` to `end`, exclusive. An empty `end` stands for the end of
-    /// the key space.
-    pub async fn scan(
-        &self,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        self.scan_in(Direction::Forward, start, end, limit).await
+    /// Returns a scan of a range.
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan<'static> {
+        Scan::new(self.clone(), range.into(), PAGE)
     }
 
-    /// Like [`scan`](Self::scan), in either direction.
-    pub async fn scan_in(
-        &self,
-        direction: Direction,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        let scan = PagedScan::new(direction, start.into_bytes(), end.into_bytes(), PAGE);
-        Ok(self.read(scan.up_to(limit)).await?.pairs)
-    }
-
-    /// Returns the first pairs from `start` to `end`, exclusive, as one response of a store contains them: at most
-    /// `limit` pairs, and at most 64 MiB. Each page has its own timeout, so this also reads ranges that are too
-    /// large for [`scan`](Self::scan).
-    pub async fn scan_page(
-        &self,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: u32,
-    ) -> Result<Page> {
-        self.scan_page_in(Direction::Forward, start, end, limit).await
-    }
-
-    /// Like [`scan_page`](Self::scan_page), in either direction.
-    pub async fn scan_page_in(
-        &self,
-        direction: Direction,
-        start: impl IntoBytes,
-        end: impl IntoBytes,
-        limit: u32,
-    ) -> Result<Page> {
-        self.read(PagedScan::new(direction, start.into_bytes(), end.into_bytes(), limit)).await
-    }
-
-    /// Reads the pages of a scan.
-    async fn read(&self, mut scan: PagedScan) -> Result<Page> {
+    /// Reads the next page of a scan.
+    pub(crate) async fn read_page(&self, scan: &mut Position) -> Result<Pairs> {
         let read = async |operation: &mut Operation| {
-            while let Some(limit) = scan.page_size() {
-                let route = self.locate_page(operation, &scan).await?;
+            let mut found = Vec::new();
+            while found.is_empty() && scan.has_more() {
+                let limit = scan.page;
+                let route = self.locate_page(operation, scan).await?;
                 let (mut start_key, end_key) = scan.request_keys();
                 let reverse = scan.is_reverse;
                 if reverse && !ends_within(&encode(&start_key), &route.region.end_key) {
@@ -144,25 +107,24 @@ impl<E: Environment> Snapshot<E> {
                 else {
                     continue;
                 };
-                if is_rejected(&response.pairs) && scan.shrink(limit) {
+                if is_rejected(&response.pairs) && scan.shrink() {
                     continue;
                 }
                 let is_full = response.pairs.len() >= limit as usize;
                 let exit = first_key(scan.exit(&route.region));
                 scan.advance(response.pairs.last().map(key_of), is_full, &exit);
-                scan.pairs.extend(self.values_of(operation, response.pairs).await?);
+                found.extend(self.values_of(operation, response.pairs).await?);
             }
-            Ok(())
+            Ok(found)
         };
-        self.requests.run("scan", read).await?;
-        Ok(scan.into_page())
+        self.requests.run("scan", read).await
     }
 
     /// Returns the region of the next page.
     async fn locate_page(
         &self,
         operation: &mut Operation,
-        scan: &PagedScan,
+        scan: &Position,
     ) -> Result<Route, Cause> {
         if !scan.is_reverse {
             return self.requests.locate(operation, &encode(&scan.start)).await;
@@ -176,17 +138,6 @@ impl<E: Environment> Snapshot<E> {
             }
             end = route.region.start_key.clone();
         }
-    }
-
-    /// Returns the first `limit` pairs whose keys start with `prefix`.
-    pub async fn scan_prefix(
-        &self,
-        prefix: impl IntoBytes,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        let start = prefix.into_bytes();
-        let end = prefix_end(&start);
-        self.scan(start, end, limit).await
     }
 
     /// Returns the keys and values of a response. A separate read of a locked key also resolves its lock.
@@ -207,6 +158,12 @@ impl<E: Environment> Snapshot<E> {
             }
         }
         Ok(pairs)
+    }
+}
+
+impl<E: Environment> Source for Snapshot<E> {
+    fn read<'a>(&'a self, position: &'a mut Position) -> BoxFuture<'a, Result<Pairs>> {
+        Box::pin(self.read_page(position))
     }
 }
 

@@ -14,25 +14,39 @@ use bytes::Bytes;
 
 use super::{Options, Transaction};
 use crate::Client;
-use crate::backoff::{Backoff, Reason};
-use crate::environment::Environment;
-use crate::error::{Cause, Error, Result};
-use crate::request::Requests;
+use rpc::Environment;
+use rpc::backoff::{Backoff, Reason};
+use rpc::error::{Cause, Error, Result};
+use rpc::request::Requests;
 
 /// Maximum number of keys that a run locks in advance.
 const KEYS_MAX: usize = 16;
+
+/// Why a run has failed.
+struct FailedRun<A> {
+    /// What the application gets.
+    error: A,
+    /// The error of the client behind it, if there is one.
+    cause: Option<Error>,
+}
+
+impl<A: From<Error>> From<Error> for FailedRun<A> {
+    fn from(error: Error) -> Self {
+        FailedRun { cause: Some(error.clone()), error: error.into() }
+    }
+}
 
 impl<E: Environment> Client<E> {
     /// Runs `work` as a transaction, and returns its result.
     ///
     /// ```no_run
-    /// # async fn example(client: tinykv_client::Client) -> tinykv_client::Result<()> {
-    /// use tinykv_client::Error;
+    /// type AppError = Box<dyn std::error::Error + Send + Sync>;
     ///
+    /// # async fn example(client: tinykv_client::Client) -> Result<(), AppError> {
     /// let visits = client
-    ///     .transact(async |txn| {
+    ///     .transact(async |txn| -> Result<u64, AppError> {
     ///         let visits: u64 = match txn.get("visits").await? {
-    ///             Some(number) => String::from_utf8_lossy(&number).parse().map_err(Error::abort)?,
+    ///             Some(number) => std::str::from_utf8(&number)?.parse()?,
     ///             None => 0,
     ///         };
     ///         txn.put("visits", (visits + 1).to_string())?;
@@ -46,40 +60,41 @@ impl<E: Environment> Client<E> {
     ///
     /// The client may run `work` several times, and commits only the writes of the last run. So `work` should
     /// have no effects outside the transaction. If it returns an error, the transaction writes nothing.
-    /// [`Error::abort`](crate::Error::abort) creates an error from any reason.
+    /// The error may have any type into which an [`Error`] converts.
     ///
     /// | result | what was written |
     /// |---|---|
     /// | `Ok` | all writes |
     /// | an error with [`is_undetermined`](crate::Error::is_undetermined) | all writes or none: read *and write* one of its keys to find out |
     /// | another error | nothing |
-    pub async fn transact<T>(
+    pub async fn transact<T, A: From<Error>>(
         &self,
-        work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T> + Clone,
-    ) -> Result<T> {
+        work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A> + Clone,
+    ) -> Result<T, A> {
         self.transact_with(Options::default(), work).await
     }
 
     /// Like [`transact`](Self::transact), with custom options.
-    pub async fn transact_with<T>(
+    pub async fn transact_with<T, A: From<Error>>(
         &self,
         options: Options,
-        work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T> + Clone,
-    ) -> Result<T> {
+        work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A> + Clone,
+    ) -> Result<T, A> {
         let Requests { environment, clock, config, .. } = &*self.requests;
         let start = clock.now();
         let mut backoff = Backoff::new(self.requests.new_rng());
         let mut contested = BTreeSet::new();
         loop {
-            let error = match self.run_once(options, work.clone(), &contested).await {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
-            };
+            let FailedRun { error, cause } =
+                match self.run_once(options, work.clone(), &contested).await {
+                    Ok(value) => return Ok(value),
+                    Err(failed) => failed,
+                };
             let is_late = clock.now().since(start) >= config.transact_total;
-            if is_late || !error.is_retryable() {
+            let Some(cause) = cause.filter(|cause| cause.is_retryable() && !is_late) else {
                 return Err(error);
-            }
-            let key = contested_key(&error).filter(|_| contested.len() < KEYS_MAX);
+            };
+            let key = contested_key(&cause).filter(|_| contested.len() < KEYS_MAX);
             if !key.is_some_and(|key| contested.insert(key)) {
                 // There is no new key to lock in advance, so back off.
                 environment.sleep(backoff.pause(Reason::Conflict)).await;
@@ -87,18 +102,20 @@ impl<E: Environment> Client<E> {
         }
     }
 
-    async fn run_once<T>(
+    async fn run_once<T, A: From<Error>>(
         &self,
         options: Options,
-        work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T>,
+        work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A>,
         contested: &BTreeSet<Bytes>,
-    ) -> Result<T> {
+    ) -> Result<T, FailedRun<A>> {
         let mut txn = self.begin_with(options).await?;
         // All callers lock in the order of the keys, so these locks alone cause no deadlock.
         for key in contested {
             txn.acquire(key, false).await?;
         }
-        let value = work(&mut txn).await?;
+        let result = work(&mut txn).await;
+        let cause = txn.last_failure.get_mut().take();
+        let value = result.map_err(|error| FailedRun { error, cause })?;
         txn.commit().await?;
         Ok(value)
     }

@@ -5,14 +5,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use util::memory::Charge;
+use util_core::memory::Charge;
 
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
 
 /// The memory of a change in addition to its key and value.
 pub(super) const CHANGE_BYTES: usize = 256;
 
-/// One transaction, or without changes a *progress mark*.
+/// One transaction, or without changes a *progress notification*.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The commit timestamp. All changes up to it have been delivered, so a new watch can resume here.
@@ -22,7 +22,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Returns a progress mark.
+    /// Returns a progress notification.
     pub fn progress(at: Timestamp) -> Self {
         Event { at, changes: Vec::new().into() }
     }

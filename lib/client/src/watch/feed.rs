@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
-use util::clock::Instant;
+use util_core::clock::Instant;
 
 use super::Event;
 use super::reader::Batch;
-use crate::error::{Error, Result};
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
+use rpc::error::{Error, Result};
 
 /// A cursor waits for a feed whose head is at most this far behind it. That of an idle feed advances every ten seconds.
 const LAG_MAX_MS: u64 = 15_000;
@@ -114,7 +114,7 @@ impl Feed {
     }
 }
 
-/// Progress marks count too, or a stalled watch would let them pile up.
+/// Progress notifications count too, or a stalled watch would let them pile up.
 fn size(event: &Event) -> usize {
     event.bytes() + size_of::<(Event, Instant)>()
 }
@@ -266,7 +266,7 @@ fn find<'a>(feeds: &'a mut BTreeMap<u64, Feed>, handle: &Handle) -> Option<&'a m
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Cause;
+    use rpc::error::Cause;
 
     fn start(feeds: &mut Feeds, cursor: &mut Cursor) -> Handle {
         let Next::Start(handle) = feeds.next(cursor) else { panic!("a feed covers the cursor") };

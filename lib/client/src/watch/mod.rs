@@ -21,17 +21,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::stream::{Stream, try_unfold};
 use parking_lot::Mutex;
 use proto::region::is_before_end;
-use util::memory::MemoryQuota;
+use util_core::memory::MemoryQuota;
 
 pub use self::event::{Changes, Event};
 use self::feed::{Cursor, Feeds, Next};
-use crate::Client;
-use crate::environment::{Environment, Network};
-use crate::error::{Cause, Error, Result};
-use crate::into_bytes::{IntoBytes, prefix_end};
-use crate::timestamp::Timestamp;
+use crate::{Client, KeyRange};
+use proto::Timestamp;
+use rpc::error::{Cause, Error, Result};
+use rpc::{Environment, Network};
 
 /// The name of the operation in errors.
 const NAME: &str = "watch";
@@ -72,19 +72,13 @@ pub struct Watch<E = Network> {
 }
 
 impl<E: Environment> Client<E> {
-    /// Watches the transactional keys from `start` to `end`, exclusive. An empty `end` stands for the end of the key
-    /// space. The watch has the changes after `since`, which is typically the timestamp of a scan or of an event.
-    pub fn watch(&self, start: impl IntoBytes, end: impl IntoBytes, since: Timestamp) -> Watch<E> {
-        let range = (start.into_bytes(), end.into_bytes());
+    /// Watches the transactional keys of a range. The watch has the changes after `since`, which is typically the
+    /// timestamp of a scan or of an event.
+    pub fn watch(&self, range: impl Into<KeyRange>, since: Timestamp) -> Watch<E> {
+        let KeyRange { start, end } = range.into();
+        let range = (start, end);
         let cursor = self.watches.ranges.lock().entry(range.clone()).or_default().open(since.get());
         Watch { client: self.clone(), range, cursor, has_started: false }
-    }
-
-    /// Watches the keys that start with `prefix`.
-    pub fn watch_prefix(&self, prefix: impl IntoBytes, since: Timestamp) -> Watch<E> {
-        let start = prefix.into_bytes();
-        let end = prefix_end(&start);
-        self.watch(start, end, since)
     }
 
     /// Returns a client whose watches together stay within a quota. An event counts until its last clone is dropped.
@@ -101,7 +95,7 @@ impl<E: Environment> Watch<E> {
     ///
     /// While a part of the range is unavailable, this keeps trying. The caller may drop the future, and loses no event.
     /// After [`Cause::HistoryLost`], scan the range again.
-    pub async fn next(&mut self) -> Result<Event> {
+    pub async fn recv(&mut self) -> Result<Event> {
         if !self.has_started {
             Box::pin(self.start()).await?;
         }
@@ -116,6 +110,11 @@ impl<E: Environment> Watch<E> {
                 Next::Wait(changed) => changed.await,
             }
         }
+    }
+
+    /// Returns the events of [`recv`](Self::recv) as a stream, which ends after an error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Event>> + Send + Unpin {
+        Box::pin(try_unfold(self, async |mut watch| Ok(Some((watch.recv().await?, watch)))))
     }
 
     async fn start(&mut self) -> Result<()> {

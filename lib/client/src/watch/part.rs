@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use proto::region::is_before_end;
+use rpc::keys::{encode, first_key};
 
 use super::{NAME, Range};
-use crate::environment::Environment;
-use crate::error::{Cause, Result};
-use crate::region_cache::Route;
-use crate::request::{Operation, Requests};
-use crate::txn::{encode, first_key};
+use rpc::Environment;
+use rpc::Route;
+use rpc::error::{Cause, Result};
+use rpc::request::{Operation, Requests};
 
 /// The part of a range in one region.
 #[derive(Clone, PartialEq)]

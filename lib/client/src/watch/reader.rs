@@ -10,16 +10,16 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use proto::region::is_before_end;
 use proto::tinykvext::{ReadValuesRequest, ScanChangesRequest};
-use util::memory::Charge;
+use rpc::keys::{encode, first_key};
+use util_core::memory::Charge;
 
 use super::part::parts;
 use super::window::Window;
 use super::{Event, NAME, Range};
 use crate::Client;
-use crate::environment::Environment;
-use crate::error::{Cause, Error, Result};
-use crate::request::{Operation, Requests, check_error};
-use crate::txn::{encode, first_key};
+use rpc::Environment;
+use rpc::error::{Cause, Error, Result};
+use rpc::request::{Operation, Requests, check_error};
 
 /// Maximum number of regions that a round reads at a time.
 const READS_MAX: usize = 64;
@@ -135,7 +135,11 @@ impl<E: Environment> Reader<E> {
             {
                 let request = self.request(range.clone(), since);
                 reads.push(async move {
-                    (retry(requests, || requests.scan_changes(request.clone())).await, range)
+                    (
+                        retry(requests, || crate::txn::scan_changes(requests, request.clone()))
+                            .await,
+                        range,
+                    )
                 });
             }
             let Some((result, (start, end))) = reads.next().await else { break };

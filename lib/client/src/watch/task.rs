@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::select;
-use util::clock::Instant;
+use util_core::clock::Instant;
 
 use super::feed::{Feeds, Handle};
 use super::part::parts;
@@ -12,9 +12,9 @@ use super::reader::{Batch, RETRY_PAUSE, ReadError, Reader};
 use super::waits::Waits;
 use super::{BUFFER_BYTES, Event, NAME, Range};
 use crate::Client;
-use crate::environment::Environment;
-use crate::error::{Cause, Error, Result};
-use crate::timestamp::Timestamp;
+use proto::Timestamp;
+use rpc::Environment;
+use rpc::error::{Cause, Error, Result};
 
 /// The pause after a round with several transactions. The next round then gets more for the same cost.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
@@ -34,7 +34,7 @@ struct Task<E> {
     head: u64,
     /// The pause before the next wait.
     pause: Duration,
-    mark_due: Instant,
+    progress_due: Instant,
 }
 
 /// Starts the task of a new feed. It ends with the feed.
@@ -48,7 +48,7 @@ pub(super) fn spawn<E: Environment>(client: &Client<E>, range: Range, feed: Hand
         head: feed.since,
         feed,
         pause: Duration::ZERO,
-        mark_due: client.requests.clock.now() + client.requests.config.watch_progress,
+        progress_due: client.requests.clock.now() + client.requests.config.watch_progress,
     };
     client.requests.environment.spawn(async move {
         let ended = async { while demand.changed().await.is_ok() {} };
@@ -88,10 +88,17 @@ impl<E: Environment> Task<E> {
         self.with_feeds(|feeds, now| feeds.make_room(&self.feed, bytes_max, now)).unwrap_or(true)
     }
 
-    /// Waits until the range may have changed, or a progress mark is due.
+    /// Waits until the range may have changed, or a progress notification is due.
     async fn await_change(&mut self) {
         let Task {
-            client: Client { requests, .. }, range, feed, waits, head, pause, mark_due, ..
+            client: Client { requests, .. },
+            range,
+            feed,
+            waits,
+            head,
+            pause,
+            progress_due,
+            ..
         } = self;
         if !pause.is_zero() {
             requests.environment.sleep(*pause).await;
@@ -102,7 +109,7 @@ impl<E: Environment> Task<E> {
         let requested =
             pin!(async { feed.demand.wait_for(|it| it.progress_at > *head).await.is_ok() });
         requests
-            .within(mark_due.since(requests.clock.now()), pin!(select(changed, requested)))
+            .within(progress_due.since(requests.clock.now()), pin!(select(changed, requested)))
             .await;
     }
 
@@ -133,7 +140,7 @@ impl<E: Environment> Task<E> {
         }
     }
 
-    /// Notes a batch, and adds a progress mark if one is due.
+    /// Notes a batch, and adds a progress notification if one is due.
     fn advance(&mut self, mut batch: Batch) -> Batch {
         let requests = &self.client.requests;
         self.pause = match batch.events.len() {
@@ -143,12 +150,12 @@ impl<E: Environment> Task<E> {
         };
         if batch.events.is_empty()
             && batch.until > self.head
-            && requests.clock.now() >= self.mark_due
+            && requests.clock.now() >= self.progress_due
         {
             batch.events.push(Event::progress(Timestamp::new(batch.until)));
         }
         if !batch.events.is_empty() {
-            self.mark_due = requests.clock.now() + requests.config.watch_progress;
+            self.progress_due = requests.clock.now() + requests.config.watch_progress;
         }
         self.head = batch.until;
         batch

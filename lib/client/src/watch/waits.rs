@@ -9,8 +9,8 @@ use proto::tinykvext::AwaitChangesRequest;
 
 use super::part::Part;
 use super::reader::RETRY_PAUSE;
-use crate::environment::Environment;
-use crate::request::Requests;
+use rpc::Environment;
+use rpc::request::Requests;
 
 /// A request that ends when its part may have changed.
 type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proto::tinykvext::KeyChange;
-use util::memory::Charge;
+use util_core::memory::Charge;
 
 use super::event::{CHANGE_BYTES, Changes, Event};
-use crate::timestamp::Timestamp;
 use crate::txn::into_pair;
+use proto::Timestamp;
 
 /// A request for values chooses among this many of the oldest deferred changes.
 const READ_AHEAD_CHANGES: usize = 4096;
@@ -150,7 +150,7 @@ mod tests {
     }
 
     fn events(mut window: Window) -> Vec<(u64, usize)> {
-        let mut memory = util::memory::MemoryQuota::new(usize::MAX, None).charge();
+        let mut memory = util_core::memory::MemoryQuota::new(usize::MAX, None).charge();
         assert!(memory.grow_to(window.bytes()));
         let events: Vec<_> = std::iter::from_fn(|| window.pop(&mut memory)).collect();
         assert_eq!(window.bytes(), 0);

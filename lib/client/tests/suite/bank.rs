@@ -90,8 +90,8 @@ async fn the_total_never_changes() {
     }
     let mut snapshots = 0;
     while tellers.iter().any(|teller| !teller.is_finished()) {
-        let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
-        let pairs = snapshot.scan("a", "b", 100).await.unwrap();
+        let snapshot = client.snapshot(client.timestamp().await.unwrap());
+        let pairs = snapshot.scan("a".."b").limit(100).await.unwrap();
         let total: u64 = pairs.iter().map(|(_, value)| amount(value)).sum();
         assert_eq!(
             (pairs.len() as u64, total),

@@ -1,10 +1,10 @@
 //! Batches: the results are the same as those of unary RPCs.
 
+use test_support::wait::repeat_until;
 use tinykv_client::Client;
 use tinykv_client::error::Cause;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::eventually;
 use crate::mock_cluster::{Fault, MockCluster};
 use crate::streams::Ending;
 
@@ -16,7 +16,7 @@ async fn put_that_waits(
     let before = cluster.count("raw_put");
     let raw = client.raw();
     let put = tokio::spawn(async move { raw.put("k", "new").await });
-    eventually(async || cluster.count("raw_put"), |count| *count > before).await;
+    repeat_until(async || cluster.count("raw_put"), |count| *count > before).await;
     put
 }
 
@@ -99,7 +99,7 @@ async fn broken_stream_retries_gets_but_not_puts() {
         cluster.fault("raw_get", Fault::NoResponse);
         let raw = client.raw();
         let get = tokio::spawn(async move { raw.get("k").await });
-        eventually(async || cluster.count("raw_get"), |count| *count == 1).await;
+        repeat_until(async || cluster.count("raw_get"), |count| *count == 1).await;
 
         cluster.end_streams(ending);
         let error = put.await.unwrap().unwrap_err();
@@ -119,7 +119,7 @@ async fn stopping_store_completes_requests_in_flight() {
     let put = put_that_waits(&cluster, &client).await;
     cluster.end_streams(Ending::Closing);
     let again = async || client.raw().put("other", "v").await.map(|()| cluster.count("batch"));
-    eventually(again, |streams| matches!(streams, Ok(2))).await.unwrap();
+    repeat_until(again, |streams| matches!(streams, Ok(2))).await.unwrap();
     assert!(!put.is_finished());
     cluster.release();
     put.await.unwrap().unwrap();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use rpc::Cluster as _;
 use tinykv_client::{Client, Error, Transaction};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -18,7 +19,7 @@ fn number(value: Option<&Bytes>) -> u64 {
 }
 
 async fn count(client: &Client) -> u64 {
-    let now = client.scheduler().timestamp().await.expect("the scheduler responds");
+    let now = client.timestamp().await.expect("the scheduler responds");
     let value = client.snapshot(now).get(COUNTER).await.expect("reads are retried");
     number(value.as_ref())
 }
@@ -61,7 +62,7 @@ async fn stuck_transaction_does_not_block_others() {
                 if caller == 7 {
                     std::future::pending::<()>().await;
                 }
-                Ok(next)
+                Ok::<_, Error>(next)
             });
             timeout(Duration::from_secs(3), call).await.ok().map(Result::unwrap)
         });
@@ -89,9 +90,9 @@ async fn readers_see_changes_in_the_same_order() {
                     let x = if caller % 2 == 0 {
                         txn.get("x").await?
                     } else {
-                        txn.scan("x", "y", 1).await?.pop().map(|(_, value)| value)
+                        txn.scan("x".."y").limit(1).await?.pop().map(|(_, value)| value)
                     };
-                    Ok((count, number(x.as_ref())))
+                    Ok::<_, Error>((count, number(x.as_ref())))
                 });
                 seen.push(read.await.unwrap());
             }
@@ -123,6 +124,18 @@ enum Outcome {
     Unknown,
 }
 
+/// The application's own error type.
+enum VisitError {
+    Rejected(u64),
+    Cluster(Error),
+}
+
+impl From<Error> for VisitError {
+    fn from(error: Error) -> Self {
+        VisitError::Cluster(error)
+    }
+}
+
 /// Takes a number, and writes it under the caller's name. Some functions reject some numbers, some are slow, and some
 /// callers stop waiting.
 async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
@@ -132,7 +145,7 @@ async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
     let call = client.transact(async |txn| {
         let next = next(txn).await?;
         if is_picky && next.is_multiple_of(3) {
-            return Err(Error::abort(next));
+            return Err(VisitError::Rejected(next));
         }
         if pause > 15 {
             sleep(Duration::from_millis(pause)).await;
@@ -146,12 +159,11 @@ async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
             assert!(next > before, "{name} read {before} before, and took {next}");
             Outcome::Taken(next)
         }
-        Ok(Err(error)) if error.is_undetermined() => Outcome::Unknown,
-        Ok(Err(error)) => {
-            let rejected = error.to_string();
-            let rejected =
-                rejected.strip_prefix("cannot commit: ").and_then(|text| text.parse().ok());
-            let rejected: u64 = rejected.expect("the function rejects a number");
+        Ok(Err(VisitError::Cluster(error))) => {
+            assert!(error.is_undetermined(), "{error}");
+            Outcome::Unknown
+        }
+        Ok(Err(VisitError::Rejected(rejected))) => {
             let now = count(client).await;
             assert!(now + 1 >= rejected, "{name} rejected {rejected}, but the counter is {now}");
             Outcome::Rejected
@@ -183,8 +195,8 @@ async fn counter_values_are_unique_under_faults() {
     let outcomes: Vec<_> = callers.join_all().await.into_iter().flatten().collect();
     cluster.state().chaos = 0;
     let client = &clients[0];
-    let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
-    let written = snapshot.scan("n", "o", 1000).await.unwrap();
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    let written = snapshot.scan("n".."o").limit(1000).await.unwrap();
     let mut numbers: Vec<u64> = written.iter().map(|(_, value)| number(Some(value))).collect();
     numbers.sort_unstable();
     assert!(numbers.iter().copied().eq(1..=count(client).await), "duplicate or gap: {numbers:?}");

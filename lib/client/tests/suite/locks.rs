@@ -1,9 +1,10 @@
 //! Pessimistic locks, and serializable transactions.
 
+use test_support::wait::repeat_until;
+use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Options};
 
-use crate::eventually;
 use crate::mock_cluster::MockCluster;
 use crate::services::encode;
 use crate::txn::{no_lock_is_left, read, write};
@@ -91,7 +92,7 @@ async fn heartbeats_extend_primary_and_expired_locks_are_removed_together() {
     let mut holder = client.begin().await.unwrap();
     holder.lock_keys(["a", "b", "c"]).await.unwrap();
     let ttl = async || cluster.state().model.pessimistic[&b"a"[..]].lock_ttl;
-    eventually(ttl, |&ttl| ttl >= 4000).await;
+    repeat_until(ttl, |&ttl| ttl >= 4000).await;
     for lock in cluster.state().model.pessimistic.values_mut() {
         lock.lock_ttl = 0;
     }
@@ -123,8 +124,8 @@ async fn a_serializable_transaction_fails_if_a_key_that_it_has_read_changes() {
             let options = Options { serializable, ..Options::default() };
             let mut txn = client.begin_with(options).await.unwrap();
             txn.get("g").await.unwrap();
-            txn.scan_prefix("s", 10).await.unwrap();
-            txn.scan_page("p", "q", 10).await.unwrap();
+            txn.scan(KeyRange::prefix("s")).limit(10).await.unwrap();
+            txn.scan("p".."q").limit(10).page().await.unwrap();
             txn.put("w", "1").unwrap();
             write(&client, &[(key, "2")]).await;
             assert_eq!(txn.commit().await.is_err(), serializable && is_read, "{key}");

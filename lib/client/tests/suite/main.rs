@@ -43,21 +43,3 @@ pub(crate) fn config() -> Config {
         ..Config::default()
     }
 }
-
-/// Polls until the result satisfies the predicate. The sleep only leaves CPU time for the servers.
-pub(crate) async fn eventually<T, F>(mut ask: impl FnMut() -> F, fits: impl Fn(&T) -> bool) -> T
-where
-    F: Future<Output = T>,
-    T: std::fmt::Debug,
-{
-    let mut last = None;
-    for _ in 0..1000 {
-        let response = ask().await;
-        if fits(&response) {
-            return response;
-        }
-        last = Some(response);
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("the condition never held: {last:?}");
-}

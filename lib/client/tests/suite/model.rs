@@ -21,9 +21,6 @@ use proto::tikvpb::{
 
 use crate::services::encode;
 
-/// The number of bits of a timestamp's logical part.
-const LOGICAL_BITS: u32 = 18;
-
 /// The data of the cluster.
 #[derive(Default)]
 pub(crate) struct Model {
@@ -380,7 +377,8 @@ impl Model {
         let mut response = CheckTxnStatusResponse::default();
         let ttl = self.ttl(&request.primary_key, request.lock_ts).copied();
         let row = self.rows.entry(request.primary_key.clone()).or_default();
-        let age = (request.current_ts >> LOGICAL_BITS) - (request.lock_ts >> LOGICAL_BITS);
+        let age = (request.current_ts / proto::Timestamp::PER_MS)
+            - (request.lock_ts / proto::Timestamp::PER_MS);
         match (ttl, row.end_of(request.lock_ts)) {
             (_, Some(end)) => response.commit_version = end,
             (Some(ttl), None) if ttl > age => response.lock_ttl = ttl,
@@ -435,6 +433,7 @@ impl Model {
         RawCasResponse {
             region_error: None,
             error: self.swap_error.clone(),
+            is_not_done: false,
             succeed,
             previous_not_exist: found.is_none(),
             previous_value: found.unwrap_or_default(),

@@ -1,10 +1,10 @@
 //! Commits with one request, and what the caller learns if its response is lost.
 
+use test_support::wait::repeat_until;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Committed, Config, Result};
 use tonic::Code;
 
-use crate::eventually;
 use crate::mock_cluster::{Fault, MockCluster};
 use crate::services::encode;
 use crate::txn::read;
@@ -61,7 +61,7 @@ async fn a_split_between_two_attempts_does_not_commit_twice() {
         cluster.fault("kv_prewrite", fault);
         cluster.fault("kv_prewrite", Fault::Hold);
         let committing = tokio::spawn(commit(client.clone()));
-        eventually(async || cluster.count("kv_prewrite"), |&count| count == 2).await;
+        repeat_until(async || cluster.count("kv_prewrite"), |&count| count == 2).await;
         cluster.split(encode(b"m"));
         cluster.release();
         let outcome = committing.await.unwrap().map(drop).map_err(|error| error.is_retryable());

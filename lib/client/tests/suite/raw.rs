@@ -1,6 +1,7 @@
 //! The guarantees of the raw API.
 
 use bytes::Bytes;
+use tinykv_client::KeyRange;
 use tinykv_client::Swap;
 use tinykv_client::error::Cause;
 
@@ -42,7 +43,7 @@ async fn scan_crosses_regions_and_respects_bounds() {
         ("", "", 0, 0..0),
     ];
     for (start, end, limit, expected) in cases {
-        let pairs = raw.scan(start, end, limit).await.unwrap();
+        let pairs = raw.scan(start..end).limit(limit).await.unwrap();
         let keys: Vec<Bytes> = pairs.into_iter().map(|(key, _)| key).collect();
         let expected: Vec<Bytes> = expected.map(|number| format!("k{number:02}").into()).collect();
         assert_eq!(keys, expected, "[{start}, {end}) {limit}");
@@ -52,7 +53,7 @@ async fn scan_crosses_regions_and_respects_bounds() {
     let mut next = Some(Bytes::new());
     let mut sizes = Vec::new();
     while let Some(start) = next {
-        let page = raw.scan_page(start, "", 8).await.unwrap();
+        let page = raw.scan(start..).limit(8).page().await.unwrap();
         sizes.push(page.pairs.len());
         next = page.next;
     }
@@ -67,12 +68,12 @@ async fn a_scan_of_large_values_reduces_its_page_size() {
         client.raw().put(format!("k{number:02}"), vec![b'v'; 6000]).await.unwrap();
     }
     cluster.state().model.response_bytes = Some(20_000);
-    assert_eq!(client.raw().scan_prefix("k", 100).await.unwrap().len(), 20);
-    assert_eq!(client.raw().scan_prefix("k1", 100).await.unwrap().len(), 10);
+    assert_eq!(client.raw().scan(KeyRange::prefix("k")).limit(100).await.unwrap().len(), 20);
+    assert_eq!(client.raw().scan(KeyRange::prefix("k1")).limit(100).await.unwrap().len(), 10);
 
     // A single pair always fits into a response, so the client stops here.
     cluster.state().model.response_bytes = Some(10);
-    let error = client.raw().scan("", "", 100).await.unwrap_err();
+    let error = client.raw().scan(..).limit(100).await.unwrap_err();
     assert!(matches!(error.cause(), Cause::Rejected(_)), "{error}");
 }
 
@@ -107,8 +108,7 @@ async fn compare_and_swap_returns_current_value_and_is_not_retried() {
     assert_eq!(swap(None, "1").await.unwrap(), Swap::Found(Some(Bytes::new())));
     cluster.fault("raw_compare_and_swap", Fault::LoseResponse);
     assert!(swap(Some(""), "1").await.unwrap_err().is_undetermined());
-    cluster.state().model.swap_error =
-        format!("{}: the leader has changed", proto::OUTCOME_UNKNOWN);
+    cluster.state().model.swap_error = "the leader has changed".to_owned();
     assert!(swap(Some("1"), "2").await.unwrap_err().is_undetermined());
     assert_eq!(cluster.count("raw_compare_and_swap"), 5);
     assert_eq!(raw.get("k").await.unwrap(), Some("2".into()));

@@ -52,8 +52,8 @@ async fn a_reverse_scan_returns_the_last_keys_of_any_range() {
         for end in ["", "n"].into_iter().chain(KEYS) {
             let is_inside = |key: &&str| *key >= start && (end.is_empty() || *key < end);
             let expected: Vec<_> = KEYS.into_iter().rev().filter(is_inside).take(limit).collect();
-            let pairs = txn.scan_in(Reverse, start, end, limit).await.unwrap();
-            assert_eq!(raw.scan_in(Reverse, start, end, limit).await.unwrap(), pairs);
+            let pairs = txn.scan(start..end).direction(Reverse).limit(limit).await.unwrap();
+            assert_eq!(raw.scan(start..end).direction(Reverse).limit(limit).await.unwrap(), pairs);
             assert_eq!(keys(pairs), expected, "[{start:?}, {end:?})");
         }
     }
@@ -68,13 +68,13 @@ async fn a_reverse_scan_shows_the_writes_of_its_transaction() {
         txn.delete(deleted).unwrap();
     }
     let expected = ["user0000", "n", "m\0", "c", "bb", "b", "a", "0"];
-    assert_eq!(keys(txn.scan_in(Reverse, "", "", 3).await.unwrap()), expected[..3]);
+    assert_eq!(keys(txn.scan(..).direction(Reverse).limit(3).await.unwrap()), expected[..3]);
     for limit in [1, 2, 10] {
         let mut next = Some(Bytes::new());
         let mut paged = Vec::new();
         while let Some(end) = next {
-            let page = txn.scan_page_in(Reverse, "", end, limit).await.unwrap();
-            assert!(page.pairs.len() <= limit as usize);
+            let page = txn.scan(..end).direction(Reverse).limit(limit).page().await.unwrap();
+            assert!(page.pairs.len() <= limit);
             paged.extend(page.pairs);
             next = page.next;
         }

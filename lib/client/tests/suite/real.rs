@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use engine::{Engine, Layout, Memory};
-use scheduler::node::{Environment, Running};
+use rpc::SchedulerClient;
+use scheduler::Environment;
+use scheduler::node::Running;
 use server_common::{About, Failure};
 use slog::{Discard, Logger, o};
-use tinykv_client::{Config, SchedulerClient};
+use tinykv_client::Config;
 use util::Rng;
 use util::clock::SystemClock;
 use util::shutdown::Stop;

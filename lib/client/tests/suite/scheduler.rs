@@ -8,12 +8,14 @@ use parking_lot::Mutex;
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, StoreStats};
 use proto::{RegionId, StoreId};
+use rpc::SchedulerClient;
+use test_support::wait::repeat_until;
 use tinykv_client::error::Cause;
-use tinykv_client::{Config, SchedulerClient, Timestamp};
+use tinykv_client::{Config, Timestamp};
 use util::Rng;
 
+use crate::config;
 use crate::real::Scheduler;
-use crate::{config, eventually};
 
 fn store(id: u64) -> Store {
     Store { id, address: format!("127.0.0.1:{}", 20160 + id), ..Store::default() }
@@ -82,7 +84,7 @@ async fn stores_regions_and_the_safe_point_are_stored() {
         heartbeats.report(report(region.clone())).unwrap();
     }
     let found = || async { client.region(b"z").await.unwrap() };
-    let found = eventually(found, Option::is_some).await.unwrap();
+    let found = repeat_until(found, Option::is_some).await.unwrap();
     assert_eq!((&found.region, found.leader), (&right, Some(right.peers[0])));
     let before = client.prev_region(b"z").await.unwrap().unwrap();
     assert_eq!(before.region, left);
@@ -141,21 +143,21 @@ async fn a_broken_network_only_delays_calls_and_streams() {
     heartbeats.report(report(region(2, "", ""))).unwrap();
     let first = client.timestamp().await.unwrap();
     let known = || async { client.region_by_id(RegionId::new(2)).await.unwrap() };
-    eventually(known, Option::is_some).await;
+    repeat_until(known, Option::is_some).await;
 
     let target = scheduler.gate.close().expect("it was open");
     let waiting = {
         let client = client.clone();
         tokio::spawn(async move { (client.timestamp().await, client.alloc_id().await) })
     };
-    eventually(|| async { *broken.lock() }, |&count| count > 1).await;
+    repeat_until(|| async { *broken.lock() }, |&count| count > 1).await;
     assert!(!waiting.is_finished(), "no scheduler responds");
     scheduler.gate.open(target);
     let (second, id) = waiting.await.unwrap();
     assert!(second.unwrap() > first && id.unwrap() > 0);
     heartbeats.report(report(region(3, "", ""))).unwrap();
     let known = || async { client.region_by_id(RegionId::new(3)).await.unwrap() };
-    eventually(known, Option::is_some).await;
+    repeat_until(known, Option::is_some).await;
 }
 
 #[tokio::test]

@@ -10,13 +10,15 @@ use tokio::task::JoinSet;
 
 use crate::mock_cluster::{Fault, MockCluster, short_timeouts};
 
+type AppError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Increments a counter, as in `docs/client.md`.
 async fn visit(client: &Client, runs: &AtomicUsize) -> tinykv_client::Result<u64> {
     client
         .transact(async |txn| {
             runs.fetch_add(1, Ordering::Relaxed);
             let visits: u64 = match txn.get("visits").await? {
-                Some(number) => String::from_utf8_lossy(&number).parse().map_err(Error::abort)?,
+                Some(number) => String::from_utf8_lossy(&number).parse().expect("it is a number"),
                 None => 0,
             };
             txn.put("visits", (visits + 1).to_string())?;
@@ -59,7 +61,7 @@ async fn after_a_conflict_the_function_runs_with_new_reads() {
                 faster.commit().await?;
             }
             txn.put("k", "ours")?;
-            Ok(seen)
+            Ok::<_, Error>(seen)
         })
         .await
         .unwrap();
@@ -70,14 +72,28 @@ async fn after_a_conflict_the_function_runs_with_new_reads() {
 async fn an_error_of_the_function_aborts_the_transaction() {
     let cluster = MockCluster::start(1).await;
     let client = cluster.client().await;
-    let paid = client.transact(async |txn| {
+    let paid = client.transact(async |txn| -> Result<(), AppError> {
         txn.put("balance", "-5")?;
-        Err::<(), _>(Error::abort("there is not enough money"))
+        Err("there is not enough money".into())
     });
-    let error = paid.await.unwrap_err();
-    assert_eq!(error.to_string(), "cannot commit: there is not enough money");
-    assert!(!error.is_retryable() && !error.is_undetermined());
+    assert_eq!(paid.await.unwrap_err().to_string(), "there is not enough money");
     assert_eq!(client.begin().await.unwrap().get("balance").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_conflict_inside_an_error_of_the_application_is_retried() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    let runs = AtomicUsize::new(0);
+    let locked = client.transact(async |txn| -> Result<(), AppError> {
+        txn.get("visits").await?;
+        if runs.fetch_add(1, Ordering::Relaxed) == 0 {
+            visit(&client, &AtomicUsize::new(0)).await?;
+        }
+        txn.lock_keys(["visits"]).await.map_err(|error| format!("no lock: {error}").into())
+    });
+    locked.await.unwrap();
+    assert_eq!(runs.into_inner(), 2);
 }
 
 #[tokio::test]
@@ -104,7 +120,7 @@ async fn undetermined_transaction_is_not_retried() {
         let runs = AtomicUsize::new(0);
         cluster.state().model.declines_one_phase = true;
         (0..1000).for_each(|_| cluster.fault("kv_commit", fault.clone()));
-        let start = client.scheduler().timestamp().await.unwrap();
+        let start = client.timestamp().await.unwrap();
         let error = visit(&client, &runs).await.unwrap_err();
         assert!(error.is_undetermined(), "{error}");
         assert_eq!(runs.into_inner(), 1, "a retry could apply it twice");
@@ -113,7 +129,7 @@ async fn undetermined_transaction_is_not_retried() {
         let seen = client.begin().await.unwrap().get("visits").await.unwrap();
         assert_eq!(seen.is_some(), is_done);
         // The commit request arrives late.
-        let late = client.scheduler().timestamp().await.unwrap();
+        let late = client.timestamp().await.unwrap();
         let locked = cluster.state().model.latest_start("visits");
         assert!(locked > start.get());
         let commit = CommitRequest {

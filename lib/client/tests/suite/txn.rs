@@ -6,10 +6,11 @@ use bytes::Bytes;
 use proto::errorpb;
 use proto::kvrpcpb::BatchRollbackRequest;
 use proto::tikvpb::{CommitRequest, Mutation, Op, PrewriteRequest};
+use test_support::wait::repeat_until;
+use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Options, Timestamp};
 
-use crate::eventually;
 use crate::mock_cluster::{Fault, MockCluster, few_attempts, short_timeouts};
 use crate::services::encode;
 
@@ -33,7 +34,7 @@ pub(crate) async fn read(client: &Client, key: &str) -> Option<Bytes> {
 }
 
 pub(crate) async fn no_lock_is_left(cluster: &MockCluster) {
-    eventually(|| async { cluster.state().model.locks() }, |&locks| locks == 0).await;
+    repeat_until(|| async { cluster.state().model.locks() }, |&locks| locks == 0).await;
 }
 
 fn busy() -> Fault {
@@ -54,16 +55,16 @@ async fn snapshot_isolation_with_read_your_writes() {
     assert_eq!(txn.get("a").await.unwrap(), Some("2".into()));
     assert_eq!(txn.get("b").await.unwrap(), None);
     assert_eq!(txn.get("c").await.unwrap(), Some(Bytes::new()), "an empty value is a value");
-    let pairs = txn.scan("", "", 10).await.unwrap();
+    let pairs = txn.scan(..).limit(10).await.unwrap();
     let keys: Vec<_> = pairs.iter().map(|(key, _)| &key[..]).collect();
     assert_eq!(keys, [b"a", b"c", b"d"]);
-    assert_eq!(txn.scan("", "", 2).await.unwrap().len(), 2);
+    assert_eq!(txn.scan(..).limit(2).await.unwrap().len(), 2);
     for limit in [1, 2, 10] {
         let mut next = Some(Bytes::new());
         let mut paged = Vec::new();
         while let Some(start) = next {
-            let page = txn.scan_page(start, "", limit).await.unwrap();
-            assert!(page.pairs.len() <= limit as usize);
+            let page = txn.scan(start..).limit(limit).page().await.unwrap();
+            assert!(page.pairs.len() <= limit);
             paged.extend(page.pairs);
             next = page.next;
         }
@@ -78,7 +79,7 @@ async fn snapshot_isolation_with_read_your_writes() {
     assert_eq!(read(&client, "b").await, None);
     let old = client.snapshot(start);
     assert_eq!(old.get("a").await.unwrap(), Some("1".into()), "a snapshot is immutable");
-    assert_eq!(old.scan("", "", 10).await.unwrap().len(), 3);
+    assert_eq!(old.scan(..).limit(10).await.unwrap().len(), 3);
     let nothing = client.begin().await.unwrap().commit().await.unwrap();
     assert_eq!(nothing.at(), None);
 }
@@ -128,12 +129,12 @@ async fn multi_region_commit_is_atomic_and_leaves_no_locks() {
     committed.settled().await;
     assert_eq!(cluster.state().model.locks(), 0);
     assert!(cluster.count("kv_prewrite") > 6, "prewrites are split by region and size");
-    let pairs = client.begin().await.unwrap().scan("", "", 1000).await.unwrap();
+    let pairs = client.begin().await.unwrap().scan(..).limit(1000).await.unwrap();
     assert_eq!(pairs.len(), 600);
     assert!(pairs.is_sorted_by(|a, b| a.0 < b.0));
-    let part = client.begin().await.unwrap().scan(key(90), key(110), 1000).await.unwrap();
+    let part = client.begin().await.unwrap().scan(key(90)..key(110)).limit(1000).await.unwrap();
     assert_eq!(part.len(), 20);
-    assert!(client.snapshot(start).scan("", "", 1000).await.unwrap().is_empty());
+    assert!(client.snapshot(start).scan(..).limit(1000).await.unwrap().is_empty());
 }
 
 #[tokio::test]
@@ -148,7 +149,7 @@ async fn readers_do_not_roll_back_a_transaction_during_its_prewrite() {
     // The prewrite of the primary waits.
     cluster.fault("kv_prewrite", Fault::Hold);
     let committing = tokio::spawn(txn.commit());
-    eventually(async || cluster.count("kv_prewrite"), |&count| count > 0).await;
+    repeat_until(async || cluster.count("kv_prewrite"), |&count| count > 0).await;
     assert_eq!(read(&client, "z").await, None);
     cluster.release();
     committing.await.unwrap().unwrap().settled().await;
@@ -176,7 +177,7 @@ async fn a_scan_of_large_rows_reduces_its_page_size() {
     (0..20).for_each(|number| txn.put(format!("k{number:02}"), vec![b'v'; 6000]).unwrap());
     txn.commit().await.unwrap();
     cluster.state().model.response_bytes = Some(20_000);
-    let pairs = client.begin().await.unwrap().scan_prefix("k", 100).await.unwrap();
+    let pairs = client.begin().await.unwrap().scan(KeyRange::prefix("k")).limit(100).await.unwrap();
     assert_eq!(pairs.len(), 20);
 }
 
@@ -217,8 +218,8 @@ async fn locks_of_a_crashed_client_follow_their_primary() {
         cluster.split(encode(b"b"));
         cluster.lead(&encode(b"b"), 2);
         let client = cluster.client().await;
-        let start = client.scheduler().timestamp().await.unwrap();
-        let at = client.scheduler().timestamp().await;
+        let start = client.timestamp().await.unwrap();
+        let at = client.timestamp().await;
         leave_locks(&cluster, start, ttl, is_committed.then_some(at.unwrap()));
         let older = client.snapshot(Timestamp::new(start.get() - 1));
         assert_eq!(older.get("b").await.unwrap(), None);
@@ -226,7 +227,7 @@ async fn locks_of_a_crashed_client_follow_their_primary() {
 
         let seen = seen.map(Bytes::from);
         assert_eq!(read(&client, "b").await, seen, "{ttl} {is_committed}");
-        let pairs = client.begin().await.unwrap().scan("", "", 10).await.unwrap();
+        let pairs = client.begin().await.unwrap().scan(..).limit(10).await.unwrap();
         assert_eq!(pairs.len(), if is_committed { 2 } else { 0 });
         assert_eq!(read(&client, "a").await, seen);
         assert_eq!(cluster.state().model.locks(), 0);
@@ -239,7 +240,7 @@ async fn locks_of_a_crashed_client_follow_their_primary() {
 async fn a_writer_waits_for_the_locks_of_a_live_transaction() {
     let cluster = MockCluster::start(1).await;
     let client = cluster.client_with(short_timeouts()).await;
-    let start = client.scheduler().timestamp().await.unwrap();
+    let start = client.timestamp().await.unwrap();
     leave_locks(&cluster, start, 60_000, None);
     let mut txn = client.begin().await.unwrap();
     txn.put("b", "mine").unwrap();
@@ -263,7 +264,7 @@ async fn a_writer_does_not_wait_for_a_younger_transaction() {
     let cluster = MockCluster::start(1).await;
     let client = cluster.client_with(few_attempts()).await;
     let mut txn = client.begin().await.unwrap();
-    let holder = client.scheduler().timestamp().await.unwrap();
+    let holder = client.timestamp().await.unwrap();
     leave_locks(&cluster, holder, 60_000, None);
     txn.put("b", "mine").unwrap();
     assert_eq!(*txn.commit().await.unwrap_err().cause(), Cause::Locked { holder, key: "b".into() });
@@ -277,7 +278,7 @@ async fn a_missing_primary_lock_may_arrive_until_the_other_lock_expires() {
         let prewrite = PrewriteRequest {
             mutations: vec![Mutation { key: "b".into(), ..Mutation::default() }],
             primary_lock: "a".into(),
-            start_version: client.scheduler().timestamp().await.unwrap().get(),
+            start_version: client.timestamp().await.unwrap().get(),
             lock_ttl,
             ..PrewriteRequest::default()
         };
@@ -302,7 +303,7 @@ async fn locks_of_one_transaction_share_a_status_check() {
     let prewrite = PrewriteRequest {
         mutations: keys.iter().map(put).collect(),
         primary_lock: keys[0].clone(),
-        start_version: client.scheduler().timestamp().await.unwrap().get(),
+        start_version: client.timestamp().await.unwrap().get(),
         lock_ttl: 60_000,
         ..PrewriteRequest::default()
     };
@@ -386,7 +387,7 @@ async fn a_transaction_that_was_rolled_back_is_not_undetermined() {
     txn.put("a", "1").unwrap();
     let start_version = txn.start().get();
     let committing = tokio::spawn(txn.commit());
-    eventually(|| async { cluster.count("kv_commit") }, |&count| count > 1).await;
+    repeat_until(|| async { cluster.count("kv_commit") }, |&count| count > 1).await;
     let keys = vec![Bytes::from("a")];
     let rollback = BatchRollbackRequest { context: None, start_version, keys };
     cluster.state().model.kv_batch_rollback(&rollback);
@@ -406,7 +407,7 @@ async fn a_commit_continues_without_its_caller() {
     let given_up = tokio::time::timeout(Duration::ZERO, txn.commit()).await;
     assert!(given_up.is_err());
     let written = || async { read(&client, "a").await };
-    eventually(written, Option::is_some).await;
+    repeat_until(written, Option::is_some).await;
     no_lock_is_left(&cluster).await;
 }
 

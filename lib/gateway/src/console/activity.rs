@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use proto::{RegionId, StoreId};
 
-use super::cluster::{Cluster, Region, Store, StoreState};
-use super::words::list;
+use health::words::list;
+use health::{Cluster, Region, Store, StoreState};
 
 /// Returns a sentence for each change between two samples.
 pub(super) fn changes(old: &Cluster, new: &Cluster) -> Vec<String> {

@@ -18,11 +18,11 @@ use proto::{RegionId, StoreId};
 use serde::Serialize;
 use util::clock::Instant;
 
-use super::cluster::Region;
 use super::messages::{Message, message};
 use super::parts::Parts;
 use super::peers::{Peer, RegionSample, Role};
-use super::words::stores;
+use health::Region;
+use health::words::stores;
 
 /// Maximum number of moments of a region.
 const MOMENTS_MAX: u64 = 300;

@@ -20,7 +20,7 @@ use proto::{RegionId, StoreId};
 use util::clock::Instant;
 
 use super::load::per_second;
-use super::observer::user_key;
+use health::user_key;
 
 /// The length of a slot in milliseconds.
 pub(super) const SLOT_MILLIS: u64 = 30_000;

@@ -3,7 +3,7 @@
 //! ```text
 //!   index.html, *.js ◄── pages ───┐
 //!   the state, live ◄─── feed ────┼── observer ──► client ──► scheduler and stores
-//!   kill, split, ... ──► actions ─┘       └─► assess, activity: sentences
+//!   kill, split, ... ──► actions ─┘       └─► health, activity: sentences
 //! ```
 //!
 //! The pages are plain files in `console/`, beside `src/`. They need no other server, and no build step.
@@ -15,28 +15,19 @@
 
 pub(crate) mod actions;
 mod activity;
-pub(crate) mod assess;
-mod cluster;
 mod feed;
-pub(crate) mod garbage;
 mod groups;
 mod guard;
 mod heat;
 mod heat_map;
 mod load;
-mod maintenance;
 mod messages;
 mod observer;
 mod pages;
 mod parts;
 mod peers;
-mod progress;
 mod recorder;
-mod schedulers;
-mod servers;
 mod view;
-mod words;
-mod zones;
 
 use std::io;
 use std::sync::Arc;
@@ -50,7 +41,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use futures_util::StreamExt as _;
-use proto::StoreId;
+use rpc::Cluster as _;
 use security::Security;
 use serde::Deserialize;
 use slog::{Discard, Logger, o};
@@ -76,28 +67,13 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Returns the routes of the console. Only a playground has `actions`.
 pub(crate) fn routes(client: Client, actions: Option<Arc<dyn Actions>>) -> Router {
     let heat = SharedHeat::default();
-    let observer = Observer::for_pages(client.clone(), Arc::clone(&heat), actions.clone());
+    let observer = Observer::new(client.clone(), Arc::clone(&heat), actions.clone());
     let feed = Feed::new(observer, INTERVAL);
     pages::routes()
         .route("/console/events", get(events).with_state(Arc::clone(&feed)))
         .route("/console/region", get(find).with_state(client))
         .merge(heat_map::routes(heat))
         .merge(actions.map(|actions| actions::routes(feed, actions)).unwrap_or_default())
-}
-
-/// Samples a cluster, and assesses its health.
-pub async fn assess_cluster(client: Client) -> assess::Assessment {
-    Observer::new(client).assess().await
-}
-
-/// Samples a cluster, and returns why a store must not be stopped now.
-pub async fn stop_blocker(client: Client, store: StoreId) -> Option<String> {
-    maintenance::stop_blocker(&Observer::new(client).cluster().await, store)
-}
-
-/// Samples a cluster, and returns why a store, or one of its replicas, is not back in service yet.
-pub async fn serve_blocker(client: Client, store: StoreId) -> Option<String> {
-    maintenance::serve_blocker(&Observer::new(client).cluster().await, store)
 }
 
 #[derive(Deserialize)]

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use proto::tinykvext::{RaftStateResponse, Role as State, SentMessage};
 use proto::{PeerId, StoreId};
+use rpc::Cluster as _;
 use serde::Serialize;
 use tinykv_client::Client;
 use tokio::time::timeout;
 
-use super::cluster::Region;
-use super::observer::STORE_MAX;
+use health::Region;
+use health::STORE_MAX;
 
 /// The Raft state of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

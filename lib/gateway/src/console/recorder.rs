@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::StoreId;
 use proto::tinykvext::StoreLoadResponse;
+use rpc::Cluster as _;
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -14,8 +15,8 @@ use util::clock::{Clock as _, Instant, SystemClock};
 
 use super::heat::Heat;
 use super::load::{History, PERIOD};
-use super::observer::{SCHEDULER_MAX, STORE_MAX};
 use super::parts::Parts;
+use health::{SCHEDULER_MAX, STORE_MAX};
 
 /// The per-region load that a recorder writes, and the heat map reads.
 pub(super) type SharedHeat = Arc<Mutex<Heat>>;

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use proto::{RegionId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::cluster::Region;
 use super::parts::Parts;
+use health::Region;
 
 /// Maximum number of regions with a column of their own.
 const REGIONS_MAX: usize = 512;

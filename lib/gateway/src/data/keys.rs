@@ -156,17 +156,17 @@ async fn write(
     value: Option<&Bytes>,
     condition: &Condition,
 ) -> Result<(), Problem> {
-    let transaction = async |txn: &mut tinykv_client::Transaction| {
+    let transaction = async |txn: &mut tinykv_client::Transaction| -> Result<(), Problem> {
         if !condition.check(txn, key).await? {
-            return Ok(false);
+            return Err(condition_failed());
         }
         match value {
             Some(value) => txn.put(key, value)?,
             None => txn.delete(key)?,
         }
-        Ok(true)
+        Ok(())
     };
-    if api.client.transact(transaction).await? { Ok(()) } else { Err(condition_failed()) }
+    api.client.transact(transaction).await
 }
 
 /// Writes a raw key, if the condition holds.

@@ -11,7 +11,8 @@ use axum::response::Response;
 use codec::text::encode_base64;
 use proto::region::ends_within;
 use serde::Serialize;
-use tinykv_client::{Client, Direction, Raw, Timestamp, Transaction, prefix_end};
+use tinykv_client::KeyRange;
+use tinykv_client::{Client, Direction, Raw, Timestamp, Transaction};
 use utoipa::ToSchema;
 
 use super::request::ActiveRequest;
@@ -79,7 +80,7 @@ pub(super) fn take_range(parameters: &mut Parameters) -> Result<(Bytes, Bytes), 
     let mut take = |name| parameters.take_key(name).map(Option::unwrap_or_default);
     let prefix = take("prefix")?;
     let start = take("start")?;
-    let end = first_end(take("end")?, prefix_end(&prefix));
+    let end = first_end(take("end")?, KeyRange::prefix(&prefix).end);
     Ok((start.max(prefix), end))
 }
 
@@ -112,14 +113,24 @@ impl Source<'_> {
         api.timestamp(at).await.map(Some)
     }
 
-    async fn page(&self, rest: &Rest, limit: u32) -> tinykv_client::Result<tinykv_client::Page> {
+    async fn page(&self, rest: &Rest, limit: usize) -> tinykv_client::Result<tinykv_client::Page> {
         let Rest { at, start, end, direction } = rest;
         match self {
-            Source::Raw(raw) => raw.scan_page_in(*direction, start, end, limit).await,
-            Source::Snapshot(client) => {
-                client.snapshot(*at).scan_page_in(*direction, start, end, limit).await
+            Source::Raw(raw) => {
+                raw.scan(start..end).direction(*direction).limit(limit).page().await
             }
-            Source::Transaction(txn) => txn.scan_page_in(*direction, start, end, limit).await,
+            Source::Snapshot(client) => {
+                client
+                    .snapshot(*at)
+                    .scan(start..end)
+                    .direction(*direction)
+                    .limit(limit)
+                    .page()
+                    .await
+            }
+            Source::Transaction(txn) => {
+                txn.scan(start..end).direction(*direction).limit(limit).page().await
+            }
         }
     }
 
@@ -237,7 +248,7 @@ async fn read(
     let mut step = FIRST_STEP;
     while pairs.len() < limit && bytes < PAGE_BYTES {
         let wanted = step.min(limit - pairs.len());
-        let page = source.page(&rest, u32::try_from(wanted).unwrap_or(u32::MAX)).await?;
+        let page = source.page(&rest, wanted).await?;
         let size = |(key, value): &(Bytes, Bytes)| key.len() + value.len();
         let added = page.pairs.iter().map(size).sum::<usize>();
         request.count(added)?;

@@ -89,7 +89,7 @@ impl Api {
 
     /// Returns the timestamp for a read: `at`, or the current one.
     async fn timestamp(&self, at: Option<u64>) -> Result<Timestamp, Problem> {
-        let now = self.client.scheduler().timestamp().await?;
+        let now = self.client.timestamp().await?;
         match at.map(Timestamp::new) {
             None => Ok(now),
             Some(at) if at <= now => Ok(at),

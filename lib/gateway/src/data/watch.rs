@@ -25,7 +25,7 @@ use super::text::{Pair, Parameters};
 use crate::problem::Problem;
 
 /// How long the status of the response waits for the first event, which may be an error.
-const FIRST_EVENT_MAX: Duration = Duration::from_secs(3);
+const FIRST_EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A stream without events gets a comment this often, so that proxies keep it open.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -49,8 +49,8 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
     }
     let permit = api.caller.admit_request()?;
     let since = api.timestamp(since).await?;
-    let mut watch = api.client.watch(start, end, since);
-    let first = match timeout(FIRST_EVENT_MAX, watch.next()).await {
+    let mut watch = api.client.watch(start..end, since);
+    let first = match timeout(FIRST_EVENT_TIMEOUT, watch.recv()).await {
         Ok(event) => event?,
         // A lock or an election delays the watch. After an error status, a browser would not reconnect.
         Err(_) => Event::progress(since),
@@ -102,7 +102,7 @@ impl EventStream {
     }
 
     async fn next_event(&mut self) -> Option<Pieces> {
-        let text = match timeout(KEEP_ALIVE, self.watch.as_mut()?.next()).await {
+        let text = match timeout(KEEP_ALIVE, self.watch.as_mut()?.recv()).await {
             Ok(Ok(event)) => {
                 self.is_large = event.bytes() > CHUNK_BYTES;
                 return Some(pieces(event));

@@ -1,5 +1,4 @@
 //! The test doubles for tests and simulations, behind the feature `testing`.
 
 pub(crate) mod capture;
-pub(crate) mod clock;
 pub(crate) mod inline;

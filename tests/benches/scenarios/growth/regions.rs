@@ -7,6 +7,7 @@ use bench::keys::key;
 use bench::wait::INTERVAL;
 use bytes::Bytes;
 use proto::{RegionId, StoreId};
+use rpc::Cluster as _;
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use storage::txn::Mutation;
+use tinykv_client::KeyRange;
 use tinykv_client::{Client, Error, Options, Result, Timestamp, Transaction};
 use util::Rng;
 
@@ -163,7 +164,9 @@ impl Application {
     async fn read(&self, txn: &mut Transaction<Link>, key: &Bytes, access: Access) -> Result<Read> {
         let value = match access {
             Access::Get => txn.get(key).await?,
-            Access::Scan => txn.scan_prefix(key, 1).await?.pop().map(|(_, value)| value),
+            Access::Scan => {
+                txn.scan(KeyRange::prefix(key)).limit(1).await?.pop().map(|(_, value)| value)
+            }
             Access::GetForUpdate => txn.get_for_update(key).await?,
             Access::LockAndGet => {
                 txn.lock_keys([key]).await?;
@@ -200,7 +203,10 @@ impl Application {
     /// Reads all accounts in one snapshot, and checks their sum. Returns whether the read has succeeded.
     pub(super) async fn audit(&self, version: u64) -> bool {
         let snapshot = self.client.snapshot(Timestamp::new(version));
-        let pairs = snapshot.scan(&self.accounts[0], RECEIPTS, self.accounts.len()).await;
+        let pairs = snapshot
+            .scan(KeyRange::new(&self.accounts[0], RECEIPTS))
+            .limit(self.accounts.len())
+            .await;
         let Ok(pairs) = pairs.inspect_err(|error| self.check_error(version, error)) else {
             return false;
         };

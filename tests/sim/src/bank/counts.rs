@@ -42,7 +42,7 @@ counts! {
     unknown, 5, "unknown commits";
     audits, 50, "audits";
     watched, 200, "watched transactions";
-    marks, 10, "progress marks";
+    progress, 10, "progress notifications";
     resumed, 5, "resumed watches";
     deaths, 5, "crashed clients";
     cancelled, 5, "cancelled transactions";

@@ -7,8 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::mvcc::{Direction, Row};
 use storage::txn::TxnStatus;
-use storage::txn::{CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Rollback, Scan};
+use storage::txn::{
+    CheckStatus, Commit, Get, Locking, Mutation, Prewrite, PrewriteOptions, ResolveLock, Rollback,
+    Scan,
+};
 use storage::{Abort, KeyError, Kv, Locked, Retryable};
+use tinykv_client::KeyRange;
 
 use super::environment::Environment;
 use super::history::{Outcome, Transaction};
@@ -90,13 +94,13 @@ impl CourseClient {
                 |key| key,
                 move |kv, context, keys: Vec<Bytes>| async move {
                     if !scans {
-                        return kv.read(&context, Get::new(keys[0].clone(), version)).await;
+                        return kv.read(&context, Get::new(keys[0].clone(), version.into())).await;
                     }
-                    let start = tinykv_client::prefix_end(&keys[0]);
+                    let start = KeyRange::prefix(&keys[0]).end;
                     let scan = Scan {
                         start,
                         limit: 1,
-                        version,
+                        version: version.into(),
                         direction: Direction::Reverse,
                         ..Default::default()
                     };
@@ -135,11 +139,14 @@ impl CourseClient {
                     let prewrite = Prewrite {
                         mutations,
                         primary,
-                        start_ts,
+                        start_ts: start_ts.into(),
                         ttl: ttl.max(1),
-                        ..Default::default()
+                        options: PrewriteOptions {
+                            locking: Locking::Unaware,
+                            ..PrewriteOptions::default()
+                        },
                     };
-                    async move { kv.prewrite(&context, prewrite).await }
+                    async move { kv.run(&context, prewrite).await }
                 },
             );
             let Some(Ok(responses)) = call.await else { return false };
@@ -180,7 +187,7 @@ impl CourseClient {
         for _ in 0..ATTEMPTS {
             match self.status(lock_ts, &primary).await {
                 Some(TxnStatus::Committed { commit_ts: found }) => {
-                    if found != commit_ts {
+                    if found != commit_ts.into() {
                         self.report_violation(&format!("committed at {found}, not at {commit_ts}"));
                     }
                     return true;
@@ -209,7 +216,7 @@ impl CourseClient {
         let start_ts = self.start_ts;
         let request = move |kv: Arc<Kv>, context, mutations: Vec<Mutation>| {
             let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
-            let commit = Commit { keys, start_ts, commit_ts };
+            let commit = Commit { keys, start_ts: start_ts.into(), commit_ts: commit_ts.into() };
             async move { kv.run(&context, commit).await }
         };
         let call = self.environment.request_at_most(attempts, mutations, Mutation::key, request);
@@ -230,7 +237,7 @@ impl CourseClient {
         let call =
             self.environment.request(mutations, Mutation::key, move |kv, context, mutations| {
                 let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
-                let rollback = Rollback { keys, start_ts };
+                let rollback = Rollback { keys, start_ts: start_ts.into() };
                 async move { kv.rollback(&context, rollback).await }
             });
         match call.await {
@@ -249,7 +256,12 @@ impl CourseClient {
             |key| key,
             move |kv, context, keys: Vec<Bytes>| {
                 let primary = keys[0].clone();
-                let check = CheckStatus { primary, lock_ts, current_ts, ..Default::default() };
+                let check = CheckStatus {
+                    primary,
+                    lock_ts: lock_ts.into(),
+                    current_ts: current_ts.into(),
+                    ..Default::default()
+                };
                 async move { kv.check_status(&context, check).await }
             },
         );
@@ -268,7 +280,7 @@ impl CourseClient {
     /// still running.
     async fn resolve_lock(&self, locked: &Locked) {
         let lock_ts = locked.lock.ts;
-        let Some(status) = self.status(lock_ts, &locked.lock.primary).await else { return };
+        let Some(status) = self.status(lock_ts.get(), &locked.lock.primary).await else { return };
         self.environment.update_counts(|counts| match status {
             TxnStatus::Alive(_) => counts.waited += 1,
             TxnStatus::Committed { .. } => counts.resolved += 1,

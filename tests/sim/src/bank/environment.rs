@@ -19,7 +19,6 @@ use scheduler::waits::WaitForGraph;
 use server::recovery::ClusterRecovery;
 use server::service::Service;
 use slog::{Discard, Logger, o};
-use storage::mvcc::LOGICAL_BITS;
 use storage::{Kv, Limits, Replicated, WAIT_TICK};
 use test_support::executor::{Executor, Sleep, Time};
 use test_support::stores::SimulatedCluster;
@@ -128,7 +127,7 @@ impl Environment {
     pub(super) fn next_ts(&self) -> u64 {
         let millis =
             u64::try_from(self.time.now().as_millis()).expect("the time fits into 64 bits");
-        self.last_ts.set((millis << LOGICAL_BITS).max(self.last_ts.get() + 1));
+        self.last_ts.set((millis * proto::Timestamp::PER_MS).max(self.last_ts.get() + 1));
         self.last_ts.get()
     }
 
@@ -270,12 +269,12 @@ impl Environment {
     async fn tick_waits(self: Rc<Self>, store: u64, kv: Arc<Kv>) {
         loop {
             self.time.sleep(WAIT_TICK).await;
-            let own = kv.tick_waits();
+            let own = kv.tick();
             let now = Instant::from_start(self.time.now());
             let is_reached = !self.is_scheduler_down.get();
             let others =
                 is_reached.then(|| self.waits.borrow_mut().exchange(StoreId::new(store), own, now));
-            kv.break_deadlocks(&others.unwrap_or_default());
+            kv.locker().break_deadlocks(&others.unwrap_or_default());
         }
     }
 

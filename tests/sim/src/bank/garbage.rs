@@ -17,7 +17,7 @@ use proto::kvrpcpb::{Context, LockInfo};
 use proto::tinykvext::Hold;
 use raftstore::Router;
 use scheduler::cluster::service_safe_points::ServiceSafePoints;
-use scheduler::gc::{LockFree, Round, Step};
+use scheduler::gc::{Round, Step, UnlockedReplicas};
 use storage::mvcc::encode_user_key;
 use storage::txn::{CheckStatus, DeleteRange, ResolveLock, ScanLocks, TxnStatus};
 use storage::{GcWorker, KeyError, Kv, Locked};
@@ -111,18 +111,16 @@ impl Environment {
     /// `None` if the scheduler has lost its leadership.
     async fn resolve_locks(self: &Rc<Self>, target: u64) -> Option<u64> {
         let mut round = Round::new(target, self.next_ts());
-        let mut lock_free = LockFree::default();
+        let mut unlocked = UnlockedReplicas::default();
         for (kv, router) in self.running_stores().iter().filter(|_| self.chance(7, 8)) {
-            lock_free
-                .0
-                .insert(router.store(), kv.list_lock_free(router, RegionId::new(0)).replicas);
+            unlocked.0.insert(router.store(), kv.list_unlocked(router, RegionId::new(0)).replicas);
         }
         while self.is_healed.get() || !self.chance(1, 100) {
             match round.step() {
                 Step::Publish(resolved) => return Some(resolved),
                 Step::ScanLocks { start, max_version } => {
                     let region = self.scheduler.region_by_key(&encode_user_key(&start));
-                    if let Some(next) = region.and_then(|region| lock_free.skip(&region)) {
+                    if let Some(next) = region.and_then(|region| unlocked.skip(&region)) {
                         self.update_counts(|counts| counts.skipped += 1);
                         round.scanned(Vec::new(), next);
                         continue;
@@ -130,11 +128,11 @@ impl Environment {
                     let scan = ScanLocks {
                         start: start.clone(),
                         end: Bytes::new(),
-                        max_ts: max_version,
+                        max_ts: max_version.into(),
                         limit: 3,
                     };
                     let call = self.ask(start, scan, |kv, context, scan| async move {
-                        kv.scan_locks(&context, scan).await
+                        kv.read(&context, scan).await
                     });
                     let Some((found, end)) = call.await else { continue };
                     let locks = found.locks.into_iter().map(lock_info).collect();
@@ -143,8 +141,8 @@ impl Environment {
                 Step::CheckStatus { primary, lock_ts, current_ts } => {
                     let check = CheckStatus {
                         primary: primary.clone(),
-                        lock_ts,
-                        current_ts,
+                        lock_ts: lock_ts.into(),
+                        current_ts: current_ts.into(),
                         ..Default::default()
                     };
                     let call = self.ask(primary, check, |kv, context, check| async move {
@@ -154,7 +152,10 @@ impl Environment {
                     round.checked(ttl, commit_ts);
                 }
                 Step::ResolveLock { key, lock_ts, commit_ts } => {
-                    let resolve = ResolveLock::new(lock_ts, (commit_ts > 0).then_some(commit_ts));
+                    let resolve = ResolveLock::new(
+                        lock_ts.into(),
+                        (commit_ts > 0).then_some(commit_ts.into()),
+                    );
                     let call = self.ask(key, resolve, |kv, context, resolve| async move {
                         kv.resolve_lock(&context, resolve).await
                     });
@@ -175,7 +176,8 @@ impl Environment {
         self.update_counts(|counts| counts.range_deletes += u64::from(!self.is_healed.get()));
         let mut start = Bytes::from(RECEIPTS);
         while !start.is_empty() {
-            let delete = DeleteRange { start: start.clone(), end: Bytes::new(), version };
+            let delete =
+                DeleteRange { start: start.clone(), end: Bytes::new(), version: version.into() };
             let call = self.ask(start.clone(), delete, |kv, context, delete| async move {
                 kv.delete_range(&context, delete).await
             });
@@ -213,7 +215,7 @@ impl Environment {
             let safe_point = if hears { self.garbage.borrow().safe_point } else { 0 };
             let now = Instant::default() + self.time.now();
             let before = gc_worker.stats(now).removed;
-            let pause = gc_worker.step(safe_point, now).await.ok().flatten();
+            let pause = gc_worker.step(safe_point.into(), now).await.ok().flatten();
             if !self.is_healed.get() {
                 let removed = gc_worker.stats(now).removed - before;
                 self.update_counts(|counts| counts.collected += removed);
@@ -227,7 +229,7 @@ impl Environment {
 fn ttl_and_commit_ts(status: storage::Result<TxnStatus>) -> storage::Result<(u64, u64)> {
     match status {
         Ok(TxnStatus::Alive(lock)) => Ok((lock.ttl(), 0)),
-        Ok(TxnStatus::Committed { commit_ts }) => Ok((0, commit_ts)),
+        Ok(TxnStatus::Committed { commit_ts }) => Ok((0, commit_ts.get())),
         Ok(_) => Ok((0, 0)),
         Err(error) if matches!(error.as_key_error(), Some(KeyError::PrimaryMismatch(_))) => {
             Ok((1, 0))
@@ -239,7 +241,7 @@ fn ttl_and_commit_ts(status: storage::Result<TxnStatus>) -> storage::Result<(u64
 fn lock_info(Locked { key, lock }: Locked) -> LockInfo {
     LockInfo {
         primary_lock: lock.primary,
-        lock_version: lock.ts,
+        lock_version: lock.ts.get(),
         key,
         lock_ttl: lock.ttl,
         ..LockInfo::default()

@@ -1,4 +1,4 @@
-//! A [hostile client](storage::hostile) in the bank. It writes only its own keys, which share regions with accounts.
+//! A [hostile client](storage::testing::hostile) in the bank. It writes only its own keys, which share regions with accounts.
 //!
 //! The rules of transactions do not hold for these keys. But when the client has stopped, all locks must be resolved,
 //! the safe point must advance, and each of its keys must be readable and writable.
@@ -6,7 +6,8 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use storage::hostile::Hostile;
+use proto::Timestamp;
+use storage::testing::hostile::Hostile;
 use tinykv_client::{Client, Transaction};
 use util::Rng;
 
@@ -26,7 +27,8 @@ pub(super) fn is_hostile(key: &[u8]) -> bool {
 pub(super) async fn attack(environment: Rc<Environment>, accounts: Vec<Bytes>, rng: Rng) {
     let mut hostile = Hostile::new(rng, KEYS.map(Bytes::from).into(), &accounts);
     while !environment.is_healed.get() {
-        let request = hostile.draw(environment.next_ts(), newest_commit(&environment));
+        let request = hostile
+            .draw(environment.next_ts().into(), newest_commit(&environment).map(Timestamp::new));
         environment.record(0, || format!("the hostile client sends {request:?}"));
         let keys = [request.key.clone()];
         let send = |kv: std::sync::Arc<storage::Kv>, context, _| {
@@ -51,7 +53,7 @@ fn newest_commit(environment: &Environment) -> Option<u64> {
 
 /// Reads and writes all keys of the hostile client, until that succeeds.
 pub(super) async fn reclaim(client: Client<Link>) {
-    let overwrite = async |txn: &mut Transaction<Link>| {
+    let overwrite = async |txn: &mut Transaction<Link>| -> tinykv_client::Result<()> {
         for key in KEYS {
             txn.get(key).await?;
             txn.put(key, "reclaimed")?;

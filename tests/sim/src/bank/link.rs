@@ -13,12 +13,13 @@ use proto::kvrpcpb::{Action, Context};
 use proto::metapb::{Peer, Region};
 use proto::tikvpb::batched_request::Request as AnyRequest;
 use proto::tikvpb::batched_response::Response as AnyResponse;
+use rpc::Rpc;
+use rpc::failure::Failure;
 use server::service::Dialect;
 use storage::{Pending, RegionError, Timestamps};
 use test_support::executor::Time;
 use tinykv_client::error::Cause;
-use tinykv_client::failure::Failure;
-use tinykv_client::{Error, Result, Rpc, Timestamp};
+use tinykv_client::{Error, Result, Timestamp};
 use util::reply::{Reply, ResponseFuture};
 
 use super::counts::Counts;
@@ -66,15 +67,16 @@ impl Timestamps for Link {
         u64::try_from(self.time.now().as_millis()).expect("the time fits into 64 bits")
     }
 
-    fn next(&self) -> Pending<'_, u64> {
+    fn next(&self) -> Pending<'_, Timestamp> {
         Box::pin(async {
             let timestamp = self.ask_scheduler(Environment::next_ts).await;
-            timestamp.map_err(|_| RegionError::Busy("the scheduler is unavailable").into())
+            let unavailable = RegionError::Busy("the scheduler is unavailable");
+            timestamp.map(Timestamp::new).map_err(|_| unavailable.into())
         })
     }
 }
 
-impl tinykv_client::Environment for Link {
+impl rpc::Environment for Link {
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
         self.time.sleep(duration)
     }

@@ -117,11 +117,11 @@ impl Records {
                         let (write, short) =
                             Write::parse_with_value(cursor.value()).map_err(unreadable)?;
                         if write.kind == WriteKind::Put && short.is_none() {
-                            self.puts.insert((key.clone(), write.start_ts));
+                            self.puts.insert((key.clone(), write.start_ts.get()));
                         }
-                        self.writes.insert((key, ts), write.kind);
+                        self.writes.insert((key, ts.get()), write.kind);
                     } else {
-                        self.values.insert((key, ts));
+                        self.values.insert((key, ts.get()));
                     }
                 }
                 is_valid = cursor.next().map_err(unreadable)?;
@@ -162,9 +162,14 @@ impl Archive {
         for op in batch.ops() {
             let Op::Put { cf: Cf::Write, key, value } = op else { continue };
             let write = Write::parse(value).map_err(unreadable)?;
-            if self.writes.insert((key.clone(), write.start_ts)) {
+            if self.writes.insert((key.clone(), write.start_ts.get())) {
                 let ts = split_key(key).map_err(unreadable)?.1;
-                self.add(decode_user_key(key).map_err(unreadable)?.into(), ts, write, garbage)?;
+                self.add(
+                    decode_user_key(key).map_err(unreadable)?.into(),
+                    ts.get(),
+                    write,
+                    garbage,
+                )?;
             }
         }
         Ok(())
@@ -181,10 +186,10 @@ impl Archive {
         }
         if write.kind == WriteKind::Rollback {
             let horizon = garbage.horizon(&key);
-            self.rollbacks.insert((write.start_ts, key), horizon);
+            self.rollbacks.insert((write.start_ts.get(), key), horizon);
             return Ok(());
         }
-        let of_transaction = self.commits.entry(write.start_ts).or_default();
+        let of_transaction = self.commits.entry(write.start_ts.get()).or_default();
         let before = of_transaction.insert(key.clone(), (ts, write.kind));
         WHOLE.require(before.is_none(), || format!("{key:?} of {write:?} at {ts} and {before:?}"))
     }

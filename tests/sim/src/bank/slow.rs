@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
-use storage::{Pending, Reader, Replicated, Storage, Wrapper};
+use storage::testing::Wrapper;
+use storage::{Pending, Reader, Replicated, Storage};
 use test_support::executor::{Sleep, Time};
 use test_support::stores::settings::random_duration;
 use util::Rng;

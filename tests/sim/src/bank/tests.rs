@@ -105,7 +105,7 @@ impl Bank {
     }
 
     fn waiters(&self) -> usize {
-        (1..=3).map(|store| self.environment.kv_of(store).0.unwrap().lock_waiters()).sum()
+        (1..=3).map(|store| self.environment.kv_of(store).0.unwrap().locker().waiters()).sum()
     }
 
     /// Returns a transaction of a new process, which has locked these keys.

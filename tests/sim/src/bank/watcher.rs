@@ -5,8 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Error, Event, Timestamp, Watch, prefix_end};
+use tinykv_client::{Client, Error, Event, Timestamp, Watch};
 
 use super::application::SUM;
 use super::environment::Environment;
@@ -33,7 +34,8 @@ impl Watcher {
         loop {
             let at = self.environment.next_ts();
             let snapshot = self.client.snapshot(Timestamp::new(at));
-            let Ok(pairs) = snapshot.scan(&self.accounts[0], self.end(), usize::MAX).await else {
+            let Ok(pairs) = snapshot.scan(KeyRange::new(&self.accounts[0], self.end())).await
+            else {
                 self.environment.think().await;
                 continue;
             };
@@ -47,11 +49,11 @@ impl Watcher {
     }
 
     fn end(&self) -> Bytes {
-        prefix_end(self.accounts.last().expect("there are accounts"))
+        KeyRange::prefix(self.accounts.last().expect("there are accounts")).end
     }
 
     fn watch(&self, since: u64) -> Watch<Link> {
-        self.client.watch(&self.accounts[0], self.end(), Timestamp::new(since))
+        self.client.watch(KeyRange::new(&self.accounts[0], self.end()), Timestamp::new(since))
     }
 
     async fn follow(
@@ -75,7 +77,7 @@ impl Watcher {
             }
             let is_cut = environment.fault(1, 3);
             let limit = if is_cut { environment.delay() } else { Duration::from_hours(1) };
-            if let Some(event) = environment.time.within(limit, watch.next()).await {
+            if let Some(event) = environment.time.within(limit, watch.recv()).await {
                 self.apply(&event?, &mut mirror, watched);
             }
             if is_cut && environment.chance(1, 2) {
@@ -86,7 +88,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Checks the sum after each transaction, and records the mirror as a read at each progress mark.
+    /// Checks the sum after each transaction, and records the mirror as a read at each progress notification.
     fn apply(&self, event: &Event, mirror: &mut BTreeMap<Bytes, Bytes>, watched: &mut Watched) {
         let mut history = self.environment.history.borrow_mut();
         let at = event.at.get();
@@ -105,7 +107,7 @@ impl Watcher {
             history.report_violation(&SUM, format!("the mirror at {at} is {mirror:?}"));
         }
         if event.changes.is_empty() {
-            history.counts.marks += 1;
+            history.counts.progress += 1;
             for account in &self.accounts {
                 history.read(account, mirror.get(account).cloned(), at..=at);
             }

@@ -170,7 +170,7 @@ impl Simulation {
             // still being applied.
             let raft = self.machines[idx].node.as_ref().map(RawNode::raft);
             let replaced = raft.filter(|raft| raft.log().first_index() > entry.index + 1);
-            let expected = replaced.map_or(state.members.to_vec(), |raft| raft.members().to_vec());
+            let expected = replaced.map_or(state.members.to_vec(), |raft| raft.voters().to_vec());
             let members = self.call(idx, |node| node.apply_conf_change(&change))?;
             let members = members.unwrap_or_default().nodes;
             CORE.require(members == expected, || {

@@ -76,7 +76,7 @@ impl Simulation {
             }
         }
         let up = self.machines.iter().filter_map(|machine| machine.node.as_ref());
-        let tell = |node: &RawNode<_>| format!("{} in {:?}", node.status(), node.raft().members());
+        let tell = |node: &RawNode<_>| format!("{} in {:?}", node.status(), node.raft().voters());
         let status: Vec<String> = up.map(tell).collect();
         Err(PROPERTY.violated(format!(
             "after {limit} ticks there is still no {what}:\n  {}",

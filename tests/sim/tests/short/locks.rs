@@ -6,10 +6,11 @@ use std::task::{Context as TaskContext, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use proto::metapb::Region;
 use raftstore::{Admin, Command, CommandResult, Config, Header, SchedulerClient as _};
-use storage::mvcc::{TS_MAX, encode_user_key};
+use storage::mvcc::encode_user_key;
 use storage::txn::{CheckStatus, Get, Mutation, Prewrite, ResolveLock, ScanLocks, TxnStatus};
 use storage::{KeyError, Kv, Limits, Replicated};
 use test_support::stores::SimulatedCluster;
@@ -53,8 +54,9 @@ fn region_of(cluster: &mut SimulatedCluster, user_key: &[u8]) -> (Region, Kv, Co
 /// Returns the keys of the locks in the region of a user key.
 fn locks_around(cluster: &mut SimulatedCluster, user_key: &[u8]) -> Vec<Bytes> {
     let (_, kv, context) = region_of(cluster, user_key);
-    let scan = ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts: TS_MAX, limit: 10 };
-    let found = wait(cluster, kv.scan_locks(&context, scan)).unwrap();
+    let scan =
+        ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts: Timestamp::MAX, limit: 10 };
+    let found = wait(cluster, kv.read(&context, scan)).unwrap();
     found.locks.into_iter().map(|locked| locked.key).collect()
 }
 
@@ -88,15 +90,20 @@ fn after_a_split_a_lock_is_found_in_the_region_of_its_key() {
     let put = |key: &Bytes| Mutation::Put(key.clone(), "v".into());
     let mutations = [&a, &b, &c, &d].map(put).to_vec();
     let (_, kv, context) = region_of(&mut cluster, &a);
-    let prewrite =
-        Prewrite { mutations, primary: a.clone(), start_ts: 10, ttl: 1000, ..Default::default() };
-    assert_eq!(wait(&mut cluster, kv.prewrite(&context, prewrite)).unwrap().into_errors(), []);
+    let prewrite = Prewrite {
+        mutations,
+        primary: a.clone(),
+        start_ts: 10.into(),
+        ttl: 1000,
+        ..Default::default()
+    };
+    assert_eq!(wait(&mut cluster, kv.run(&context, prewrite)).unwrap().into_errors(), []);
 
     split(&mut cluster, &c);
     assert_eq!(locks_around(&mut cluster, &a), [&a, &b]);
     assert_eq!(locks_around(&mut cluster, &d), [&c, &d]);
     let (_, right, right_context) = region_of(&mut cluster, &c);
-    let get = Get::new(c.clone(), 20);
+    let get = Get::new(c.clone(), 20.into());
     let rejected = wait(&mut cluster, right.read(&right_context, get.clone())).unwrap_err();
     let Some(KeyError::Locked(locked)) = rejected.as_key_error() else { panic!("{rejected}") };
     assert_eq!((&locked.key, &locked.lock.primary), (&c, &a));
@@ -104,10 +111,15 @@ fn after_a_split_a_lock_is_found_in_the_region_of_its_key() {
     // A client that finds the lock checks the primary key, which is in the other region, and
     // resolves only this lock.
     let (_, left, left_context) = region_of(&mut cluster, &a);
-    let check = CheckStatus { primary: a, lock_ts: 10, current_ts: TS_MAX, ..Default::default() };
+    let check = CheckStatus {
+        primary: a,
+        lock_ts: 10.into(),
+        current_ts: Timestamp::MAX,
+        ..Default::default()
+    };
     let status = wait(&mut cluster, left.run(&left_context, check)).unwrap();
     assert_eq!(status, TxnStatus::Expired);
-    let resolve = ResolveLock::new(10, None);
+    let resolve = ResolveLock::new(10.into(), None);
     wait(&mut cluster, right.resolve_lock(&right_context, resolve.clone())).unwrap();
     assert_eq!(locks_around(&mut cluster, &c), Vec::<Bytes>::new());
     assert_eq!(wait(&mut cluster, right.read(&right_context, get)).unwrap(), None);

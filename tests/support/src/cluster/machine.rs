@@ -87,7 +87,7 @@ impl VolatileDisk {
     /// Loses all data and all journal entries that are only in memory, and mounts the disk again. No process may use it.
     #[expect(unsafe_code, reason = "no library wraps this request")]
     pub fn cut_power(&self) {
-        const EXT4_IOC_SHUTDOWN: libc::Ioctl = 0x8004_587d;
+        const EXT4_IOC_SHUTDOWN: libc::c_ulong = 0x8004_587d;
         const WITHOUT_FLUSH: u32 = 2;
         let canary = self.path.join("canary");
         std::fs::write(&canary, "not synced").expect("the disk has space");

@@ -1,4 +1,5 @@
-//! Starts the real binaries for tests: one [`Process`], or a [`Cluster`] with its data in a temporary directory.
+//! Starts the real binaries for tests: one [`Process`], a [`Cluster`] with its data in a temporary directory, or the
+//! [`Playground`].
 //!
 //! Only the package `tinykv` may use this module. That package contains the binaries, so Cargo builds them before it
 //! runs a test. A test of another package could find a stale binary, or none.
@@ -12,32 +13,28 @@
 //! The tests number the stores from 0 on. The scheduler gives other ids to the stores; the address of a store connects
 //! both. All functions that start a server wait until it serves.
 
+mod ctl;
 mod machine;
+mod playground;
 mod process;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
 
 use launcher::Server;
 use rustix::fs::{StatVfs, statvfs};
 use tempfile::TempDir;
-use util::clock::{Clock, SystemClock};
 
+pub use ctl::{Finished, ctl};
 pub use machine::{
     DiskFault, Interference, SmallDisk, VolatileDisk, flip_bits, flip_random_bit, preload_library,
     set_clock,
 };
+pub use playground::Playground;
 pub use process::{Process, binary, status_page};
 use process::{at_default_level, wait_for};
-
-/// The time limit for an expected event.
-const TIMEOUT: Duration = Duration::from_mins(1);
-
-/// The pause between two checks.
-const INTERVAL: Duration = Duration::from_millis(20);
 
 /// A tmpfs, and the free space that it must have. In a container it is often tiny.
 const MEMORY: &str = "/dev/shm";
@@ -296,19 +293,6 @@ impl Cluster {
     pub fn index_of(&self, address: &str) -> usize {
         let index = self.stores.iter().position(|store| store.address == address);
         index.expect("a store of this cluster")
-    }
-}
-
-/// Calls `ask` repeatedly until it returns a value, and returns this value. Panics after a minute, with `what` in the
-/// message.
-pub async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let start = SystemClock.now();
-    loop {
-        if let Some(found) = ask().await {
-            return found;
-        }
-        assert!(SystemClock.now().since(start) < TIMEOUT, "timed out: waited for {what}");
-        tokio::time::sleep(INTERVAL).await;
     }
 }
 

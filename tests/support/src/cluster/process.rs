@@ -11,7 +11,7 @@ use std::process::{Command, ExitStatus};
 
 use util::clock::{Clock, SystemClock};
 
-use super::{INTERVAL, TIMEOUT};
+use crate::wait::{INTERVAL, TIMEOUT};
 
 /// Returns the path of a binary of this workspace.
 pub fn binary(name: &str) -> PathBuf {

@@ -1,7 +1,7 @@
 //! The page of a test: written if the test fails, or if `TRACE=1` is set.
 //!
 //! With `TRACE=1`, each event is also appended to the page at once. So there is a page even if the process is ended by
-//! an endless loop, a stack overflow or a lack of memory. `scripts/each-test` repeats such a test in this way.
+//! an endless loop, a stack overflow or a lack of memory. `make project` repeats such a test in this way.
 
 #![expect(clippy::print_stderr, reason = "a failure says how to look into it")]
 

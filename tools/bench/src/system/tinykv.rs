@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use security::Security;
+use tinykv_client::KeyRange;
 use tinykv_client::{Client, Config, Transaction};
 use util::Rng;
 
@@ -78,7 +79,7 @@ impl TinyKv {
                 self.transfer(account(from), account(to), amount).await
             }
             Operation::Timestamp => {
-                self.client.scheduler().timestamp().await?;
+                self.client.timestamp().await?;
                 Ok(Done::rows(0))
             }
         }
@@ -103,9 +104,9 @@ impl TinyKv {
 
     async fn scan(&self, first: u64, rows: usize) -> Result<Done, Failure> {
         let found = if self.transactions {
-            self.client.begin().await?.scan(key(first), Bytes::new(), rows).await?
+            self.client.begin().await?.scan(key(first)..).limit(rows).await?
         } else {
-            self.client.raw().scan(key(first), Bytes::new(), rows).await?
+            self.client.raw().scan(key(first)..).limit(rows).await?
         };
         check_scan(&self.values, found.iter().map(|(key, value)| (key, value)))
     }
@@ -171,7 +172,7 @@ impl TinyKv {
     pub(crate) async fn check_bank(&self, accounts: u64) -> Result<(), Failure> {
         let txn = self.client.begin().await?;
         let enough = usize::try_from(accounts).unwrap_or(usize::MAX);
-        let found = txn.scan(account(0), Bytes::from("accu"), enough).await?;
+        let found = txn.scan(KeyRange::new(account(0), Bytes::from("accu"))).limit(enough).await?;
         let total: u64 = found.iter().map(|(_, value)| amount(Some(value))).sum();
         if total == accounts * INITIAL_MONEY {
             return Ok(());

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use clap::Args;
+use rpc::Cluster as _;
 use server_common::{Signals, listen};
 use util::clock::SystemClock;
 use util::log::{self, Log, RepeatLimit};

@@ -31,11 +31,11 @@ use std::sync::Arc;
 
 use http::header::HeaderName;
 use http::{Request, Response};
+use rpc::SchedulerClient;
 use security::Security;
 use server_common::incoming::Incoming;
 use server_common::limiter::Limiter;
 use slog::Logger;
-use tinykv_client::SchedulerClient;
 use tokio::net::TcpListener;
 use tonic::Status;
 use tonic::body::Body;

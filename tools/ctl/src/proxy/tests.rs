@@ -1,5 +1,6 @@
 //! The proxy with schedulers that change their leader.
 
+use rpc::Cluster as _;
 use server_common::limiter::Limiter;
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tonic::codegen::tokio_stream::StreamExt as _;
 
 /// The timeout for connecting to a store.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The buffer size of a connection, in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -85,7 +85,7 @@ async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Log
 
 /// Connects to a store, and relays bytes until both ends have closed. Returns an error if there is no connection.
 async fn relay(mut client: Connection, store: &Uri, connector: &Connector) -> io::Result<()> {
-    let connecting = timeout(CONNECT_MAX, connector.connect(store));
+    let connecting = timeout(CONNECT_TIMEOUT, connector.connect(store));
     let mut store = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     // The application handles a broken connection by reconnecting.
     let _ =

@@ -78,7 +78,7 @@ fn log_replication() {
     }
 }
 
-/// The only member of a group commits at once, because it is a majority.
+/// The only voter of a group commits at once, because it is a majority.
 #[test]
 fn single_node_commit() {
     let mut network = Network::of(1);

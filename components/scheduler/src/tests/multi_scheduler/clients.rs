@@ -21,10 +21,10 @@ use util::worker::Tasks;
 use crate::error::Error;
 use crate::metadata_writer::{Done, Task};
 use crate::state::State;
-use crate::tso::{LOGICAL_BITS, compose};
+use crate::tso::compose;
 
 /// Ten days, which is longer than any clock of the simulation is ahead.
-const FAR: u64 = (1000 * 3600 * 24 * 10) << LOGICAL_BITS;
+const FAR: u64 = (1000 * 3600 * 24 * 10) * proto::Timestamp::PER_MS;
 
 /// Changes that a scheduler has confirmed.
 #[derive(Clone, Debug, Default)]

@@ -18,7 +18,8 @@ use server_common::Failure;
 use server_common::incoming::Incoming;
 use server_common::limiter::Limiter;
 use slog::{Discard, Logger, o};
-use storage::{Changes, Kv, Limits, Pending, Standalone, Storage, Wrapper};
+use storage::testing::Wrapper;
+use storage::{Changes, Kv, Limits, Pending, Standalone, Storage};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -112,17 +113,6 @@ impl Node {
         let request = RawGetRequest { key: Bytes::from(key), ..RawGetRequest::default() };
         let mut stub = TinyKvClient::new(self.channel.clone());
         stub.raw_get(request).await.expect("it serves").into_inner()
-    }
-
-    /// Checks a condition until it is true.
-    pub(crate) async fn until(&self, what: &str, is_so: impl Fn() -> bool) {
-        for _ in 0..2000 {
-            if is_so() {
-                return;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        }
-        panic!("{what}: {} requests, {} bytes", self.limiter.requests(), self.limiter.bytes());
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use engine::Cursor;
+use proto::Timestamp;
 
 use super::Direction;
 use crate::error::{Locked, Result};
@@ -78,7 +79,11 @@ impl<'a> Chunk<'a> {
     }
 
     /// Returns the next row, or the next lock that blocks the read, whichever comes first.
-    pub(super) fn next(&mut self, version: u64, direction: Direction) -> Result<Option<Next>> {
+    pub(super) fn next(
+        &mut self,
+        version: Timestamp,
+        direction: Direction,
+    ) -> Result<Option<Next>> {
         while self.locks.is_valid() {
             let order = match (self.key(), direction) {
                 (None, _) => Ordering::Greater,

@@ -34,10 +34,11 @@ mod writes;
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange};
+use proto::Timestamp;
 
 use super::key::{decode_user_key, encode_bound};
+use crate::backend::Reader;
 use crate::error::{Locked, Result};
-use crate::storage::Reader;
 
 use chunk::{Chunk, Next, RowBounds, Rows};
 use values::{Values, Wanted};
@@ -136,7 +137,7 @@ enum Found {
 /// Scans a range of keys at a timestamp.
 pub struct Scanner<'a> {
     reader: &'a dyn Reader,
-    version: u64,
+    version: Timestamp,
     direction: Direction,
     writes: Writes<'a>,
     values: Values<'a>,
@@ -161,7 +162,7 @@ impl<'a> Scanner<'a> {
         reader: &'a dyn Reader,
         start: &[u8],
         end: &[u8],
-        version: u64,
+        version: Timestamp,
         direction: Direction,
     ) -> Result<Self> {
         let first = encode_bound(start);

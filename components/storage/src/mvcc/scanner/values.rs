@@ -8,12 +8,14 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use engine::{Cf, Cursor};
+use proto::Timestamp;
 
 use super::Direction;
 use super::pace::STEPS_BEFORE_SEEK;
+use crate::backend::Reader;
 use crate::error::Result;
+use crate::mvcc::encode_ts;
 use crate::mvcc::reader::value_is_missing;
-use crate::storage::Reader;
 
 /// The visible versions whose values are read, in the order of the scan.
 #[derive(Default)]
@@ -26,7 +28,7 @@ pub(super) struct Wanted {
 }
 
 struct Version {
-    start_ts: u64,
+    start_ts: Timestamp,
     /// The end of its key. The key starts at the end of the one before.
     end: usize,
     short_value: Option<Range<usize>>,
@@ -44,9 +46,9 @@ impl Wanted {
     }
 
     /// Adds the value that the transaction with `start_ts` has written for an encoded user key.
-    pub(super) fn push(&mut self, user: &[u8], start_ts: u64, short_value: Option<&[u8]>) {
+    pub(super) fn push(&mut self, user: &[u8], start_ts: Timestamp, short_value: Option<&[u8]>) {
         self.keys.extend_from_slice(user);
-        self.keys.extend_from_slice(&(!start_ts).to_be_bytes());
+        self.keys.extend_from_slice(&encode_ts(start_ts));
         let start = self.short_values.len();
         self.short_values.extend_from_slice(short_value.unwrap_or_default());
         let short_value = short_value.map(|value| start..start + value.len());
@@ -58,7 +60,7 @@ impl Wanted {
         self.iter().map(|(key, ..)| key)
     }
 
-    fn iter(&self) -> impl Iterator<Item = (&[u8], u64, Option<&[u8]>)> {
+    fn iter(&self) -> impl Iterator<Item = (&[u8], Timestamp, Option<&[u8]>)> {
         let mut start = 0;
         self.versions.iter().map(move |version| {
             let key = &self.keys[start..version.end];
@@ -104,7 +106,7 @@ impl Values<'_> {
         Ok(())
     }
 
-    fn get(&mut self, target: &[u8], start_ts: u64, direction: Direction) -> Result<&[u8]> {
+    fn get(&mut self, target: &[u8], start_ts: Timestamp, direction: Direction) -> Result<&[u8]> {
         if !self.step_to(target, direction)? {
             self.cursor.seek(target)?;
         }

@@ -3,10 +3,12 @@
 use std::cmp::Ordering;
 
 use engine::Cursor;
+use proto::Timestamp;
 
 use super::Direction;
 use super::pace::Pace;
 use crate::error::Result;
+use crate::mvcc::encode_ts;
 use crate::mvcc::key::split_key;
 use crate::mvcc::write::{Write, WriteKind};
 
@@ -59,7 +61,11 @@ impl<'a> Writes<'a> {
     }
 
     /// Returns the start timestamp of the put that is visible at `version`.
-    pub(super) fn visible(&mut self, version: u64, direction: Direction) -> Result<Option<u64>> {
+    pub(super) fn visible(
+        &mut self,
+        version: Timestamp,
+        direction: Direction,
+    ) -> Result<Option<Timestamp>> {
         match direction {
             Direction::Forward => self.visible_forward(version),
             Direction::Reverse => self.visible_reverse(version),
@@ -94,7 +100,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Returns the timestamp at the cursor, if it is still on the current key.
-    fn ts_here(&self) -> Result<Option<u64>> {
+    fn ts_here(&self) -> Result<Option<Timestamp>> {
         if !self.cursor.is_valid() {
             return Ok(None);
         }
@@ -120,7 +126,7 @@ impl<'a> Writes<'a> {
             if !self.pace.may_step() {
                 util::mark!("a scan seeks past the rest of a key");
                 self.pace.seek();
-                self.seek_user(0)?;
+                self.seek_user(Timestamp::ZERO)?;
                 if self.ts_here()?.is_some() {
                     self.cursor.next()?;
                 }
@@ -147,9 +153,9 @@ impl<'a> Writes<'a> {
     }
 
     /// Moves to the first record of the current key at or before `ts`.
-    fn seek_user(&mut self, ts: u64) -> Result<bool> {
+    fn seek_user(&mut self, ts: Timestamp) -> Result<bool> {
         let len = self.user.len();
-        self.user.extend_from_slice(&(!ts).to_be_bytes());
+        self.user.extend_from_slice(&encode_ts(ts));
         let outcome = self.cursor.seek(&self.user);
         self.user.truncate(len);
         Ok(outcome?)
@@ -157,7 +163,7 @@ impl<'a> Writes<'a> {
 
     /// Returns the start timestamp of the put that is visible at `version`. Searches the records of
     /// the current key from the newest to the oldest.
-    fn visible_forward(&mut self, version: u64) -> Result<Option<u64>> {
+    fn visible_forward(&mut self, version: Timestamp) -> Result<Option<Timestamp>> {
         while let Some(ts) = self.ts_here()? {
             if ts <= version {
                 let write = self.read()?;
@@ -179,7 +185,7 @@ impl<'a> Writes<'a> {
 
     /// Searches from the oldest record to the newest. The last one at or before `version` is
     /// visible.
-    fn visible_reverse(&mut self, version: u64) -> Result<Option<u64>> {
+    fn visible_reverse(&mut self, version: Timestamp) -> Result<Option<Timestamp>> {
         let mut visible = None;
         while let Some(ts) = self.ts_here()?
             && ts <= version

@@ -9,7 +9,7 @@ use util::Rng;
 use super::simulation::{Outcome, Simulation};
 use super::{ATTEMPTS_MAX, KEYS};
 use crate::mvcc::{Direction, Row};
-use crate::txn::{Commit, Get, Mutation, Prewrite, Rollback, Scan};
+use crate::txn::{Commit, Get, Locking, Mutation, Prewrite, PrewriteOptions, Rollback, Scan};
 use crate::{KeyError, Locked};
 
 /// A client with one transaction.
@@ -78,10 +78,17 @@ impl Client {
         let direction = *self.rng.pick(&[Direction::Forward, Direction::Reverse]).unwrap();
         // The scan ends before the keys of the hostile client.
         let end = if direction == Direction::Forward { "x".into() } else { Bytes::new() };
-        let mut scan =
-            Scan { end, start: key.clone(), limit, version, direction, ..Default::default() };
+        let mut scan = Scan {
+            end,
+            start: key.clone(),
+            limit,
+            version: version.into(),
+            direction,
+            ..Default::default()
+        };
         for _ in 0..ATTEMPTS_MAX {
-            let get = Get { key: key.clone(), version, options: scan.options.clone() };
+            let get =
+                Get { key: key.clone(), version: version.into(), options: scan.options.clone() };
             let locked = if is_scan {
                 let rows =
                     simulation.ask(async |kv| kv.read(&Context::default(), scan.clone()).await);
@@ -159,11 +166,16 @@ impl Client {
         let start_ts = self.start_ts;
         let ttl = self.rng.range(1..40);
         let simulation = Rc::clone(&self.simulation);
-        let prewrite =
-            Prewrite { mutations, primary: primary.clone(), start_ts, ttl, ..Default::default() };
+        let prewrite = Prewrite {
+            mutations,
+            primary: primary.clone(),
+            start_ts: start_ts.into(),
+            ttl,
+            options: PrewriteOptions { locking: Locking::Unaware, ..PrewriteOptions::default() },
+        };
         for _ in 0..ATTEMPTS_MAX {
             let response =
-                simulation.ask(async |kv| kv.prewrite(&Context::default(), prewrite.clone()).await);
+                simulation.ask(async |kv| kv.run(&Context::default(), prewrite.clone()).await);
             let Some(Ok(response)) = response.await else { return false };
             let rejected = response.into_errors();
             if rejected.is_empty() {
@@ -198,7 +210,7 @@ impl Client {
 
     pub(super) async fn commit(&self, mutations: &[Mutation], commit_ts: u64) -> bool {
         let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
-        let commit = Commit { keys, start_ts: self.start_ts, commit_ts };
+        let commit = Commit { keys, start_ts: self.start_ts.into(), commit_ts: commit_ts.into() };
         let simulation = &self.simulation;
         match simulation.ask(async |kv| kv.run(&Context::default(), commit.clone()).await).await {
             Some(Ok(())) => true,
@@ -216,7 +228,7 @@ impl Client {
 
     pub(super) async fn roll_back(&self, mutations: &[Mutation]) {
         let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
-        let rollback = Rollback { keys, start_ts: self.start_ts };
+        let rollback = Rollback { keys, start_ts: self.start_ts.into() };
         let simulation = &self.simulation;
         let response = simulation
             .ask(async |kv| kv.rollback(&Context::default(), rollback.clone()).await)

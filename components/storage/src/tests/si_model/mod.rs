@@ -33,14 +33,14 @@ use std::rc::Rc;
 use std::task::{Context as TaskContext, Waker};
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use util::Rng;
 
 use self::client::Client;
 use self::simulation::{Coverage, Outcome, Simulation, Transaction};
 use super::fixture::wait;
-use crate::hostile::Hostile;
-use crate::mvcc::LOGICAL_BITS;
+use crate::testing::hostile::Hostile;
 use crate::txn::ScanLocks;
 
 const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
@@ -60,10 +60,10 @@ const ATTEMPTS_MAX: usize = 12;
 /// Resolves the locks of transactions that started at or before `max_ts`, if they have expired at `now`. Returns whether
 /// none is left.
 async fn settle_all(simulation: &Simulation, max_ts: u64, now: u64) -> bool {
-    let scan = ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts, limit: 2 };
+    let scan =
+        ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts: max_ts.into(), limit: 2 };
     for _ in 0..ATTEMPTS_MAX {
-        let found =
-            simulation.ask(async |kv| kv.scan_locks(&Context::default(), scan.clone()).await);
+        let found = simulation.ask(async |kv| kv.read(&Context::default(), scan.clone()).await);
         let Some(Ok(found)) = found.await else { return false };
         if found.locks.is_empty() {
             return true;
@@ -79,12 +79,13 @@ async fn settle_all(simulation: &Simulation, max_ts: u64, now: u64) -> bool {
 async fn collect(simulation: Rc<Simulation>) {
     let oldest = simulation.alive.borrow().values().next().copied();
     let safe_point = oldest.unwrap_or_else(|| simulation.next_ts()) - 1;
-    wait(simulation.kv.borrow().raise_safe_point(safe_point)).unwrap();
+    wait(simulation.kv.borrow().raise_safe_point(safe_point.into())).unwrap();
     if !settle_all(&simulation, safe_point, u64::MAX).await {
         return;
     }
-    let removed =
-        simulation.ask(async |kv| kv.collect_garbage(&Context::default(), safe_point).await).await;
+    let removed = simulation
+        .ask(async |kv| kv.collect_garbage(&Context::default(), safe_point.into()).await)
+        .await;
     if let Some(Ok(removed)) = removed {
         simulation.seen.borrow_mut().collected += removed;
     }
@@ -100,7 +101,7 @@ async fn attack(simulation: Rc<Simulation>, rng: Rng) {
                 Some(Outcome::CommittedAt(commit_ts)) => Some(commit_ts),
                 Some(Outcome::RolledBack) | None => None,
             });
-        let request = hostile.draw(simulation.next_ts(), foreign_commit);
+        let request = hostile.draw(simulation.next_ts().into(), foreign_commit.map(Timestamp::new));
         let response =
             simulation.ask(async |kv| request.clone().send(kv, &Context::default()).await).await;
         simulation.seen.borrow_mut().hostile += u64::from(response == Some(Ok(true)));
@@ -192,7 +193,7 @@ fn poll_one(simulation: &Simulation, rng: &mut Rng, tasks: &mut Vec<(Option<usiz
 
 /// Resolves the remaining locks without faults, when all of them must have expired.
 fn finish(simulation: &Rc<Simulation>) {
-    let later = simulation.next_ts() + ((2 * LOCK_TTL_MS) << LOGICAL_BITS);
+    let later = simulation.next_ts() + (2 * LOCK_TTL_MS) * Timestamp::PER_MS;
     for _ in 0..100 {
         let mut settling = Box::pin(settle_all(simulation, u64::MAX, later));
         let mut context = TaskContext::from_waker(Waker::noop());

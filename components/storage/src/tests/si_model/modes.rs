@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 
 use super::ATTEMPTS_MAX;
@@ -30,7 +31,7 @@ impl Late {
         let kv = Arc::clone(&simulation.kv.borrow());
         let context = Context::default();
         let is_executed = match self {
-            Late::Prewrite(prewrite) => kv.prewrite(&context, prewrite).await.is_ok(),
+            Late::Prewrite(prewrite) => kv.run(&context, prewrite).await.is_ok(),
             Late::Acquire(acquire) => kv.run(&context, acquire).await.is_ok(),
         };
         simulation.seen.borrow_mut().late += u64::from(is_executed);
@@ -56,13 +57,13 @@ impl Client {
         let options = PrewriteOptions {
             try_one_pc: self.rng.chance(1, 3),
             async_commit: self.rng.chance(2, 3).then_some(async_commit),
-            min_commit_ts: self.start_ts + 1,
-            max_commit_ts: if self.rng.chance(1, 2) { 0 } else { u64::MAX },
-            for_update_ts: locked.values().copied().max().unwrap_or(0),
+            min_commit_ts: (self.start_ts + 1).into(),
+            max_commit_ts: if self.rng.chance(1, 2) { 0.into() } else { Timestamp::MAX },
+            for_update_ts: locked.values().copied().max().unwrap_or(0).into(),
             locking: if locked.is_empty() {
                 Locking::Optimistic
             } else {
-                Locking::Pessimistic(locked)
+                Locking::Pessimistic(locked.into_iter().map(|(key, ts)| (key, ts.into())).collect())
             },
             ..PrewriteOptions::default()
         };
@@ -76,18 +77,18 @@ impl Client {
             let prewrite = Prewrite {
                 mutations: request,
                 primary: primary.clone(),
-                start_ts,
+                start_ts: start_ts.into(),
                 ttl,
                 options: options.clone(),
             };
             match self.prewrite_with(&prewrite).await {
                 Some(Prewritten::Locked) => async_ts = None,
                 Some(Prewritten::AsyncLocked { min_commit_ts }) => {
-                    async_ts = async_ts.map(|ts| min_commit_ts.max(ts));
+                    async_ts = async_ts.map(|ts| min_commit_ts.max(ts.into())).map(Timestamp::get);
                 }
                 Some(Prewritten::Committed { commit_ts }) => {
                     self.simulation.seen.borrow_mut().one_phase += 1;
-                    return self.report(Outcome::CommittedAt(commit_ts));
+                    return self.report(Outcome::CommittedAt(commit_ts.get()));
                 }
                 // TiKV's Rust client may roll back although the outcome is unknown.
                 None if self.rng.chance(1, 2) => return self.abort(mutations).await,
@@ -114,8 +115,12 @@ impl Client {
             let acquire = AcquireLocks {
                 keys: vec![key.clone()],
                 primary: primary.clone(),
-                start_ts: self.start_ts,
-                for_update_ts: if force { self.start_ts } else { simulation.next_ts() },
+                start_ts: self.start_ts.into(),
+                for_update_ts: if force {
+                    self.start_ts.into()
+                } else {
+                    simulation.next_ts().into()
+                },
                 ttl: self.rng.range(1..40),
                 read: true,
                 force,
@@ -132,10 +137,10 @@ impl Client {
                     simulation.seen.borrow_mut().forced +=
                         u64::from(found[0].conflict_ts.is_some());
                     let ts = found[0].conflict_ts.unwrap_or(acquire.for_update_ts);
-                    let read = (ts, found[0].value.clone());
+                    let read = (ts.get(), found[0].value.clone());
                     simulation
                         .with(self.id, |transaction| transaction.locked.insert(key.clone(), read));
-                    return Some(ts);
+                    return Some(ts.get());
                 }
                 Err(error) => simulation.clear(&error).await?,
             }
@@ -150,7 +155,7 @@ impl Client {
             simulation.late.borrow_mut().push(Late::Prewrite(prewrite.clone()));
         }
         for _ in 0..ATTEMPTS_MAX {
-            let response = simulation.ask(async |kv| kv.prewrite(&context, prewrite.clone()).await);
+            let response = simulation.ask(async |kv| kv.run(&context, prewrite.clone()).await);
             let response = response.await?.ok()?;
             if self.rng.chance(1, 12) {
                 return None; // as if the response were lost
@@ -168,13 +173,13 @@ impl Client {
         let primary = mutations[0].key().clone();
         let check = CheckStatus {
             primary,
-            lock_ts: self.start_ts,
-            current_ts: u64::MAX,
+            lock_ts: self.start_ts.into(),
+            current_ts: Timestamp::MAX,
             ..Default::default()
         };
         match self.simulation.status(check, false).await {
             Some(TxnStatus::Committed { commit_ts }) => {
-                self.report(Outcome::CommittedAt(commit_ts));
+                self.report(Outcome::CommittedAt(commit_ts.get()));
             }
             Some(TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen) => {
                 self.report(Outcome::RolledBack);
@@ -188,7 +193,8 @@ impl Client {
     /// Rolls back the keys one by one, the primary key last, whatever the responses are.
     async fn abort(&self, mutations: &[Mutation]) {
         for mutation in mutations.iter().rev() {
-            let rollback = Rollback { keys: vec![mutation.key().clone()], start_ts: self.start_ts };
+            let rollback =
+                Rollback { keys: vec![mutation.key().clone()], start_ts: self.start_ts.into() };
             self.simulation
                 .ask(async |kv| kv.rollback(&Context::default(), rollback.clone()).await)
                 .await;
@@ -202,9 +208,13 @@ impl Client {
 
 impl Simulation {
     async fn release(&self, start_ts: u64) {
-        let all = || ReleaseLocks { keys: Vec::new(), start_ts, for_update_ts: u64::MAX };
+        let all = || ReleaseLocks {
+            keys: Vec::new(),
+            start_ts: start_ts.into(),
+            for_update_ts: Timestamp::MAX,
+        };
         let response =
-            self.ask(async |kv| kv.release_locks(&Context::default(), all()).await).await;
+            self.ask(async |kv| kv.locker().release(&Context::default(), all()).await).await;
         response.transpose().unwrap();
     }
 
@@ -231,10 +241,14 @@ impl Simulation {
         };
         let primary = lock.primary.clone();
         let lock_ts = lock.start_ts;
-        let check =
-            CheckStatus { primary, lock_ts, current_ts: self.next_ts(), ..Default::default() };
+        let check = CheckStatus {
+            primary,
+            lock_ts,
+            current_ts: self.next_ts().into(),
+            ..Default::default()
+        };
         if !matches!(self.status(check, true).await?, TxnStatus::Alive(_)) {
-            self.release(lock_ts).await;
+            self.release(lock_ts.get()).await;
             self.seen.borrow_mut().released += 1;
         }
         Some(())

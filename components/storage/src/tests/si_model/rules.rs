@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange};
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 
 use super::super::fixture::wait;
 use super::HOSTILE_KEYS;
 use super::simulation::{Outcome, Simulation, Transaction};
-use crate::mvcc::{Write, WriteKind, physical_ms};
-use crate::storage::Storage;
+use crate::backend::Storage;
+use crate::mvcc::{Write, WriteKind};
 use crate::txn::Mutation;
 
 /// Checks all rules.
@@ -45,11 +46,11 @@ fn check_outcomes(simulation: &Simulation, history: &[Transaction]) -> BTreeMap<
         assert!(places.insert((key, ts, is_rollback)), "two records of {key:?} at {ts}");
         match write.kind {
             WriteKind::Rollback => {
-                assert_eq!(*ts, write.start_ts);
-                rollbacks.insert((write.start_ts, key.clone()));
+                assert_eq!(*ts, write.start_ts.get());
+                rollbacks.insert((write.start_ts.get(), key.clone()));
             }
             WriteKind::Put | WriteKind::Delete | WriteKind::Lock => {
-                let keys = commits.entry(write.start_ts).or_default();
+                let keys = commits.entry(write.start_ts.get()).or_default();
                 let before = keys.insert(key.clone(), *ts);
                 assert_eq!(before, None, "{key:?} of {} is committed twice", write.start_ts);
             }
@@ -135,9 +136,15 @@ fn check_leftovers(simulation: &Simulation) {
         }
         count
     };
-    let newest =
-        simulation.storage.state.lock().records.iter().map(|(_, ts, _)| physical_ms(*ts)).max();
-    let now = physical_ms(simulation.next_ts());
+    let newest = simulation
+        .storage
+        .state
+        .lock()
+        .records
+        .iter()
+        .map(|(_, ts, _)| Timestamp::new(*ts).physical_ms())
+        .max();
+    let now = Timestamp::new(simulation.next_ts()).physical_ms();
     assert!(newest.is_none_or(|ms| ms < now + 1000), "a record in the future blocks its key");
     assert_eq!(count(Cf::Lock, |_| true), 0, "locks are left");
     let puts = count(Cf::Write, |record| {

@@ -111,7 +111,7 @@ impl Simulation {
     pub(super) async fn settle(&self, locked: &Locked, now: u64) -> bool {
         let lock_ts = locked.lock.ts;
         let primary = locked.lock.primary.clone();
-        let check = CheckStatus { primary, lock_ts, current_ts: now, ..Default::default() };
+        let check = CheckStatus { primary, lock_ts, current_ts: now.into(), ..Default::default() };
         let status =
             self.ask(async |kv| kv.check_status(&Context::default(), check.clone()).await).await;
         let Some(Ok(status)) = status else { return false };
@@ -129,11 +129,18 @@ impl Simulation {
 
     /// Pushes the transaction of a lock beyond a read. Returns whether the read may ignore its locks.
     pub(super) async fn push(&self, locked: &Locked, caller_start_ts: u64) -> bool {
-        let options =
-            StatusOptions { caller_start_ts, awaits_prewrite: true, ..StatusOptions::default() };
+        let options = StatusOptions {
+            caller_start_ts: caller_start_ts.into(),
+            awaits_prewrite: true,
+            ..StatusOptions::default()
+        };
         let primary = locked.lock.primary.clone();
-        let check =
-            CheckStatus { primary, lock_ts: locked.lock.ts, current_ts: self.next_ts(), options };
+        let check = CheckStatus {
+            primary,
+            lock_ts: locked.lock.ts,
+            current_ts: self.next_ts().into(),
+            options,
+        };
         let status = self.ask(async |kv| kv.check_status(&Context::default(), check.clone()).await);
         let Some(Ok(TxnStatus::Alive(lock))) = status.await else { return false };
         let is_pushed = matches!(*lock, PrimaryLock::Prewritten { is_pushed: true, .. });

@@ -9,14 +9,16 @@ use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, Op};
 use parking_lot::Mutex;
 use proto::RegionId;
+use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use util::Rng;
 use util::reply::{Abandoned, Reply};
 
 use super::super::fixture::wait;
-use crate::mvcc::{LOGICAL_BITS, Write, WriteKind, decode_user_key, split_key};
-use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
-use crate::{Error, RegionError, Result, Standalone, Timestamps, Wrapper};
+use crate::backend::{Changes, Pending, Reader, Storage, TermEpoch};
+use crate::mvcc::{Write, WriteKind, decode_user_key, split_key};
+use crate::testing::Wrapper;
+use crate::{Error, RegionError, Result, Standalone, Timestamps};
 
 /// A future that is pending a few times.
 pub(super) struct Delay(pub(super) u64);
@@ -68,7 +70,7 @@ impl Slow {
     pub(super) fn next_ts(&self) -> u64 {
         let mut state = self.state.lock();
         state.clock += 1;
-        state.clock << LOGICAL_BITS
+        state.clock * Timestamp::PER_MS
     }
 
     pub(super) fn delay(&self) -> Delay {
@@ -95,7 +97,7 @@ impl Slow {
                 // Then it gets the response that the transaction was rolled back. `txn::gc` explains
                 // why this has no effect.
                 if !(is_late && write.kind == WriteKind::Rollback) {
-                    state.records.push((user_key, ts, write));
+                    state.records.push((user_key, ts.get(), write));
                 }
             }
         }
@@ -123,7 +125,7 @@ impl Timestamps for Slow {
         self.state.lock().clock
     }
 
-    fn next(&self) -> Pending<'_, u64> {
+    fn next(&self) -> Pending<'_, Timestamp> {
         Box::pin(async move {
             self.delay().await;
             let ts = self.next_ts();
@@ -132,7 +134,7 @@ impl Timestamps for Slow {
             if is_lost {
                 Err(RegionError::Busy("the scheduler is unreachable").into())
             } else {
-                Ok(ts)
+                Ok(ts.into())
             }
         })
     }
@@ -168,7 +170,7 @@ impl Wrapper for Leader {
                     return Err(RegionError::Busy("injected fault").into());
                 }
                 let reader = wait(self.slow.inner.snapshot(context))?;
-                Stamped { reader, stamp: Stamp { term: state.term, ..Stamp::NONE } }
+                InTerm { reader, term_epoch: TermEpoch { term: state.term, ..TermEpoch::NONE } }
             };
             self.slow.delay().await;
             Ok(Arc::new(stamped) as Arc<dyn Reader>)
@@ -182,7 +184,7 @@ impl Wrapper for Leader {
             {
                 let mut state = self.slow.state.lock();
                 assert_eq!(
-                    changes.stamp.term, self.term,
+                    changes.term_epoch.term, self.term,
                     "a write must carry the term of its snapshot"
                 );
                 self.check_term(state.term)?;
@@ -193,14 +195,14 @@ impl Wrapper for Leader {
     }
 }
 
-pub(crate) struct Stamped {
+pub(crate) struct InTerm {
     pub(crate) reader: Arc<dyn Reader>,
-    pub(crate) stamp: Stamp,
+    pub(crate) term_epoch: TermEpoch,
 }
 
-impl Reader for Stamped {
-    fn stamp(&self) -> Stamp {
-        self.stamp
+impl Reader for InTerm {
+    fn term_epoch(&self) -> TermEpoch {
+        self.term_epoch
     }
 
     fn check(&self, region_key: &[u8]) -> Result<()> {

@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use proto::Timestamp;
 
 use super::PessimisticLock;
 use crate::error::{
     Abort, Conflict, Error, KeyError, Locked, PessimisticallyLocked, Result, Retryable,
 };
 use crate::limits::{Limits, ResponseSize};
-use crate::mvcc::{MvccReader, TS_MAX, WriteKind, encode_user_key};
-use crate::txn::{Command, KEYS_PER_YIELD, Outcome, View, check_write_ts};
-use crate::yield_now::YieldNow;
+use crate::mvcc::{MvccReader, WriteKind, encode_user_key};
+use crate::pipeline::YieldNow;
+use crate::txn::{Command, KEYS_PER_YIELD, Latched, Outcome, ReadPhase, View, check_write_ts};
 
 /// Locks keys before the prewrite. If one key is rejected, none is locked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,9 +26,9 @@ pub struct AcquireLocks {
     /// The primary key.
     pub primary: Bytes,
     /// The start timestamp of the transaction.
-    pub start_ts: u64,
+    pub start_ts: Timestamp,
     /// A commit after this timestamp is a conflict.
-    pub for_update_ts: u64,
+    pub for_update_ts: Timestamp,
     /// The time to live in milliseconds, counted from the start of the transaction.
     pub ttl: u64,
     /// Whether the response contains the values.
@@ -50,13 +51,10 @@ pub struct Acquired {
     /// The newest value, if the request has asked for it, or has a conflict.
     pub value: Option<Bytes>,
     /// The timestamp of the newest commit, if it is after `for_update_ts`.
-    pub conflict_ts: Option<u64>,
+    pub conflict_ts: Option<Timestamp>,
 }
 
 impl Command for AcquireLocks {
-    /// One result for each key.
-    type Output = Vec<Acquired>;
-
     fn check(&self, limits: &Limits) -> Result<()> {
         check_write_ts(self.start_ts)?;
         check_write_ts(self.for_update_ts)?;
@@ -71,9 +69,22 @@ impl Command for AcquireLocks {
         limits.check_prewrite(self.keys.iter().map(|key| key.len() + self.primary.len()).sum())
     }
 
-    fn keys(&self) -> Vec<Bytes> {
-        self.keys.clone()
+    fn latches(&self) -> Latched {
+        Latched::Keys(self.keys.clone())
     }
+
+    fn newest_ts(&self) -> Timestamp {
+        self.start_ts.max(self.for_update_ts)
+    }
+
+    fn lock_ttl(&mut self) -> Option<(Timestamp, &mut u64)> {
+        Some((self.start_ts, &mut self.ttl))
+    }
+}
+
+impl ReadPhase for AcquireLocks {
+    /// One result for each key.
+    type Output = Outcome<Vec<Acquired>>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<Vec<Acquired>>> {
         let AcquireLocks { start_ts, ttl, .. } = *self;
@@ -112,7 +123,11 @@ impl Command for AcquireLocks {
             let held = view.locks.entry(view.reader, key);
             let is_for_read = self.is_for_read && held.as_ref().is_none_or(|it| it.is_for_read);
             // These locks are never persisted, so they need not wait for a write.
-            view.locks.put(key.clone(), lock, if self.may_be_relock { 0 } else { commit_ts });
+            view.locks.put(
+                key.clone(),
+                lock,
+                if self.may_be_relock { Timestamp::ZERO } else { commit_ts },
+            );
             if is_for_read || held.is_some() {
                 view.locks.set_for_read(key.clone(), is_for_read);
             }
@@ -138,10 +153,10 @@ impl AcquireLocks {
     }
 
     /// Returns the timestamp of the newest commit since the start, or zero. Fails if the transaction has ended.
-    fn newest_commit(&self, reader: &mut MvccReader<'_>, key: &[u8]) -> Result<u64> {
+    fn newest_commit(&self, reader: &mut MvccReader<'_>, key: &[u8]) -> Result<Timestamp> {
         let start_ts = self.start_ts;
-        let mut newest = 0_u64;
-        let ended = reader.walk(key, TS_MAX, |write, ts| {
+        let mut newest = Timestamp::ZERO;
+        let ended = reader.walk(key, Timestamp::MAX, |write, ts| {
             if ts < start_ts {
                 return ControlFlow::Break(None);
             }
@@ -167,12 +182,12 @@ impl AcquireLocks {
         &self,
         reader: &mut MvccReader<'_>,
         key: &Bytes,
-        commit_ts: u64,
+        commit_ts: Timestamp,
     ) -> Result<Acquired> {
         let has_conflict = commit_ts > self.for_update_ts;
         let is_insert = self.absent.contains(key);
         let is_read = self.read || self.only_if_exists || is_insert || (has_conflict && self.force);
-        let value = if is_read { reader.value(key, TS_MAX)? } else { None };
+        let value = if is_read { reader.value(key, Timestamp::MAX)? } else { None };
         let is_wanted = if value.is_some() { !is_insert } else { !self.only_if_exists };
         if has_conflict && !(self.force && is_wanted) {
             let start_ts = self.start_ts;

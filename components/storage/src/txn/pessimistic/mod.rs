@@ -10,44 +10,48 @@
 //! guarantee depends on it. A prewrite always reads the records since the start of its transaction. The lock merely
 //! exempts from the conflict check the commits that the key already had when the transaction locked it.
 //!
-//! Locks are not transferred to a new leader. [`Kv::lock`](crate::Kv::lock) implements the waiting.
+//! Locks are not transferred to a new leader. The [`Locker`] implements the waiting.
 
 mod acquire;
+mod locker;
 mod release;
 mod table;
+pub(crate) mod waits;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use proto::Timestamp;
 
 pub use acquire::{AcquireLocks, Acquired};
+pub use locker::Locker;
 pub use release::ReleaseLocks;
 pub(crate) use table::LockChange;
 pub use table::{LockTable, PessimisticLock, StagedLocks};
 
 use super::{Mutation, Prewrite, View};
 use crate::error::{KeyError, Locked, PessimisticallyLocked, Retryable};
-use crate::mvcc::{TS_MAX, Write};
+use crate::mvcc::Write;
 
 /// The locking mode of a prewrite.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Locking {
-    /// The client uses the course's protocol, and must never see a pessimistic lock. The lock may name an outdated
-    /// primary key, and the client would then roll back keys of a committed transaction.
-    #[default]
-    Course,
+    /// The client uses TinyKV's protocol, as TinySQL does, and must never see a pessimistic lock. The lock may name an
+    /// outdated primary key, and the client would then roll back keys of a committed transaction.
+    Unaware,
     /// The transaction has no pessimistic locks.
+    #[default]
     Optimistic,
     /// The transaction has locked these keys, and has seen the commits of each up to the given timestamp. The lock
     /// alone does not tell this: a late request may have restored a lost lock after another commit.
-    Pessimistic(BTreeMap<Bytes, u64>),
+    Pessimistic(BTreeMap<Bytes, Timestamp>),
 }
 
 /// The conditions under which a key may be prewritten.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admitted {
     /// Commits up to this timestamp do not conflict.
-    checked_ts: u64,
+    checked_ts: Timestamp,
     /// The time to live of the new lock, which keeps the effect of heartbeats.
     pub(crate) ttl: u64,
     /// Whether a late request has replaced a lost lock, after a commit that the transaction has not seen.
@@ -56,7 +60,7 @@ pub(crate) struct Admitted {
 
 impl Admitted {
     /// Returns whether the transaction saw this record of another transaction when it took its pessimistic lock.
-    pub(crate) fn has_seen(self, start_ts: u64, write: Write, ts: u64) -> bool {
+    pub(crate) fn has_seen(self, start_ts: Timestamp, write: Write, ts: Timestamp) -> bool {
         write.start_ts != start_ts && start_ts < ts && ts <= self.checked_ts
     }
 }
@@ -71,31 +75,33 @@ impl Locking {
         key: &Bytes,
     ) -> Result<Admitted, KeyError> {
         let Prewrite { start_ts, ttl, .. } = *prewrite;
-        let seen_ts = if prewrite.options.unchecked.contains(key) { TS_MAX } else { 0 };
+        let seen_ts =
+            if prewrite.options.unchecked.contains(key) { Timestamp::MAX } else { Timestamp::ZERO };
         let unlocked = Admitted { checked_ts: seen_ts, ttl, is_replaced: false };
         let Some(entry) = view.locks.entry(view.reader, key) else { return Ok(unlocked) };
         let lock = entry.lock;
         let key = key.clone();
         let is_written = |it: &Mutation| *it.key() == key && !matches!(it, Mutation::Lock(_));
-        let is_write_older =
-            entry.is_for_read && entry.checked_ts > 0 && prewrite.mutations.iter().any(is_written);
+        let is_write_older = entry.is_for_read
+            && !entry.checked_ts.is_zero()
+            && prewrite.mutations.iter().any(is_written);
         let known_ts = match self {
-            Locking::Course | Locking::Optimistic => None,
+            Locking::Unaware | Locking::Optimistic => None,
             Locking::Pessimistic(keys) => {
-                keys.get(&key).map(|ts| if is_write_older { 0 } else { *ts })
+                keys.get(&key).map(|ts| if is_write_older { Timestamp::ZERO } else { *ts })
             }
         };
         if lock.start_ts == start_ts {
-            let checked_ts = entry.checked_ts.min(known_ts.unwrap_or(0)).max(seen_ts);
+            let checked_ts = entry.checked_ts.min(known_ts.unwrap_or(Timestamp::ZERO)).max(seen_ts);
             let is_replaced = known_ts.is_some_and(|known_ts| known_ts < entry.checked_ts);
             return Ok(Admitted { checked_ts, ttl: ttl.max(lock.ttl), is_replaced });
         }
         Err(match self {
-            Locking::Course if lock.is_expired_at(start_ts) => {
+            Locking::Unaware if lock.is_expired_at(start_ts) => {
                 view.locks.remove(key);
                 return Ok(unlocked);
             }
-            Locking::Course => prewrite.conflict(&key, lock.start_ts),
+            Locking::Unaware => prewrite.conflict(&key, lock.start_ts),
             // If the client waited for the new holder, no store would see a deadlock of the two.
             Locking::Pessimistic(_) if known_ts.is_some() => {
                 KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts: lock.start_ts, key })

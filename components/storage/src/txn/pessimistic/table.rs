@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use proto::Timestamp;
 use proto::region::is_before_end;
 
 use super::ReleaseLocks;
+use crate::backend::Reader;
 use crate::error::PessimisticallyLocked;
-use crate::mvcc::{encode_user_key, physical_ms};
-use crate::storage::Reader;
+use crate::mvcc::encode_user_key;
 use crate::txn::ScanLocks;
 pub use crate::txn_types::PessimisticLock;
 
@@ -21,8 +22,9 @@ const TABLE_BYTES_MAX: usize = 32 << 20;
 const ENTRY_BYTES: usize = 256;
 
 impl PessimisticLock {
-    pub(crate) fn is_expired_at(&self, now: u64) -> bool {
-        now == u64::MAX || physical_ms(self.start_ts).saturating_add(self.ttl) <= physical_ms(now)
+    pub(crate) fn is_expired_at(&self, now: Timestamp) -> bool {
+        now == Timestamp::MAX
+            || self.start_ts.physical_ms().saturating_add(self.ttl) <= now.physical_ms()
     }
 }
 
@@ -42,7 +44,7 @@ struct Entries {
 pub(super) struct Entry {
     pub(super) lock: PessimisticLock,
     /// The transaction has seen the commits of the key up to this timestamp.
-    pub(super) checked_ts: u64,
+    pub(super) checked_ts: Timestamp,
     /// Whether the client has announced no write under this lock, although it announces each.
     pub(super) is_for_read: bool,
     leadership: Leadership,
@@ -60,8 +62,8 @@ struct Leadership {
 
 impl Leadership {
     fn of(reader: &dyn Reader) -> Self {
-        let stamp = reader.stamp();
-        Leadership { term: stamp.term, version: stamp.epoch.version }
+        let term_epoch = reader.term_epoch();
+        Leadership { term: term_epoch.term, version: term_epoch.epoch.version }
     }
 }
 
@@ -75,7 +77,7 @@ pub struct StagedLocks<'a> {
 /// A staged change of the table.
 #[derive(Debug)]
 pub(crate) enum LockChange {
-    Put { key: Bytes, lock: PessimisticLock, checked_ts: u64 },
+    Put { key: Bytes, lock: PessimisticLock, checked_ts: Timestamp },
     SetForRead { key: Bytes, is_for_read: bool },
     Remove { key: Bytes },
     Release(ReleaseLocks),
@@ -101,7 +103,11 @@ impl<'a> StagedLocks<'a> {
     }
 
     /// Returns the keys in the region of `reader` that are locked by transactions whose start timestamp is `wanted`.
-    pub(crate) fn keys_of(&self, reader: &dyn Reader, wanted: impl Fn(u64) -> bool) -> Vec<Bytes> {
+    pub(crate) fn keys_of(
+        &self,
+        reader: &dyn Reader,
+        wanted: impl Fn(Timestamp) -> bool,
+    ) -> Vec<Bytes> {
         let entries = self.table.entries();
         let own = entries.by_key.iter().filter(|(_, entry)| wanted(entry.lock.start_ts));
         let keys = own.map(|(key, _)| key.clone());
@@ -109,7 +115,7 @@ impl<'a> StagedLocks<'a> {
     }
 
     /// Stages a lock; see [`LockTable::put`].
-    pub(crate) fn put(&self, key: Bytes, lock: PessimisticLock, checked_ts: u64) {
+    pub(crate) fn put(&self, key: Bytes, lock: PessimisticLock, checked_ts: Timestamp) {
         self.changes.lock().push(LockChange::Put { key, lock, checked_ts });
     }
 
@@ -158,7 +164,7 @@ impl LockTable {
         reader: &dyn Reader,
         key: &[u8],
         mut lock: PessimisticLock,
-        mut checked_ts: u64,
+        mut checked_ts: Timestamp,
     ) {
         let mut entries = self.entries();
         let leadership = Leadership::of(reader);
@@ -210,8 +216,8 @@ impl LockTable {
     /// Removes the locks that a transaction has taken on `keys` up to `for_update_ts`.
     pub(crate) fn release(
         &self,
-        start_ts: u64,
-        for_update_ts: u64,
+        start_ts: Timestamp,
+        for_update_ts: Timestamp,
         keys: impl FnOnce() -> Vec<Bytes>,
     ) {
         let mut entries = self.entries();

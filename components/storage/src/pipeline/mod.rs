@@ -1,0 +1,251 @@
+//! Executes requests. Each takes the same steps:
+//!
+//! ```text
+//!   Query:    check -> await commits -> snapshot -> read phase -------------------------> respond
+//!   Command:  check -> latch its keys -> snapshot -> read phase -> [timestamp] -> write -> respond
+//! ```
+//!
+//! All waiting happens here, for latches, snapshots, timestamps and writes, and it never blocks a thread. Long
+//! work yields regularly, so that other requests can run. If a client disconnects, the future of
+//! its request is dropped. Then the client loses the response, but a write that has started continues,
+//! and its latches are held until its outcome is known.
+
+pub mod latches;
+mod read_phase;
+mod request;
+pub(crate) mod timestamps;
+mod writer;
+mod yield_now;
+
+use std::sync::Arc;
+
+use engine::WriteBatch;
+use proto::RegionId;
+use proto::Timestamp;
+use proto::kvrpcpb::Context;
+
+pub use self::latches::{Keys, LatchGuard, Latches};
+pub use self::read_phase::{DiskRead, ReadPool};
+use self::read_phase::{ReadExecutor, Source};
+pub use self::request::{Command, Decision, Latched, Outcome, Query, ReadPhase, Response, View};
+use self::timestamps::Oracle;
+pub use self::writer::Writer;
+pub(crate) use self::yield_now::YieldNow;
+use crate::backend::{Changes, Reader, Storage};
+use crate::budget::{Budget, RequestContext, Unlimited};
+use crate::error::{Abort, KeyError, Result};
+use crate::limits::Limits;
+use crate::txn::pessimistic::waits::LockWaits;
+use crate::txn::{DeleteRange, LockTable};
+use crate::watch::Watched;
+
+/// The state that all requests to one storage share.
+pub(crate) struct Pipeline {
+    pub(crate) storage: Arc<dyn Storage>,
+    pub(crate) limits: Limits,
+    pub(crate) oracle: Oracle,
+    pub(crate) latches: Arc<Latches>,
+    /// Raw keys have their own latches, because they are independent of transactional keys with the same bytes.
+    pub(crate) raw_latches: Arc<Latches>,
+    pub(crate) locks: Arc<LockTable>,
+    pub(crate) waits: LockWaits,
+    pub(crate) watched: Watched,
+    reads: ReadExecutor,
+}
+
+impl Pipeline {
+    pub(crate) fn new(storage: Arc<dyn Storage>, limits: Limits) -> Self {
+        let locks = Arc::<LockTable>::default();
+        Pipeline {
+            storage,
+            limits,
+            oracle: Oracle::default(),
+            latches: Latches::new(limits.waiting_commands),
+            raw_latches: Latches::new(limits.waiting_commands),
+            waits: LockWaits::new(limits.lock_waiters),
+            watched: Watched::new(limits.change_waiters),
+            reads: ReadExecutor::new(Arc::clone(&locks), limits),
+            locks,
+        }
+    }
+
+    pub(crate) fn set_read_pool(&mut self, pool: Arc<dyn ReadPool>) {
+        self.reads.pool = Some(pool);
+    }
+
+    /// Executes a request that reads.
+    pub(crate) async fn read<Q: Query>(
+        &self,
+        context: RequestContext<'_>,
+        query: Q,
+    ) -> Result<Q::Output> {
+        query.check(&self.limits)?;
+        self.await_commits(context.region, query.reads()).await?;
+        let reader = self.snapshot_at(context.region, query.version()).await?;
+        Ok(self.read_phase(query, &reader, context.budget).await?.1)
+    }
+
+    /// Executes a request that writes.
+    pub(crate) async fn run<C: Command>(
+        &self,
+        context: RequestContext<'_>,
+        mut command: C,
+    ) -> Result<Response<C>> {
+        self.admit(&mut command).await?;
+        self.perform(context, command).await
+    }
+
+    /// Checks a command, and limits the time for which its locks may block others.
+    pub(crate) async fn admit(&self, command: &mut impl Command) -> Result<()> {
+        command.check(&self.limits)?;
+        self.oracle.check_issued(command.newest_ts()).await?;
+        if let Some((start_ts, ttl)) = command.lock_ttl() {
+            *ttl = self.oracle.limit_ttl(&self.limits, start_ts, *ttl);
+        }
+        Ok(())
+    }
+
+    /// Executes a command that has been admitted.
+    pub(crate) async fn perform<C: Command>(
+        &self,
+        context: RequestContext<'_>,
+        command: C,
+    ) -> Result<Response<C>> {
+        let latches = self.latch(command.latches()).await?;
+        let reader = self.storage.snapshot(context.region).await?;
+        let (command, decision) = self.read_phase(command, &reader, context.budget).await?;
+        let unlocked = command.unlocks(&decision);
+        let mut writer = self.writer(context, &*reader, &latches);
+        let Outcome { writes, response } = decision.finish(&command, &mut writer).await?;
+        let range_delete = writer.range_delete;
+        self.notify(&command, unlocked);
+        self.write(context.region, reader, writes, latches, range_delete).await?;
+        Ok(response)
+    }
+
+    pub(crate) async fn latch(&self, latched: Latched) -> Result<LatchGuard> {
+        Ok(match latched {
+            Latched::Keys(keys) => self.latches.acquire(keys)?.await,
+            Latched::Range(start, end) => self.latches.acquire_range(&start, &end).await,
+            Latched::RawKeys(keys) => {
+                let guard = self.raw_latches.acquire(keys.clone())?.await;
+                for key in &keys {
+                    guard.await_blind_writes(key).await;
+                }
+                guard
+            }
+        })
+    }
+
+    /// Runs a read phase, and returns the request with its output.
+    pub(crate) fn read_phase<R: ReadPhase>(
+        &self,
+        request: R,
+        reader: &Arc<dyn Reader>,
+        budget: &dyn Budget,
+    ) -> impl Future<Output = Result<(R, R::Output)>> {
+        self.reads.run(request, Source { reader, safe_point: self.storage.safe_point() }, budget)
+    }
+
+    /// Runs a function as a read phase. Its result must be small.
+    pub(crate) async fn look_up<T: Send + 'static>(
+        &self,
+        reader: &Arc<dyn Reader>,
+        read: impl Fn(&View<'_>) -> Result<T> + Send + Sync + 'static,
+    ) -> Result<T> {
+        Ok(self.read_phase(read, reader, &Unlimited).await?.1)
+    }
+
+    fn writer<'a>(
+        &'a self,
+        context: RequestContext<'a>,
+        reader: &'a dyn Reader,
+        latches: &'a LatchGuard,
+    ) -> Writer<'a> {
+        Writer {
+            reader,
+            limits: &self.limits,
+            budget: context.budget,
+            region: RegionId::new(context.region.region_id),
+            latches,
+            oracle: &self.oracle,
+            range_delete: None,
+        }
+    }
+
+    /// Releases the pessimistic locks of the transaction `unlocked` on latched keys, and wakes the waiters for the keys.
+    fn notify(&self, command: &impl Command, unlocked: Option<Timestamp>) {
+        let keys = || command.latches().into_lock_keys();
+        if let Some(start_ts) = unlocked {
+            // From here on the latches protect the keys. If the write fails, the locks are lost, which is safe.
+            self.locks.release(start_ts, Timestamp::MAX, keys);
+        }
+        self.waits.wake(keys);
+    }
+
+    /// Writes the changes that were computed from `reader`.
+    async fn write(
+        &self,
+        context: &Context,
+        reader: Arc<dyn Reader>,
+        batch: WriteBatch,
+        latches: LatchGuard,
+        range_delete: Option<(DeleteRange, Timestamp)>,
+    ) -> Result<()> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let region = RegionId::new(context.region_id);
+        let mut changes = Changes::new(reader.term_epoch(), batch, Some(latches));
+        drop(reader);
+        let _wakes = if let Some((range, ts)) = range_delete {
+            changes.range_deleted_at = Some(ts);
+            changes.safe_point = Some(self.storage.safe_point());
+            Some(self.watched.before_range_delete(region, &range, ts))
+        } else {
+            self.watched.before_write(region, &changes.batch)
+        };
+        self.storage.write(context, changes).await
+    }
+
+    /// Waits for the published commits that a read may have to see. The read takes its snapshot afterwards.
+    pub(crate) async fn await_commits(
+        &self,
+        context: &Context,
+        (keys, version): (Keys<'_>, Timestamp),
+    ) -> Result<()> {
+        if let Some(commits) = self.latches.commits(RegionId::new(context.region_id), keys, version)
+        {
+            util::mark!("a read waits for a one-phase commit");
+            self.await_as_leader(context, commits).await?;
+        }
+        Ok(())
+    }
+
+    /// A partitioned former leader never learns the outcome of its writes, so it returns its region error instead.
+    pub(crate) async fn await_as_leader(
+        &self,
+        context: &Context,
+        writes: impl Future<Output = ()>,
+    ) -> Result<()> {
+        self.storage.snapshot(context).await?;
+        writes.await;
+        Ok(())
+    }
+
+    pub(crate) async fn snapshot_at(
+        &self,
+        context: &Context,
+        version: Timestamp,
+    ) -> Result<Arc<dyn Reader>> {
+        let reader = self.storage.snapshot(context).await?;
+        // The safe point is read after the snapshot was taken. If it is raised later, GC deletes
+        // versions only after that, so the snapshot still contains everything that `version` sees.
+        let safe_point = self.storage.safe_point();
+        if version < safe_point {
+            let rejected = Abort::BelowSafePoint { ts: version, safe_point };
+            return Err(KeyError::Abort(rejected).into());
+        }
+        Ok(reader)
+    }
+}

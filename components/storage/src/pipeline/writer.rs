@@ -1,0 +1,49 @@
+//! The timestamp step of a command, between its read phase and its write.
+//!
+//! Each function first [publishes](super::latches) the latches, and only then asks the scheduler. A reader that came
+//! before already had its timestamp, so it reads below the new one. A later reader waits for the outcome of the write.
+
+use proto::RegionId;
+use proto::Timestamp;
+
+use super::LatchGuard;
+use super::timestamps::Oracle;
+use crate::backend::Reader;
+use crate::budget::Budget;
+use crate::error::Result;
+use crate::limits::Limits;
+use crate::txn::DeleteRange;
+
+/// What a [`Decision`](super::Decision) can access.
+pub struct Writer<'a> {
+    pub(crate) reader: &'a dyn Reader,
+    pub(crate) limits: &'a Limits,
+    pub(crate) budget: &'a dyn Budget,
+    pub(super) region: RegionId,
+    pub(super) latches: &'a LatchGuard,
+    pub(super) oracle: &'a Oracle,
+    /// The range that the write deletes, and the timestamp at which it does so.
+    pub(super) range_delete: Option<(DeleteRange, Timestamp)>,
+}
+
+impl Writer<'_> {
+    /// Returns a commit timestamp for a transaction.
+    pub(crate) async fn commit_ts(&self, start_ts: Timestamp) -> Result<Timestamp> {
+        self.latches.publish(self.region, start_ts);
+        self.oracle.next().await
+    }
+
+    /// Returns the time by which raw keys expire.
+    pub(crate) async fn expiry_time(&self) -> Result<u64> {
+        self.latches.publish(self.region, Timestamp::ZERO);
+        Ok(self.oracle.expiry_time().await?.earliest_ms)
+    }
+
+    /// Gives the write the timestamp of a range delete, so that no watch and no backup passes it.
+    pub(crate) async fn delete_range(&mut self, range: &DeleteRange) -> Result<()> {
+        self.latches.publish(self.region, Timestamp::ZERO);
+        let now = self.oracle.next_or(range.version).await?;
+        self.range_delete = Some((range.clone(), now));
+        Ok(())
+    }
+}

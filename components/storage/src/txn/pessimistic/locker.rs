@@ -1,0 +1,133 @@
+//! The requests for pessimistic locks, which may [wait](crate::txn::pessimistic::waits) for other transactions.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::Timestamp;
+use proto::kvrpcpb::Context;
+use proto::tinykvext::WaitFor;
+
+use crate::budget::RequestContext;
+use crate::error::{Error, KeyError, PessimisticallyLocked, Result};
+use crate::pipeline::{Command, Pipeline, YieldNow};
+use crate::txn::pessimistic::waits::Ticket;
+use crate::txn::{AcquireLocks, Acquired, KEYS_PER_YIELD, ReleaseLocks, ScanLocks, StagedLocks};
+
+/// The maximum wait. Only a client can detect that the holder of a lock has died.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Takes and releases pessimistic locks. [`Kv::locker`](crate::Kv::locker) returns it.
+#[derive(Clone, Copy)]
+pub struct Locker<'a>(pub(crate) &'a Pipeline);
+
+impl Locker<'_> {
+    /// Takes pessimistic locks, and waits up to `timeout` for the locks of other transactions. After
+    /// that time, the error contains such a lock.
+    pub async fn lock<'a>(
+        self,
+        context: impl Into<RequestContext<'a>>,
+        mut command: AcquireLocks,
+        timeout: Duration,
+    ) -> Result<Vec<Acquired>> {
+        let context = context.into();
+        let ticket = self.0.waits.ticket(command.start_ts, timeout.min(WAIT_MAX));
+        self.0.admit(&mut command).await?;
+        let mut may_wait = !timeout.is_zero();
+        loop {
+            if let Some(acquired) =
+                self.lock_or_enqueue(context, &command, may_wait.then_some(&ticket)).await?
+            {
+                return Ok(acquired);
+            }
+            util::mark!("a request waits for a lock");
+            may_wait = ticket.woken().await?;
+        }
+    }
+
+    /// Takes the locks, or enters a queue with the ticket and returns `None`. Both happen under the latches, so a
+    /// waiter misses no release.
+    async fn lock_or_enqueue(
+        self,
+        context: RequestContext<'_>,
+        command: &AcquireLocks,
+        ticket: Option<&Ticket<'_>>,
+    ) -> Result<Option<Vec<Acquired>>> {
+        let _latches = self.0.latch(command.latches()).await?;
+        let reader = self.0.storage.snapshot(context.region).await?;
+        // A locked key is left to the command, because the lock may belong to the same transaction.
+        let is_free = |key| StagedLocks::new(&self.0.locks).get(&*reader, key).is_none();
+        if let Some(ticket) = ticket
+            && let Some(key) = command.keys.iter().find(|key| ticket.is_behind(key) && is_free(key))
+        {
+            ticket.enter(key, None)?;
+            self.0.waits.wake(|| command.keys.clone());
+            return Ok(None);
+        }
+        match self.0.read_phase(command.clone(), &reader, context.budget).await {
+            Ok((_, outcome)) => {
+                self.0.waits.wake(|| command.keys.clone());
+                Ok(Some(outcome.response))
+            }
+            Err(error) => {
+                let Some((ticket, (key, holder))) = ticket.zip(blocking_lock(&error)) else {
+                    return Err(error);
+                };
+                ticket.enter(key, Some(holder))?;
+                Ok(None)
+            }
+        }
+    }
+
+    /// Returns the old pessimistic locks of a region.
+    pub async fn scan(
+        self,
+        context: &Context,
+        scan: &ScanLocks,
+    ) -> Result<Vec<PessimisticallyLocked>> {
+        let reader = self.0.storage.snapshot(context).await?;
+        Ok(self.0.locks.scan(&*reader, scan))
+    }
+
+    /// Releases the pessimistic locks of all transactions in a range. A lock may be lost at any time, so this needs no latches.
+    pub fn release_range(self, start: &[u8], end: &[u8]) -> Result<()> {
+        self.0.limits.check_start(start)?;
+        self.0.limits.check_start(end)?;
+        self.0.locks.remove_range(start, end);
+        Ok(())
+    }
+
+    /// Releases any number of pessimistic locks; without keys, all that the transaction has in the region.
+    pub async fn release(self, context: &Context, mut release: ReleaseLocks) -> Result<()> {
+        release.check(&self.0.limits)?;
+        self.0.waits.cancel(release.start_ts);
+        if release.keys.is_empty() {
+            let reader = self.0.storage.snapshot(context).await?;
+            release.keys =
+                StagedLocks::new(&self.0.locks).keys_of(&*reader, |ts| ts == release.start_ts);
+        }
+        for keys in release.keys.chunks(KEYS_PER_YIELD) {
+            self.0.perform(context.into(), ReleaseLocks { keys: keys.to_vec(), ..release }).await?;
+            YieldNow::default().await;
+        }
+        Ok(())
+    }
+
+    /// Fails each waiter that is the youngest of a cycle. `others` are the edges of other stores.
+    pub fn break_deadlocks(self, others: &[WaitFor]) {
+        self.0.waits.break_deadlocks(others);
+    }
+
+    /// Returns the number of requests that wait for locks.
+    pub fn waiters(self) -> usize {
+        self.0.waits.waiters()
+    }
+}
+
+/// Returns the key and the holder of the lock that has caused an error.
+fn blocking_lock(error: &Error) -> Option<(&Bytes, Timestamp)> {
+    match error.as_key_error() {
+        Some(KeyError::Locked(locked)) => Some((&locked.key, locked.lock.ts)),
+        Some(KeyError::PessimisticallyLocked(locked)) => Some((&locked.key, locked.lock.start_ts)),
+        Some(_) | None => None,
+    }
+}

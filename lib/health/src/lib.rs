@@ -1,0 +1,26 @@
+//! The health of a cluster, for `tinykv-ctl status`, rolling restarts and the console.
+//!
+//! ```text
+//!   scheduler, stores ──► Monitor ──► Cluster ─┬─► assess          a verdict, with advice
+//!                                              └─► stop_blocker    why a store must not stop now
+//! ```
+//!
+//! Only the [`Monitor`] sends requests. The verdicts are functions of a [`Cluster`].
+
+mod assess;
+mod cluster;
+mod garbage;
+mod maintenance;
+mod monitor;
+mod progress;
+mod schedulers;
+mod servers;
+pub mod words;
+mod zones;
+
+pub use crate::assess::{Assessment, Level, Problem, assess};
+pub use crate::cluster::{Cluster, Region, Store, StoreState};
+pub use crate::garbage::describe_garbage;
+pub use crate::maintenance::{serve_blocker, stop_blocker};
+pub use crate::monitor::{Monitor, SCHEDULER_MAX, STORE_MAX, user_key};
+pub use crate::schedulers::describe as describe_schedulers;

@@ -1,0 +1,99 @@
+//! The problems that stores and schedulers report about themselves.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use proto::tinykvext::{MemberState, ProblemKind};
+use rpc::diagnostics::{InfoError, ServerClient};
+use security::Security;
+
+use crate::assess::{Assessment, Level, assessment};
+use crate::cluster::{Cluster, StoreState};
+
+/// The connections to the servers, by their addresses.
+#[derive(Default)]
+pub(crate) struct Servers(BTreeMap<String, ServerClient>);
+
+impl Servers {
+    /// Adds what the servers report. A scheduler that does not respond is down, although it may still be registered.
+    pub(crate) async fn ask(&mut self, cluster: &mut Cluster, security: &Security) {
+        let schedulers = cluster
+            .members
+            .iter()
+            .filter(|it| it.state() == MemberState::Up && !it.client_url.is_empty());
+        let schedulers =
+            schedulers.map(|it| (format!("The scheduler {}", it.name), it.client_url.clone()));
+        let stores = cluster.stores.iter().filter(|store| store.state != StoreState::Unresponsive);
+        let stores = stores.map(|store| (format!("Store {}", store.id), store.address.clone()));
+        let mut known = std::mem::take(&mut self.0);
+        let mut requests = Vec::new();
+        for (name, address) in schedulers.chain(stores) {
+            let mut client =
+                known.remove(&address).unwrap_or_else(|| ServerClient::new(&address, security));
+            requests.push(async move { (client.info().await, name, address, client) });
+        }
+        cluster.reported.clear();
+        for (response, name, address, client) in join_all(requests).await {
+            if let Err(InfoError::Unreachable(_)) = response
+                && let Some(member) = cluster.members.iter_mut().find(|it| it.client_url == address)
+            {
+                member.set_state(MemberState::Down);
+            }
+            if response.as_ref().is_ok_and(|info| info.is_repairing)
+                && let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address)
+            {
+                store.state = StoreState::Repairing;
+            }
+            let problems = response.into_iter().flat_map(|info| info.problems);
+            cluster.reported.extend(problems.map(|it| (it.kind(), format!("{name} {}.", it.text))));
+            self.0.insert(address, client);
+        }
+        if let Some(warning) = security.expiry().and_then(security::Expiry::warning) {
+            let text = format!("This client needs a new certificate: {warning}.");
+            cluster.reported.push((ProblemKind::CertificateExpires, text));
+        }
+    }
+}
+
+/// Returns whether a store has corrupt files, so that its replicas may not replace those of another.
+pub(crate) fn has_damage(cluster: &Cluster) -> bool {
+    let mut kinds = cluster.reported.iter().map(|(kind, _)| kind);
+    kinds.any(|kind| matches!(kind, ProblemKind::ReplicasDamaged | ProblemKind::RepairBlocked))
+}
+
+/// Assesses the first problem of a kind.
+pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessment> {
+    let (_, title) = cluster.reported.iter().find(|(found, _)| *found == kind)?;
+    let (text, advice) = match kind {
+        ProblemKind::ReplicasDamaged => (
+            "Its unreadable replicas are replaced from the others.",
+            "If this happens again, replace its disk.",
+        ),
+        ProblemKind::RepairBlocked => (
+            "Reads of the corrupt blocks may fail.",
+            "Keep all data directories. docs/corruption.md has the steps for each reason.",
+        ),
+        ProblemKind::MetadataDamaged => (
+            "It cannot lead.",
+            "Stop it, run `tinykv-ctl members replace` with its name, move its data directory away, and start it with -join.",
+        ),
+        ProblemKind::MetadataStalled => {
+            ("It cannot lead.", "Check its disk, and the network between the schedulers.")
+        }
+        ProblemKind::LinkCut => {
+            ("A failover may not work.", "Check the firewalls and the network between these two.")
+        }
+        ProblemKind::ClockOffset => (
+            "The cluster follows only a majority of the clocks.",
+            "Synchronize the clocks of all machines, with NTP.",
+        ),
+        ProblemKind::RestartLoop => ("It may stop again.", "Its log says why."),
+        ProblemKind::CertificateExpires => (
+            "No connection works without it.",
+            "Run `tinykv-ctl setup --renew`, and install the bundles.",
+        ),
+        ProblemKind::Unknown => ("", "Run the same version on all machines."),
+    };
+    let level = if kind == ProblemKind::ReplicasDamaged { Level::Repairing } else { Level::Action };
+    Some(assessment(level, title, text, advice))
+}

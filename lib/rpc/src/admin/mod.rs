@@ -1,0 +1,386 @@
+//! Administration of regions and stores.
+//!
+//! A region change is an admin command to its leader, like the scheduler's own commands. If the scheduler changes
+//! the region at the same time, the command fails, and the client sends it again with the new epoch. The
+//! scheduler may later undo a change: it removes surplus peers, and transfers leaders to balance the stores.
+//!
+//! The functions find a region by its start key, which never changes: after a split or a merge, the left region
+//! keeps the id.
+
+mod delete_range;
+mod locks;
+mod progress;
+mod settings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::eraftpb::ConfChangeType;
+use proto::metapb::{Peer, Region, StoreState};
+use proto::tikvpb::SplitRegionRequest;
+use proto::tinykvext::{
+    ChangePeerRequest, ComputeHashRequest, CountRangeDeletesRequest, RaftStateRequest,
+    RaftStateResponse, RegionStateRequest, RegionStateResponse, ScrubRequest, StoreLoadRequest,
+    StoreLoadResponse, TransferLeaderRequest,
+};
+use proto::{RegionId, StoreId};
+use util_core::Rng;
+use util_core::clock::Clock;
+
+pub use self::delete_range::Unlocked;
+use crate::SchedulerClient;
+use crate::backoff::Reason;
+use crate::config::Config;
+use crate::environment::Network;
+use crate::error::{Attempts, Cause, Error, Result};
+use crate::exchange::ChangePeer;
+use crate::failure::{Failure, check_region_error};
+use crate::request::{Operation, Requests, check_error};
+
+/// Counters of the events that remove keys without leaving a tombstone for each key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Losses {
+    /// Raised by each `tinykv-ctl recover`; zero if there was none.
+    pub recovery: u64,
+    /// Raised by each range delete of transactional keys. Only a recovery can lower it.
+    pub range_deletes: u64,
+    /// The timestamp of the last of these range deletes, or zero. Older snapshots may lack keys.
+    pub range_deleted_at: u64,
+}
+
+/// Administration of a cluster.
+#[derive(Clone)]
+pub struct Admin {
+    requests: Arc<Requests>,
+}
+
+/// Gives servers and tools the internal RPCs behind an application's client.
+pub trait Cluster: AsRef<Arc<Requests>> {
+    /// Returns the client of the scheduler.
+    fn scheduler(&self) -> &SchedulerClient {
+        &self.as_ref().environment.scheduler
+    }
+
+    /// Returns the interface for administration, which shares the client's connections and caches.
+    fn admin(&self) -> Admin {
+        Admin { requests: Arc::clone(self.as_ref()) }
+    }
+}
+
+impl Admin {
+    /// Returns the administration of the cluster of this scheduler, with caches of its own.
+    pub fn new(
+        scheduler: SchedulerClient,
+        config: Config,
+        clock: Arc<dyn Clock>,
+        rng: Rng,
+    ) -> Self {
+        let network = Network::new(scheduler, &config);
+        Admin { requests: Arc::new(Requests::new(network, config, clock, rng)) }
+    }
+
+    /// Returns the client of the scheduler.
+    pub fn scheduler(&self) -> &SchedulerClient {
+        &self.network().scheduler
+    }
+
+    fn network(&self) -> &Network {
+        &self.requests.environment
+    }
+
+    /// Splits a region at a key, given in region key encoding. Returns the left and the right region. A region with
+    /// transactional data is split at the nearest encoded key.
+    pub async fn split(&self, key: impl Into<Bytes>) -> Result<Vec<Region>> {
+        let key = key.into();
+        let split = async |operation: &mut Operation| {
+            let route = self.requests.locate(operation, &key).await?;
+            if route.region.start_key == key {
+                let id = route.region.id;
+                return Err(Cause::Invalid(format!("region {id} begins at this key already")));
+            }
+            let request = SplitRegionRequest {
+                split_keys: vec![key.clone()],
+                is_raw_kv: true,
+                ..SplitRegionRequest::default()
+            };
+            let (response, _) = self.requests.send(operation, &key, &request).await?;
+            if response.regions.len() < 2 {
+                return Err(Cause::Invalid("a region begins at this key already".to_owned()));
+            }
+            Ok(response.regions)
+        };
+        self.requests.run("split", split).await
+    }
+
+    /// Transfers the leadership of a region to a peer, and waits until the peer is the leader.
+    pub async fn transfer_leader(&self, region: &Region, to: Peer) -> Result<()> {
+        let transfer = async |operation: &mut Operation| {
+            loop {
+                let request = TransferLeaderRequest { context: None, peer: Some(to) };
+                let start = &region.start_key;
+                let (response, _) = self.requests.send(operation, start, &request).await?;
+                check_error(response.error)?;
+                // The transfer has started, and may still fail. So the client sends the command again from
+                // time to time.
+                for _ in 0..CHECKS {
+                    self.requests.pause(operation, Reason::Region).await?;
+                    match self.try_region_state(to.on_store(), RegionId::new(region.id)).await {
+                        Ok(state) if state.leader == Some(to) => return Ok(()),
+                        Ok(_) => {
+                            operation.record_failure(at(to.on_store()), &"it does not lead yet");
+                        }
+                        Err(failure) => operation.record_failure(at(to.on_store()), &failure),
+                    }
+                }
+            }
+        };
+        self.requests.run("move the leader", transfer).await
+    }
+
+    /// Adds a peer, which needs a new id, to a region. Returns the changed region. The store must be up. The peer is a
+    /// learner until it has the data.
+    pub async fn add_peer(&self, region: &Region, peer: Peer) -> Result<Region> {
+        let id = peer.store_id;
+        let store = self.network().scheduler.store(StoreId::new(id)).await?;
+        let blocker = match store.map(|store| store.state()) {
+            None => Some("does not exist"),
+            Some(StoreState::Tombstone) => Some("has been removed"),
+            Some(StoreState::Offline) => Some("is being removed"),
+            Some(StoreState::Up) => {
+                (!self.responds(StoreId::new(id)).await).then_some("does not respond")
+            }
+        };
+        if let Some(blocker) = blocker {
+            let why = format!("store {id} {blocker}; choose a store that is up");
+            return Err(Error::without_attempts("add the peer", Cause::Invalid(why)));
+        }
+        self.change_peer("add the peer", ConfChangeType::AddLearnerNode, region, peer).await
+    }
+
+    /// Removes a peer from a region. A leader transfers its leadership first. Returns the changed region.
+    pub async fn remove_peer(&self, region: &Region, peer: Peer) -> Result<Region> {
+        self.change_peer("remove the peer", ConfChangeType::RemoveNode, region, peer).await
+    }
+
+    async fn change_peer(
+        &self,
+        name: &'static str,
+        change: ConfChangeType,
+        region: &Region,
+        peer: Peer,
+    ) -> Result<Region> {
+        let attempt = async |operation: &mut Operation| {
+            let request = ChangePeerRequest { context: None, peer: Some(peer) };
+            let request = ChangePeer { change, request };
+            let start = &region.start_key;
+            let (response, _) = self.requests.send(operation, start, &request).await?;
+            check_error(response.error)?;
+            let nothing = || Cause::Malformed("the region after the change is missing".to_owned());
+            response.region.ok_or_else(nothing)
+        };
+        self.requests.run(name, attempt).await
+    }
+
+    /// Collects the [`Losses`] from every region's leader, because the scheduler learns of a recovery only later.
+    pub async fn losses(&self) -> Result<Losses> {
+        let mut losses = Losses::default();
+        let mut start = Bytes::new();
+        // For each region counted so far, the sum before it was added.
+        let mut sums = BTreeMap::new();
+        loop {
+            let count = async |operation: &mut Operation| {
+                let request = CountRangeDeletesRequest::default();
+                let (response, region) = self.requests.send(operation, &start, &request).await?;
+                check_error(response.error)?;
+                Ok((response.range_deletes, response.range_deleted_at, region))
+            };
+            let (count, deleted_at, region) =
+                self.requests.run("look for lost keys", count).await?;
+            // After a merge, a region is visited twice, and its second count includes the first.
+            let before = *sums.entry(region.id).or_insert(losses.range_deletes);
+            losses.range_deletes = before + count;
+            losses.range_deleted_at = losses.range_deleted_at.max(deleted_at);
+            losses.recovery = region.epoch().generation().max(losses.recovery);
+            if region.end_key.is_empty() {
+                return Ok(losses);
+            }
+            start = region.end_key.clone();
+        }
+    }
+
+    /// Makes every replica of a region compute a hash of its data at the same log entry, and returns the hashes.
+    /// Replicas with equal hashes have equal data. `start` is the region's start key, as regions encode it. This
+    /// function skips the stores in `unresponsive`, and adds the stores that do not respond.
+    pub async fn hash_replicas(
+        &self,
+        start: &[u8],
+        unresponsive: &mut BTreeSet<StoreId>,
+    ) -> Result<Hashed> {
+        let hash = async |operation: &mut Operation| {
+            let request = ComputeHashRequest { context: None };
+            let (response, region) = self.requests.send(operation, start, &request).await?;
+            check_error(response.error)?;
+            let region = Region::clone(&region);
+            let index = response.index;
+            let mut replicas: Vec<_> = region.peers.iter().map(|peer| (*peer, None)).collect();
+            // These stores respond, but have no replica of this region yet.
+            let mut lacking = BTreeSet::new();
+            // A replica that is created from a snapshot now never applies this log entry.
+            let until = self.requests.clock.now() + self.requests.config.operation_total / 2;
+            loop {
+                let mut is_complete = true;
+                for (peer, hash) in replicas.iter_mut().filter(|(_, hash)| hash.is_none()) {
+                    let store = peer.on_store();
+                    if unresponsive.contains(&store) || lacking.contains(&store) {
+                        continue;
+                    }
+                    match self.try_region_state(store, region.region_id()).await {
+                        Ok(state) if state.hash_index == index => *hash = Some(state.hash),
+                        Ok(_) | Err(Failure::Busy(_)) => is_complete = false,
+                        Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
+                        Err(_) => drop(unresponsive.insert(store)),
+                    }
+                }
+                if is_complete || self.requests.clock.now() > until {
+                    return Ok(Hashed { region, index, replicas });
+                }
+                self.requests.pause(operation, Reason::Region).await?;
+            }
+        };
+        self.requests.run("compare the replicas", hash).await
+    }
+
+    /// Makes a store read all its files, which may take hours. Fails if it finds corruption that its caches may hide.
+    pub async fn scrub(&self, store: StoreId) -> Result<()> {
+        const TIMEOUT: std::time::Duration = std::time::Duration::from_hours(12);
+        let scrubbed = async {
+            let mut stub = self.network().stub(store).await?.ext.clone();
+            crate::exchange::unary(TIMEOUT, stub.scrub(ScrubRequest {})).await
+        };
+        scrubbed.await.map(drop).map_err(|failure| error("scrub the files", at(store), &failure))
+    }
+
+    /// Returns the state of a region on one store. Does not retry, because callers also use it to detect an
+    /// unresponsive store.
+    pub async fn region_state(
+        &self,
+        store: StoreId,
+        region: RegionId,
+    ) -> Result<RegionStateResponse> {
+        let state = self.try_region_state(store, region).await;
+        state.map_err(|failure| error("get the region state", at(store), &failure))
+    }
+
+    /// Returns whether a store responds, even with an error. The client tries only once.
+    pub async fn responds(&self, store: StoreId) -> bool {
+        match self.try_region_state(store, RegionId::INVALID).await {
+            Err(Failure::Unreachable(_) | Failure::NoResponse(_) | Failure::NotLocated(_)) => false,
+            Ok(_) | Err(_) => true,
+        }
+    }
+
+    /// Returns the Raft state of a region on one store. The client tries only once.
+    pub async fn raft_state(&self, store: StoreId, region: RegionId) -> Result<RaftStateResponse> {
+        let request = RaftStateRequest { region_id: region.get(), ..Default::default() };
+        self.ask_raft_state(store, request).await
+    }
+
+    /// Like [`raft_state`](Self::raft_state), and also returns the sent Raft messages with sequence numbers above
+    /// `after`. The store starts recording messages at the first such request.
+    pub async fn raft_messages(
+        &self,
+        store: StoreId,
+        region: RegionId,
+        after: u64,
+    ) -> Result<RaftStateResponse> {
+        let request = RaftStateRequest {
+            region_id: region.get(),
+            with_messages: true,
+            messages_after: after,
+        };
+        self.ask_raft_state(store, request).await
+    }
+
+    async fn ask_raft_state(
+        &self,
+        store: StoreId,
+        request: RaftStateRequest,
+    ) -> Result<RaftStateResponse> {
+        let ask = self
+            .network()
+            .call_store(store, |mut stub| async move { stub.ext.raft_state(request).await });
+        let state = ask
+            .await
+            .and_then(|mut state| check_region_error(state.region_error.take()).map(|()| state));
+        state.map_err(|failure| error("get the Raft state", at(store), &failure))
+    }
+
+    /// Returns how many reads and writes a store has executed since it started. The client tries only once.
+    pub async fn store_load(&self, store: StoreId) -> Result<StoreLoadResponse> {
+        let ask = self.network().call_store(store, |mut stub| async move {
+            stub.ext.store_load(StoreLoadRequest {}).await
+        });
+        ask.await.map_err(|failure| error("get the store load", at(store), &failure))
+    }
+
+    async fn try_region_state(
+        &self,
+        store: StoreId,
+        region: RegionId,
+    ) -> Result<RegionStateResponse, Failure> {
+        let request = RegionStateRequest { region_id: region.get() };
+        let ask = self
+            .network()
+            .call_store(store, |mut stub| async move { stub.ext.region_state(request).await });
+        let mut state = ask.await?;
+        check_region_error(state.region_error.take())?;
+        Ok(state)
+    }
+}
+
+/// The hashes of the replicas of a region.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Hashed {
+    /// The region.
+    pub region: Region,
+    /// The index of the log entry.
+    pub index: u64,
+    /// The hash of each peer. `None` if the peer did not report it in time; zero if its data cannot be read.
+    pub replicas: Vec<(Peer, Option<u64>)>,
+}
+
+impl Hashed {
+    /// Returns the peers that have read all their data, with their hashes.
+    pub fn readable(&self) -> impl Iterator<Item = (Peer, u64)> {
+        self.replicas.iter().filter_map(|(peer, hash)| Some((*peer, hash.filter(|it| *it != 0)?)))
+    }
+}
+
+/// How many times the client checks for the new leader before it sends the command again.
+const CHECKS: u32 = 8;
+
+fn at(store: StoreId) -> String {
+    format!("store {store}")
+}
+
+/// Returns the error for a single failed attempt.
+fn error(operation: &'static str, target: impl Into<String>, failure: &Failure) -> Error {
+    let mut attempts = Attempts::default();
+    attempts.add(target, failure.to_string());
+    let cause = match failure {
+        Failure::RegionNotFound => Cause::NotFound(failure.to_string()),
+        Failure::Corrupt(_) => Cause::Corrupt,
+        Failure::Rejected(text) => Cause::Rejected(text.clone()),
+        Failure::NotLeader { .. }
+        | Failure::KeyNotInRegion
+        | Failure::EpochNotMatch { .. }
+        | Failure::StaleCommand
+        | Failure::StoreNotMatch
+        | Failure::Busy(_)
+        | Failure::Unreachable(_)
+        | Failure::NoResponse(_)
+        | Failure::NotLocated(_) => Cause::Exhausted,
+    };
+    Error::new(operation, cause, attempts)
+}
