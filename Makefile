@@ -52,16 +52,21 @@ book: python experiments ## the documentation, as a site with search
 # Not every shell expands the tilde in DIR=~/directory.
 workspace = $(patsubst ~/%,$(HOME)/%,$(DIR))
 
-.PHONY: course progress hint
-course: compiler ## a skeleton to fill in; DIR=../my-tinykv FROM=3a BUG=n
-	@$(CARGO) run -p skeleton -- "$(workspace)" "$(FROM)" "$(BUG)"
+SKELETON := "$(TARGET_DIR)/debug/skeleton"
+
+.PHONY: course progress hint skeleton
+course: skeleton ## a skeleton to fill in; DIR=../my-tinykv FROM=3a BUG=n
+	@$(SKELETON) course "$(workspace)" "$(FROM)" "$(BUG)"
 	@$(CARGO) update --quiet --workspace --manifest-path "$(workspace)/Cargo.toml"
-project%: ## the tests of lesson 1, 2aa, ... 6d; ONLY=test SEED=n REAL=0 TRACE=1
-	@scripts/lesson $*
-progress: ## the state of all lessons; JSON=1 SEED=n SEEDS=n
-	@scripts/progress
-hint: ## the next of three hints for a function; FOR=Raft::campaign
-	@scripts/hint "$(FOR)"
+project%: skeleton ## the tests of lesson 1, 2aa, ... 6d; ONLY=test SEED=n REAL=0 TRACE=1
+	@$(SKELETON) project $*
+progress: skeleton ## the state of all lessons; JSON=1 SEED=n SEEDS=n
+	@$(SKELETON) progress
+hint: skeleton ## the next of three hints for a function; FOR=Raft::campaign
+	@$(SKELETON) hint "$(FOR)"
+# It is not started by `cargo run`, whose variables would make the Cargo that it calls compile some libraries again.
+skeleton: compiler
+	@$(CARGO) build -p skeleton $$([ ! -e $(SKELETON) ] || echo --quiet)
 
 ## Check (docs/testing.md)
 
@@ -93,8 +98,8 @@ test: packages etcd ## unit tests, the course, some seeds, real clusters
 # These measure times, or fill all cores, so they never run at the same time.
 .NOTPARALLEL:
 # These use the dev profile, as CI does, unless RELEASE=1 is set.
-REAL = $(TEST) $(if $(RELEASE),--release)
-E2E = $(REAL) --features e2e --test e2e
+TEST_IN_PROFILE = $(TEST) $(if $(RELEASE),--release)
+E2E = $(TEST_IN_PROFILE) --features e2e --test e2e
 test-all abuse: RELEASE := 1
 test-all: test test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd ## test, and those of the next seven lines
 test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
@@ -111,7 +116,7 @@ e2e:
 		$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
 chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause SCHEDULERS=1 RELEASE=1
 	@scripts/system-packages gdb:gdb strace:strace $(if $(filter 0,$(shell id -u)),nft:nftables)
-	CHAOS_SECONDS=$(or $(SECONDS),300) $(REAL) --test chaos -- --nocapture
+	CHAOS_SECONDS=$(or $(SECONDS),300) $(TEST_IN_PROFILE) --test chaos -- --nocapture
 model: packages ## random commands of an administrator; SEEDS=100 SEED=n
 	SEEDS=$(or $(SEEDS),$(if $(SEED),1,100)) $(TEST) --release --features e2e --test model new_seeds
 browser abuse check-http: packages ## the console; hostile clients; the HTTP interface
@@ -199,7 +204,7 @@ packages:
 python:
 	@scripts/system-packages --without-rocksdb python3:python3
 compiler:
-	@scripts/system-packages --without-rocksdb
+	@scripts/system-packages --without-rocksdb >&2
 etcd:
 	@scripts/debian-programs "$(TARGET_DIR)/debian" etcd etcd-server etcd-client
 

@@ -7,14 +7,20 @@ use serde::Deserialize;
 use syn::spanned::Spanned;
 use syn::{Block, Expr, ExprMatch, ImplItem, Item, Stmt, Type};
 
-use crate::{Result, read, read_all};
+use crate::{Result, read, read_all, root};
 
-/// The file of a lesson. `scripts/lesson` reads its keys `title`, `unit` and `cluster`.
+/// The file of a lesson.
 #[derive(Debug, Deserialize)]
 pub struct Lesson {
     /// The name of the file, such as `2ab`. The lessons are in the order of their names.
     #[serde(skip)]
     pub name: String,
+    /// What the lesson is about.
+    pub title: String,
+    /// The arguments of `cargo test` for its tests without a cluster.
+    pub unit: Option<String>,
+    /// The same for its tests of a cluster, which can also run on real disks.
+    pub cluster: Option<String>,
     /// The functions that the student writes.
     #[serde(default, rename = "exercise")]
     pub exercises: Vec<Exercise>,
@@ -28,7 +34,7 @@ pub struct Exercise {
     pub file: Option<String>,
     /// Its name, or `Type::name` for a method.
     pub function: String,
-    /// The first hint. `scripts/hint` shows the three hints.
+    /// The first hint.
     pub question: String,
     /// The second hint.
     pub helpers: String,
@@ -43,20 +49,29 @@ pub struct Exercise {
 
 /// Returns all lessons in their order.
 pub fn all() -> Result<Vec<Lesson>> {
+    all_in(root())
+}
+
+pub(crate) fn all_in(workspace: &Path) -> Result<Vec<Lesson>> {
     let parse = |(name, text): (String, String)| {
         let lesson = toml::from_str(&text).map_err(|error| format!("lesson {name}: {error}"))?;
         Ok(Lesson { name, ..lesson })
     };
-    read_all("tests/course/lessons", ".toml")?.into_iter().map(parse).collect()
+    read_all(workspace.join("tests/course/lessons"), ".toml")?.into_iter().map(parse).collect()
+}
+
+pub(crate) fn names(lessons: &[Lesson]) -> Vec<&str> {
+    lessons.iter().map(|lesson| lesson.name.as_str()).collect()
 }
 
 /// Returns the lesson with this name, and all later ones.
 pub fn from<'a>(lessons: &'a [Lesson], name: &str) -> Result<&'a [Lesson]> {
     let Some(first) = lessons.iter().position(|it| it.name.eq_ignore_ascii_case(name)) else {
-        let names: Vec<&str> = lessons.iter().map(|lesson| lesson.name.as_str()).collect();
-        return Err(
-            format!("there is no lesson {name}; the lessons are {}", names.join(", ")).into()
-        );
+        return Err(format!(
+            "there is no lesson {name}; the lessons are {}",
+            names(lessons).join(", ")
+        )
+        .into());
     };
     Ok(&lessons[first..])
 }
@@ -86,13 +101,18 @@ fn range_of(node: &impl Spanned) -> Range<usize> {
 }
 
 impl Exercise {
+    /// Returns the string literal in its `todo!` or above its placeholder.
+    pub fn marker(&self, lesson: &str) -> String {
+        format!("\"{}: {}\"", lesson.to_uppercase(), self.function)
+    }
+
     fn cut(&self, lesson: &str, source: &mut String) -> Result<usize> {
         let body = find_body(source, &self.function)?;
         let text = &source[range_of(&body)];
         if let Some(missing) = self.given.iter().find(|given| !text.contains(*given)) {
             return Err(format!("{} has no `{missing}`", self.function).into());
         }
-        let marker = format!("\"{}: {}\"", lesson.to_uppercase(), self.function);
+        let marker = self.marker(lesson);
         let mut lines = 0;
         for (range, replacement) in self.gaps(&body, source, &marker).into_iter().rev() {
             let removed = &source[range.clone()];

@@ -2,9 +2,11 @@
 //!
 //! The workspace is a copy of our sources. [`lesson`] cuts the exercises out of it, or [`bug`] applies a mutant to it.
 //! The sources have no annotations for this: the files in `tests/course/lessons` name the functions.
+//! The student gets a copy of this crate too, for the commands of [`tutor`].
 
 pub mod bug;
 pub mod lesson;
+pub mod tutor;
 pub mod workspace;
 
 use std::path::Path;
@@ -26,7 +28,7 @@ fn read(path: &Path) -> Result<String> {
 
 /// Returns the name and the text of each file with this suffix in a directory of the repository, in the order of the
 /// names.
-pub fn read_all(directory: &str, ending: &str) -> Result<Vec<(String, String)>> {
+pub fn read_all(directory: impl AsRef<Path>, ending: &str) -> Result<Vec<(String, String)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(root().join(directory))? {
         let entry = entry?;

@@ -1,32 +1,42 @@
-//! The binary behind `make course`. Its arguments are the values of `DIR`, `FROM` and `BUG`, which may be empty.
+//! The binary behind the course's targets of `make`. Its arguments are the target and its variables, which may be empty.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool prints")]
 
 use std::path::Path;
 use std::process::ExitCode;
 
+use skeleton::tutor::Tutor;
 use skeleton::{Result, bug, lesson, workspace};
 
 const USAGE: &str = "make course DIR=../my-tinykv, with either FROM=lesson or BUG=number, or none";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let result = match &arguments[..] {
-        [directory, from, bug] if !directory.is_empty() && (from.is_empty() || bug.is_empty()) => {
-            create(Path::new(directory), from, bug)
-        }
-        _ => Err(format!("the command is: {USAGE}").into()),
-    };
-    match result {
-        Ok(next) => {
-            println!("{next}");
-            ExitCode::SUCCESS
-        }
+    match run(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("error: {error}");
             ExitCode::FAILURE
         }
     }
+}
+
+/// Returns `false` if a lesson is incomplete.
+fn run(arguments: &[&str]) -> Result<bool> {
+    let tutor = || Tutor::open(Path::new("."));
+    match *arguments {
+        ["project", lesson] => return tutor()?.test(lesson),
+        ["hint", function] => tutor()?.hint(function)?,
+        ["progress"] => tutor()?.progress()?,
+        ["course", directory, from, bug]
+            if !directory.is_empty() && (from.is_empty() || bug.is_empty()) =>
+        {
+            println!("{}", create(Path::new(directory), from, bug)?);
+        }
+        _ => return Err(format!("the command is: {USAGE}").into()),
+    }
+    Ok(true)
 }
 
 /// Writes the workspace, and returns what the student does next.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::{Result, read, root};
 
 /// What the lessons need. The last step of the course, the playground, needs the rest of the servers and two tools.
-const COPIED: [&str; 30] = [
+const COPIED: &[&str] = &[
     ".cargo",
     ".gitignore",
     "ARCHITECTURE.md",
@@ -23,13 +23,8 @@ const COPIED: [&str; 30] = [
     "proto",
     "rustfmt.toml",
     "scripts/c++",
-    "scripts/each-test",
     "scripts/first-build",
-    "scripts/hint",
-    "scripts/lesson",
-    "scripts/progress",
     "scripts/system-packages",
-    "scripts/unwritten",
     "tests/course",
     "tests/judge",
     "tests/support",
@@ -37,6 +32,8 @@ const COPIED: [&str; 30] = [
     "tools/ctl",
     "tools/launcher",
     "tools/playground",
+    "tools/skeleton/src",
+    "tools/skeleton/template",
 ];
 
 /// The files that exist only in the student's workspace.
@@ -50,6 +47,9 @@ const OWN: [(&str, &str); 5] = [
 
 /// The beginning of its manifest.
 const MANIFEST: &str = include_str!("../template/manifest.toml");
+
+/// The manifest of this crate.
+const OWN_MANIFEST: &str = include_str!("../Cargo.toml");
 
 /// Creates a solved workspace in a new directory, and calls `change` with it. After an error, the directory is gone
 /// again.
@@ -84,6 +84,9 @@ fn fill(directory: &Path) -> Result<()> {
     for (path, text) in OWN {
         fs::write(directory.join(path), text)?;
     }
+    let (own_manifest, _tests) =
+        OWN_MANIFEST.split_once("\n# The workspace of a student").expect("it has this line");
+    fs::write(directory.join("tools/skeleton/Cargo.toml"), own_manifest)?;
     fs::write(
         directory.join("Cargo.toml"),
         format!("{MANIFEST}\n{}", shared_manifest(directory)?),
@@ -93,8 +96,7 @@ fn fill(directory: &Path) -> Result<()> {
 
 /// Returns the version and the dependencies from our manifest, without the crates that are not in `directory`.
 fn shared_manifest(directory: &Path) -> Result<String> {
-    let ours =
-        read(&root().join("Cargo.toml"))?.replace("tests/my-raft", "components/my-raft");
+    let ours = read(&root().join("Cargo.toml"))?.replace("tests/my-raft", "components/my-raft");
     let lines = ours.lines().skip_while(|line| *line != "[workspace.package]");
     let lines = lines.take_while(|line| !line.starts_with("[workspace.lints"));
     let is_there = |line: &&str| {

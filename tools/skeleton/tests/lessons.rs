@@ -10,7 +10,8 @@ use skeleton::{bug, lesson, read_all, root, workspace};
 /// Runs the binary, and returns its output or its error.
 fn course(directory: &Path, from: &str, bug: &str) -> Result<String, String> {
     let mut binary = Command::new(env!("CARGO_BIN_EXE_skeleton"));
-    let output = binary.arg(directory).args([from, bug]).output().expect("the binary starts");
+    let output =
+        binary.arg("course").arg(directory).args([from, bug]).output().expect("the binary starts");
     let text = |bytes| String::from_utf8(bytes).expect("it prints text");
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
@@ -28,7 +29,7 @@ fn every_exercise_has_its_function_and_is_in_the_handout() {
         let handout = root().join(format!("docs/course/{}.md", lesson.name));
         let handout = fs::read_to_string(handout).unwrap();
         for exercise in &lesson.exercises {
-            let todo = format!("\"{}: {}\"", lesson.name.to_uppercase(), exercise.function);
+            let todo = exercise.marker(&lesson.name);
             let file = exercise.file.as_deref().unwrap_or("my-raft/src/lib.rs");
             assert!(source(&directory, file).contains(&todo), "{todo}");
             assert!(handout.contains(&format!("`{}`", exercise.function)), "no handout has {todo}");
