@@ -24,3 +24,19 @@ jobs:
           # .ci/run clears the environment, so rustup looks for its toolchains in the home directory.
           ln -s "$RUSTUP_HOME" "$HOME/.rustup"
       - run: .ci/run
+
+  # What a student and a new user run first.
+  laptops:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      - run: make progress JSON=1 SEEDS=1 | tee /dev/stderr | grep '"next":.null'
+      - run: make project2b SEEDS=1
+      - run: cargo test -p tinykv-client
+      - run: printf 'put apple red\nkill 1\nget apple\n' | make playground | grep 'value *red'

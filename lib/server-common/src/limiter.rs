@@ -116,7 +116,8 @@ fn memory(max: usize) -> Pool {
 /// Raises the limit on descriptors as far as the system allows, and returns half of it.
 pub(crate) fn connections_max() -> usize {
     let limit = getrlimit(Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    // macOS reports no maximum, but rejects more than this.
+    let raised = Rlimit { current: limit.maximum.or(limit.current.max(Some(10_240))), ..limit };
     // If this fails, the old limit remains.
     let _ = setrlimit(Nofile, raised);
     let files = getrlimit(Nofile).current;

@@ -58,6 +58,7 @@ pub mod record;
 pub mod results;
 pub mod status;
 pub mod system;
+mod timer;
 pub mod usage;
 pub mod wait;
 pub mod workload;

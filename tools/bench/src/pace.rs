@@ -19,14 +19,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
-};
-use tokio::io::AsyncReadExt as _;
-use tokio::net::unix::pipe;
 use tokio::sync::Semaphore;
 use util::clock::{Clock, Instant};
+
+use crate::timer::Timer;
 
 /// The shortest pause between two checks of the schedule. The operations that become due in the meantime start
 /// together.
@@ -109,25 +105,6 @@ impl Schedule {
 fn periods(rate: u64, elapsed: Duration) -> u64 {
     let count = elapsed.as_nanos().saturating_mul(u128::from(rate)) / 1_000_000_000;
     u64::try_from(count).unwrap_or(u64::MAX)
-}
-
-/// A timer with a precision of some microseconds. Tokio's timers count milliseconds, which is longer than the latencies
-/// to measure. Tokio sees this kernel timer as a pipe on which eight bytes arrive when the time has passed.
-struct Timer(pipe::Receiver);
-
-impl Timer {
-    fn new() -> std::io::Result<Self> {
-        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
-        Ok(Timer(pipe::Receiver::from_owned_fd_unchecked(timer)?))
-    }
-
-    async fn wait(&mut self, time: Duration) -> std::io::Result<()> {
-        let it_value = Timespec::try_from(time).map_err(std::io::Error::other)?;
-        let once = Itimerspec { it_interval: Timespec::default(), it_value };
-        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
-        self.0.read_u64_le().await.map(drop)
-    }
 }
 
 #[cfg(test)]

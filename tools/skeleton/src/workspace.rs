@@ -8,6 +8,7 @@ use crate::{Result, read, root};
 /// What the lessons need. The last step of the course, the playground, needs the rest of the servers and two tools.
 const COPIED: &[&str] = &[
     ".cargo",
+    ".devcontainer",
     ".gitignore",
     "ARCHITECTURE.md",
     "Cargo.lock",

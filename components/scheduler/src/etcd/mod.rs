@@ -33,6 +33,7 @@ pub mod grpc;
 pub(crate) mod maintenance;
 pub mod members;
 pub mod metadata;
+mod platform;
 mod registration;
 mod snapshot;
 pub(crate) mod supervisor;

@@ -3,9 +3,7 @@
 //! etcd serves clients only on a Unix socket in its working directory, which only the scheduler's user can enter.
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -20,6 +18,7 @@ use slog::{Logger, info, warn};
 use util::clock::Clock;
 use util::worker::{Alarm, Thread};
 
+use super::platform::{ShortPath, Tether};
 use crate::environment::Environment;
 
 /// The name of the socket. etcd requires a port in it.
@@ -57,7 +56,7 @@ pub(super) const WIPED: &str = "this scheduler is a member, but has lost its dat
 
 /// A running etcd. Dropping this value stops it.
 pub(crate) struct Supervisor {
-    directory: File,
+    directory: ShortPath,
     shared: Arc<Shared>,
     thread: Option<Thread>,
 }
@@ -86,7 +85,7 @@ impl Supervisor {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         // Ctrl-c must not stop etcd before the scheduler has stepped down.
         command.process_group(0);
-        end_with_parent(&mut command);
+        Tether::prepare(&mut command);
         let shared = Arc::<Shared>::default();
         let watcher = Watcher {
             command,
@@ -96,15 +95,15 @@ impl Supervisor {
             failure: Arc::clone(&environment.failure),
             logger: environment.logger.clone(),
         };
-        let directory = File::open(directory)?;
+        let directory = ShortPath::to(directory)?;
         // The panic hook stops the process after a panic on this thread.
         let thread = Some(Thread::spawn("etcd", &Alarm::ignored(), || watcher.run())?);
         Ok(Supervisor { directory, shared, thread })
     }
 
-    /// Returns the URL of the socket. Its real path may exceed the 107 bytes that a socket address can have.
+    /// Returns the URL of the socket.
     pub(crate) fn url(&self) -> String {
-        format!("unix:///proc/self/fd/{}/{SOCKET}", self.directory.as_raw_fd())
+        format!("unix://{}", self.directory.get().join(SOCKET).display())
     }
 }
 
@@ -122,20 +121,6 @@ impl Drop for Supervisor {
         drop(state);
         let _ = self.thread.take().map(Thread::join);
     }
-}
-
-/// Makes the kernel kill the child when the *thread* that starts it ends, also by `kill -9`.
-#[expect(unsafe_code, reason = "the child must make this system call between fork and exec")]
-fn end_with_parent(command: &mut Command) {
-    let parent = rustix::process::getpid();
-    let request_signal = move || {
-        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-        // The parent may have died before the request.
-        let is_alive = rustix::process::getppid() == Some(parent);
-        if is_alive { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
-    };
-    // SAFETY: the closure makes two system calls, and neither allocates nor takes a lock.
-    unsafe { command.pre_exec(request_signal) };
 }
 
 /// The thread that starts etcd, and reads its log.
@@ -172,8 +157,10 @@ impl Watcher {
         }
         // etcd 3.4 does not start if its previous process has left the socket behind.
         let _ = std::fs::remove_file(&self.socket);
-        let mut child = match self.command.spawn() {
-            Ok(child) => child,
+        let spawned =
+            self.command.spawn().and_then(|mut child| Ok((Tether::attach(&mut child)?, child)));
+        let (_tether, mut child) = match spawned {
+            Ok(spawned) => spawned,
             Err(error) => return Exit::Fatal(cannot_run(self.command.get_program(), &error)),
         };
         info!(self.logger, "etcd started"; "pid" => child.id());
