@@ -10,23 +10,26 @@ CLUSTER := $(filter-out tinykv-gateway tinykv-bench,$(PROGRAMS))
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 TEST := scripts/run-tests
 
-# Builds the binaries $(1) with the options $(2). A running binary can be replaced.
+# Builds the binaries $(1) with the options $(2), and copies them from the directory $(3). A running binary can be replaced.
 define programs
-@scripts/first-build "$(TARGET_DIR)" "9 to 18"
-$(CARGO) build --release -p tinykv $(1:%=--bin %) $(2)
+@scripts/first-build "$(TARGET_DIR)" "$(if $(filter debug,$(3)),7 to 12,15 to 30)"
+$(CARGO) build $(1:%=--bin %) $(2)
 @mkdir -p bin
-@for program in $(1); do cp -f "$(TARGET_DIR)/release/$$program" bin/ && echo "bin/$$program" || exit 1; done
+@for program in $(1); do cp -f "$(TARGET_DIR)/$(3)/$$program" bin/ && echo "bin/$$program" || exit 1; done
 endef
+RELEASED := --release -p tinykv
+# With these, all crates have the same features as in `make test`, which then compiles none of them again.
+AS_TESTED := --features coprocessor/testing,tinykv-codec/testing,tinykv-security/testing
 
 ## Run
 
 .PHONY: playground build s3 package deb image
-playground: packages $(if $(SCHEDULERS),etcd) ## a cluster with a prompt; STORES=3 SCHEDULERS=3 TLS=1
-	$(call programs,$(CLUSTER),--no-default-features --features jemalloc)
+playground: packages $(if $(SCHEDULERS),etcd) ## a cluster with a prompt; STORES=3 SCHEDULERS=3 TLS=1 RELEASE=1
+	$(call programs,$(CLUSTER),$(if $(RELEASE),$(RELEASED),$(AS_TESTED)),$(if $(RELEASE),release,debug))
 	@PATH="$$PATH:$(abspath $(TARGET_DIR))/debian/usr/bin" bin/tinykv-playground --stores $(or $(STORES),3) \
 		--schedulers $(or $(SCHEDULERS),1) $(if $(TLS),--tls)
 build s3: packages ## all binaries into bin/; s3 adds backups in S3
-	$(call programs,$(PROGRAMS),$(if $(filter s3,$@),--features s3))
+	$(call programs,$(PROGRAMS),$(RELEASED) $(if $(filter s3,$@),--features s3),release)
 
 PACKAGES := $(TARGET_DIR)/packages
 pack = scripts/package $(1) $(PACKAGES) $(PROGRAMS:%=bin/%)
@@ -47,7 +50,7 @@ book: python experiments ## the documentation, as a site with search
 	@mdbook --version >/dev/null 2>&1 || $(CARGO) install --locked mdbook --version '^0.5'
 	scripts/book "$(TARGET_DIR)/book"
 
-## The course (docs/course/README.md)
+# The course (docs/course/README.md)
 
 # Not every shell expands the tilde in DIR=~/directory.
 workspace = $(patsubst ~/%,$(HOME)/%,$(DIR))
@@ -208,6 +211,10 @@ compiler:
 etcd:
 	@scripts/debian-programs "$(TARGET_DIR)/debian" etcd etcd-server etcd-client
 
+COMMON := playground build course project% progress hint test lint simulate bench
 help:
-	@awk -F ':.*## ' '/^## / { print substr($$0, 4) } \
-		/^[a-z0-9 %-]+:.*## / { gsub(/ /, ", ", $$1); printf "  %-28s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' -v common="$(COMMON)" '/^## / { rest = rest substr($$0, 4) "\n" } \
+		/^[a-z0-9 %-]+:.*## / { split($$1, names, " "); gsub(/ /, ", ", $$1); line = sprintf("  %-28s %s\n", $$1, $$2); \
+			if (index(" " common " ", " " names[1] " ")) first[names[1]] = line; else rest = rest line } \
+		END { print "Start here"; count = split(common, order, " "); \
+			for (n = 1; n <= count; n++) printf "%s", first[order[n]]; printf "\n%s", rest }' $(MAKEFILE_LIST)

@@ -39,6 +39,12 @@ pub(crate) fn print_banner(
     print("");
     print(&format!("  data       {}", cluster.dir.display()));
     print("");
+    if cfg!(debug_assertions) {
+        print(
+            "This build is not for benchmarks. `make playground RELEASE=1` starts the optimised one.",
+        );
+        print("");
+    }
     print("Connect from another terminal:");
     print("");
     if let Files { ca: Some(ca), certificate: Some(certificate), key: Some(key), .. } =
