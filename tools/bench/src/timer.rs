@@ -38,6 +38,7 @@ impl Timer {
         Ok(Timer)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "this thread exists to sleep")]
     pub(crate) async fn wait(&mut self, time: Duration) -> io::Result<()> {
         Ok(tokio::task::spawn_blocking(move || std::thread::sleep(time)).await?)
     }

@@ -19,11 +19,7 @@ pub(crate) enum TxnOutcome {
 impl TxnOutcome {
     /// Returns the outcome for the commit timestamp of a response, which is zero after a rollback.
     pub(crate) fn of_commit_version(version: u64) -> Self {
-        if version == 0 {
-            TxnOutcome::RolledBack
-        } else {
-            TxnOutcome::CommittedAt(Timestamp::new(version))
-        }
+        Timestamp::non_zero(version).map_or(TxnOutcome::RolledBack, TxnOutcome::CommittedAt)
     }
 }
 
