@@ -11,6 +11,7 @@ use proto::metapb::{Peer, Region};
 use proto::schedulerpb::OperatorStatus;
 use proto::{RegionId, StoreId};
 use rpc::Cluster as _;
+use rpc::admin::Hashed;
 use rpc::scheduler::RegionAndLeader;
 use tinykv_client::KeyRange;
 use tokio::time::{sleep, timeout};
@@ -152,25 +153,27 @@ pub(crate) async fn remove_peer(session: &Session, location: PeerLocation) -> Re
         let hint = "start the stores of its other peers, or remove those peers first";
         return Err(CtlError::failed(what).hint(hint));
     }
-    check_readable(session, &region, &responding).await?;
+    let all: BTreeSet<_> = region.peers.iter().map(Peer::on_store).collect();
+    let mut skipped = &all - &responding;
+    let hashed = admin.hash_replicas(&region.start_key, &mut skipped).await?;
+    check_readable(&hashed)?;
     let region = admin.remove_peer(&region, peer).await?;
     Ok(table_of(session, [region]))
 }
 
-/// Fails if none of these stores can read its replica of a region.
-async fn check_readable(
-    session: &Session,
-    region: &Region,
-    stores: &BTreeSet<StoreId>,
-) -> Result<()> {
-    let all: BTreeSet<_> = region.peers.iter().map(Peer::on_store).collect();
-    let mut skipped = &all - stores;
-    let hashed = session.client.admin().hash_replicas(&region.start_key, &mut skipped).await?;
-    if hashed.readable().next().is_some() {
+/// Fails unless one of the remaining peers has read all its data.
+fn check_readable(remaining: &Hashed) -> Result<()> {
+    if remaining.readable().next().is_some() {
         return Ok(());
     }
-    let what = format!("no other peer of region {} can read its data", region.id);
-    Err(CtlError::failed(what).hint("`check` names the unreadable replicas; remove those instead"))
+    let id = remaining.region.id;
+    if remaining.unreadable().next().is_some() {
+        let what = format!("no other peer of region {id} can read its data");
+        let hint = "`check` names the unreadable replicas; remove those instead";
+        return Err(CtlError::failed(what).hint(hint));
+    }
+    let what = format!("no other peer of region {id} has verified its data in time");
+    Err(CtlError::failed(what).hint("they may be behind the leader; try again"))
 }
 
 /// Moves a peer to another store.
@@ -210,4 +213,21 @@ fn peer_on(region: &Region, store: StoreId) -> Result<Peer> {
 fn table_of(session: &Session, regions: impl IntoIterator<Item = Region>) -> Output {
     let regions = regions.into_iter().map(|region| RegionAndLeader { region, leader: None });
     table_of_regions(session.form, regions.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_peer_is_not_called_unreadable() {
+        let check = |hashes: [Option<u64>; 2]| {
+            let replicas = hashes.map(|hash| (Peer::default(), hash)).to_vec();
+            let hashed = Hashed { region: Region::default(), index: 9, replicas };
+            check_readable(&hashed).map_err(|error| error.to_string())
+        };
+        assert_eq!(check([Some(0), Some(5)]), Ok(()));
+        assert!(check([Some(0), None]).unwrap_err().contains("can read its data"));
+        assert!(check([None, None]).unwrap_err().contains("in time"));
+    }
 }

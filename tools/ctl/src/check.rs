@@ -1,5 +1,7 @@
 //! The consistency check: compares the replicas of all regions.
 
+use std::collections::BTreeSet;
+
 use proto::metapb::Region;
 use rpc::Cluster as _;
 use rpc::admin::Hashed;
@@ -17,7 +19,7 @@ pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Resul
     let mut different = Vec::new();
     let mut incomplete = Vec::new();
     let mut start = bytes::Bytes::new();
-    let mut unresponsive = std::collections::BTreeSet::new();
+    let mut unresponsive = BTreeSet::new();
     loop {
         let hashed = admin.hash_replicas(&start, &mut unresponsive).await?;
         regions += 1;
@@ -64,8 +66,8 @@ enum Verdict {
 
 fn compare(hashed: &Hashed) -> Verdict {
     let Hashed { region: Region { id, .. }, index, replicas } = hashed;
-    let known: Vec<u64> = replicas.iter().filter_map(|(_, hash)| *hash).collect();
-    if known.windows(2).any(|pair| pair[0] != pair[1]) || known.contains(&0) {
+    let distinct: BTreeSet<u64> = hashed.readable().map(|(_, hash)| hash).collect();
+    if distinct.len() > 1 || hashed.unreadable().next().is_some() {
         let found: Vec<String> = replicas
             .iter()
             .map(|(peer, hash)| match hash {

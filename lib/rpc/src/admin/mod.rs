@@ -355,6 +355,11 @@ impl Hashed {
     pub fn readable(&self) -> impl Iterator<Item = (Peer, u64)> {
         self.replicas.iter().filter_map(|(peer, hash)| Some((*peer, hash.filter(|it| *it != 0)?)))
     }
+
+    /// Returns the peers that have failed to read their data.
+    pub fn unreadable(&self) -> impl Iterator<Item = Peer> {
+        self.replicas.iter().filter(|(_, hash)| *hash == Some(0)).map(|(peer, _)| *peer)
+    }
 }
 
 /// How many times the client checks for the new leader before it sends the command again.
