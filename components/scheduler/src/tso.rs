@@ -258,9 +258,9 @@ impl Window {
 }
 
 /// Returns a timestamp as a single number, as transactions use it.
-pub fn compose(timestamp: Timestamp) -> u64 {
+pub fn compose(timestamp: Timestamp) -> proto::Timestamp {
     let composed = proto::Timestamp::compose(timestamp.physical, timestamp.logical);
-    composed.expect("the scheduler issues only valid timestamps").get()
+    composed.expect("the scheduler issues only valid timestamps")
 }
 
 #[cfg(test)]
@@ -361,6 +361,6 @@ mod tests {
         assert_eq!(tso.next_window(at(0, u64::MAX)), None);
         let mut tso = open(PHYSICAL_END - 5, at(0, 0));
         let last = tso.take(1, at(100, 0)).unwrap();
-        assert_eq!(compose(last), u64::MAX - (LOGICAL_MAX - 1));
+        assert_eq!(compose(last).get(), u64::MAX - (LOGICAL_MAX - 1));
     }
 }

@@ -119,7 +119,7 @@ impl Shared {
             let request = TsoRequest { header: self.header, count: COUNT };
             sender.send(request).await.map_err(|_| gone())?;
             let response = responses.message().await?.ok_or_else(gone)?;
-            let last = compose(response.timestamp.unwrap());
+            let last = compose(response.timestamp.unwrap()).get();
             let first = last + 1 - u64::from(response.count);
             assert!(first > floor && response.count == COUNT, "{first} of {place} after {floor}");
             self.newest.fetch_max(last, Ordering::SeqCst);

@@ -49,7 +49,7 @@ impl Running {
         let mut responses = self.client.tso(stream).await.unwrap().into_inner();
         let mut given = Vec::new();
         while let Some(response) = responses.message().await.unwrap() {
-            given.push(compose(response.timestamp.unwrap()));
+            given.push(compose(response.timestamp.unwrap()).get());
         }
         given
     }

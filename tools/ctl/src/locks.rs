@@ -4,6 +4,8 @@ use bytes::Bytes;
 use clap::Args;
 use proto::kvrpcpb::{LockInfo, LockType};
 use rpc::Cluster as _;
+use rpc::admin::LockState;
+use rpc::locks::sweep::{Step, Sweep};
 use tinykv_client::Timestamp;
 use util::units::Period;
 
@@ -12,12 +14,6 @@ use crate::{CtlError, Progress, Report, Result, Session};
 
 /// The maximum number of rows. With `--resolve`, all locks are still resolved.
 const ROWS_MAX: usize = 1000;
-
-/// A store rejects timestamps that are further ahead of the scheduler.
-const AHEAD_MAX_MS: u64 = 1000;
-
-/// The state of a lock that stays.
-const LOCKED: &str = "locked";
 
 /// The arguments of `locks`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
@@ -39,52 +35,42 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
     let mut count = 0;
     let mut failures = 0;
     let mut is_complete = true;
-    let mut start = Bytes::new();
+    let mut now = Timestamp::ZERO;
+    // A lock has a future timestamp if it is from 0.2.0, or if its store could not reach the scheduler.
+    let mut sweep = Sweep::new(Timestamp::MAX);
     loop {
-        // A lock has a future timestamp if it is from 0.2.0, or if its store could not reach the scheduler.
-        let (locks, next) = match session.client.admin().scan_all_locks(start.clone()).await {
-            Ok(page) => page,
-            // The locks of the other regions matter most while one is down.
-            Err(error) if error.is_retryable() => {
-                let found = session.client.scheduler().region(&codec::boundary::at(&start)).await?;
-                let region = found.ok_or(error)?.region;
-                progress(Report::Notice(format!(
-                    "region {} is unavailable, so its locks are missing",
-                    region.id
-                )));
-                is_complete = false;
-                (Vec::new(), codec::boundary::first_key(&region.end_key).into())
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let now = session.client.timestamp().await?;
-        for lock in locks {
-            let started_ms = Timestamp::new(lock.lock_version).physical_ms();
-            let age = now.physical_ms().checked_sub(started_ms).map(|ms| Period::secs(ms / 1000));
-            if age.is_some_and(|age| age.get() < args.older_than.get()) {
+        let lock = match sweep.step() {
+            Step::Scan(start) => {
+                is_complete &= scan(session, &mut sweep, start, progress).await?;
+                now = session.client.timestamp().await?;
                 continue;
             }
-            let mut state = LOCKED;
-            if args.resolve {
-                // One lock must not keep the others from being resolved.
-                match resolve(session, &lock, now, args.force).await {
-                    Ok(resolved) => state = resolved,
-                    Err(error) => {
-                        let key = session.form.write(&lock.key);
-                        progress(Report::Notice(format!("the lock on {key} remains: {error}")));
-                        failures += 1;
-                    }
+            Step::Visit(lock) => lock,
+            Step::Finished => break,
+        };
+        // Each lock gets a row, so each is visited, and exactly once.
+        sweep.pass();
+        let started_ms = Timestamp::new(lock.lock_version).physical_ms();
+        let age = now.physical_ms().checked_sub(started_ms).map(|ms| Period::secs(ms / 1000));
+        if age.is_some_and(|age| age.get() < args.older_than.get()) {
+            continue;
+        }
+        let mut state = LockState::Locked;
+        if args.resolve {
+            // One lock must not keep the others from being resolved.
+            match session.client.admin().resolve_lock(&lock, now, args.force).await {
+                Ok(resolved) => state = resolved,
+                Err(error) => {
+                    let key = session.form.write(&lock.key);
+                    progress(Report::Notice(format!("the lock on {key} remains: {error}")));
+                    failures += 1;
                 }
             }
-            count += 1;
-            if count <= ROWS_MAX {
-                rows.push(row(session, &lock, age, state));
-            }
         }
-        if next.is_empty() {
-            break;
+        count += 1;
+        if count <= ROWS_MAX {
+            rows.push(row(session, &lock, age, state));
         }
-        start = next;
     }
     if failures > 0 {
         return Err(CtlError::failed(format!("{failures} of {count} locks could not be resolved")));
@@ -98,7 +84,38 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
     Ok(Output::Table(Table { columns: &["key", "primary", "start", "age", "kind", "state"], rows }))
 }
 
-fn row(session: &Session, lock: &LockInfo, age: Option<Period>, state: &str) -> Vec<Cell> {
+/// Scans a page, and returns whether its region has responded.
+async fn scan(
+    session: &Session,
+    sweep: &mut Sweep,
+    start: Bytes,
+    progress: Progress<'_>,
+) -> Result<bool> {
+    match session.client.admin().scan_all_locks(start.clone()).await {
+        Ok((locks, next)) => {
+            sweep.scanned(locks, next);
+            Ok(true)
+        }
+        // The locks of the other regions matter most while one is down.
+        Err(error) if error.is_retryable() => {
+            let found = session.client.scheduler().region(&codec::boundary::at(&start)).await?;
+            let region = found.ok_or(error)?.region;
+            let notice = format!("region {} is unavailable, so its locks are missing", region.id);
+            progress(Report::Notice(notice));
+            sweep.scanned(Vec::new(), codec::boundary::first_key(&region.end_key).into());
+            Ok(false)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn row(session: &Session, lock: &LockInfo, age: Option<Period>, state: LockState) -> Vec<Cell> {
+    let state = match state {
+        LockState::Locked => "locked",
+        LockState::Committed => "committed",
+        LockState::RolledBack => "rolled back",
+        LockState::Released => "released",
+    };
     let kind = if lock.lock_type() == LockType::Pessimistic { "pessimistic" } else { "prewrite" };
     vec![
         Cell::Key(session.form.write(&lock.key)),
@@ -108,41 +125,4 @@ fn row(session: &Session, lock: &LockInfo, age: Option<Period>, state: &str) -> 
         Cell::Text(kind.to_owned()),
         Cell::Text(state.to_owned()),
     ]
-}
-
-/// Resolves a lock if its transaction is decided, and returns its state.
-async fn resolve(
-    session: &Session,
-    lock: &LockInfo,
-    now: Timestamp,
-    force: bool,
-) -> Result<&'static str> {
-    let admin = session.client.admin();
-    if lock.lock_type() == LockType::Pessimistic {
-        return Ok(if admin.release_lock(lock, force).await? { "released" } else { LOCKED });
-    }
-    let start_ts = lock.lock_version;
-    // A store rejects a status check or a commit at a future timestamp. No reader has seen such a commit yet.
-    let (is_alive, commit_ts) = if is_future(start_ts, now) {
-        (!force, 0)
-    } else {
-        let current_ts = if force { u64::MAX } else { now.get() };
-        let status =
-            admin.check_txn_status(lock.primary_lock.clone(), start_ts, current_ts).await?;
-        // The transaction may have committed after `now`.
-        if is_future(status.commit_version, session.client.timestamp().await?) {
-            (!force, 0)
-        } else {
-            (status.lock_ttl > 0, status.commit_version)
-        }
-    };
-    if is_alive {
-        return Ok(LOCKED);
-    }
-    admin.resolve_lock(lock.key.clone(), start_ts, commit_ts).await?;
-    Ok(if commit_ts == 0 { "rolled back" } else { "committed" })
-}
-
-fn is_future(ts: u64, now: Timestamp) -> bool {
-    Timestamp::new(ts).physical_ms() > now.physical_ms() + AHEAD_MAX_MS
 }

@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::Timestamp;
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_server::Kv as _;
 use rpc::Admin;
+use rpc::admin::LockState;
+use rpc::locks::sweep::{Step, Sweep};
 use slog::{Logger, debug, warn};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -14,7 +17,7 @@ use tonic::Request;
 use util::shutdown::Stopping;
 use util::worker::Tasks;
 
-use super::{Round, Step, UnlockedReplicas};
+use super::UnlockedReplicas;
 use crate::metadata_writer::Task;
 use crate::service::etcd::Etcd;
 use crate::service::record;
@@ -32,6 +35,12 @@ const TINYSQL_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
 
 /// All failures are logged and retried in the same way.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// A round that has begun. It continues after a failure.
+struct Round {
+    sweep: Sweep,
+    unlocked: UnlockedReplicas,
+}
 
 /// Runs rounds while this scheduler is the leader.
 pub(crate) struct Driver {
@@ -96,39 +105,28 @@ impl Driver {
         unlocked
     }
 
-    /// Returns the start of the next page, if the next step would scan a region without locks.
-    fn skip(&self, round: &Round, unlocked: &UnlockedReplicas) -> Option<Bytes> {
-        let Step::ScanLocks { start, .. } = round.step() else { return None };
-        let mut key = Vec::new();
-        codec::bytes::encode(&mut key, &start);
+    /// Returns the start of the next page, if the region of this key has no locks.
+    fn skip(&self, start: &[u8], unlocked: &UnlockedReplicas) -> Option<Bytes> {
+        let key = codec::boundary::at(start);
         unlocked.skip(&self.state.core().cluster.regions.at(&key)?.meta)
     }
 
     /// Begins or continues a round, and publishes its result.
-    async fn finish(
-        &self,
-        begun: &mut Option<(Round, UnlockedReplicas)>,
-        target: u64,
-    ) -> Result<(), Failure> {
+    async fn finish(&self, begun: &mut Option<Round>, target: u64) -> Result<(), Failure> {
         let now = compose(self.state.take_timestamps(1)?);
         let admin = self.state.admin().await?;
-        let (round, unlocked) = match begun {
-            Some(begun) => begun,
-            None if target == 0 => begun.insert((Round::new(0, now), UnlockedReplicas::default())),
-            None => begun.insert((Round::new(target, now), self.list_unlocked(&admin).await)),
+        let round = if let Some(round) = begun {
+            round
+        } else {
+            let sweep = Sweep::new(now.min(Timestamp::new(target)));
+            let unlocked = match target {
+                0 => UnlockedReplicas::default(),
+                _ => self.list_unlocked(&admin).await,
+            };
+            begun.insert(Round { sweep, unlocked })
         };
-        let wanted = loop {
-            while let Some(next) = self.skip(round, unlocked) {
-                round.scanned(Vec::new(), next);
-                tokio::task::coop::consume_budget().await;
-            }
-            self.state.check_leader()?;
-            let end = Box::pin(step(&admin, round)).await.inspect_err(|_| round.failed())?;
-            self.state.core().cluster.gc.progress = round.progress();
-            if let Some(wanted) = end {
-                break wanted;
-            }
-        };
+        Box::pin(self.sweep(&admin, round, now)).await.inspect_err(|_| round.sweep.failed())?;
+        let wanted = round.sweep.max_version().get();
         let before = self.state.core().cluster.safe_point;
         let safe_point = record(&self.writer, |reply| Task::UpdateSafePoint(wanted, reply)).await?;
         self.state.core().cluster.gc.finished(safe_point > before);
@@ -142,24 +140,31 @@ impl Driver {
         }
         Ok(())
     }
-}
 
-/// Executes one step. Returns the result of the round after the last one.
-async fn step(admin: &Admin, round: &mut Round) -> rpc::Result<Option<u64>> {
-    match round.step() {
-        Step::ScanLocks { start, max_version } => {
-            let (locks, next) = admin.scan_locks(start, max_version).await?;
-            round.scanned(locks, next);
+    /// Resolves the locks of the transactions that have ended or expired at `now`, and stays below all others.
+    async fn sweep(&self, admin: &Admin, round: &mut Round, now: Timestamp) -> Result<(), Failure> {
+        let Round { sweep, unlocked } = round;
+        loop {
+            self.state.check_leader()?;
+            self.state.core().cluster.gc.progress = sweep.progress();
+            match sweep.step() {
+                Step::Scan(start) => {
+                    let (locks, next) = match self.skip(&start, unlocked) {
+                        Some(next) => (Vec::new(), next),
+                        None => admin.scan_locks(start, sweep.max_version()).await?,
+                    };
+                    sweep.scanned(locks, next);
+                    tokio::task::coop::consume_budget().await;
+                }
+                Step::Visit(lock) => {
+                    if admin.resolve_lock(&lock, now, false).await? == LockState::Locked {
+                        sweep.stay_below(&lock);
+                    } else {
+                        sweep.resolved(&lock);
+                    }
+                }
+                Step::Finished => return Ok(()),
+            }
         }
-        Step::CheckStatus { primary, lock_ts, current_ts } => {
-            let status = admin.check_txn_status(primary, lock_ts, current_ts).await?;
-            round.checked(status.lock_ttl, status.commit_version);
-        }
-        Step::ResolveLock { key, lock_ts, commit_ts } => {
-            admin.resolve_lock(key, lock_ts, commit_ts).await?;
-            round.resolved();
-        }
-        Step::Publish(safe_point) => return Ok(Some(safe_point)),
     }
-    Ok(None)
 }

@@ -6,11 +6,25 @@
 //!   UpdateGCSafePoint ---+
 //! ```
 //!
-//! A client's safe point is only a request. The effective safe point comes from a [`Round`], so it passes neither a
+//! A client's safe point is only a request. The effective safe point comes from a *round*, so it passes neither a
 //! service safe point nor a live lock. A round has no durable state: the next leader starts its own.
+//!
+//! A round [sweeps](rpc::locks::sweep) the locks up to its target. The commit record of a primary key determines the outcome
+//! of the other locks of its transaction. A store may delete this record once the safe point has reached it. A lock that
+//! is still there would then be rolled back, although its transaction is committed.
+//!
+//! ```text
+//!   target 50     a: lock 10, committed at 12    commit the lock
+//!                 m: lock 20, expired            roll it back
+//!                 x: lock 40, alive              the safe point becomes 39
+//! ```
+//!
+//! One pass is enough, although clients write locks meanwhile. A transaction takes its commit timestamp after its last
+//! prewrite, and the target is older than the round. So a transaction whose lock the pass misses commits after the
+//! target, and its record stays until a later round has seen the lock. An async commit takes its timestamps before it
+//! writes its locks, but a scan waits for such writes.
 
 pub(crate) mod driver;
-mod round;
 mod stall;
 mod unlocked;
 
@@ -20,11 +34,11 @@ use std::time::Duration;
 use proto::StoreId;
 use proto::Timestamp;
 use proto::tinykvext::{GcStats, GcStatusResponse};
+use rpc::locks::sweep::Progress;
 use serde::{Deserialize, Serialize};
 use util::clock::Instant;
 use util::units::Period;
 
-pub use self::round::{Progress, Round, Step};
 use self::stall::Stalls;
 pub use self::unlocked::UnlockedReplicas;
 use crate::cluster::Cluster;

@@ -92,7 +92,7 @@ mod tests {
             assert_eq!(cluster.gc_stall(&config, at(minute)), None);
         }
         assert_eq!(cluster.gc_stall(&config, at(7)).unwrap(), "region 2 has no leader");
-        cluster.gc.progress.living = Some(9);
+        cluster.gc.progress.living = Some(9.into());
         cluster.gc.finished(false);
         assert_eq!(
             cluster.gc_stall(&config, at(7)).unwrap(),

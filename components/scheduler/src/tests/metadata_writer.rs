@@ -96,7 +96,7 @@ fn no_timestamp_repeats_after_crashes_and_clock_jumps() {
         let count = u32::try_from(1 + rng.below(1 << 18)).unwrap();
         // The request may be rejected if the window is used up. But no timestamp may repeat.
         if let Ok(given) = fixture.state.take_timestamps(count) {
-            let given = compose(given);
+            let given = compose(given).get();
             assert!(given - u64::from(count - 1) > newest, "{given} after {newest}");
             newest = given;
         }
@@ -257,7 +257,7 @@ fn a_safe_point_in_the_future_is_rejected() {
     let mut fixture = Fixture::new();
     let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };
     fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();
-    let now = compose(fixture.state.take_timestamps(1).unwrap());
+    let now = compose(fixture.state.take_timestamps(1).unwrap()).get();
     assert_eq!(fixture.ask(|reply| Task::UpdateSafePoint(now, reply)).unwrap(), now);
     let second = 1000 * proto::Timestamp::PER_MS;
     for future in [now + second, u64::MAX] {

@@ -50,7 +50,7 @@ async fn timestamp(all: &[&Fixture]) -> Option<u64> {
         sender.send(request).await.unwrap();
         let Ok(responses) = client.tso(crate::fixture::Requests(receiver)).await else { continue };
         if let Ok(Some(response)) = responses.into_inner().message().await {
-            return Some(compose(response.timestamp.unwrap()));
+            return Some(compose(response.timestamp.unwrap()).get());
         }
     }
     None

@@ -1,7 +1,5 @@
 //! Deletes a range of transactional keys, region by region. Each region has its own timeout.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use proto::Timestamp;
 use proto::kvrpcpb::LockInfo;
@@ -9,9 +7,10 @@ use proto::region::{ends_within, is_before_end};
 use proto::tikvpb::DeleteRangeRequest;
 
 use super::Admin;
+use crate::backoff::Reason;
 use crate::error::Result;
-use crate::keys::check_order;
-use crate::keys::{encode, first_key};
+use crate::keys::{check_order, encode, first_key};
+use crate::locks::sweep::{Step, Sweep};
 use crate::request::{Operation, check_error};
 
 const NAME: &str = "delete a range";
@@ -72,43 +71,45 @@ impl Admin {
     pub async fn unlock_range(&self, first: Bytes, end: Bytes, force: bool) -> Result<Unlocked> {
         let version = self.scheduler().timestamp().await?;
         let covers = |key: &Bytes| *key >= first && is_before_end(key, &end);
-        let mut start = Bytes::new();
+        let mut sweep = Sweep::new(version);
         let mut leftovers = Vec::new();
         loop {
-            let page = async |operation: &mut Operation| loop {
-                let found = self.scan_locks(start.clone(), version.get()).await;
-                let (all, next) = found.map_err(|error| error.cause().clone())?;
-                let mut locks = Vec::new();
-                for lock in all {
-                    let keys =
-                        self.deciding_keys(&lock).await.map_err(|error| error.cause().clone())?;
+            match sweep.step() {
+                Step::Scan(start) => {
+                    let (locks, next) = self.scan_locks(start, version).await?;
+                    sweep.scanned(locks, next);
+                }
+                Step::Visit(lock) => {
+                    let keys = self.deciding_keys(&lock).await?;
                     if covers(&lock.key) || keys.iter().any(covers) {
-                        locks.push(lock);
-                    } else if leftovers.len() < LEFTOVERS_MAX {
+                        Box::pin(self.resolve_when_ended(&lock, force)).await?;
+                        sweep.resolved(&lock);
+                        continue;
+                    }
+                    if leftovers.len() < LEFTOVERS_MAX {
                         leftovers.push(lock.key);
                         leftovers.extend(keys);
                     }
+                    sweep.pass();
                 }
-                if locks.is_empty() {
-                    return Ok(next);
-                }
-                if force {
-                    let primaries: BTreeMap<u64, Bytes> = locks
-                        .iter()
-                        .map(|lock| (lock.lock_version, lock.primary_lock.clone()))
-                        .collect();
-                    for (lock_ts, primary) in primaries {
-                        let status = self.check_txn_status(primary, lock_ts, u64::MAX).await;
-                        status.map_err(|error| error.cause().clone())?;
-                    }
-                }
-                self.requests.resolve(operation, locks).await?;
-            };
-            start = Box::pin(self.requests.run("resolve the locks of a range", page)).await?;
-            if start.is_empty() {
-                return Ok(Unlocked { version, leftovers });
+                Step::Finished => return Ok(Unlocked { version, leftovers }),
             }
         }
+    }
+
+    /// Waits for the end of a transaction, or ends it by `force`, and resolves its lock.
+    async fn resolve_when_ended(&self, lock: &LockInfo, force: bool) -> Result<()> {
+        let resolve = async |operation: &mut Operation| loop {
+            if force {
+                let status = self.check_txn_status(lock, Timestamp::MAX).await;
+                status.map_err(|error| error.cause().clone())?;
+            }
+            if self.requests.resolve_ended(operation, vec![lock.clone()]).await?.is_empty() {
+                return Ok(());
+            }
+            self.requests.pause(operation, Reason::Lock).await?;
+        };
+        self.requests.run("resolve the locks of a range", resolve).await
     }
 
     /// Returns the keys whose records decide about a lock.
@@ -117,7 +118,7 @@ impl Admin {
             return Ok(vec![lock.primary_lock.clone()]);
         }
         // Only a status check returns the secondary keys. At the timestamp zero, it changes nothing.
-        let status = self.check_txn_status(lock.key.clone(), lock.lock_version, 0).await?;
+        let status = self.check_txn_status(lock, Timestamp::ZERO).await?;
         Ok(status.lock_info.map(|lock| lock.secondaries).unwrap_or_default())
     }
 }

@@ -1,23 +1,22 @@
-//! The RPCs that the scheduler uses to resolve old locks before it advances the safe point. All keys are user keys.
+//! The RPCs behind the steps of a [sweep](crate::locks::sweep). All keys are user keys.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::StoreId;
 use proto::kvrpcpb::{LockInfo, ResolveLockRequest};
 use proto::metapb::Region;
 use proto::tikvpb::{CheckTxnStatusResponse, PessimisticRollbackRequest, ScanLockRequest};
 use proto::tinykvext::{ListUnlockedRequest, UnlockedReplica};
+use proto::{StoreId, Timestamp};
 use tokio::time::timeout;
 
 use super::Admin;
 use crate::error::{Cause, Error, Result};
 use crate::exchange::Rpc;
 use crate::failure::check_key_error;
-use crate::keys::after;
-use crate::keys::{encode, first_key};
-use crate::locks::resolve::status_request;
+use crate::keys::{after, encode, first_key};
+use crate::locks::resolve::{is_pessimistic, status_request};
 use crate::request::Operation;
 
 /// Maximum number of locks in a response.
@@ -28,6 +27,22 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The name of these operations in errors.
 const OPERATION: &str = "resolve old locks";
+
+/// A store rejects timestamps that are further ahead of the scheduler.
+const AHEAD_MAX_MS: u64 = 1000;
+
+/// What has become of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockState {
+    /// Its transaction is alive.
+    Locked,
+    /// Its transaction is committed.
+    Committed,
+    /// Its transaction is rolled back.
+    RolledBack,
+    /// It was pessimistic, and is removed.
+    Released,
+}
 
 impl Admin {
     /// Returns the replicas of a store that have applied their whole log and have no lock, ordered by region id. The
@@ -53,13 +68,13 @@ impl Admin {
     pub async fn scan_locks(
         &self,
         start: Bytes,
-        max_version: u64,
+        max_version: Timestamp,
     ) -> Result<(Vec<LockInfo>, Bytes)> {
+        let max_version = max_version.get();
         self.lock_page(start, ScanLockRequest { max_version, ..Default::default() }).await
     }
 
-    /// Like [`scan_locks`](Self::scan_locks), for all transactions, and with their pessimistic locks. Only
-    /// [`release_lock`](Self::release_lock) may resolve those.
+    /// Like [`scan_locks`](Self::scan_locks), for all transactions, and with their pessimistic locks.
     pub async fn scan_all_locks(&self, start: Bytes) -> Result<(Vec<LockInfo>, Bytes)> {
         let all = ScanLockRequest {
             max_version: u64::MAX,
@@ -69,9 +84,56 @@ impl Admin {
         self.lock_page(start, all).await
     }
 
+    /// Resolves a lock if its transaction has ended, or has expired at `now`. With `force`, it rolls a live one back.
+    pub async fn resolve_lock(
+        &self,
+        lock: &LockInfo,
+        now: Timestamp,
+        force: bool,
+    ) -> Result<LockState> {
+        if is_pessimistic(lock) {
+            let is_released = self.release_lock(lock, force).await?;
+            return Ok(if is_released { LockState::Released } else { LockState::Locked });
+        }
+        let Some(commit_version) = self.commit_version(lock, now, force).await? else {
+            return Ok(LockState::Locked);
+        };
+        let start_version = lock.lock_version;
+        let request =
+            ResolveLockRequest { start_version, commit_version, ..ResolveLockRequest::default() };
+        if let Some(error) = self.send_to(lock.key.clone(), request).await?.0.error {
+            let text =
+                format!("the transaction {start_version}: {}{}", error.abort, error.retryable);
+            return Err(Error::without_attempts(OPERATION, Cause::Rejected(text)));
+        }
+        Ok(if commit_version == 0 { LockState::RolledBack } else { LockState::Committed })
+    }
+
+    /// Returns the commit timestamp of a transaction, zero for a rollback, and `None` while it is alive.
+    async fn commit_version(
+        &self,
+        lock: &LockInfo,
+        now: Timestamp,
+        force: bool,
+    ) -> Result<Option<u64>> {
+        // A store rejects a status check or a commit at a future timestamp. No reader has seen such a commit yet.
+        let of_future = force.then_some(0);
+        if is_future(lock.lock_version.into(), now) {
+            return Ok(of_future);
+        }
+        let current_ts = if force { Timestamp::MAX } else { now };
+        let status = self.check_txn_status(lock, current_ts).await?;
+        let commit_ts = Timestamp::new(status.commit_version);
+        // The transaction may have committed after `now`.
+        if is_future(commit_ts, now) && is_future(commit_ts, self.scheduler().timestamp().await?) {
+            return Ok(of_future);
+        }
+        Ok((status.lock_ttl == 0).then_some(status.commit_version))
+    }
+
     /// Releases a pessimistic lock, and returns whether it has. Without `force`, the lock of a live transaction stays.
     /// This decides nothing about the transaction, because the primary key in such a lock may be outdated.
-    pub async fn release_lock(&self, lock: &LockInfo, force: bool) -> Result<bool> {
+    async fn release_lock(&self, lock: &LockInfo, force: bool) -> Result<bool> {
         if force {
             let request = PessimisticRollbackRequest {
                 context: None,
@@ -101,13 +163,13 @@ impl Admin {
     }
 
     /// Returns the status of a transaction. The store rolls it back if its lock has expired at `current_ts`.
-    pub async fn check_txn_status(
+    pub(super) async fn check_txn_status(
         &self,
-        primary: Bytes,
-        lock_ts: u64,
-        current_ts: u64,
+        lock: &LockInfo,
+        current_ts: Timestamp,
     ) -> Result<CheckTxnStatusResponse> {
-        let request = status_request(primary.clone(), lock_ts.into(), current_ts.into());
+        let primary = lock.primary_lock.clone();
+        let request = status_request(primary.clone(), lock.lock_version.into(), current_ts);
         let (mut status, _) = self.send_to(primary, request).await?;
         // The store removes a malformed lock when it has expired. Until then its transaction counts as alive.
         if status.error.take_if(|error| error.primary_mismatch.is_some()).is_some() {
@@ -118,25 +180,14 @@ impl Admin {
         Ok(status)
     }
 
-    /// Commits the locks of a transaction in the region of a key, or rolls them back if `commit_version` is zero. The
-    /// outcome must come from [`check_txn_status`](Self::check_txn_status).
-    pub async fn resolve_lock(
-        &self,
-        key: Bytes,
-        start_version: u64,
-        commit_version: u64,
-    ) -> Result<()> {
-        let request =
-            ResolveLockRequest { start_version, commit_version, ..ResolveLockRequest::default() };
-        let Some(error) = self.send_to(key, request).await?.0.error else { return Ok(()) };
-        let text = format!("the transaction {start_version}: {}{}", error.abort, error.retryable);
-        Err(Error::without_attempts(OPERATION, Cause::Rejected(text)))
-    }
-
     async fn send_to<R: Rpc>(&self, key: Bytes, request: R) -> Result<(R::Response, Arc<Region>)> {
         let key = encode(&key);
         let send =
             async |operation: &mut Operation| self.requests.send(operation, &key, &request).await;
         self.requests.run(OPERATION, send).await
     }
+}
+
+fn is_future(ts: Timestamp, now: Timestamp) -> bool {
+    ts.physical_ms() > now.physical_ms() + AHEAD_MAX_MS
 }

@@ -29,6 +29,7 @@ use util_core::Rng;
 use util_core::clock::Clock;
 
 pub use self::delete_range::Unlocked;
+pub use self::locks::LockState;
 use crate::SchedulerClient;
 use crate::backoff::Reason;
 use crate::config::Config;

@@ -1,11 +1,12 @@
 //! The locks of transactions, as anybody but their owner meets them.
 //!
 //! A reader or a writer [resolves](resolve) the locks that block it. A store [recovers](Recoverer) the transactions that a
-//! status check cannot decide.
+//! status check cannot decide. A [`sweep`] finds the locks that nobody meets.
 
 pub(crate) mod outcomes;
 pub mod phase;
 mod recover;
 pub mod resolve;
+pub mod sweep;
 
 pub use self::recover::Recoverer;

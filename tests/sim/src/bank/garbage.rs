@@ -1,6 +1,6 @@
 //! Garbage collection and range deletes in the bank.
 //!
-//! The scheduler's [`Round`] and each store's [`GcWorker`] are the production code. Versions live
+//! The [`Sweep`] of locks and each store's [`GcWorker`] are the production code. Versions live
 //! for a few election timeouts, so the safe point overtakes running transactions. Some stores never
 //! get the safe point from the scheduler, and learn it only from logs and snapshots.
 //!
@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::RegionId;
 use proto::kvrpcpb::{Context, LockInfo};
 use proto::tinykvext::Hold;
+use proto::{RegionId, Timestamp};
 use raftstore::Router;
+use rpc::locks::sweep::{Step, Sweep};
 use scheduler::cluster::service_safe_points::ServiceSafePoints;
-use scheduler::gc::{Round, Step, UnlockedReplicas};
+use scheduler::gc::UnlockedReplicas;
 use storage::mvcc::encode_user_key;
 use storage::txn::{CheckStatus, DeleteRange, ResolveLock, ScanLocks, TxnStatus};
 use storage::{GcWorker, KeyError, Kv, Locked};
@@ -110,25 +111,26 @@ impl Environment {
     /// Runs a round. Returns the timestamp up to which committed transactions have no locks, or
     /// `None` if the scheduler has lost its leadership.
     async fn resolve_locks(self: &Rc<Self>, target: u64) -> Option<u64> {
-        let mut round = Round::new(target, self.next_ts());
+        let now = Timestamp::new(self.next_ts());
+        let mut sweep = Sweep::new(now.min(target.into()));
         let mut unlocked = UnlockedReplicas::default();
         for (kv, router) in self.running_stores().iter().filter(|_| self.chance(7, 8)) {
             unlocked.0.insert(router.store(), kv.list_unlocked(router, RegionId::new(0)).replicas);
         }
         while self.is_healed.get() || !self.chance(1, 100) {
-            match round.step() {
-                Step::Publish(resolved) => return Some(resolved),
-                Step::ScanLocks { start, max_version } => {
+            match sweep.step() {
+                Step::Finished => return Some(sweep.max_version().get()),
+                Step::Scan(start) => {
                     let region = self.scheduler.region_by_key(&encode_user_key(&start));
                     if let Some(next) = region.and_then(|region| unlocked.skip(&region)) {
                         self.update_counts(|counts| counts.skipped += 1);
-                        round.scanned(Vec::new(), next);
+                        sweep.scanned(Vec::new(), next);
                         continue;
                     }
                     let scan = ScanLocks {
                         start: start.clone(),
                         end: Bytes::new(),
-                        max_ts: max_version.into(),
+                        max_ts: sweep.max_version(),
                         limit: 3,
                     };
                     let call = self.ask(start, scan, |kv, context, scan| async move {
@@ -136,36 +138,40 @@ impl Environment {
                     });
                     let Some((found, end)) = call.await else { continue };
                     let locks = found.locks.into_iter().map(lock_info).collect();
-                    round.scanned(locks, found.next.unwrap_or(end));
+                    sweep.scanned(locks, found.next.unwrap_or(end));
                 }
-                Step::CheckStatus { primary, lock_ts, current_ts } => {
-                    let check = CheckStatus {
-                        primary: primary.clone(),
-                        lock_ts: lock_ts.into(),
-                        current_ts: current_ts.into(),
-                        ..Default::default()
-                    };
-                    let call = self.ask(primary, check, |kv, context, check| async move {
-                        ttl_and_commit_ts(kv.check_status(&context, check).await)
-                    });
-                    let Some(((ttl, commit_ts), _)) = call.await else { continue };
-                    round.checked(ttl, commit_ts);
-                }
-                Step::ResolveLock { key, lock_ts, commit_ts } => {
-                    let resolve = ResolveLock::new(
-                        lock_ts.into(),
-                        (commit_ts > 0).then_some(commit_ts.into()),
-                    );
-                    let call = self.ask(key, resolve, |kv, context, resolve| async move {
-                        kv.resolve_lock(&context, resolve).await
-                    });
-                    if call.await.is_some() {
-                        round.resolved();
-                    }
-                }
+                Step::Visit(lock) => match self.resolve_old_lock(&lock, now).await {
+                    Some(true) => sweep.resolved(&lock),
+                    Some(false) => sweep.stay_below(&lock),
+                    None => sweep.failed(),
+                },
             }
         }
         None
+    }
+
+    /// Resolves a lock unless its transaction is alive at `now`, and returns whether it has.
+    async fn resolve_old_lock(self: &Rc<Self>, lock: &LockInfo, now: Timestamp) -> Option<bool> {
+        let primary = lock.primary_lock.clone();
+        let lock_ts = Timestamp::new(lock.lock_version);
+        let check = CheckStatus {
+            primary: primary.clone(),
+            lock_ts,
+            current_ts: now,
+            ..Default::default()
+        };
+        let call = self.ask(primary, check, |kv, context, check| async move {
+            ttl_and_commit_ts(kv.check_status(&context, check).await)
+        });
+        let ((ttl, commit_ts), _) = call.await?;
+        if ttl > 0 {
+            return Some(false);
+        }
+        let resolve = ResolveLock::new(lock_ts, Timestamp::non_zero(commit_ts));
+        let call = self.ask(lock.key.clone(), resolve, |kv, context, resolve| async move {
+            kv.resolve_lock(&context, resolve).await
+        });
+        call.await.map(|_| true)
     }
 
     /// Deletes the receipts that were committed up to `version`, region by region.

@@ -168,7 +168,7 @@ impl Request {
         let task = match self.kind {
             RequestKind::Timestamps(count) => {
                 let given = state.take_timestamps(count).ok()?;
-                return Some(Received::Timestamps(compose(given)));
+                return Some(Received::Timestamps(compose(given).get()));
             }
             RequestKind::Id => {
                 let id = state.core().ids.take()?;
