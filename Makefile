@@ -11,11 +11,13 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 TEST := scripts/run-tests
 
 # Builds the binaries $(1) with the options $(2), and copies them from the directory $(3). A running binary can be replaced.
+# An optimised binary in bin/ stays until the next release build.
 define programs
 @scripts/first-build "$(TARGET_DIR)" "$(if $(filter debug,$(3)),7 to 12,15 to 30)"
 $(CARGO) build $(1:%=--bin %) $(2)
 @mkdir -p bin
-@for program in $(1); do cp -f "$(TARGET_DIR)/$(3)/$$program" bin/ && echo "bin/$$program" || exit 1; done
+@for program in $(1); do [ $(3) = debug ] && cmp -s "$(TARGET_DIR)/release/$$program" "bin/$$program" && continue; \
+	cp -f "$(TARGET_DIR)/$(3)/$$program" bin/ && echo "bin/$$program" || exit 1; done
 endef
 RELEASED := --release -p tinykv
 # With these, all crates have the same features as in `make test`, which then compiles none of them again.
@@ -23,11 +25,13 @@ AS_TESTED := --features coprocessor/testing,tinykv-codec/testing,tinykv-security
 
 ## Run
 
-.PHONY: playground build s3 package deb image
-playground: packages $(if $(SCHEDULERS),etcd) ## a cluster with a prompt; STORES=3 SCHEDULERS=3 TLS=1 RELEASE=1
-	$(call programs,$(CLUSTER),$(if $(RELEASE),$(RELEASED),$(AS_TESTED)),$(if $(RELEASE),release,debug))
-	@PATH="$$PATH:$(abspath $(TARGET_DIR))/debian/usr/bin" bin/tinykv-playground --stores $(or $(STORES),3) \
-		--schedulers $(or $(SCHEDULERS),1) $(if $(TLS),--tls)
+.PHONY: playground playground-binaries build s3 package deb image
+PLAYGROUND_PROFILE = $(if $(RELEASE),release,debug)
+playground-binaries: packages
+	$(call programs,$(CLUSTER),$(if $(RELEASE),$(RELEASED),$(AS_TESTED)),$(PLAYGROUND_PROFILE))
+playground: playground-binaries $(if $(SCHEDULERS),etcd) ## a cluster with a prompt; STORES=3 SCHEDULERS=3 TLS=1 RELEASE=1
+	@PATH="$$PATH:$(abspath $(TARGET_DIR))/debian/usr/bin" "$(TARGET_DIR)/$(PLAYGROUND_PROFILE)/tinykv-playground" \
+		--stores $(or $(STORES),3) --schedulers $(or $(SCHEDULERS),1) $(if $(TLS),--tls)
 build s3: packages ## all binaries into bin/; s3 adds backups in S3
 	$(call programs,$(PROGRAMS),$(RELEASED) $(if $(filter s3,$@),--features s3),release)
 
