@@ -3,42 +3,31 @@
 use std::path::Path;
 
 use serde_json::Value;
-use test_support::cluster::{Finished, Playground};
+use test_support::cluster::{Finished, Playground, ctl};
+use test_support::wait::eventually;
 
 /// An administrator of the cluster with this scheduler.
 struct Admin(String);
 
 impl Admin {
-    /// Runs `tinykv-ctl`. Returns its exit status, its output and its errors.
-    fn run(&self, line: &str) -> (i32, String, String) {
+    /// Runs `tinykv-ctl`.
+    fn run(&self, line: &str) -> Finished {
         let words = line.split_whitespace();
         ctl(words.chain(["--scheduler", &self.0]))
     }
 
     /// Runs a command that must succeed, and returns its output as JSON.
     fn json(&self, line: &str) -> Value {
-        let (status, output, error) = self.run(&format!("{line} -o json"));
+        let Finished { status, stdout: output, stderr: error } =
+            self.run(&format!("{line} -o json"));
         assert_eq!((status, error.as_str()), (0, ""), "{line}: {output}");
         serde_json::from_str(&output).expect("the output is JSON")
     }
 
     /// Repeats a command until its output matches. The scheduler learns of some changes a moment later.
-    fn until(&self, line: &str, fits: impl Fn(&Value) -> bool) -> Value {
-        let mut last = Value::Null;
-        // Each command starts a process, so no further pause is needed.
-        for _ in 0..2000 {
-            last = self.json(line);
-            if fits(&last) {
-                return last;
-            }
-        }
-        panic!("{line} never returned the expected output: {last}");
+    async fn until(&self, line: &str, fits: impl Fn(&Value) -> bool) -> Value {
+        eventually(line, async || Some(self.json(line)).filter(&fits)).await
     }
-}
-
-fn ctl<'a>(words: impl Iterator<Item = &'a str>) -> (i32, String, String) {
-    let Finished { status, stdout, stderr } = test_support::cluster::ctl(words);
-    (status, stdout, stderr)
 }
 
 fn numbers(value: &Value) -> Vec<u64> {
@@ -46,17 +35,17 @@ fn numbers(value: &Value) -> Vec<u64> {
     text.split(',').map(|number| number.parse().expect("a number")).collect()
 }
 
-#[test]
-fn every_group_of_commands_works_on_a_cluster() {
+#[tokio::test]
+async fn every_group_of_commands_works_on_a_cluster() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let playground = Playground::start(&["--dir", dir.to_str().unwrap()]);
     let admin = Admin(playground.scheduler.clone());
     keys(&admin);
-    regions(&admin);
-    peers(&admin);
+    regions(&admin).await;
+    peers(&admin).await;
     settings(&admin);
-    garbage(&admin);
+    garbage(&admin).await;
     rejections(&admin, &dir);
     playground.quit();
     offline(&dir.join("node1"));
@@ -69,35 +58,34 @@ fn keys(admin: &Admin) {
     admin.json("txn put apple gold");
     assert_eq!(admin.json("txn get apple")["value"], "gold");
     assert_eq!(admin.json(&format!("txn get apple --at {before}"))["value"], "red");
-    let (status, table, _) = admin.run("txn scan");
-    assert_eq!(
-        (status, table.as_str()),
-        (0, "key    value\napple  gold\nk\\x00  1\npear   green\n")
-    );
+    let table = admin.run("txn scan").success();
+    assert_eq!(table, "key    value\napple  gold\nk\\x00  1\npear   green\n");
     let hex = admin.json("txn get 6b00 --form hex");
     assert_eq!((&hex["key"], &hex["value"]), (&"6b00".into(), &"31".into()));
     admin.json("txn delete apple");
-    let (status, _, error) = admin.run("txn get apple");
+    let Finished { status, stderr: error, .. } = admin.run("txn get apple");
     assert_eq!((status, error.as_str()), (4, "tinykv-ctl: there is no key apple\n"));
 }
 
-fn regions(admin: &Admin) {
+async fn regions(admin: &Admin) {
     let is_replicated = |regions: &Value| numbers(&regions[0]["stores"]).len() == 3;
-    admin.until("regions", is_replicated);
-    let status = admin.until("status", |status| status["status"] == "healthy");
+    admin.until("regions", is_replicated).await;
+    let status = admin.until("status", |status| status["status"] == "healthy").await;
     let summary = "Healthy. The cluster survives the loss of any one store.";
     assert_eq!((&status["summary"], &status["advice"]), (&summary.into(), &Value::Null));
     assert_eq!(status["survives_store_loss"], true);
     assert_eq!(status["problems"], Value::Array(Vec::new()));
     // Balancing would undo the leader transfer below.
-    let (code, _, error) = admin.run("config set schedulers schedule.leader-schedule-limit=0");
-    assert_eq!(code, 0, "{error}");
+    admin.run("config set schedulers schedule.leader-schedule-limit=0").success();
     let parts = admin.json("split m");
     assert_eq!((&parts[0]["end"], &parts[1]["start"]), (&"m".into(), &"m".into()));
-    let all = admin.until("regions", |all| {
-        all.as_array()
-            .is_some_and(|all| all.len() == 2 && all.iter().all(|region| region["leader"].is_u64()))
-    });
+    let all = admin
+        .until("regions", |all| {
+            all.as_array().is_some_and(|all| {
+                all.len() == 2 && all.iter().all(|region| region["leader"].is_u64())
+            })
+        })
+        .await;
     let right = &all[1];
     assert_eq!((&right["start"], &right["end"]), (&"m".into(), &"".into()));
     let by_key = admin.json("region pear");
@@ -116,7 +104,7 @@ fn regions(admin: &Admin) {
     assert!(leads.iter().any(|peer| peer["store"] == other), "{peers}");
 }
 
-fn peers(admin: &Admin) {
+async fn peers(admin: &Admin) {
     let stores = admin.json("stores");
     let stores = stores.as_array().expect("a list");
     assert_eq!(stores.len(), 3);
@@ -130,43 +118,38 @@ fn peers(admin: &Admin) {
     let store = numbers(&region["stores"])[0];
     let without = admin.json(&format!("remove-peer {id} {store}"));
     assert!(!numbers(&without[0]["stores"]).contains(&store), "{without}");
-    admin.until("regions --limit 1", |all| numbers(&all[0]["stores"]).contains(&store));
-    admin.until("operators", |all| {
-        let all = all.as_array().expect("a list").iter();
-        all.into_iter().any(|operator| operator["region"] == id)
-    });
-    let (status, _, error) = admin.run(&format!("add-peer {id} {store}"));
+    admin.until("regions --limit 1", |all| numbers(&all[0]["stores"]).contains(&store)).await;
+    admin
+        .until("operators", |all| {
+            let all = all.as_array().expect("a list").iter();
+            all.into_iter().any(|operator| operator["region"] == id)
+        })
+        .await;
+    let Finished { status, stderr: error, .. } = admin.run(&format!("add-peer {id} {store}"));
     assert_eq!(status, 1, "{error}");
     assert!(error.contains("already has a peer on store"), "{error}");
 }
 
-fn garbage(admin: &Admin) {
+async fn garbage(admin: &Admin) {
     for value in 0..5 {
         admin.json(&format!("txn put old {value}"));
     }
-    let (status, output, progress) = admin.run("gc --keep 0s");
-    assert_eq!(status, 0, "{progress}");
+    let output = admin.run("gc --keep 0s").success();
     assert!(output.contains("stores      3\n"), "{output}");
     let removed = output.lines().find_map(|line| line.strip_prefix("removed")).expect("a number");
     assert!(removed.trim().parse::<u64>().expect("a number") >= 4, "{output}");
     assert_eq!(admin.json("txn get old")["value"], "4", "the newest stays");
     // A new peer that is still receiving its data has no hash yet.
-    let mut compared = admin.run("check");
-    while compared.0 == 3 {
-        compared = admin.run("check");
-    }
-    assert_eq!(compared.1, "regions    2\nreplicas   6\ndifferent  0\n", "{}", compared.2);
-    let (status, _, error) = admin.run("txn get old --at 1");
+    let check = async || Some(admin.run("check")).filter(|check| check.status != 3);
+    let compared = eventually("all hashes", check).await;
+    assert_eq!(compared.success(), "regions    2\nreplicas   6\ndifferent  0\n");
+    let Finished { status, stderr: error, .. } = admin.run("txn get old --at 1");
     assert_eq!(status, 1, "{error}");
     assert!(error.contains("safe point"), "{error}");
 }
 
 fn settings(admin: &Admin) {
-    let run = |line: &str| {
-        let (status, output, error) = admin.run(line);
-        assert_eq!(status, 0, "{line}: {error}");
-        output
-    };
+    let run = |line: &str| admin.run(line).success();
     let output = run("config set schedulers schedule.leader-schedule-limit=0");
     assert!(
         output.starts_with("schedule.leader-schedule-limit is 0 on all schedulers"),
@@ -200,12 +183,12 @@ fn rejections(admin: &Admin, dir: &Path) {
         ("offline nowhere", 1, "holds no engine"),
     ];
     for (line, expected, words) in cases {
-        let (status, output, error) = admin.run(line);
+        let Finished { status, stdout: output, stderr: error } = admin.run(line);
         assert_eq!((status, output.as_str()), (expected, ""), "{line}: {error}");
         assert!(error.contains(words), "{line}: {error}");
     }
     let away = ["stores", "--scheduler", "127.0.0.1:1", "--timeout", "200ms", "-o", "json"];
-    let (status, _, error) = ctl(away.into_iter());
+    let Finished { status, stderr: error, .. } = ctl(away);
     assert_eq!(status, 1);
     let error: Value = serde_json::from_str(&error).expect("an error is JSON, too");
     assert!(error["hint"].as_str().is_some_and(|hint| hint.contains("--scheduler")));
@@ -213,14 +196,14 @@ fn rejections(admin: &Admin, dir: &Path) {
 
 fn offline(store: &Path) {
     let path = store.to_str().expect("the path is text");
-    let (status, output, error) = ctl(["offline", path, "-o", "json"].into_iter());
+    let Finished { status, stdout: output, stderr: error } = ctl(["offline", path, "-o", "json"]);
     assert_eq!((status, error.as_str()), (0, ""));
     let regions: Value = serde_json::from_str(&output).expect("the output is JSON");
     let ends: Vec<&Value> =
         regions.as_array().expect("a list").iter().map(|it| &it["end"]).collect();
     assert_eq!(ends, ["m", ""]);
     let id = regions[0]["region"].to_string();
-    let (status, output, _) = ctl(["offline", path, &id, "-o", "json"].into_iter());
+    let Finished { status, stdout: output, .. } = ctl(["offline", path, &id, "-o", "json"]);
     let region: Value = serde_json::from_str(&output).expect("the output is JSON");
     let number = |name: &str| region[name].as_u64().expect("a number");
     // The other stores stopped first, so the last entries may not be committed.
@@ -228,15 +211,15 @@ fn offline(store: &Path) {
         status == 0 && 0 < number("applied") && number("applied") <= number("last"),
         "{output}"
     );
-    let (status, _, _) = ctl(["offline", path, "999"].into_iter());
-    assert_eq!(status, 4);
+    assert_eq!(ctl(["offline", path, "999"]).status, 4);
 }
 
 #[test]
 fn man_pages_are_generated() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("man");
-    let (status, output, error) = ctl(["--man-pages", dir.to_str().unwrap()].into_iter());
+    let Finished { status, stdout: output, stderr: error } =
+        ctl(["--man-pages", dir.to_str().unwrap()]);
     assert_eq!((status, output.as_str(), error.as_str()), (0, "", ""));
     for (page, text) in [("tinykv-ctl", "garbage collection"), ("tinykv-ctl-txn-get", "TIMESTAMP")]
     {

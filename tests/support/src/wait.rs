@@ -8,6 +8,9 @@ use util_core::clock::{Clock as _, Instant, SystemClock};
 /// The time limit for an expected event.
 pub const TIMEOUT: Duration = Duration::from_mins(1);
 
+/// The time limit for a server in the test's own process.
+const IN_PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The pause between two checks.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -18,7 +21,7 @@ pub async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) 
         if let Some(found) = ask().await {
             return found;
         }
-        pause(start, what).await;
+        pause(start, TIMEOUT, what).await;
     }
 }
 
@@ -27,7 +30,7 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     eventually(what, async || holds().await.then_some(())).await;
 }
 
-/// Repeats a request until its response fits. Panics after the timeout, with the last response.
+/// Repeats a request to a server in this process until its response fits. Panics after ten seconds, with the last response.
 pub async fn repeat_until<T: Debug, F: Future<Output = T>>(
     mut ask: impl FnMut() -> F,
     fits: impl Fn(&T) -> bool,
@@ -39,11 +42,11 @@ pub async fn repeat_until<T: Debug, F: Future<Output = T>>(
             return response;
         }
         let what = format!("another response than {response:?}");
-        pause(start, what).await;
+        pause(start, IN_PROCESS_TIMEOUT, what).await;
     }
 }
 
-async fn pause(start: Instant, what: impl Display) {
-    assert!(SystemClock.now().since(start) < TIMEOUT, "timed out: waited for {what}");
+async fn pause(start: Instant, timeout: Duration, what: impl Display) {
+    assert!(SystemClock.now().since(start) < timeout, "timed out: waited for {what}");
     tokio::time::sleep(INTERVAL).await;
 }

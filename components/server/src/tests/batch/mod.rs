@@ -14,7 +14,7 @@ use proto::tikvpb::{
     RawScanRequest,
 };
 use server_common::limiter::Limiter;
-use test_support::wait::until;
+use test_support::wait::repeat_until;
 use tonic::Code;
 
 use self::node::{Node, TaggedResponse, responses_of, send_malformed};
@@ -46,6 +46,12 @@ fn prewrite() -> AnyRequest {
 
 fn request(id: u64, request: AnyRequest) -> (u64, BatchedRequest) {
     (id, BatchedRequest { request: Some(request) })
+}
+
+/// Waits until the number of requests in progress and their bytes fit.
+async fn wait_for_usage(node: &Node, fits: impl Fn(usize, usize) -> bool) {
+    let usage = || std::future::ready((node.limiter.requests(), node.limiter.bytes()));
+    repeat_until(usage, |&(requests, bytes)| fits(requests, bytes)).await;
 }
 
 /// Returns the ids of responses in the order of their arrival.
@@ -162,11 +168,9 @@ async fn a_disconnected_client_holds_no_permits() {
         .send(vec![request(1, put("a", 100)), request(2, put("b", 100)), request(3, get("c"))])
         .await;
     assert_eq!(ids(&stream.next_responses(1).await), [3]);
-    until("two in progress", async || node.limiter.requests() == 2 && node.limiter.bytes() > 200)
-        .await;
+    wait_for_usage(&node, |requests, bytes| requests == 2 && bytes > 200).await;
     drop(stream);
-    until("none in progress", async || (node.limiter.requests(), node.limiter.bytes()) == (0, 0))
-        .await;
+    wait_for_usage(&node, |requests, bytes| (requests, bytes) == (0, 0)).await;
 }
 
 #[tokio::test]
@@ -192,7 +196,7 @@ async fn requests_over_the_limits_are_rejected_as_busy() {
     let mut done = ids(&stream.next_responses(3).await);
     done.sort_unstable();
     assert_eq!(done, [1, 3, 4]);
-    until("room again", async || (node.limiter.requests(), node.limiter.bytes()) == (0, 0)).await;
+    wait_for_usage(&node, |requests, bytes| (requests, bytes) == (0, 0)).await;
     stream.send(vec![request(7, get("a"))]).await;
     assert_eq!(ids(&stream.next_responses(1).await), [7]);
 }
@@ -217,7 +221,7 @@ async fn responses_count_against_the_limit_until_they_are_sent() {
         other => panic!("{other:?}"),
     });
     assert_eq!(rows.collect::<Vec<_>>(), [(3, false), (0, true)]);
-    until("room again", async || node.limiter.bytes() == 0).await;
+    wait_for_usage(&node, |_, bytes| bytes == 0).await;
 }
 
 /// The node does not read further requests until it has executed some.
@@ -231,7 +235,7 @@ async fn a_stream_limits_its_requests_in_progress() {
         let requests = (0..EACH).map(|id| request(message * EACH + id, put("k", 1)));
         stream.send(requests.collect()).await;
     }
-    until("the limit of the stream", async || node.limiter.requests() > 1024).await;
+    wait_for_usage(&node, |requests, _| requests > 1024).await;
     // The node reads a request after everything that the client sent before it on the same connection.
     assert_eq!(node.raw_get("x").await.region_error, None);
     assert_eq!(node.limiter.requests(), 1500, "the third message was the last one");
@@ -260,7 +264,7 @@ async fn an_invalid_message_ends_only_its_stream() {
     let status = send_malformed(&node.address).await;
     assert_eq!(status.code(), Code::Internal, "{status}");
 
-    until("their requests to be dropped", async || node.limiter.requests() == 1).await;
+    wait_for_usage(&node, |requests, _| requests == 1).await;
     node.open();
     assert_eq!(ids(&other.next_responses(1).await), [1]);
 }
@@ -277,7 +281,7 @@ async fn stopping_node_finishes_requests_in_progress() {
     // A client may send this request before it receives `is_closing`.
     stream.send(vec![request(3, put("b", 1))]).await;
     stream.end();
-    until("both in progress", async || node.limiter.requests() == 2).await;
+    wait_for_usage(&node, |requests, _| requests == 2).await;
     node.open();
     let mut done = ids(&stream.next_responses(2).await);
     done.sort_unstable();
@@ -325,7 +329,7 @@ async fn a_client_that_does_not_read_keeps_no_latches() {
     assert_eq!(written(&stream.next_responses(1).await[0]), Ok(()));
     let mut deaf = node.stream().await;
     deaf.send(vec![request(1, get("large")), request(2, prewrite()), request(3, prewrite())]).await;
-    until("the response waits", async || node.limiter.bytes() > LARGE / 4).await;
+    wait_for_usage(&node, |_, bytes| bytes > LARGE / 4).await;
     stream.send(vec![request(2, prewrite())]).await;
     assert_eq!(ids(&stream.next_responses(1).await), [2]);
 }
