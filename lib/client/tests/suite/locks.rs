@@ -1,9 +1,10 @@
 //! Pessimistic locks, and serializable transactions.
 
+use proto::tikvpb::{Mutation, Op, PessimisticLockRequest};
 use test_support::wait::repeat_until;
 use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Options};
+use tinykv_client::{Client, Options, Timestamp};
 
 use crate::mock_cluster::MockCluster;
 use crate::services::encode;
@@ -13,6 +14,22 @@ async fn start() -> (MockCluster, Client) {
     let cluster = MockCluster::start(1).await;
     let client = cluster.client().await;
     (cluster, client)
+}
+
+/// Replaces the pessimistic lock on a key, as a late request of its transaction would after the lock was lost.
+async fn relock(cluster: &MockCluster, start: Timestamp, primary: &str, key: &str, lock_ttl: u64) {
+    let after = format!("{key}\0");
+    cluster.kv().locker().release_range(key.as_bytes(), after.as_bytes()).expect("keys are short");
+    let op = Op::PessimisticLock.into();
+    let request = PessimisticLockRequest {
+        mutations: vec![Mutation { op, key: key.to_owned().into(), ..Mutation::default() }],
+        primary_lock: primary.to_owned().into(),
+        start_version: start.get(),
+        for_update_ts: cluster.state().timestamps(1).get(),
+        lock_ttl,
+        ..PessimisticLockRequest::default()
+    };
+    assert_eq!(cluster.execute(request).await.errors, []);
 }
 
 #[tokio::test]
@@ -60,9 +77,9 @@ async fn reacquired_lock_still_detects_conflict() {
     let (cluster, client) = start().await;
     let mut txn = client.begin().await.unwrap();
     txn.get_for_update("k").await.unwrap();
-    let lost = std::mem::take(&mut cluster.state().model.pessimistic);
+    cluster.kv().locker().release_range(b"", b"").unwrap();
     write(&client, &[("k", "theirs")]).await;
-    cluster.state().model.pessimistic = lost;
+    relock(&cluster, txn.start(), "k", "k", 60_000).await;
     assert!(matches!(txn.commit().await.unwrap_err().cause(), Cause::Conflict(_)));
     no_lock_is_left(&cluster).await;
 }
@@ -74,7 +91,7 @@ async fn commit_fails_fast_on_pessimistic_lock_until_it_is_dropped() {
     holder.lock_keys(["a", "k"]).await.unwrap();
     // Only the primary lock gets heartbeats, so the other one may look expired.
     for (ttl, checks) in [(60_000, 0), (0, 1)] {
-        cluster.state().model.pessimistic.get_mut(&b"k"[..]).unwrap().lock_ttl = ttl;
+        relock(&cluster, holder.start(), "a", "k", ttl).await;
         let mut txn = client.begin().await.unwrap();
         txn.put("k", "1").unwrap();
         let locked = Cause::Locked { holder: holder.start(), key: "k".into() };
@@ -91,13 +108,13 @@ async fn heartbeats_extend_primary_and_expired_locks_are_removed_together() {
     let (cluster, client) = start().await;
     let mut holder = client.begin().await.unwrap();
     holder.lock_keys(["a", "b", "c"]).await.unwrap();
-    let ttl = async || cluster.state().model.pessimistic[&b"a"[..]].lock_ttl;
+    let ttl = async || cluster.locks().await[0].lock_ttl;
     repeat_until(ttl, |&ttl| ttl >= 4000).await;
-    for lock in cluster.state().model.pessimistic.values_mut() {
-        lock.lock_ttl = 0;
+    for key in ["a", "b", "c"] {
+        relock(&cluster, holder.start(), "a", key, 0).await;
     }
     write(&client, &[("b", "1")]).await;
-    assert_eq!(cluster.state().model.locks(), 0);
+    assert_eq!(cluster.locks().await, []);
     assert!(holder.commit().await.unwrap_err().is_retryable());
 }
 
@@ -111,7 +128,7 @@ async fn first_locked_key_is_the_primary() {
     txn.put("a", "1").unwrap();
     txn.commit().await.unwrap().settled().await;
     assert_eq!([cluster.asked("kv_prewrite"), cluster.asked("kv_commit")], [[2, 1], [2, 1]]);
-    assert_eq!(cluster.state().model.locks(), 0);
+    assert_eq!(cluster.locks().await, []);
 }
 
 #[tokio::test]

@@ -8,12 +8,12 @@
 //! - [`batch`]: the batch stream. The other tests use it as well, because it is the default.
 //! - [`bank`]: many concurrent transactions with random failures.
 //!
-//! All but the first use a [`mock_cluster`] with real sockets ([`services`], [`streams`]), a
-//! simple model of the storage ([`model`]), and failures that the test chooses.
+//! All but the first use a [`mock_cluster`] with real sockets ([`services`], [`streams`]), the
+//! handlers of a real store ([`data`]), and failures that the test chooses.
 
+mod data;
 mod gate;
 mod mock_cluster;
-mod model;
 mod real;
 mod services;
 mod streams;

@@ -1,5 +1,4 @@
-//! A mock cluster in the process of the test, with real sockets. All stores share the data in a
-//! [`Model`].
+//! A mock cluster in the process of the test, with real sockets. All stores share the [`Data`].
 //!
 //! The stores check requests as real ones do: the leader, the epoch, and the range of the keys. A test
 //! transfers leaders, splits regions, and chooses how the next requests fail.
@@ -10,11 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use proto::kvrpcpb::Context;
+use proto::kvrpcpb::{Context, LockInfo};
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
+use proto::tikvpb::ScanLockRequest;
+use proto::tikvpb::batched_request::Request as AnyRequest;
+use proto::tikvpb::batched_response::Response as AnyResponse;
 use proto::tikvpb::tikv_server::TikvServer;
-use proto::{errorpb, schedulerpb};
-use rpc::SchedulerClient;
+use proto::{Timestamp, errorpb};
+use rpc::{Rpc, SchedulerClient};
+use storage::{Kv, Limits, Standalone};
 use tinykv_client::{Client, Config};
 use tokio::net::TcpListener;
 use tokio::sync::{broadcast, watch};
@@ -22,9 +25,10 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Code, Status};
 use util::Rng;
-use util::clock::{Clock, SystemClock};
+use util::clock::SystemClock;
 
-use crate::model::Model;
+use crate::data::{Data, Handlers, now_ms};
+use crate::services::encode;
 use crate::streams::Ending;
 
 /// How a request fails.
@@ -56,7 +60,14 @@ pub(crate) struct State {
     /// The regions that the scheduler returns; `None` for the current ones.
     pub(crate) stale_regions: Option<Vec<RegionWithLeader>>,
     pub(crate) stores: Vec<Store>,
-    pub(crate) model: Model,
+    /// Each region as it was when a request was admitted, by id and version.
+    admitted: BTreeMap<(u64, u64), Region>,
+    /// Whether the stores commit only in two phases.
+    pub(crate) declines_one_phase: bool,
+    /// Whether writes are executed, and then fail with an unknown outcome.
+    pub(crate) forgets_writes: bool,
+    /// The last request of each name.
+    last: BTreeMap<&'static str, AnyRequest>,
     /// The failures of the next requests, by the name of the request.
     pub(crate) faults: BTreeMap<&'static str, VecDeque<Fault>>,
     /// All requests, by name and store.
@@ -67,7 +78,7 @@ pub(crate) struct State {
     pub(crate) has_no_streams: bool,
     rng: Option<Rng>,
     /// The newest timestamp.
-    pub(crate) latest: u64,
+    latest: Timestamp,
     next_id: u64,
 }
 
@@ -75,6 +86,8 @@ pub(crate) struct State {
 #[derive(Clone)]
 pub(crate) struct MockCluster {
     state: Arc<Mutex<State>>,
+    data: Arc<Data>,
+    handlers: Arc<Mutex<Handlers>>,
     address: String,
     released: watch::Sender<bool>,
     endings: broadcast::Sender<Ending>,
@@ -87,7 +100,10 @@ impl MockCluster {
         let address = scheduler.local_addr().expect("it is bound").to_string();
         let released = watch::Sender::new(false);
         let endings = broadcast::Sender::new(4);
-        let cluster = MockCluster { state: Arc::default(), address, released, endings };
+        let state = Arc::default();
+        let data = Arc::new(Data { all: Standalone::in_memory(), state: Arc::clone(&state) });
+        let handlers = Arc::new(Mutex::new(Handlers::start(&data, Limits::default())));
+        let cluster = MockCluster { state, data, handlers, address, released, endings };
         for id in 1..=stores {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
             let address = listener.local_addr().expect("it is bound").to_string();
@@ -180,24 +196,70 @@ impl MockCluster {
         self.endings.subscribe()
     }
 
-    /// Handles the arrival of a request. Returns whether to serve it.
-    pub(crate) async fn arrive(
+    /// Returns the layer below the handlers.
+    pub(crate) fn kv(&self) -> Arc<Kv> {
+        Arc::clone(&self.handlers.lock().kv)
+    }
+
+    /// Restarts the handlers with this limit on the size of a response.
+    pub(crate) fn limit_responses(&self, response_bytes: usize) {
+        let limits = Limits { response_bytes, ..Limits::default() };
+        *self.handlers.lock() = Handlers::start(&self.data, limits);
+    }
+
+    /// Executes a request of the test itself, which may have keys of all regions.
+    pub(crate) async fn execute<R: Rpc>(&self, request: R) -> R::Response {
+        let request = request.into_batch().expect("it can be batched");
+        R::from_batch(self.respond(request).await).expect("the request is valid")
+    }
+
+    /// Executes the last request of this name once more, as if it had arrived late.
+    pub(crate) async fn replay(&self, call: &str) -> AnyResponse {
+        let request = self.state().last[call].clone();
+        self.respond(request).await
+    }
+
+    /// Returns all locks, including the pessimistic ones.
+    pub(crate) async fn locks(&self) -> Vec<LockInfo> {
+        let all = ScanLockRequest {
+            max_version: u64::MAX,
+            with_pessimistic_locks: true,
+            ..ScanLockRequest::default()
+        };
+        self.execute(all).await.locks
+    }
+
+    async fn respond(&self, mut request: AnyRequest) -> AnyResponse {
+        if let AnyRequest::Prewrite(prewrite) = &mut request {
+            prewrite.try_one_pc &= !self.state().declines_one_phase;
+            // Its recovery would add requests to those that the tests count. The simulated bank covers it.
+            prewrite.use_async_commit = false;
+            prewrite.secondaries.clear();
+        }
+        let service = Arc::clone(&self.handlers.lock().service);
+        Box::pin(service.respond(request)).await
+    }
+
+    /// Serves a request of the client, unless it fails or its region rejects it.
+    pub(crate) async fn serve<R: Rpc>(
         &self,
         call: &'static str,
         store: u64,
-        context: Option<&Context>,
-        keys: &[Bytes],
-    ) -> Result<Arrival, Status> {
+        context: &Context,
+        request: R,
+    ) -> Result<Result<R::Response, Box<errorpb::Error>>, Status> {
+        let request = request.into_batch().expect("it can be batched");
         let fault = {
             let mut state = self.state();
             state.calls.push((call, store));
+            state.last.insert(call, request.clone());
             match state.faults.get_mut(call).and_then(VecDeque::pop_front) {
                 Some(fault) => Some(fault),
                 None => state.chaos(),
             }
         };
         let loses_response = match fault {
-            Some(Fault::Reject(error)) => return Ok(Arrival::Rejected(error)),
+            Some(Fault::Reject(error)) => return Ok(Err(error)),
             Some(Fault::Fail(code)) => return Err(Status::new(code, "injected failure")),
             Some(Fault::NoResponse) => std::future::pending().await,
             Some(Fault::Hold) => {
@@ -208,38 +270,36 @@ impl MockCluster {
             Some(Fault::LoseResponse) => true,
             None => false,
         };
-        match self.state().check(store, context, keys) {
-            Ok(region) => Ok(Arrival::Serve { region, loses_response }),
-            Err(error) => Ok(Arrival::Rejected(error)),
+        if let Err(error) = self.state().admit(store, context) {
+            return Ok(Err(error));
         }
-    }
-
-    /// Returns increasing timestamps that are close to the current time.
-    pub(crate) fn timestamps(&self, count: u32) -> schedulerpb::Timestamp {
-        let wall = u64::try_from(SystemClock.wall().as_millis()).expect("a millisecond fits");
-        let mut state = self.state();
-        state.latest = state.latest.max(wall << 18) + u64::from(count);
-        let half = |half: u64| i64::try_from(half).expect("each part fits an i64");
-        schedulerpb::Timestamp {
-            physical: half(state.latest >> 18),
-            logical: half(state.latest & ((1 << 18) - 1)),
+        let response = self.respond(request).await;
+        if loses_response {
+            return Err(Status::unavailable("the response was lost"));
         }
+        if let AnyResponse::Failure(failure) = response {
+            return Err(Status::new(Code::from(failure.code.cast_signed()), failure.message));
+        }
+        Ok(Ok(R::from_batch(response).expect("a response has the type of its request")))
     }
-}
-
-/// How the store handles a request.
-pub(crate) enum Arrival {
-    Rejected(Box<errorpb::Error>),
-    /// Serves the request within this encoded range.
-    Serve {
-        region: (Bytes, Bytes),
-        loses_response: bool,
-    },
 }
 
 impl State {
+    /// Issues increasing timestamps that are close to the current time, and returns the last.
+    pub(crate) fn timestamps(&mut self, count: u32) -> Timestamp {
+        let before = self.latest.max(Timestamp::from_physical_ms(now_ms()));
+        self.latest = Timestamp::new(before.get() + u64::from(count));
+        self.latest
+    }
+
+    /// Returns the region of an admitted request. A request without a region has all keys.
+    pub(crate) fn admitted(&self, context: &Context) -> Region {
+        let version = context.region_epoch.unwrap_or_default().version;
+        self.admitted.get(&(context.region_id, version)).cloned().unwrap_or_default()
+    }
+
     fn region_mut(&mut self, key: &[u8]) -> &mut RegionWithLeader {
-        let has = |region_mut: &&mut RegionWithLeader| region_mut.region.contains(key);
+        let has = |found: &&mut RegionWithLeader| found.region.contains(key);
         self.regions.iter_mut().find(has).expect("regions cover everything")
     }
 
@@ -272,7 +332,7 @@ impl State {
         }
         let kind = rng.below(6);
         let leader = 1 + rng.below(self.stores.len() as u64);
-        let key = format!("a{:02}", rng.below(20));
+        let key = encode(format!("a{:02}", rng.below(20)).as_bytes());
         match kind {
             0 | 1 => return Some(Fault::LoseResponse),
             2 => return Some(Fault::Fail(Code::Unavailable)),
@@ -281,63 +341,40 @@ impl State {
                 let error = errorpb::Error { stale_command: stale, ..errorpb::Error::default() };
                 return Some(Fault::Reject(error.into()));
             }
-            4 => {
-                let mut at = Vec::new();
-                codec::bytes::encode(&mut at, key.as_bytes());
-                self.split(at.into());
-            }
-            _ => {
-                let mut at = Vec::new();
-                codec::bytes::encode(&mut at, key.as_bytes());
-                self.region_mut(&at).leader = leader;
-            }
+            4 => self.split(key),
+            _ => self.region_mut(&key).leader = leader,
         }
         None
     }
 
-    /// Checks a request as a store does. Returns the range of its region.
-    fn check(
-        &self,
-        store: u64,
-        context: Option<&Context>,
-        keys: &[Bytes],
-    ) -> Result<(Bytes, Bytes), Box<errorpb::Error>> {
+    /// Checks the leader and the epoch of a request, as a store does.
+    fn admit(&mut self, store: u64, context: &Context) -> Result<(), Box<errorpb::Error>> {
         let empty = errorpb::Error::default();
-        let context = context.expect("the client names the region");
-        let Some(region_mut) =
-            self.regions.iter().find(|region_mut| region_mut.region.id == context.region_id)
+        let Some(found) = self.regions.iter().find(|found| found.region.id == context.region_id)
         else {
             let missing = errorpb::RegionNotFound { region_id: context.region_id };
             return Err(errorpb::Error { region_not_found: Some(missing), ..empty }.into());
         };
-        if region_mut.leader != store {
-            let leader = region_mut
-                .region
-                .peers
-                .iter()
-                .find(|peer| peer.store_id == region_mut.leader)
-                .copied();
-            let not_leader = errorpb::NotLeader { region_id: region_mut.region.id, leader };
+        if found.leader != store {
+            let leader =
+                found.region.peers.iter().find(|peer| peer.store_id == found.leader).copied();
+            let not_leader = errorpb::NotLeader { region_id: found.region.id, leader };
             return Err(errorpb::Error { not_leader: Some(not_leader), ..empty }.into());
         }
-        if region_mut.region.region_epoch != context.region_epoch {
-            let current_regions =
-                self.regions.iter().map(|region_mut| region_mut.region.clone()).collect();
+        if found.region.region_epoch != context.region_epoch {
+            let current_regions = self.regions.iter().map(|found| found.region.clone()).collect();
             let epoch_not_match = Some(errorpb::EpochNotMatch { current_regions });
             return Err(errorpb::Error { epoch_not_match, ..empty }.into());
         }
-        if !keys.iter().all(|key| region_mut.region.contains(key)) {
-            let outside =
-                errorpb::KeyNotInRegion { region_id: region_mut.region.id, ..Default::default() };
-            return Err(errorpb::Error { key_not_in_region: Some(outside), ..empty }.into());
-        }
-        Ok((region_mut.region.start_key.clone(), region_mut.region.end_key.clone()))
+        let region = found.region.clone();
+        self.admitted.insert((region.id, region.epoch().version), region);
+        Ok(())
     }
 
     /// Returns the region that the scheduler knows for a key.
     pub(crate) fn scheduler_region(&self, key: &[u8]) -> Option<RegionWithLeader> {
         let believed = self.stale_regions.as_ref().unwrap_or(&self.regions);
-        believed.iter().find(|region_mut| region_mut.region.contains(key)).cloned()
+        believed.iter().find(|found| found.region.contains(key)).cloned()
     }
 }
 

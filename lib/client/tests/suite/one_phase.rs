@@ -2,7 +2,7 @@
 
 use test_support::wait::repeat_until;
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Committed, Config, Result};
+use tinykv_client::{Client, Committed, Config, Result, Timestamp};
 use tonic::Code;
 
 use crate::mock_cluster::{Fault, MockCluster};
@@ -25,7 +25,7 @@ async fn single_region_uses_one_phase_or_falls_back() {
     for declines in [false, true] {
         let cluster = MockCluster::start(1).await;
         let client = cluster.client().await;
-        cluster.state().model.declines_one_phase = declines;
+        cluster.state().declines_one_phase = declines;
         commit(client.clone()).await.unwrap();
         assert_eq!(
             (cluster.count("kv_prewrite"), cluster.count("kv_commit")),
@@ -45,11 +45,8 @@ async fn failed_retry_does_not_hide_the_first_attempt() {
         let outcome =
             commit(client.clone()).await.map(drop).map_err(|error| error.is_undetermined());
         assert_eq!(outcome, if is_done { Ok(()) } else { Err(false) });
-        assert!(
-            cluster.state().model.latest_start("a") > 0,
-            "a rollback record rejects a late attempt"
-        );
-        assert_eq!(read(&client, "z").await.is_some(), is_done);
+        cluster.replay("kv_prewrite").await;
+        assert_eq!(read(&client, "z").await.is_some(), is_done, "a late attempt changes nothing");
     }
 }
 
@@ -77,7 +74,7 @@ async fn the_outcome_is_unknown_without_a_status_or_below_the_safe_point() {
         let client = cluster.client_with(Config { attempts_max: 1, ..crate::config() }).await;
         cluster.fault("kv_prewrite", Fault::Fail(Code::Unavailable));
         if is_collected {
-            cluster.state().model.safe_point = u64::MAX;
+            cluster.kv().raise_safe_point(Timestamp::MAX).await.unwrap();
         } else {
             cluster.fault("kv_check_txn_status", Fault::LoseResponse);
         }

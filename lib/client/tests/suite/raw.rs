@@ -67,12 +67,12 @@ async fn a_scan_of_large_values_reduces_its_page_size() {
     for number in 0..20 {
         client.raw().put(format!("k{number:02}"), vec![b'v'; 6000]).await.unwrap();
     }
-    cluster.state().model.response_bytes = Some(20_000);
+    cluster.limit_responses(20_000);
     assert_eq!(client.raw().scan(KeyRange::prefix("k")).limit(100).await.unwrap().len(), 20);
     assert_eq!(client.raw().scan(KeyRange::prefix("k1")).limit(100).await.unwrap().len(), 10);
 
     // A single pair always fits into a response, so the client stops here.
-    cluster.state().model.response_bytes = Some(10);
+    cluster.limit_responses(10);
     let error = client.raw().scan(..).limit(100).await.unwrap_err();
     assert!(matches!(error.cause(), Cause::Rejected(_)), "{error}");
 }
@@ -108,7 +108,7 @@ async fn compare_and_swap_returns_current_value_and_is_not_retried() {
     assert_eq!(swap(None, "1").await.unwrap(), Swap::Found(Some(Bytes::new())));
     cluster.fault("raw_compare_and_swap", Fault::LoseResponse);
     assert!(swap(Some(""), "1").await.unwrap_err().is_undetermined());
-    cluster.state().model.swap_error = "the leader has changed".to_owned();
+    cluster.state().forgets_writes = true;
     assert!(swap(Some("1"), "2").await.unwrap_err().is_undetermined());
     assert_eq!(cluster.count("raw_compare_and_swap"), 5);
     assert_eq!(raw.get("k").await.unwrap(), Some("2".into()));

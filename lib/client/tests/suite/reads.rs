@@ -27,7 +27,7 @@ async fn start() -> (MockCluster, Client) {
         start_version: at.get() + 1,
         ..PrewriteRequest::default()
     };
-    assert!(cluster.state().model.kv_prewrite(&abandoned).errors.is_empty());
+    assert!(cluster.execute(abandoned).await.errors.is_empty());
     cluster.split(encode(b"z"));
     for boundary in
         [&b"\0"[..], b"l\xff\xff", b"m", b"m\0", b"user00001", b"user00002", b"\xff\xff"]
@@ -47,7 +47,7 @@ async fn a_reverse_scan_returns_the_last_keys_of_any_range() {
     let raw = client.raw();
     let txn = client.begin().await.unwrap();
     // Two pairs fit into a response.
-    cluster.state().model.response_bytes = Some(170);
+    cluster.limit_responses(170);
     for (start, limit) in [("", 100), ("", 2), ("b", 100), ("m", 100)] {
         for end in ["", "n"].into_iter().chain(KEYS) {
             let is_inside = |key: &&str| *key >= start && (end.is_empty() || *key < end);
@@ -90,8 +90,8 @@ async fn a_batch_get_returns_what_single_gets_would() {
     let mut txn = client.begin_with(options).await.unwrap();
     let asked: Vec<_> = ["z", "missing"].into_iter().chain(KEYS).collect();
     let mut expected = BTreeMap::from(KEYS.map(|key| (Bytes::from(key), Bytes::from(key))));
-    for response_bytes in [Some(100), None] {
-        cluster.state().model.response_bytes = response_bytes;
+    for response_bytes in [170, usize::MAX] {
+        cluster.limit_responses(response_bytes);
         assert_eq!(txn.batch_get(asked.clone()).await.unwrap(), expected);
         assert_eq!(raw.batch_get(asked.clone()).await.unwrap(), expected);
     }

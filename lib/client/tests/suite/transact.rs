@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use proto::tikvpb::CommitRequest;
+use proto::tikvpb::batched_response::Response as AnyResponse;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Config, Error};
 use tokio::task::JoinSet;
@@ -118,9 +118,8 @@ async fn undetermined_transaction_is_not_retried() {
         let cluster = MockCluster::start(1).await;
         let client = cluster.client_with(short_timeouts()).await;
         let runs = AtomicUsize::new(0);
-        cluster.state().model.declines_one_phase = true;
+        cluster.state().declines_one_phase = true;
         (0..1000).for_each(|_| cluster.fault("kv_commit", fault.clone()));
-        let start = client.timestamp().await.unwrap();
         let error = visit(&client, &runs).await.unwrap_err();
         assert!(error.is_undetermined(), "{error}");
         assert_eq!(runs.into_inner(), 1, "a retry could apply it twice");
@@ -128,17 +127,7 @@ async fn undetermined_transaction_is_not_retried() {
         cluster.state().faults.clear();
         let seen = client.begin().await.unwrap().get("visits").await.unwrap();
         assert_eq!(seen.is_some(), is_done);
-        // The commit request arrives late.
-        let late = client.timestamp().await.unwrap();
-        let locked = cluster.state().model.latest_start("visits");
-        assert!(locked > start.get());
-        let commit = CommitRequest {
-            start_version: locked,
-            keys: vec!["visits".into()],
-            commit_version: late.get(),
-            ..CommitRequest::default()
-        };
-        let response = cluster.state().model.kv_commit(&commit);
+        let AnyResponse::Commit(response) = cluster.replay("kv_commit").await else { panic!() };
         assert_eq!(response.error.is_none(), is_done);
         assert_eq!(client.begin().await.unwrap().get("visits").await.unwrap(), seen);
     }

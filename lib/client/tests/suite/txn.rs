@@ -34,7 +34,7 @@ pub(crate) async fn read(client: &Client, key: &str) -> Option<Bytes> {
 }
 
 pub(crate) async fn no_lock_is_left(cluster: &MockCluster) {
-    repeat_until(|| async { cluster.state().model.locks() }, |&locks| locks == 0).await;
+    repeat_until(|| cluster.locks(), Vec::is_empty).await;
 }
 
 fn busy() -> Fault {
@@ -127,7 +127,7 @@ async fn multi_region_commit_is_atomic_and_leaves_no_locks() {
     let start = txn.start();
     let committed = txn.commit().await.unwrap();
     committed.settled().await;
-    assert_eq!(cluster.state().model.locks(), 0);
+    assert_eq!(cluster.locks().await, []);
     assert!(cluster.count("kv_prewrite") > 6, "prewrites are split by region and size");
     let pairs = client.begin().await.unwrap().scan(..).limit(1000).await.unwrap();
     assert_eq!(pairs.len(), 600);
@@ -166,7 +166,7 @@ async fn prewrite_batch_size_counts_the_primary_key() {
     txn.put(vec![b'a'; 8 << 10], "1").unwrap();
     (0..3000).for_each(|number| txn.delete(format!("b{number}")).unwrap());
     txn.commit().await.unwrap().settled().await;
-    assert_eq!(cluster.state().model.locks(), 0);
+    assert_eq!(cluster.locks().await, []);
 }
 
 #[tokio::test]
@@ -176,13 +176,18 @@ async fn a_scan_of_large_rows_reduces_its_page_size() {
     let mut txn = client.begin().await.unwrap();
     (0..20).for_each(|number| txn.put(format!("k{number:02}"), vec![b'v'; 6000]).unwrap());
     txn.commit().await.unwrap();
-    cluster.state().model.response_bytes = Some(20_000);
+    cluster.limit_responses(20_000);
     let pairs = client.begin().await.unwrap().scan(KeyRange::prefix("k")).limit(100).await.unwrap();
     assert_eq!(pairs.len(), 20);
 }
 
 /// Leaves the locks of a client that crashed during a commit: `a` is the primary, `b` a secondary key.
-fn leave_locks(cluster: &MockCluster, start: Timestamp, ttl: u64, committed_at: Option<Timestamp>) {
+async fn leave_locks(
+    cluster: &MockCluster,
+    start: Timestamp,
+    ttl: u64,
+    committed_at: Option<Timestamp>,
+) {
     let mutation = |key: &'static str| Mutation {
         op: Op::Put.into(),
         key: key.into(),
@@ -196,8 +201,7 @@ fn leave_locks(cluster: &MockCluster, start: Timestamp, ttl: u64, committed_at: 
         lock_ttl: ttl,
         ..PrewriteRequest::default()
     };
-    let mut state = cluster.state();
-    assert!(state.model.kv_prewrite(&prewrite).errors.is_empty());
+    assert!(cluster.execute(prewrite).await.errors.is_empty());
     if let Some(at) = committed_at {
         let commit = CommitRequest {
             start_version: start.get(),
@@ -205,7 +209,7 @@ fn leave_locks(cluster: &MockCluster, start: Timestamp, ttl: u64, committed_at: 
             commit_version: at.get(),
             ..CommitRequest::default()
         };
-        assert_eq!(state.model.kv_commit(&commit).error, None);
+        assert_eq!(cluster.execute(commit).await.error, None);
     }
 }
 
@@ -220,7 +224,7 @@ async fn locks_of_a_crashed_client_follow_their_primary() {
         let client = cluster.client().await;
         let start = client.timestamp().await.unwrap();
         let at = client.timestamp().await;
-        leave_locks(&cluster, start, ttl, is_committed.then_some(at.unwrap()));
+        leave_locks(&cluster, start, ttl, is_committed.then_some(at.unwrap())).await;
         let older = client.snapshot(Timestamp::new(start.get() - 1));
         assert_eq!(older.get("b").await.unwrap(), None);
         assert_eq!(cluster.count("kv_check_txn_status"), 0, "the lock is newer than the snapshot");
@@ -230,7 +234,7 @@ async fn locks_of_a_crashed_client_follow_their_primary() {
         let pairs = client.begin().await.unwrap().scan(..).limit(10).await.unwrap();
         assert_eq!(pairs.len(), if is_committed { 2 } else { 0 });
         assert_eq!(read(&client, "a").await, seen);
-        assert_eq!(cluster.state().model.locks(), 0);
+        assert_eq!(cluster.locks().await, []);
         let asked = cluster.count("kv_check_txn_status");
         assert!(if ttl == 1 { asked <= 2 } else { asked > 1 }, "{asked}: outcomes are cached");
     }
@@ -241,7 +245,7 @@ async fn a_writer_waits_for_the_locks_of_a_live_transaction() {
     let cluster = MockCluster::start(1).await;
     let client = cluster.client_with(short_timeouts()).await;
     let start = client.timestamp().await.unwrap();
-    leave_locks(&cluster, start, 60_000, None);
+    leave_locks(&cluster, start, 60_000, None).await;
     let mut txn = client.begin().await.unwrap();
     txn.put("b", "mine").unwrap();
     let error = txn.commit().await.unwrap_err();
@@ -254,7 +258,7 @@ async fn a_writer_waits_for_the_locks_of_a_live_transaction() {
         keys: vec!["a".into(), "b".into()],
         ..BatchRollbackRequest::default()
     };
-    cluster.state().model.kv_batch_rollback(&rollback);
+    cluster.execute(rollback).await;
     write(&client, &[("b", "mine")]).await;
     assert_eq!(read(&client, "b").await, Some("mine".into()));
 }
@@ -265,7 +269,7 @@ async fn a_writer_does_not_wait_for_a_younger_transaction() {
     let client = cluster.client_with(few_attempts()).await;
     let mut txn = client.begin().await.unwrap();
     let holder = client.timestamp().await.unwrap();
-    leave_locks(&cluster, holder, 60_000, None);
+    leave_locks(&cluster, holder, 60_000, None).await;
     txn.put("b", "mine").unwrap();
     assert_eq!(*txn.commit().await.unwrap_err().cause(), Cause::Locked { holder, key: "b".into() });
 }
@@ -282,9 +286,9 @@ async fn a_missing_primary_lock_may_arrive_until_the_other_lock_expires() {
             lock_ttl,
             ..PrewriteRequest::default()
         };
-        cluster.state().model.kv_prewrite(&prewrite);
+        cluster.execute(prewrite).await;
         let read = client.begin().await.unwrap().get("b").await;
-        assert_eq!((read.is_ok(), cluster.state().model.locks()), (locks == 0, locks));
+        assert_eq!((read.is_ok(), cluster.locks().await.len()), (locks == 0, locks));
     }
 }
 
@@ -307,7 +311,7 @@ async fn locks_of_one_transaction_share_a_status_check() {
         lock_ttl: 60_000,
         ..PrewriteRequest::default()
     };
-    assert!(cluster.state().model.kv_prewrite(&prewrite).errors.is_empty());
+    assert!(cluster.execute(prewrite).await.errors.is_empty());
     let mut txn = client.begin().await.unwrap();
     for key in &keys {
         txn.put(key.clone(), "mine").unwrap();
@@ -332,7 +336,7 @@ async fn commit_without_response_is_retried() {
         {
             let cluster = MockCluster::start(2).await;
             let client = cluster.client_with(short_timeouts()).await;
-            cluster.state().model.declines_one_phase = declines;
+            cluster.state().declines_one_phase = declines;
             cluster.fault(call, fault.clone());
             write(&client, &[("a", "1"), ("b", "1")]).await;
             assert!(cluster.count(call) > 1, "{call} {fault:?}");
@@ -356,7 +360,7 @@ async fn a_commit_that_never_gets_a_response_is_undetermined() {
             0,
             "an unknown outcome must not be rolled back"
         );
-        let locks = cluster.state().model.locks();
+        let locks = cluster.locks().await.len();
         assert_eq!(locks == 0, is_done, "{fault:?}");
     }
 }
@@ -390,7 +394,7 @@ async fn a_transaction_that_was_rolled_back_is_not_undetermined() {
     repeat_until(|| async { cluster.count("kv_commit") }, |&count| count > 1).await;
     let keys = vec![Bytes::from("a")];
     let rollback = BatchRollbackRequest { context: None, start_version, keys };
-    cluster.state().model.kv_batch_rollback(&rollback);
+    cluster.execute(rollback).await;
     cluster.state().faults.clear();
     let error = committing.await.unwrap().unwrap_err();
     assert!(matches!(error.cause(), Cause::RolledBack(_)), "{error}");
