@@ -81,9 +81,15 @@ async fn beat<E: Environment>(requests: Arc<Requests<E>>, start: Start, primary:
             start_version: start.ts.get(),
             advise_lock_ttl: start.ttl_ms(),
         };
-        let mut operation = requests.operation("extend a lock");
-        // A missing lock is no reason to stop: the prewrite may still write it. Most transactions end before their
-        // first heartbeat, so the request future is boxed and allocated only here.
-        let _ = Box::pin(requests.send(&mut operation, &encode(&primary), &request)).await;
+        // A slow link or a lost response must not delay the next heartbeat.
+        requests.environment.spawn(extend(Arc::clone(&requests), request));
     }
+}
+
+async fn extend<E: Environment>(requests: Arc<Requests<E>>, request: TxnHeartBeatRequest) {
+    let mut operation = requests.operation("extend a lock");
+    let primary = encode(&request.primary_lock);
+    let send = pin!(requests.send(&mut operation, &primary, &request));
+    // A missing lock is no reason to stop the heartbeats: the prewrite may still write it.
+    requests.within(Duration::from_millis(TTL_MS), send).await;
 }

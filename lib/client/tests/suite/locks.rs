@@ -1,12 +1,14 @@
 //! Pessimistic locks, and serializable transactions.
 
+use std::time::Duration;
+
 use proto::tikvpb::{Mutation, Op, PessimisticLockRequest};
 use test_support::wait::repeat_until;
 use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Options, Timestamp};
+use tinykv_client::{Client, Config, Options, Timestamp};
 
-use crate::mock_cluster::MockCluster;
+use crate::mock_cluster::{Fault, MockCluster};
 use crate::services::encode;
 use crate::txn::{no_lock_is_left, read, write};
 
@@ -116,6 +118,16 @@ async fn heartbeats_extend_primary_and_expired_locks_are_removed_together() {
     write(&client, &[("b", "1")]).await;
     assert_eq!(cluster.locks().await, []);
     assert!(holder.commit().await.unwrap_err().is_retryable());
+}
+
+#[tokio::test]
+async fn a_heartbeat_does_not_wait_for_the_response_to_the_last_one() {
+    let cluster = MockCluster::start(1).await;
+    let config = Config { store_timeout: Duration::from_mins(1), ..crate::config() };
+    let mut holder = cluster.client_with(config).await.begin().await.unwrap();
+    cluster.fault("kv_txn_heart_beat", Fault::NoResponse);
+    holder.lock_keys(["a"]).await.unwrap();
+    repeat_until(async || cluster.locks().await[0].lock_ttl, |&ttl| ttl >= 5000).await;
 }
 
 #[tokio::test]
