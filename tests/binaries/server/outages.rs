@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::StoreId;
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings};
-use test_support::wait::eventually;
+use test_support::wait::{TIMEOUT, eventually};
 use tinykv_client::{Client, Config};
 
 async fn healthy() -> (Cluster, Client) {
@@ -106,14 +106,17 @@ async fn failed_commits_block_no_keys_of_healthy_regions() {
         commit_total: second,
         ..Config::default()
     };
-    let connect = async || Client::connect_with(cluster.address(), config.clone()).await.unwrap();
-    let warned = connect().await;
-    let unaware = connect().await;
+    let warned = Client::connect_with(cluster.address(), config).await.unwrap();
+    // This client has not seen the failure, so it writes an async lock. It must not hold that until its timeout.
+    let patient =
+        Config { operation_total: 10 * TIMEOUT, attempts_max: u32::MAX, ..Config::default() };
+    let unaware = Client::connect_with(cluster.address(), patient).await.unwrap();
     let fail_and_read = async |writer: &Client, healthy_key: &'static str| {
         let mut txn = writer.begin().await.unwrap();
         txn.put("a", "primary").unwrap();
         txn.put(healthy_key, "secondary").unwrap();
-        assert!(!txn.commit().await.unwrap_err().is_undetermined());
+        let commit = tokio::time::timeout(TIMEOUT, txn.commit()).await.unwrap();
+        assert!(commit.unwrap_err().is_retryable());
         let read = async || {
             let txn = reader.begin().await.unwrap();
             tokio::time::timeout(second, txn.get(healthy_key)).await.ok()

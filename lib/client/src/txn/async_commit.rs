@@ -14,9 +14,12 @@
 //! a failing region commits in two phases, also if its own prewrite is the first to be rejected, and does not block the
 //! keys of healthy regions.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use proto::kvrpcpb::{KeyError, LockInfo, ResolveLockRequest, ResolveLockResponse};
 use proto::tikvpb::{Mutation, PrewriteRequest, PrewriteResponse};
 use rpc::keys::encode;
@@ -31,6 +34,13 @@ use rpc::request::Operation;
 /// The limits on the keys, which the primary lock contains. They are those of TiKV's Go client.
 const KEYS_MAX: usize = 256;
 const KEYS_BYTES_MAX: usize = 4 << 10;
+
+/// How long a commit that has fallen back still waits for its failing region. This covers an election. Meanwhile, its
+/// async locks block the readers of healthy regions.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How often a slow commit checks whether it has fallen back.
+const FALLBACK_POLL: Duration = Duration::from_secs(1);
 
 /// The prewrites of an async commit, and what the stores have responded so far.
 struct AsyncPrewrite {
@@ -135,7 +145,13 @@ impl<E: Environment> Committer<E> {
             }
             Ok(Progress::Committed(Timestamp::new(prewrite.commit_ts.load(Relaxed))))
         };
-        let result = self.requests.within(total, Box::pin(prewrites).as_mut()).await;
+        let bounded = async {
+            match select(Box::pin(prewrites), pin!(self.fallback_timeout(&prewrite))).await {
+                Either::Left((result, _)) => result,
+                Either::Right(_) => Err(Cause::Exhausted),
+            }
+        };
+        let result = self.requests.within(total, pin!(bounded)).await;
         if !matches!(result, Some(Ok(_))) && !operation.is_unknown() {
             self.roll_back();
             if matches!(result, None | Some(Err(Cause::Exhausted))) {
@@ -145,6 +161,13 @@ impl<E: Environment> Committer<E> {
             }
         }
         self.settle(operation, result).await
+    }
+
+    async fn fallback_timeout(&self, prewrite: &AsyncPrewrite) {
+        while prewrite.decides_outcome() {
+            self.requests.environment.sleep(FALLBACK_POLL).await;
+        }
+        self.requests.environment.sleep(FALLBACK_TIMEOUT).await;
     }
 
     async fn has_failing_region(&self, operation: &mut Operation) -> Result<bool, Cause> {
