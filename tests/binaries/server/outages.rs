@@ -131,6 +131,18 @@ async fn failed_commits_block_no_keys_of_healthy_regions() {
 
     let mut holder = reader.begin().await.unwrap();
     holder.lock_keys(["z"]).await.unwrap();
-    let locks = cluster.ctl_with(["--timeout=2s", "locks", "--older-than=0s"]).success();
-    assert!(locks.contains("pessimistic"), "the locks of healthy regions are listed: {locks}");
+    let locks = cluster.ctl("--timeout=2s locks --older-than=0s");
+    assert!(locks.stdout.contains("pessimistic"), "healthy regions are listed: {locks:?}");
+    assert_eq!(locks.status, 1, "the list is incomplete");
+    drop(holder);
+
+    cluster.start_store(1);
+    let mut holder = reader.begin().await.unwrap();
+    holder.lock_keys(["b", "u", "v", "w"]).await.unwrap();
+    cluster.kill_store(1);
+    let resolved = cluster.ctl("--timeout=2s locks --older-than=0s --resolve");
+    let skipped = resolved.stderr.matches("with its primary key is unavailable").count();
+    assert!(skipped >= 2, "only the first lock waits for the region: {resolved:?}");
+    let forced = cluster.ctl("--timeout=2s locks --older-than=0s --resolve --force");
+    assert!(forced.stdout.matches("released").count() >= 3, "{forced:?}");
 }

@@ -22,11 +22,7 @@ pub fn main() -> ExitCode {
     match run(&line) {
         Ok(output) => {
             print(&output.render(line.options.output));
-            if let Output::Health(_, Some(exit)) = output {
-                ExitCode::from(exit as u8)
-            } else {
-                ExitCode::SUCCESS
-            }
+            output.exit().map_or(ExitCode::SUCCESS, |exit| ExitCode::from(exit as u8))
         }
         Err(error) => {
             print_error(&render_error(&error, line.options.output));

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use clap::Args;
-use proto::kvrpcpb::{LockInfo, LockType};
+use proto::kvrpcpb::LockInfo;
+use proto::metapb::Region;
 use rpc::Cluster as _;
 use rpc::admin::LockState;
+use rpc::locks::resolve::is_pessimistic;
 use rpc::locks::sweep::{Step, Sweep};
 use tinykv_client::Timestamp;
 use util::units::Period;
@@ -35,6 +37,7 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
     let mut count = 0;
     let mut failures = 0;
     let mut is_complete = true;
+    let mut unavailable = Vec::new();
     let mut now = Timestamp::ZERO;
     // A lock has a future timestamp if it is from 0.2.0, or if its store could not reach the scheduler.
     let mut sweep = Sweep::new(Timestamp::MAX);
@@ -58,7 +61,7 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
         let mut state = LockState::Locked;
         if args.resolve {
             // One lock must not keep the others from being resolved.
-            match session.client.admin().resolve_lock(&lock, now, args.force).await {
+            match resolve(session, &lock, now, args.force, &mut unavailable).await {
                 Ok(resolved) => state = resolved,
                 Err(error) => {
                     let key = session.form.write(&lock.key);
@@ -73,15 +76,35 @@ pub(crate) async fn run(session: &Session, args: &Locks, progress: Progress<'_>)
         }
     }
     if failures > 0 {
-        return Err(CtlError::failed(format!("{failures} of {count} locks could not be resolved")));
-    }
-    if args.resolve && !is_complete {
-        return Err(CtlError::failed("the locks of unavailable regions could not be resolved"));
+        progress(Report::Notice(format!("{failures} of {count} locks could not be resolved")));
     }
     if count > ROWS_MAX {
         progress(Report::Notice(format!("the table shows {ROWS_MAX} of {count} locks")));
     }
-    Ok(Output::Table(Table { columns: &["key", "primary", "start", "age", "kind", "state"], rows }))
+    let table = Table { columns: &["key", "primary", "start", "age", "kind", "state"], rows };
+    Ok(if is_complete && failures == 0 { Output::Table(table) } else { Output::Incomplete(table) })
+}
+
+/// Resolves a lock. Each region with primary keys that is `unavailable` costs one timeout, and not one for each lock.
+async fn resolve(
+    session: &Session,
+    lock: &LockInfo,
+    now: Timestamp,
+    force: bool,
+    unavailable: &mut Vec<Region>,
+) -> Result<LockState> {
+    let primary = codec::boundary::at(&lock.primary_lock);
+    let needs_primary = !(force && is_pessimistic(lock));
+    if needs_primary && let Some(region) = unavailable.iter().find(|it| it.contains(&primary)) {
+        let what = format!("region {} with its primary key is unavailable", region.id);
+        return Err(CtlError::failed(what));
+    }
+    let resolved = session.client.admin().resolve_lock(lock, now, force).await;
+    if needs_primary && resolved.as_ref().is_err_and(rpc::Error::is_retryable) {
+        let found = session.client.scheduler().region(&primary).await?;
+        unavailable.extend(found.map(|found| found.region));
+    }
+    Ok(resolved?)
 }
 
 /// Scans a page, and returns whether its region has responded.
@@ -116,7 +139,7 @@ fn row(session: &Session, lock: &LockInfo, age: Option<Period>, state: LockState
         LockState::RolledBack => "rolled back",
         LockState::Released => "released",
     };
-    let kind = if lock.lock_type() == LockType::Pessimistic { "pessimistic" } else { "prewrite" };
+    let kind = if is_pessimistic(lock) { "pessimistic" } else { "prewrite" };
     vec![
         Cell::Key(session.form.write(&lock.key)),
         Cell::Key(session.form.write(&lock.primary_lock)),

@@ -68,22 +68,33 @@ pub enum Output {
     Health(Vec<(&'static str, Cell)>, Option<Exit>),
     /// A table.
     Table(Table),
+    /// The table of a command that has partly failed.
+    Incomplete(Table),
     /// Text that has the same form in all formats. Without text, nothing is printed.
     Text(String),
 }
 
 impl Output {
+    /// Returns the exit status, unless it is zero.
+    pub(crate) fn exit(&self) -> Option<Exit> {
+        match self {
+            Output::Health(_, exit) => *exit,
+            Output::Incomplete(_) => Some(Exit::Failed),
+            Output::Record(_) | Output::Table(_) | Output::Text(_) => None,
+        }
+    }
+
     /// Formats the result, with a line feed at the end.
     pub fn render(&self, style: Style) -> String {
         match (style, self) {
             (_, Output::Text(text)) if text.is_empty() => String::new(),
             (_, Output::Text(text)) => format!("{}\n", text.trim_end()),
             (Style::Table, Output::Record(fields) | Output::Health(fields, _)) => record(fields),
-            (Style::Table, Output::Table(table)) => grid(table),
+            (Style::Table, Output::Table(table) | Output::Incomplete(table)) => grid(table),
             (Style::Json, Output::Record(fields) | Output::Health(fields, _)) => {
                 json(&Object(fields.iter().cloned()))
             }
-            (Style::Json, Output::Table(table)) => json(table),
+            (Style::Json, Output::Table(table) | Output::Incomplete(table)) => json(table),
         }
     }
 }

@@ -187,7 +187,7 @@ pub(crate) async fn leaders(session: &Session) -> ctl::Result<String> {
     let regions = session.run(&Command::Regions(all), &mut |_| ()).await?;
     let output = match regions {
         Output::Table(table) => Output::Table(table.only(&["region", "leader"])),
-        Output::Record(_) | Output::Health(..) | Output::Text(_) => regions,
+        Output::Record(_) | Output::Health(..) | Output::Incomplete(_) | Output::Text(_) => regions,
     };
     Ok(output.render(Style::Table))
 }
