@@ -10,19 +10,18 @@ use std::time::Duration;
 
 use engine::{Engines, OpenMode};
 use parking_lot::Mutex;
+use proto::StoreId;
 use proto::raft_serverpb::RaftMessage;
-use proto::{PeerId, RegionId, StoreId};
-use raftstore::snapshot::{self, SnapManager};
+use raftstore::snapshot::SnapManager;
+use raftstore::testing::{Endpoint, has_snapshot};
 use raftstore::{
-    Command, CommandResult, Config, Header, LocalRead, Node, Router, Setup, SnapshotAccepted,
-    Transport, Unsent,
+    Command, CommandResult, Config, Header, LocalRead, Node, Setup, Transport, Unsent,
 };
 use slog::Logger;
 use tempfile::TempDir;
 use test_support::executor::Executor;
 use test_support::stores::scheduler::{Scripted, through_router};
-use test_support::stores::settings::snapshot_limits;
-use test_support::stores::{Network, bootstrap, ends, snapshot_files};
+use test_support::stores::{Network, bootstrap, ends};
 use test_support::trace::Recording;
 use util::Rng;
 use util::clock::{Clock, Instant, SystemClock};
@@ -122,7 +121,7 @@ impl Backend for Real {
     }
 
     fn start(&mut self, store: StoreId) {
-        let limits = snapshot_limits(&self.config);
+        let limits = self.config.snapshot_limits();
         let snapshots = SnapManager::open(self.home(store).join("snap"), limits, self.log.clone());
         let snapshots = Arc::new(snapshots.expect("the directory can be used"));
         let setup = Setup {
@@ -214,12 +213,6 @@ struct Links {
     snapshot_queue: Option<Tasks<RaftMessage>>,
 }
 
-#[derive(Clone)]
-struct Endpoint {
-    router: Router,
-    snapshots: Arc<SnapManager>,
-}
-
 impl Transport for LocalTransport {
     fn send(&self, message: RaftMessage) -> Result<(), Unsent> {
         let mut guard = self.0.lock();
@@ -229,7 +222,7 @@ impl Transport for LocalTransport {
         }
         let receiver = links.endpoints.get(&ends(&message).1);
         let router = receiver.ok_or(Unsent { why: "the store is down" })?.router.clone();
-        if snapshot_files::of(&message).is_some() {
+        if has_snapshot(&message) {
             let queue =
                 links.snapshot_queue.as_ref().ok_or(Unsent { why: "the test has ended" })?;
             return queue.try_send(message).map_err(|_| Unsent { why: "too many snapshots" });
@@ -249,21 +242,8 @@ impl Runner for SnapshotSender {
     fn run(&mut self, message: RaftMessage) {
         let endpoint = |store| self.0.0.lock().endpoints.get(&store).cloned();
         let (from, to) = ends(&message);
-        let Some((from, to)) = endpoint(from).zip(endpoint(to)) else { return };
-        let (key, data) = snapshot_files::of(&message).expect("only snapshots are queued");
-        let is_copied = snapshot::transfer(&from.snapshots, &to.snapshots, key, &data).is_ok();
-        let peer = message.to_peer.unwrap_or_default().id;
-        // Dropping the reply reports a failure.
-        let reply = Reply::from_fn(move |SnapshotAccepted(is_accepted)| {
-            from.router.snapshot_sent(
-                RegionId::new(key.region.get()),
-                PeerId::new(peer),
-                key,
-                is_accepted,
-            );
-        });
-        if is_copied {
-            to.router.snapshot_arrived(Box::new(message), reply);
+        if let Some((from, to)) = endpoint(from).zip(endpoint(to)) {
+            from.send_snapshot(Some(&to), message);
         }
     }
 }

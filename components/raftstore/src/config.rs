@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use util::units::{ByteSize, Period};
 
+use crate::snapshot::Limits;
+
 /// The settings of a store.
 ///
 /// Periods that count ticks are rounded down to whole ticks, and at least one.
@@ -155,6 +157,17 @@ pub struct Ticks {
 }
 
 impl Config {
+    /// Returns the limits for the store's snapshots.
+    pub fn snapshot_limits(&self) -> Limits {
+        Limits {
+            space_bytes: self.snapshot_space_max.get(),
+            builds: self.snapshot_concurrency,
+            sends: self.snapshot_concurrency,
+            receives: self.snapshot_concurrency,
+            age: self.snapshot_age_max.get(),
+        }
+    }
+
     /// Converts the periods into ticks.
     pub fn ticks(&self) -> Ticks {
         let tick = self.tick.get().as_micros().max(1);

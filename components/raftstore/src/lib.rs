@@ -83,6 +83,8 @@ pub mod safe_point;
 pub mod snapshot;
 pub mod split_check;
 pub mod state;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod worker;
 
 mod apply;

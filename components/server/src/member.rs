@@ -10,7 +10,7 @@ use std::time::Duration;
 use engine::{Engine, Engines, Instrumented, OpenMode};
 use proto::metapb::{Peer, Store};
 use proto::{RegionId, StoreId};
-use raftstore::snapshot::{Limits, SnapManager};
+use raftstore::snapshot::SnapManager;
 use raftstore::{
     Admin, Command, CommandResult, Header, Node, ReadDelegate, Router, SchedulerClient, Setup,
 };
@@ -375,14 +375,7 @@ fn open_engines(config: &Config, registry: &Registry) -> Result<Engines, NodeErr
 }
 
 fn open_snapshots(config: &Config, log: &Logger) -> Result<Arc<SnapManager>, NodeError> {
-    let settings = &config.raftstore;
-    let limits = Limits {
-        space_bytes: settings.snapshot_space_max.get(),
-        builds: settings.snapshot_concurrency,
-        sends: settings.snapshot_concurrency,
-        receives: settings.snapshot_concurrency,
-        age: settings.snapshot_age_max.get(),
-    };
+    let limits = config.raftstore.snapshot_limits();
     let manager = SnapManager::open(config.path.join("snap"), limits, log.clone());
     Ok(Arc::new(manager.map_err(raftstore::Error::from)?))
 }

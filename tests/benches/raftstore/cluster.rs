@@ -11,23 +11,23 @@ use proto::metapb::{Peer, Region, Store};
 use proto::raft_serverpb::RaftMessage;
 use proto::schedulerpb::StoreStats;
 use proto::{PeerId, RegionId, StoreId};
-use raftstore::snapshot::{self, Limits, SnapKey, SnapManager};
+use raftstore::snapshot::{Limits, SnapManager};
+use raftstore::testing::{Endpoint, has_snapshot};
 use raftstore::{
-    Config, Node, RegionHeartbeat, Router, SchedulerClient, SchedulerError, Setup,
-    SnapshotAccepted, Transport, Unsent, bootstrap,
+    Config, Node, RegionHeartbeat, SchedulerClient, SchedulerError, Setup, Transport, Unsent,
+    bootstrap,
 };
 use util::Rng;
 use util::clock::SystemClock;
 use util::metrics::Registry;
-use util::reply::Reply;
 use util::worker::Alarm;
 
-/// The router and the snapshot manager of each reachable store.
+/// The reachable stores.
 #[derive(Default)]
-pub(crate) struct Network(RwLock<BTreeMap<u64, (Router, Arc<SnapManager>)>>);
+pub(crate) struct Network(RwLock<BTreeMap<u64, Endpoint>>);
 
 impl Network {
-    fn find(&self, store: u64) -> Option<(Router, Arc<SnapManager>)> {
+    fn find(&self, store: u64) -> Option<Endpoint> {
         self.0.read().get(&store).cloned()
     }
 }
@@ -40,25 +40,13 @@ impl Transport for Direct {
         let unknown = Unsent { why: "there is no such store" };
         let from = message.from_peer.unwrap_or_default();
         let to = message.to_peer.unwrap_or_default();
-        let (target, target_files) = self.0.find(to.store_id).ok_or(unknown)?;
-        let carried = message.message.as_ref().and_then(|inner| inner.snapshot.clone());
-        let Some(carried) = carried else {
-            target.raft_message(Box::new(message));
+        let target = self.0.find(to.store_id).ok_or(unknown)?;
+        if !has_snapshot(&message) {
+            target.router.raft_message(Box::new(message));
             return Ok(());
-        };
-        let (own, own_files) = self.0.find(from.store_id).ok_or(unknown)?;
-        let body = move || {
-            let key = SnapKey::of(&carried, RegionId::new(message.region_id));
-            let data = prost::Message::decode(carried.data.clone()).expect("our own snapshot");
-            let moved = snapshot::transfer(&own_files, &target_files, key, &data);
-            let region = RegionId::new(message.region_id);
-            let taken = Reply::from_fn(move |SnapshotAccepted(taken)| {
-                own.snapshot_sent(region, PeerId::new(to.id), key, taken);
-            });
-            if moved.is_ok() {
-                target.snapshot_arrived(Box::new(message), taken);
-            }
-        };
+        }
+        let own = self.0.find(from.store_id).ok_or(unknown)?;
+        let body = move || own.send_snapshot(Some(&target), message);
         util::worker::Thread::spawn("snapshot", &Alarm::ignored(), body)
             .map(drop)
             .map_err(|_| Unsent { why: "no thread" })
@@ -148,8 +136,8 @@ impl Cluster {
             };
             let node = Node::start(setup, &Alarm::ignored(), &Registry::new("unread"))
                 .expect("the store starts");
-            let reach = (node.router().clone(), snapshots);
-            network.0.write().insert(store.get(), reach);
+            let endpoint = Endpoint { router: node.router().clone(), snapshots };
+            network.0.write().insert(store.get(), endpoint);
             Member { node, engines }
         });
         Cluster { members: members.collect() }

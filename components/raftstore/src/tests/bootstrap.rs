@@ -5,9 +5,9 @@ use util::Rng;
 
 use super::cluster::{Cluster, quiet};
 use super::machine::{LOSSES, Machine};
-use super::scheduler::TestScheduler;
 use crate::error::Error;
 use crate::ports::SchedulerClient as _;
+use crate::testing::TestScheduler;
 use crate::{bootstrap_store, state};
 
 /// Bootstraps or joins the cluster, and restarts after each failure. Returns the number of crashes.

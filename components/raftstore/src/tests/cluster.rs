@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use engine::{Cf, WriteBatch};
-use prost::Message as _;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Peer, Region, RegionEpoch};
-use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
+use proto::raft_serverpb::RaftMessage;
 use proto::{PeerId, RegionId, StoreId};
 use tempfile::TempDir;
 use util::clock::ManualClock;
@@ -16,15 +15,12 @@ use util::reply::{self, Reply};
 use util::units::Period;
 
 use super::machine::{Environment, Machine, TICK};
-use super::net::{Net, to_store};
-use super::scheduler::TestScheduler;
+use super::net::{Net, from_store, to_store};
 use crate::bootstrap;
 use crate::config::Config;
 use crate::error::RegionError;
-use crate::message::{
-    Admin, Command, CommandResponse, CommandResult, Header, RegionSnapshot, SnapshotAccepted,
-};
-use crate::snapshot::{self, SnapKey};
+use crate::message::{Admin, Command, CommandResponse, CommandResult, Header, RegionSnapshot};
+use crate::testing::{QUEUE, SteppedStore, TestScheduler, has_snapshot};
 
 /// The first region of every test.
 pub(crate) const FIRST: RegionId = RegionId::new(1);
@@ -113,7 +109,7 @@ impl Cluster {
             scheduler: scheduler.clone(),
             log,
             dir: dir.path().to_owned(),
-            region_queue: 256,
+            region_queue: QUEUE,
         };
         Cluster {
             machines: BTreeMap::new(),
@@ -181,43 +177,21 @@ impl Cluster {
 
     /// Delivers a message to its store, and the files of a snapshot with it.
     pub(crate) fn deliver(&mut self, message: RaftMessage) {
-        let receiver = self.process(to_store(&message)).map(|process| process.router.clone());
-        let carried = message.message.as_ref().and_then(|inner| inner.snapshot.clone());
-        let Some(carried) = carried else {
+        let receiver = self.process(to_store(&message)).map(SteppedStore::endpoint);
+        if !has_snapshot(&message) {
             if let Some(receiver) = receiver {
-                receiver.raft_message(Box::new(message));
+                receiver.router.raft_message(Box::new(message));
             }
-            return;
-        };
-        let key = SnapKey::of(&carried, RegionId::new(message.region_id));
-        let from = message.from_peer.unwrap_or_default();
-        let data = RaftSnapshotData::decode(carried.data.clone()).unwrap();
-        let Some(sender) = self.process(from.store_id) else { return };
-        let sender = sender.router.clone();
-        let region = RegionId::new(message.region_id);
-        let to = message.to_peer.unwrap_or_default().id;
-        let taken = Reply::from_fn(move |SnapshotAccepted(taken)| {
-            sender.snapshot_sent(region, PeerId::new(to), key, taken);
-        });
-        if self.move_files(from.store_id, to_store(&message), key, &data)
-            && let Some(receiver) = receiver
-        {
-            receiver.snapshot_arrived(Box::new(message), taken);
+        } else if let Some(sender) = self.process(from_store(&message)) {
+            sender.endpoint().send_snapshot_with(receiver.as_ref(), message, |receiver| {
+                if self.corrupts_snapshots {
+                    corrupt(receiver.snapshots.dir());
+                }
+            });
         }
     }
 
-    fn move_files(&self, from: u64, to: u64, key: SnapKey, data: &RaftSnapshotData) -> bool {
-        let (Some(sender), Some(receiver)) = (self.process(from), self.process(to)) else {
-            return false;
-        };
-        let moved = snapshot::transfer(&sender.snapshots, &receiver.snapshots, key, data);
-        if moved.is_ok() && self.corrupts_snapshots {
-            corrupt(receiver.snapshots.dir());
-        }
-        moved.is_ok()
-    }
-
-    pub(crate) fn process(&self, store: u64) -> Option<&super::machine::Process> {
+    pub(crate) fn process(&self, store: u64) -> Option<&SteppedStore> {
         self.machines.get(&store)?.process.as_ref()
     }
 

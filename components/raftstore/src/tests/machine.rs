@@ -11,21 +11,15 @@ use proto::{RegionId, StoreId};
 use slog::Logger;
 use util::Rng;
 use util::clock::{Clock, ManualClock};
-use util::worker::Inline;
 
 use super::net::Net;
-use super::scheduler::TestScheduler;
 use crate::config::Config;
-use crate::node::{Setup, StoreParts};
+use crate::node::Setup;
 use crate::peer::Peer as PeerOf;
 use crate::peer::stage::Stage;
-use crate::router::Router;
-use crate::snapshot::{Limits, SnapManager};
+use crate::snapshot::SnapManager;
 use crate::storage::PeerStorage;
-use crate::worker::apply::ApplyWorker;
-use crate::worker::raft::{RaftWorker, Workers};
-use crate::worker::region::RegionWorker;
-use crate::worker::scheduler::SchedulerWorker;
+use crate::testing::{SteppedStore, TestScheduler};
 
 /// The state that all stores of a test share.
 #[derive(Clone)]
@@ -85,7 +79,7 @@ pub(crate) struct Machine {
     pub(crate) id: StoreId,
     pub(crate) kv: Disk,
     pub(crate) raft_disk: Disk,
-    pub(crate) process: Option<Process>,
+    pub(crate) process: Option<SteppedStore>,
     /// The reason why the process has stopped on its own.
     pub(crate) stopped: Option<String>,
     /// Whether the apply worker, or the region worker, is paused.
@@ -93,18 +87,8 @@ pub(crate) struct Machine {
     pub(crate) is_region_paused: bool,
     /// Whether writes of the Raft log stall.
     pub(crate) is_log_stalled: bool,
-    kv_write_check: Arc<KvWriteCheck>,
-}
-
-/// The parts of a running store.
-pub(crate) struct Process {
-    pub(crate) router: Router,
-    pub(crate) raft: RaftWorker,
     stalled_write: Option<crate::LogWrite>,
-    pub(crate) apply: Inline<ApplyWorker>,
-    pub(crate) region: Inline<RegionWorker>,
-    pub(crate) scheduler: Inline<SchedulerWorker>,
-    pub(crate) snapshots: Arc<SnapManager>,
+    kv_write_check: Arc<KvWriteCheck>,
 }
 
 impl Machine {
@@ -122,6 +106,7 @@ impl Machine {
             is_apply_paused: false,
             is_region_paused: false,
             is_log_stalled: false,
+            stalled_write: None,
             kv_write_check,
         }
     }
@@ -134,13 +119,7 @@ impl Machine {
 
     /// Returns what a process needs.
     pub(crate) fn setup(&self, env: &Environment) -> crate::Result<Setup> {
-        let limits = Limits {
-            space_bytes: env.config.snapshot_space_max.get(),
-            builds: env.config.snapshot_concurrency,
-            sends: env.config.snapshot_concurrency,
-            receives: env.config.snapshot_concurrency,
-            age: env.config.snapshot_age_max.get(),
-        };
+        let limits = env.config.snapshot_limits();
         let dir = env.dir.join(format!("snap-{}", self.id));
         let snapshots = Arc::new(SnapManager::open(dir, limits, env.log.clone())?);
         Ok(Setup {
@@ -158,31 +137,16 @@ impl Machine {
 
     /// Starts the process on the present disks.
     pub(crate) fn start(&mut self, env: &Environment) -> crate::Result<()> {
-        let setup = self.setup(env)?;
-        let snapshots = Arc::clone(&setup.snapshots);
-        let StoreParts { router, apply, region, scheduler, raft } = setup.into_parts(true);
-        let (apply_tasks, apply) = Inline::new(256, apply);
-        let (region_tasks, region) = Inline::new(env.region_queue, region);
-        let (scheduler_tasks, scheduler) = Inline::new(256, scheduler);
-        let workers =
-            Workers { apply: apply_tasks, region: region_tasks, scheduler: scheduler_tasks };
-        let raft = raft.build(workers)?;
+        self.process = Some(SteppedStore::start(self.setup(env)?, env.region_queue)?);
         self.stopped = None;
-        self.process = Some(Process {
-            router,
-            raft,
-            stalled_write: None,
-            apply,
-            region,
-            scheduler,
-            snapshots,
-        });
+        self.stalled_write = None;
         Ok(())
     }
 
     /// Crashes the store. `loss` decides which unsynced writes are kept.
     pub(crate) fn crash(&mut self, loss: usize) {
         self.process = None;
+        self.stalled_write = None;
         let kv = self.kv.engine.pending_batches();
         let raft = self.raft_disk.engine.pending_batches();
         let (kv, raft) = match loss % LOSSES {
@@ -232,9 +196,9 @@ impl Machine {
 
     fn write_log(&mut self) -> crate::Result<bool> {
         let (Some(process), None) = (&mut self.process, &self.stopped) else { return Ok(false) };
-        let held = process.stalled_write.take();
+        let held = self.stalled_write.take();
         if self.is_log_stalled {
-            process.stalled_write = held.or_else(|| process.raft.take_write());
+            self.stalled_write = held.or_else(|| process.raft.take_write());
             return Ok(false);
         }
         match held {

@@ -32,7 +32,6 @@ mod repair;
 mod replacement;
 mod replies;
 mod safe_point;
-mod scheduler;
 mod script;
 mod sizes;
 mod snapshots;

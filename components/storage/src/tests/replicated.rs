@@ -7,22 +7,14 @@ use bytes::Bytes;
 use engine::{Cf, Engine, Engines, KeyRange, Layout, Memory, WriteBatch};
 use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
-use proto::metapb::{Peer, Region, Store};
+use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::RaftMessage;
-use proto::schedulerpb::StoreStats;
 use proto::{PeerId, RegionId, StoreId};
-use raftstore::snapshot::{Limits as SnapshotLimits, SnapManager};
-use raftstore::worker::apply::ApplyWorker;
-use raftstore::worker::raft::Workers;
-use raftstore::worker::region::RegionWorker;
-use raftstore::worker::scheduler::SchedulerWorker;
-use raftstore::{
-    Config, RaftWorker, RegionHeartbeat, SchedulerClient, SchedulerError, Setup, StoreParts,
-    Transport, Unsent, bootstrap,
-};
+use raftstore::snapshot::SnapManager;
+use raftstore::testing::{QUEUE, SteppedStore, TestScheduler};
+use raftstore::{Config, Setup, Transport, Unsent, bootstrap};
 use util::Rng;
 use util::clock::{Clock, ManualClock};
-use util::worker::Inline;
 
 use super::contract::Subject;
 use crate::backend::Changes;
@@ -31,7 +23,7 @@ use crate::{Error, RegionError, Replicated};
 
 const REGION: RegionId = RegionId::new(2);
 
-/// There are no other stores, and no scheduler.
+/// There are no other stores.
 struct NoCluster;
 
 impl Transport for NoCluster {
@@ -40,61 +32,28 @@ impl Transport for NoCluster {
     }
 }
 
-impl SchedulerClient for NoCluster {
-    fn alloc_id(&self) -> Result<u64, SchedulerError> {
-        Err(SchedulerError("there is no scheduler".to_owned()))
-    }
-    fn is_bootstrapped(&self) -> Result<bool, SchedulerError> {
-        Ok(true)
-    }
-    fn bootstrap(&self, _store: &Store, _region: &Region) -> Result<bool, SchedulerError> {
-        Ok(false)
-    }
-    fn put_store(&self, _store: &Store) -> Result<(), SchedulerError> {
-        Ok(())
-    }
-    fn store_heartbeat(&self, _stats: &StoreStats) -> Result<(), SchedulerError> {
-        Ok(())
-    }
-    fn region_heartbeat(&self, _heartbeat: RegionHeartbeat) -> Result<(), SchedulerError> {
-        Ok(())
-    }
-    fn ask_split(&self, _region: &Region) -> Result<(RegionId, Vec<PeerId>), SchedulerError> {
-        Err(SchedulerError("there is no scheduler".to_owned()))
-    }
-    fn region_at(&self, _key: &[u8]) -> Result<Option<Region>, SchedulerError> {
-        Ok(None)
-    }
-
-    fn region(&self, _id: RegionId) -> Result<Option<Region>, SchedulerError> {
-        Ok(None)
-    }
-}
-
 /// A store without threads.
 pub(super) struct Stepped {
     clock: ManualClock,
-    raft: RaftWorker,
-    apply: Inline<ApplyWorker>,
-    region: Inline<RegionWorker>,
-    scheduler: Inline<SchedulerWorker>,
+    store: SteppedStore,
     _files: tempfile::TempDir,
 }
 
 impl Stepped {
     fn tick(&mut self) {
         self.clock.advance(Duration::from_millis(100));
-        self.raft.tick(self.clock.now()).unwrap();
+        self.store.raft.tick(self.clock.now()).unwrap();
         self.run_pending();
     }
 
     /// Executes all workers until they have no work left.
     pub(super) fn run_pending(&mut self) {
+        let SteppedStore { raft, apply, region, scheduler, .. } = &mut self.store;
         loop {
-            self.raft.run_once(self.clock.now()).unwrap();
-            self.raft.write_log().unwrap();
-            let batches = self.apply.run_all() + self.region.run_all() + self.scheduler.run_all();
-            if batches == 0 && !self.raft.has_arrivals() {
+            raft.run_once(self.clock.now()).unwrap();
+            raft.write_log().unwrap();
+            let batches = apply.run_all() + region.run_all() + scheduler.run_all();
+            if batches == 0 && !raft.has_arrivals() {
                 return;
             }
         }
@@ -111,13 +70,7 @@ pub(super) fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
     bootstrap::write_initial_region(&engines, &region, false).unwrap();
     let files = tempfile::tempdir().unwrap();
     let log = slog::Logger::root(slog::Discard, slog::o!());
-    let limits = SnapshotLimits {
-        space_bytes: 1 << 20,
-        builds: 1,
-        sends: 1,
-        receives: 1,
-        age: Duration::from_mins(1),
-    };
+    let limits = Config::default().snapshot_limits();
     let clock = ManualClock::new();
     let snapshots = SnapManager::open(files.path().join("snap"), limits, log.clone()).unwrap();
     let setup = Setup {
@@ -125,19 +78,15 @@ pub(super) fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
         engines,
         store,
         transport: Arc::new(NoCluster),
-        scheduler: Arc::new(NoCluster),
+        scheduler: Arc::new(TestScheduler::new()),
         snapshots: Arc::new(snapshots),
         clock: Arc::new(clock.clone()),
         rng: Rng::new(1),
         log,
     };
-    let StoreParts { router, apply, region, scheduler, raft } = setup.into_parts(true);
-    let (apply_tasks, apply) = Inline::new(64, apply);
-    let (region_tasks, region) = Inline::new(64, region);
-    let (scheduler_tasks, scheduler) = Inline::new(64, scheduler);
-    let workers = Workers { apply: apply_tasks, region: region_tasks, scheduler: scheduler_tasks };
-    let raft = raft.build(workers).unwrap();
-    let mut stepped = Stepped { clock, raft, apply, region, scheduler, _files: files };
+    let store = SteppedStore::start(setup, QUEUE).unwrap();
+    let router = store.router.clone();
+    let mut stepped = Stepped { clock, store, _files: files };
     for _ in 0..100 {
         stepped.tick();
     }

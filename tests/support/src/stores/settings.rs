@@ -97,22 +97,11 @@ pub fn draw(rng: &mut Rng, range: &Range<Duration>) -> Duration {
     Duration::from_micros(rng.range(start..end.max(start + 1)))
 }
 
-/// Returns the limits on snapshots that a server derives from this configuration.
-pub fn snapshot_limits(config: &Config) -> Limits {
-    Limits {
-        space_bytes: config.snapshot_space_max.get(),
-        builds: config.snapshot_concurrency,
-        sends: config.snapshot_concurrency,
-        receives: config.snapshot_concurrency,
-        age: config.snapshot_age_max.get(),
-    }
-}
-
 impl Settings {
     /// Returns settings without faults and with typical delays.
     pub fn calm(config: Config) -> Self {
         Settings {
-            snapshots: snapshot_limits(&config),
+            snapshots: config.snapshot_limits(),
             config,
             queues: (256, 4096),
             skew: 0,

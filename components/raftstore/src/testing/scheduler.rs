@@ -12,7 +12,7 @@ use crate::ports::{RegionHeartbeat, SchedulerClient, SchedulerError};
 
 /// All clones are the same scheduler.
 #[derive(Clone, Default)]
-pub(crate) struct TestScheduler(Arc<Mutex<State>>);
+pub struct TestScheduler(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -28,7 +28,7 @@ struct State {
 
 impl TestScheduler {
     /// Creates a scheduler whose ids begin after those that the tests choose themselves.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let scheduler = TestScheduler::default();
         scheduler.state().last_id = 1000;
         scheduler
@@ -43,30 +43,33 @@ impl TestScheduler {
         if state.is_down { Err(SchedulerError("no response".into())) } else { Ok(state) }
     }
 
-    pub(crate) fn set_down(&self, is_down: bool) {
+    /// Lets all requests fail, or succeed again.
+    pub fn set_down(&self, is_down: bool) {
         self.state().is_down = is_down;
     }
 
-    pub(crate) fn lose_next_response(&self) {
+    /// Loses the response to the next bootstrap request.
+    pub fn lose_next_response(&self) {
         self.state().loses_response = true;
     }
 
     /// Adds a region to the ones that the scheduler knows.
-    pub(crate) fn know(&self, region: &Region) {
+    pub fn know(&self, region: &Region) {
         self.state().regions.insert(region.id, region.clone());
     }
 
     /// Forgets a region, as the scheduler does after a merge.
-    pub(crate) fn forget(&self, region: RegionId) {
+    pub fn forget(&self, region: RegionId) {
         self.state().regions.remove(&region.get());
     }
 
-    pub(crate) fn bootstrapped(&self) -> Option<Region> {
+    /// Returns the first region, once a store has bootstrapped the cluster.
+    pub fn bootstrapped(&self) -> Option<Region> {
         self.state().bootstrapped.clone()
     }
 
     /// Returns the region heartbeats since the last call.
-    pub(crate) fn heartbeats(&self) -> Vec<RegionHeartbeat> {
+    pub fn heartbeats(&self) -> Vec<RegionHeartbeat> {
         std::mem::take(&mut self.state().heartbeats)
     }
 }
