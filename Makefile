@@ -77,7 +77,7 @@ skeleton: compiler
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-all test-long test-docs test-course test-clients test-etcd e2e chaos model browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-binaries test-all test-long test-docs test-course test-clients test-etcd e2e chaos model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
@@ -96,11 +96,17 @@ audit:
 	@if $(CARGO) deny fetch db; then $(CARGO) deny --workspace check advisories; \
 	else echo "Skipped: the advisory database is unreachable."; fi
 
-test: packages etcd ## unit tests, the course, some seeds, real clusters
+# Twice as many tests at a time as there are cores, because many of them wait for servers.
+THREADS = --test-threads $$((2 * $$(getconf _NPROCESSORS_ONLN)))
+test: packages etcd ## unit tests, the course, some seeds
 	@scripts/first-build "$(TARGET_DIR)" "15 to 30"
-	@# Twice as many tests at a time as there are cores, because many of them wait for servers.
-	$(TEST) --no-fail-fast -- --test-threads $$((2 * $$(getconf _NPROCESSORS_ONLN)))
+	$(TEST) --no-fail-fast -- $(THREADS)
+	@# The one test of the Go course that needs several scheduler processes.
+	$(TEST) --test binaries failover_takes_at_most_two_leases
+	@echo "make test-binaries tests real clusters with crashes, in five minutes."
 	@echo "make test-all adds long simulations, the tutorial, the skeleton, clusters under faults, S3, a browser, and foreign and hostile clients."
+test-binaries: packages etcd ## the binaries, as real clusters with crashes; ONLY=word
+	$(TEST) --no-fail-fast --test binaries --test model --test scenarios $(ONLY) -- $(THREADS)
 
 # These measure times, or fill all cores, so they never run at the same time.
 .NOTPARALLEL:
@@ -108,7 +114,7 @@ test: packages etcd ## unit tests, the course, some seeds, real clusters
 TEST_IN_PROFILE = $(TEST) $(if $(RELEASE),--release)
 E2E = $(TEST_IN_PROFILE) --features e2e --test e2e
 test-all abuse: RELEASE := 1
-test-all: test test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd ## test, and those of the next seven lines
+test-all: test test-binaries test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd ## both, and those of the next seven lines
 test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
 test-long:
 	$(TEST) --release --test long
