@@ -5,7 +5,7 @@
 //!
 //! 1. its method, and its request and response in the batches, in `tikvpb.proto`;
 //! 2. a row in the table below;
-//! 3. an `impl Handler` for its request, in `server::service`. The compiler then names the two lists that it is missing from.
+//! 3. an `impl Handler` for its request, in `server::service`. The compiler then names the lists that it is missing from.
 
 use std::time::Duration;
 

@@ -3,8 +3,6 @@
 //! This crate defines the traits, so that it does not depend on gRPC or the network. The server implements
 //! them, and so do the tests and the simulation.
 
-use std::fmt;
-
 use proto::metapb::{Peer, Region, Store};
 use proto::raft_serverpb::RaftMessage;
 use proto::schedulerpb::{PeerStats, StoreStats};
@@ -90,13 +88,6 @@ pub trait SchedulerClient: Send + Sync {
 }
 
 /// A request to the scheduler has failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct SchedulerError(pub String);
-
-impl fmt::Display for SchedulerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for SchedulerError {}

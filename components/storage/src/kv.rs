@@ -1,4 +1,5 @@
-//! The entry to this crate. Most requests are one [`Query`] or one [`Command`]; the others are loops around these.
+//! The entry to this crate. Most requests are one [`Query`] or one [`Command`]. The others are loops around these,
+//! raw writes, which need no snapshot, and waits for locks or changes.
 
 use std::sync::Arc;
 

@@ -48,13 +48,13 @@
 //!   documentation says so.
 //! - This crate checks all requests ([`Limits`], [`Error::Invalid`]), so every request gets a
 //!   response. A record that cannot be parsed causes [`Error::Corrupt`], and never a panic.
-//! - The crate uses no clock, thread or channel. A response depends only on the state and the
-//!   request.
+//! - The crate reads no clock and starts no thread. Its caller supplies the time ([`Timestamps`],
+//!   [`Kv::tick`]) and the threads ([`ReadPool`], [`GroupWriter`]).
 //!
 //! # What is left out
 //!
-//! The messages of gRPC: the server translates requests to the types of [`txn`], and [`Error`] to
-//! the errors of the protocol. Regions: a storage with regions checks keys, epochs and terms
+//! Commands know no gRPC messages: the server translates requests to the types of [`txn`], and [`Error`] to
+//! the errors of the protocol. Nor do they know regions: [`Replicated`] checks keys, epochs and terms
 //! ([`Reader::check`], [`TermEpoch`]). It stores each lock under the encoded key, so that the lock is
 //! in the region of its key.
 

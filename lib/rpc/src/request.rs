@@ -10,7 +10,7 @@
 //!
 //! The table in [`failure`](crate::failure) defines the reaction to each failure. This module contains what all
 //! operations share: the deadline, the attempt limit, the list of attempts, and the handling of unknown outcomes.
-//! The latter depends on the [`Effect`] of a request:
+//! The latter depends on the [`Effect`] of a request, and for a prewrite on the kind of commit that its caller runs:
 //!
 //! | request | retried after an unknown outcome? | if the outcome stays unknown |
 //! |---|---|---|

@@ -14,6 +14,7 @@
 //! | `peers` | the peers, and which of them have changed |
 //! | `dispatch`, `reports` | the queues of the other workers |
 //! | `hibernate`, `sweep` | which peers get ticks, and the periodic tasks of the others |
+//! | `log_write`, `early_log_gc` | the write of the log that is in progress; when to truncate logs before a flush |
 //! | `merge` | the steps of merges, which depend on two peers |
 //! | `reservations` | the ranges and files of incoming snapshots |
 //! | `slow_disk` | the detection of a slow disk, and the leader transfers that follow |

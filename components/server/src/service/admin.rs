@@ -1,4 +1,4 @@
-//! The service `tinykvext.TinyKvExt`: administration of a single store.
+//! The service `tinykvext.TinyKvExt`: administration of a single store, and the entry to [watches](super::watch).
 //!
 //! A change of a region is a command that the router takes to the region's leader, as the commands of the scheduler
 //! are. The leader checks the epoch. So a tool can do nothing that the scheduler cannot do, and if both change a

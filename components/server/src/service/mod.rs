@@ -5,6 +5,8 @@
 //! |---|---|
 //! | `rpcs` | where unary RPCs arrive |
 //! | `raw`, `txn`, `tikv`, `coprocessor` | the handlers of reads and writes |
+//! | `delete_range`, `split` | the handlers that take several steps |
+//! | `limiter` | the limits on requests in progress |
 //! | `table` | the response type, the effect and the metric of each request |
 //! | `watch` | the changes of a region, and whole watches for clients without our library |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
@@ -14,8 +16,8 @@
 //! | `store` | Raft messages and snapshots from other stores |
 //! | `admin` | administration |
 //!
-//! A handler checks only what concerns the node: free space and unsupported features. `storage` checks the
-//! rest of the request, and [`respond`](crate::respond) translates the error.
+//! A handler checks what concerns the node or the wire: free space, unsupported features, fields that contradict each other.
+//! `storage` checks the rest of the request, and [`respond`](crate::respond) translates the error.
 
 mod admin;
 mod batch;

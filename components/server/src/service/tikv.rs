@@ -9,11 +9,11 @@ use proto::calls::Effect;
 use proto::kvrpcpb::{Action, CommitResponse, GetRequest, GetResponse, KvPair, LockInfo};
 use proto::tikvpb::{
     self, Assertion, BatchGetRequest, BatchGetResponse, CheckSecondaryLocksRequest,
-    CheckSecondaryLocksResponse, CheckTxnStatusRequest, CheckTxnStatusResponse, CleanupRequest,
-    CleanupResponse, CommitRequest, LockResult, Op, PessimisticAction, PessimisticLockKeyResult,
-    PessimisticLockRequest, PessimisticLockResponse, PessimisticRollbackRequest,
-    PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse, ScanLockRequest,
-    ScanLockResponse, TxnHeartBeatRequest, TxnHeartBeatResponse, WakeUpMode,
+    CheckSecondaryLocksResponse, CheckTxnStatusResponse, CleanupRequest, CleanupResponse,
+    LockResult, Op, PessimisticAction, PessimisticLockKeyResult, PessimisticLockRequest,
+    PessimisticLockResponse, PessimisticRollbackRequest, PessimisticRollbackResponse,
+    PrewriteRequest, PrewriteResponse, ScanLockRequest, ScanLockResponse, TxnHeartBeatRequest,
+    TxnHeartBeatResponse, WakeUpMode,
 };
 use server_common::limiter::Permit;
 use storage::txn::{
@@ -36,7 +36,7 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 /// The `assertion_level` at which a prewrite checks assertions.
 const STRICT_ASSERTIONS: i32 = 2;
 
-impl Handler for PrewriteRequest {
+impl Handler for tikvpb::PrewriteRequest {
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
         unsupported::in_mutations(&self.mutations)
     }
@@ -77,7 +77,7 @@ impl Handler for PrewriteRequest {
     }
 }
 
-impl Handler for CommitRequest {
+impl Handler for tikvpb::CommitRequest {
     async fn handle(self, service: &Service, _: &Permit) -> Result<CommitResponse, RequestError> {
         let context = context(self.context);
         let commit = Commit {
@@ -95,7 +95,7 @@ impl Handler for CommitRequest {
     }
 }
 
-impl Handler for CheckTxnStatusRequest {
+impl Handler for tikvpb::CheckTxnStatusRequest {
     const NEEDS_CALLER: bool = true;
 
     async fn handle(
@@ -216,7 +216,7 @@ impl Handler for PessimisticLockRequest {
                     response.values = values.collect();
                 }
             }
-            // This may be only a block cache miss, which the caller must see before anything is logged.
+            // A disk error is no key error, so it fails the whole request.
             Err(error @ storage::Error::Engine(_)) => return Err(error.into()),
             Err(error) => {
                 response = service.report(Protocol::Tikv, Effect::Idempotent, error.into())?;

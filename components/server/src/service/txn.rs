@@ -1,12 +1,12 @@
-//! The handlers of the course's transactional RPCs.
+//! The handlers of the transactional RPCs that the course defines. [`tikv`](super::tikv) has TiKV's variants of prewrite,
+//! commit and status check, which our client uses.
 
 use proto::Timestamp;
 use proto::kvrpcpb;
 use proto::kvrpcpb::{
-    Action, BatchRollbackRequest, BatchRollbackResponse, CheckTxnStatusRequest,
-    CheckTxnStatusResponse, CommitRequest, CommitResponse, GetRequest, GetResponse, KvPair, Op,
-    PrewriteRequest, PrewriteResponse, ResolveLockRequest, ResolveLockResponse, ScanRequest,
-    ScanResponse,
+    Action, BatchRollbackRequest, BatchRollbackResponse, CheckTxnStatusResponse, CommitResponse,
+    GetRequest, GetResponse, KvPair, Op, PrewriteResponse, ResolveLockRequest, ResolveLockResponse,
+    ScanRequest, ScanResponse,
 };
 use server_common::limiter::Permit;
 use storage::mvcc::{Direction, Row};
@@ -68,7 +68,7 @@ impl Handler for ScanRequest {
     }
 }
 
-impl Handler for PrewriteRequest {
+impl Handler for kvrpcpb::PrewriteRequest {
     async fn handle(
         self,
         service: &Service,
@@ -95,7 +95,7 @@ impl Handler for PrewriteRequest {
     }
 }
 
-impl Handler for CommitRequest {
+impl Handler for kvrpcpb::CommitRequest {
     async fn handle(self, service: &Service, _: &Permit) -> Result<CommitResponse, RequestError> {
         let context = context(self.context);
         let commit = Commit {
@@ -116,7 +116,7 @@ impl Handler for CommitRequest {
     }
 }
 
-impl Handler for CheckTxnStatusRequest {
+impl Handler for kvrpcpb::CheckTxnStatusRequest {
     async fn handle(
         self,
         service: &Service,

@@ -1,4 +1,4 @@
-//! Executes requests. Each takes the same steps:
+//! Executes requests. All that read take the same steps. A [raw](crate::raw) put or delete only latches and writes.
 //!
 //! ```text
 //!   Query:    check -> await commits -> snapshot -> read phase -------------------------> respond

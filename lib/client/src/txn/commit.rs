@@ -65,7 +65,7 @@ impl Committed {
 /// The progress of a commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// Nothing is written, because the transaction is too large for this kind of commit.
+    /// Nothing is written, because this kind of commit does not suit the transaction or its regions.
     Nothing,
     /// The keys have ordinary locks, for example because a store cannot reach the scheduler.
     Prewritten,
@@ -130,6 +130,7 @@ impl<E: Environment> Committer<E> {
         let (at, done) = match progress {
             Progress::Nothing => self.commit_primary(self.prewrite_all(mutations).await?).await?,
             Progress::Prewritten => {
+                // No key is left to lock, so this only takes the commit timestamp.
                 self.commit_primary(self.prewrite_all(Vec::new()).await?).await?
             }
             Progress::Committed(at) => (at, 0),

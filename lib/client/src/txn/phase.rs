@@ -23,7 +23,7 @@ use proto::tikvpb::{
     PrewriteResponse,
 };
 use rpc::error::Cause;
-pub(super) use rpc::locks::phase::*;
+pub(super) use rpc::locks::phase::{BATCH_BYTES, KEY_BYTES, Phase, Release, run, spawn};
 use rpc::locks::resolve::{is_pessimistic, locked, time_left};
 
 use super::heartbeat::Start;

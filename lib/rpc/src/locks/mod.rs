@@ -1,4 +1,4 @@
-//! The locks of transactions, as anybody but their owner meets them.
+//! The locks of transactions. A [`phase`] sends requests about them to many regions, also for their owner.
 //!
 //! A reader or a writer [resolves](resolve) the locks that block it. A store [recovers](Recoverer) the transactions that a
 //! status check cannot decide. A [`sweep`] finds the locks that nobody meets.

@@ -106,18 +106,17 @@ impl Phase for Release {
 }
 
 /// The keys of a request.
-pub struct Batch<I> {
-    /// The region.
-    pub route: Route,
+struct Batch<I> {
+    route: Route,
     /// The keys, in their order.
-    pub items: Vec<I>,
+    items: Vec<I>,
 }
 
 /// A request with its result.
 type Attempted<P> = (Batch<<P as Phase>::Item>, Result<Vec<KeyError>, Failure>);
 
 /// Groups sorted keys by region and size.
-pub async fn group<P: Phase>(
+async fn group<P: Phase>(
     requests: &Requests<impl Environment>,
     operation: &mut Operation,
     phase: &P,
