@@ -114,7 +114,7 @@ test-binaries: packages etcd ## the binaries, as real clusters with crashes; ONL
 TEST_IN_PROFILE = $(TEST) $(if $(RELEASE),--release)
 E2E = $(TEST_IN_PROFILE) --features e2e --test e2e
 test-all abuse: RELEASE := 1
-test-all: test test-binaries test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd ## both, and those of the next seven lines
+test-all: test test-binaries test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd ## test, test-binaries, and those of the next seven lines
 test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
 test-long:
 	$(TEST) --release --test long
