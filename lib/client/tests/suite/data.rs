@@ -71,7 +71,7 @@ impl Wrapper for Data {
                 }
             }
             self.all.write(context, changes).await?;
-            if self.state.lock().forgets_writes {
+            if self.state.lock().fails_after_writes {
                 return Err(RegionError::StaleCommand.into());
             }
             Ok(())

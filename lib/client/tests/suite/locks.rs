@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use proto::tikvpb::{Mutation, Op, PessimisticLockRequest};
+use rpc::keys::encode;
 use test_support::wait::repeat_until;
 use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Config, Options, Timestamp};
 
 use crate::mock_cluster::{Fault, MockCluster};
-use crate::services::encode;
 use crate::txn::{no_lock_is_left, read, write};
 
 async fn start() -> (MockCluster, Client) {

@@ -16,6 +16,7 @@ use proto::tikvpb::batched_request::Request as AnyRequest;
 use proto::tikvpb::batched_response::Response as AnyResponse;
 use proto::tikvpb::tikv_server::TikvServer;
 use proto::{Timestamp, errorpb};
+use rpc::keys::encode;
 use rpc::{Rpc, SchedulerClient};
 use storage::{Kv, Limits, Standalone};
 use tinykv_client::{Client, Config};
@@ -28,7 +29,6 @@ use util::Rng;
 use util::clock::SystemClock;
 
 use crate::data::{Data, Handlers, now_ms};
-use crate::services::encode;
 use crate::streams::Ending;
 
 /// How a request fails.
@@ -65,7 +65,7 @@ pub(crate) struct State {
     /// Whether the stores commit only in two phases.
     pub(crate) declines_one_phase: bool,
     /// Whether writes are executed, and then fail with an unknown outcome.
-    pub(crate) forgets_writes: bool,
+    pub(crate) fails_after_writes: bool,
     /// The last request of each name.
     last: BTreeMap<&'static str, AnyRequest>,
     /// The failures of the next requests, by the name of the request.

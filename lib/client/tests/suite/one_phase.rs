@@ -1,12 +1,12 @@
 //! Commits with one request, and what the caller learns if its response is lost.
 
+use rpc::keys::encode;
 use test_support::wait::repeat_until;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Committed, Config, Result, Timestamp};
 use tonic::Code;
 
 use crate::mock_cluster::{Fault, MockCluster};
-use crate::services::encode;
 use crate::txn::read;
 
 async fn commit(client: Client) -> Result<Committed> {

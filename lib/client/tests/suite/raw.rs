@@ -108,7 +108,7 @@ async fn compare_and_swap_returns_current_value_and_is_not_retried() {
     assert_eq!(swap(None, "1").await.unwrap(), Swap::Found(Some(Bytes::new())));
     cluster.fault("raw_compare_and_swap", Fault::LoseResponse);
     assert!(swap(Some(""), "1").await.unwrap_err().is_undetermined());
-    cluster.state().forgets_writes = true;
+    cluster.state().fails_after_writes = true;
     assert!(swap(Some("1"), "2").await.unwrap_err().is_undetermined());
     assert_eq!(cluster.count("raw_compare_and_swap"), 5);
     assert_eq!(raw.get("k").await.unwrap(), Some("2".into()));

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::tikvpb::{Mutation, PrewriteRequest};
+use rpc::keys::encode;
 use tinykv_client::Direction::Reverse;
 use tinykv_client::{Client, Options};
 
 use crate::mock_cluster::MockCluster;
-use crate::services::encode;
 use crate::txn::write;
 
 const KEYS: [&str; 8] = ["a", "b", "c", "m", "m\0", "user0000", "user000015", "z"];

@@ -1,6 +1,5 @@
 //! The gRPC services of the simulated cluster.
 
-use bytes::Bytes;
 use proto::schedulerpb::scheduler_server::{Scheduler, SchedulerServer};
 use proto::schedulerpb::{self as pd, Member, ResponseHeader};
 use proto::tikvpb;
@@ -18,11 +17,6 @@ type RpcResult<T> = Result<Response<T>, Status>;
 pub(crate) struct StoreService {
     pub(crate) cluster: MockCluster,
     pub(crate) id: u64,
-}
-
-/// Returns a transactional key in region key encoding.
-pub(crate) fn encode(key: &[u8]) -> Bytes {
-    codec::boundary::at(key).into()
 }
 
 macro_rules! store_service {

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use proto::errorpb;
 use proto::kvrpcpb::BatchRollbackRequest;
 use proto::tikvpb::{CommitRequest, Mutation, Op, PrewriteRequest};
+use rpc::keys::encode;
 use test_support::wait::repeat_until;
 use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Options, Timestamp};
 
 use crate::mock_cluster::{Fault, MockCluster, few_attempts, short_timeouts};
-use crate::services::encode;
 
 const NO_FAULTS: &str = "no faults are pending";
 
