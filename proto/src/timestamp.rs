@@ -22,6 +22,9 @@ impl Timestamp {
     /// The number of timestamps in a millisecond.
     pub const PER_MS: u64 = 1 << LOGICAL_BITS;
 
+    /// How far the timestamp of a request may be ahead of the scheduler's clock. A store rejects a later one.
+    pub const AHEAD_MAX_MS: u64 = 1000;
+
     /// Greater than all commit timestamps, for readers of the latest versions.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 

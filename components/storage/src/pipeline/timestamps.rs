@@ -17,9 +17,6 @@ use crate::backend::Pending;
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 
-/// How far a timestamp may be ahead of the scheduler's clock. Within this margin, the estimate suffices.
-pub(crate) const AHEAD_MAX_MS: u64 = 1000;
-
 /// The margin while the scheduler is unreachable. A partitioned store must still commit in two phases.
 const AHEAD_UNVERIFIED_MAX_MS: u64 = 10 * 60 * 1000;
 
@@ -82,12 +79,12 @@ impl Oracle {
     pub(crate) async fn check_issued(&self, ts: Timestamp) -> Result<()> {
         let Some(timestamps) = &self.0 else { return Ok(()) };
         let ahead_ms = ts.physical_ms().saturating_sub(timestamps.now_ms());
-        if ahead_ms <= AHEAD_MAX_MS {
+        if ahead_ms <= Timestamp::AHEAD_MAX_MS {
             return Ok(());
         }
         // The scheduler's clock may have jumped.
         match timestamps.next().await {
-            Ok(now) if ts.physical_ms() <= now.physical_ms() + AHEAD_MAX_MS => Ok(()),
+            Ok(now) if ts.physical_ms() <= now.physical_ms() + Timestamp::AHEAD_MAX_MS => Ok(()),
             Ok(now) => {
                 util::mark!("a timestamp is in the future");
                 Err(Error::invalid(format!(

@@ -10,7 +10,6 @@ use engine::KeyRange;
 use proto::Timestamp;
 
 use crate::pipeline::latches::Keys;
-use crate::pipeline::timestamps::AHEAD_MAX_MS;
 
 /// Maximum number of records. A search reads them under a mutex for which writers wait.
 const RECORDS_MAX: usize = 16_384;
@@ -120,7 +119,7 @@ impl RecentCommits {
             return Candidates::default();
         };
         // Stores accept commit timestamps that are slightly ahead of the scheduler. That of a range delete never is.
-        let floor = opened_at.plus_ms(AHEAD_MAX_MS).max(self.evicted);
+        let floor = opened_at.plus_ms(Timestamp::AHEAD_MAX_MS).max(self.evicted);
         let mut keys = (since >= floor).then(BTreeSet::new);
         let mut excludes_range_deletes = true;
         for record in self.after(since, range) {

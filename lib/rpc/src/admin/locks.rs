@@ -28,9 +28,6 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The name of these operations in errors.
 const OPERATION: &str = "resolve old locks";
 
-/// A store rejects timestamps that are further ahead of the scheduler.
-const AHEAD_MAX_MS: u64 = 1000;
-
 /// What has become of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockState {
@@ -189,5 +186,5 @@ impl Admin {
 }
 
 fn is_future(ts: Timestamp, now: Timestamp) -> bool {
-    ts.physical_ms() > now.physical_ms() + AHEAD_MAX_MS
+    ts.physical_ms() > now.physical_ms() + Timestamp::AHEAD_MAX_MS
 }
