@@ -14,7 +14,7 @@ use crate::bytes::{self, ENCODED_GROUP, GROUP, MARKER};
 
 /// Returns the boundary at which a user key begins.
 pub fn at(user_key: &[u8]) -> Vec<u8> {
-    let mut boundary = Vec::new();
+    let mut boundary = Vec::with_capacity(bytes::encoded_len(user_key.len()));
     bytes::encode(&mut boundary, user_key);
     boundary
 }

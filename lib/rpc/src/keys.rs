@@ -7,9 +7,7 @@ use crate::error::Cause;
 
 /// Returns a transactional key in region key encoding (memcomparable).
 pub fn encode(key: &[u8]) -> Bytes {
-    let mut encoded = Vec::with_capacity(key.len() + key.len() / 8 + 9);
-    codec::bytes::encode(&mut encoded, key);
-    encoded.into()
+    codec::boundary::at(key).into()
 }
 
 /// Returns the first user key at or after the boundary of a region. The end of a region that contains an encoded key
