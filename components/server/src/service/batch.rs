@@ -35,7 +35,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use prost::Message as _;
 use proto::tikvpb::batched_request::Request as AnyRequest;
@@ -355,11 +354,12 @@ trait AnyHandler: Send {
     fn start(self: Box<Self>, pending: PendingRequest) -> InProgress;
 
     /// Runs only its handler.
+    #[cfg(any(test, feature = "testing"))]
     fn respond<'a>(
         self: Box<Self>,
         service: &'a Service,
         permit: &'a Permit,
-    ) -> BoxFuture<'a, Result<AnyResponse, Status>>;
+    ) -> futures_util::future::BoxFuture<'a, Result<AnyResponse, Status>>;
 }
 
 impl<C: Handler + Batchable> AnyHandler for C {
@@ -375,11 +375,12 @@ impl<C: Handler + Batchable> AnyHandler for C {
         Box::pin(pending.execute(*self))
     }
 
+    #[cfg(any(test, feature = "testing"))]
     fn respond<'a>(
         self: Box<Self>,
         service: &'a Service,
         permit: &'a Permit,
-    ) -> BoxFuture<'a, Result<AnyResponse, Status>> {
+    ) -> futures_util::future::BoxFuture<'a, Result<AnyResponse, Status>> {
         Box::pin(async { service.handle(Protocol::Tikv, *self, permit).await.map(C::into_any) })
     }
 }
@@ -420,6 +421,7 @@ fn handler(request: AnyRequest) -> Box<dyn AnyHandler> {
     }
 }
 
+#[cfg(any(test, feature = "testing"))]
 impl Service {
     /// Executes one request of a batch, without a stream. Transactional RPCs need no runtime, and read no clock.
     pub async fn respond(&self, request: AnyRequest) -> AnyResponse {
