@@ -119,9 +119,10 @@ impl Driver {
             round
         } else {
             let sweep = Sweep::new(now.min(Timestamp::new(target)));
-            let unlocked = match target {
-                0 => UnlockedReplicas::default(),
-                _ => self.list_unlocked(&admin).await,
+            let unlocked = if target == 0 {
+                UnlockedReplicas::default()
+            } else {
+                self.list_unlocked(&admin).await
             };
             begun.insert(Round { sweep, unlocked })
         };
