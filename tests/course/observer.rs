@@ -10,7 +10,8 @@ use proto::raft_serverpb::{RaftLocalState, RaftMessage};
 use raft::Position;
 use raftstore::{keys, state};
 use test_support::property::{Property, Verdict, Violation};
-use test_support::safety::{Node, Safety, check_durable};
+use test_support::rules::Node;
+use test_support::safety::{Safety, check_durable};
 use test_support::stores::{SimulatedCluster, ends};
 
 static DESCRIBED: Property = Property {
@@ -122,9 +123,6 @@ fn check_described(id: u64, saved: RaftLocalState, entry_term: Option<u64>) -> V
     })
 }
 
-/// Adds the region to a violation. The page then opens with this region.
 fn of(region: RegionId) -> impl Fn(Violation) -> Violation {
-    move |violation| {
-        violation.property.violated(format!("In region {region}: {}", violation.detail))
-    }
+    move |violation| violation.in_region(region.get())
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use test_support::property::{Property, Verdict};
-use test_support::terms::{Leaders, TERMS};
+use test_support::rules::{Leaders, TERMS};
 
 use crate::node::{Apply, Command, NodeId};
 

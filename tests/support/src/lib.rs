@@ -13,12 +13,12 @@ pub mod property;
 pub mod registers;
 #[cfg(feature = "rounds")]
 pub mod rounds;
+pub mod rules;
 #[cfg(feature = "safety")]
 pub mod safety;
 pub mod scripts;
 #[cfg(feature = "stores")]
 pub mod stores;
-pub mod terms;
 pub mod trace;
 #[cfg(feature = "wait")]
 pub mod wait;

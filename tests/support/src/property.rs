@@ -42,6 +42,12 @@ impl fmt::Display for Violation {
 }
 
 impl Violation {
+    /// Adds the region in which it has occurred. The page then opens with this region.
+    #[must_use]
+    pub fn in_region(self, region: u64) -> Self {
+        self.property.violated(format!("In region {region}: {}", self.detail))
+    }
+
     /// Returns the property in one line, and what was observed in the next.
     pub fn headline(&self) -> String {
         format!("Violated: {} ({}).\n{}", self.property.name, self.property.source, self.detail)

@@ -1,4 +1,4 @@
-//! Checks Raft's safety rules after each step of a lesson's test, so that a mistake is reported where it happens.
+//! Checks Raft's [safety rules](crate::rules) after each step of a lesson's test, so that a mistake is reported where it happens.
 //!
 //! The module does not use `raft`, so that the tests of `raft` can use it. Messages arrive in their wire format.
 
@@ -7,18 +7,8 @@ use std::collections::BTreeMap;
 use proto::eraftpb::{HardState, Message, MessageType};
 
 use crate::property::{Property, Verdict};
-use crate::terms::{Leaders, TERMS};
+use crate::rules::{Commits, Entries, Entry, Leaders, Node, TERMS, Votes};
 
-static ONE_VOTE: Property = Property {
-    name: "a node votes for at most one candidate in a term",
-    source: "Raft paper, section 5.2",
-};
-static MATCHING: Property =
-    Property { name: "logs with the same entry are equal up to it", source: "Log Matching" };
-static COMMITTED: Property =
-    Property { name: "a committed entry never changes", source: "State Machine Safety" };
-static COMPLETE: Property =
-    Property { name: "a leader has every committed entry", source: "Leader Completeness" };
 static KEPT: Property = Property {
     name: "a follower keeps the entries that it has acknowledged to its leader",
     source: "Raft paper, section 5.3",
@@ -28,22 +18,6 @@ static DURABLE: Property = Property {
     source: "Raft paper, Figure 2",
 };
 
-/// The state of a node in its memory.
-pub struct Node<'a> {
-    /// The id of the node.
-    pub id: u64,
-    /// Its current term.
-    pub term: u64,
-    /// Whether it believes that it leads this term.
-    pub is_leader: bool,
-    /// Its commit index.
-    pub commit: u64,
-    /// The index of its last entry.
-    pub last_index: u64,
-    /// Returns the term of an entry, or `None` if the log does not have the entry.
-    pub term_at: &'a dyn Fn(u64) -> Option<u64>,
-}
-
 /// What earlier steps have shown of one node.
 #[derive(Debug, Default)]
 struct Known {
@@ -51,19 +25,9 @@ struct Known {
     commit: u64,
     /// The term of each entry.
     log: BTreeMap<u64, u64>,
-    /// The candidate for each term.
-    votes: BTreeMap<u64, u64>,
+    votes: Votes,
     /// The latest term in which the node has voted or acknowledged, and the highest index acknowledged in it.
     acknowledged: (u64, u64),
-}
-
-/// The first report that an entry is committed.
-#[derive(Clone, Copy, Debug)]
-struct Commit {
-    term: u64,
-    node: u64,
-    /// The term of that node at that time.
-    in_term: u64,
 }
 
 /// The history of one group.
@@ -71,9 +35,8 @@ struct Commit {
 pub struct Safety {
     nodes: BTreeMap<u64, Known>,
     leaders: Leaders,
-    /// For each index and term: the term of the entry before, and the node that had them first.
-    predecessors: BTreeMap<(u64, u64), (u64, u64)>,
-    commits: BTreeMap<u64, Commit>,
+    entries: Entries,
+    commits: Commits,
 }
 
 impl Safety {
@@ -91,9 +54,13 @@ impl Safety {
                 "Node {id} has acknowledged entry {acknowledged} in term {term}, but its log now ends at {last_index}."
             )
         })?;
+        let commit_before = std::mem::replace(&mut known.commit, node.commit);
         self.check_new_entries(node)?;
-        self.check_commit(node)?;
-        if node.is_leader { self.check_leader(node) } else { Ok(()) }
+        self.commits.advance(node, commit_before)?;
+        if node.is_leader && self.leaders.add(id, term)? {
+            self.commits.check_leader(node)?;
+        }
+        Ok(())
     }
 
     /// Checks the entries that the node did not have at its previous step.
@@ -106,51 +73,10 @@ impl Safety {
             if log.insert(index, term) == Some(term) {
                 break;
             }
-            let Some(before) = (node.term_at)(index - 1) else { break };
-            let (expected, other) = *self.predecessors.entry((index, term)).or_insert((before, id));
-            MATCHING.require(before == expected, || {
-                let previous = index - 1;
-                format!(
-                    "Before {index}@{term}, node {other} has {previous}@{expected}, but node {id} has {previous}@{before}."
-                )
-            })?;
+            let Some(term_before) = (node.term_at)(index - 1) else { break };
+            self.entries.add(id, Entry { index, term, term_before, digest: 0 })?;
         }
         Ok(())
-    }
-
-    fn check_commit(&mut self, node: &Node<'_>) -> Verdict {
-        let Node { id, commit, .. } = *node;
-        let before = std::mem::replace(&mut self.nodes.entry(id).or_default().commit, commit);
-        COMMITTED.require(commit >= before, || {
-            format!("The commit index of node {id} has gone back from {before} to {commit}.")
-        })?;
-        for index in before.max(1)..=commit {
-            let Some(term) = (node.term_at)(index) else { continue };
-            let first = Commit { term, node: id, in_term: node.term };
-            let first = *self.commits.entry(index).or_insert(first);
-            COMMITTED.require(first.term == term, || {
-                let Commit { node: other, term: other_term, .. } = first;
-                format!("Node {other} has committed {index}@{other_term}, but node {id} commits {index}@{term}.")
-            })?;
-        }
-        Ok(())
-    }
-
-    fn check_leader(&mut self, node: &Node<'_>) -> Verdict {
-        let Node { id, term, .. } = *node;
-        if !self.leaders.add(id, term)? {
-            return Ok(());
-        }
-        let latest = self.commits.iter().rfind(|(_, commit)| commit.in_term < term);
-        let Some((&index, commit)) = latest else { return Ok(()) };
-        // An entry that the node has compacted was committed there.
-        let has_entry = (node.term_at)(index).map_or(index <= node.commit, |it| it == commit.term);
-        COMPLETE.require(has_entry, || {
-            format!(
-                "Node {} has committed {index}@{}, but node {id} has won term {term} without this entry, and will overwrite it.",
-                commit.node, commit.term
-            )
-        })
     }
 
     /// Checks a message that a node sends.
@@ -161,12 +87,7 @@ impl Safety {
         let index = if let Claim::Entries(index) = claim { index } else { 0 };
         known.acknowledged = known.acknowledged.max((term, index));
         let Claim::Vote(candidate) = claim else { return Ok(()) };
-        let first = *known.votes.entry(term).or_insert(candidate);
-        ONE_VOTE.require(first == candidate, || {
-            format!(
-                "In term {term}, node {from} has voted for {first}, and now votes for {candidate}."
-            )
-        })
+        known.votes.add(from, term, candidate)
     }
 
     /// Records that a node has lost its memory. What it has told others still holds.
@@ -226,6 +147,7 @@ pub fn check_durable(message: &Message, disk: HardState, last_index: u64) -> Ver
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rules::{COMMITTED, COMPLETE, MATCHING, ONE_LEADER};
 
     /// The id, the term, whether the node leads, its commit index, and the terms of its log.
     type State<'a> = (u64, u64, bool, u64, &'a [u64]);
@@ -246,7 +168,7 @@ mod tests {
         let leader = (1, 2, true, 1, &[1, 2][..]);
         assert_eq!(violated(&[leader, (2, 3, true, 1, &[1, 3]), (1, 3, false, 2, &[1, 3])]), None);
         assert_eq!(violated(&[leader, (1, 1, false, 1, &[1, 2])]), Some(&TERMS));
-        assert_eq!(violated(&[leader, (2, 2, true, 0, &[1])]), Some(&crate::terms::ONE_LEADER));
+        assert_eq!(violated(&[leader, (2, 2, true, 0, &[1])]), Some(&ONE_LEADER));
         assert_eq!(violated(&[leader, (2, 2, false, 0, &[2, 2])]), Some(&MATCHING));
         assert_eq!(violated(&[leader, (2, 3, false, 1, &[3])]), Some(&COMMITTED));
         assert_eq!(violated(&[leader, (1, 3, false, 1, &[3])]), Some(&COMMITTED));

@@ -1,15 +1,15 @@
 //! A simulated cluster in which a test controls every step: which messages are delivered, lost or
 //! late, and what is on disk before a crash. Golden scripts and other tests use it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 
 use bytes::Bytes;
 use prost::Message as _;
 use proto::eraftpb::{ConfChange, Entry, EntryType, HardState};
 
-use super::observer::Observer;
-use super::quiet;
+use super::group::{Group, Member};
+use super::{TestRaft, quiet};
 use crate::message::{Entries, Message, Position};
 use crate::{
     Config, Index, MemoryStorage, NodeId, RawNode, ReadState, Ready, Result, Storage, Term,
@@ -34,35 +34,18 @@ pub(super) struct Machine {
 }
 
 /// The machines, and the network between them.
+#[derive(Default)]
 pub(super) struct Cluster {
     pub(super) config: Config,
     /// The initial voters.
     initial_voters: Vec<NodeId>,
-    pub(super) machines: BTreeMap<NodeId, Machine>,
+    pub(super) group: Group<Machine>,
     /// The disks and state machines of crashed machines.
     disks: BTreeMap<NodeId, (MemoryStorage, History)>,
     /// Messages in transit, oldest first.
     pub(super) network: VecDeque<Message>,
     /// Delayed messages.
     pub(super) late: VecDeque<Message>,
-    /// Links that lose all messages, from the first node to the second.
-    pub(super) cut: BTreeSet<(NodeId, NodeId)>,
-    pub(super) observer: Observer,
-}
-
-impl Default for Cluster {
-    fn default() -> Self {
-        Cluster {
-            config: Config::default(),
-            initial_voters: Vec::new(),
-            machines: BTreeMap::new(),
-            disks: BTreeMap::new(),
-            network: VecDeque::new(),
-            late: VecDeque::new(),
-            cut: BTreeSet::new(),
-            observer: Observer::new(),
-        }
-    }
 }
 
 impl Cluster {
@@ -87,8 +70,8 @@ impl Cluster {
             applies_by_hand: false,
             reads: Vec::new(),
         };
-        self.observer.node(machine.node.raft());
-        self.machines.insert(id, machine);
+        self.group.members.insert(id, machine);
+        self.group.observe(id);
     }
 
     /// Adds a new machine that is not a voter of the group yet.
@@ -98,9 +81,8 @@ impl Cluster {
 
     /// Crashes a machine: only its disk and its state machine survive.
     pub(super) fn crash(&mut self, id: NodeId) {
-        let Machine { mut node, history, .. } = self.machines.remove(&id).unwrap();
-        self.observer.fault(format!("node {id} crashes"));
-        self.observer.down(id);
+        self.group.fault(format!("node {id} crashes"));
+        let Machine { mut node, history, .. } = self.group.stop(id).unwrap();
         self.disks.insert(id, (node.storage_mut().clone(), history));
     }
 
@@ -118,7 +100,7 @@ impl Cluster {
     pub(super) fn restart_wiped(&mut self, id: NodeId) {
         let (storage, _) = self.disks.remove(&id).unwrap();
         let voters = self.voters_after(&storage);
-        self.observer.replaced(id);
+        self.group.safety.forget(id);
         self.boot(id, voters, MemoryStorage::new(), Vec::new());
     }
 
@@ -126,8 +108,8 @@ impl Cluster {
     pub(super) fn preload(&mut self, id: NodeId, term: Term, terms: &[Term]) {
         let mut storage = super::storage_with(terms);
         storage.set_hard_state(HardState { term, ..HardState::default() });
-        let peers = self.at(id).node.raft().voters().to_vec();
-        self.observer.replaced(id);
+        let peers = self.group.at(id).node.raft().voters().to_vec();
+        self.group.safety.forget(id);
         self.boot(id, peers, storage, Vec::new());
     }
 
@@ -137,54 +119,46 @@ impl Cluster {
         if conf_state.nodes.is_empty() { self.initial_voters.clone() } else { conf_state.nodes }
     }
 
-    pub(super) fn at(&mut self, id: NodeId) -> &mut Machine {
-        self.machines.get_mut(&id).unwrap_or_else(|| panic!("machine {id} is down"))
-    }
-
     pub(super) fn node(&mut self, id: NodeId) -> &mut RawNode<MemoryStorage> {
-        &mut self.at(id).node
+        &mut self.group.at(id).node
     }
 
     /// Takes the `Ready`s of all machines and carries them out, except for slow writes and applies.
     pub(super) fn collect(&mut self) -> Result<Vec<Message>> {
-        let mut sent = Vec::new();
-        for machine in self.machines.values_mut() {
+        let before = self.network.len();
+        for id in self.group.ids() {
             for count in 0.. {
-                self.observer.node(machine.node.raft());
-                if !machine.node.has_ready() {
+                self.group.observe(id);
+                if !self.node(id).has_ready() {
                     break;
                 }
                 assert!(
                     count < 1000,
                     "A Ready hands out each item once, but `has_ready` stays true."
                 );
-                let mut ready = machine.node.ready()?;
-                let early = std::mem::take(&mut ready.messages);
-                sent.extend(machine.send(early, &mut self.observer));
-                let late = machine.handle(ready, self.config.async_persist)?;
-                sent.extend(machine.send(late, &mut self.observer));
+                let mut ready = self.node(id).ready()?;
+                self.send(id, std::mem::take(&mut ready.messages));
+                let late = self.group.at(id).handle(ready, self.config.async_persist)?;
+                self.send(id, late);
             }
         }
-        self.network.extend(sent.iter().cloned());
-        Ok(sent)
+        Ok(self.network.range(before..).cloned().collect())
     }
 
-    /// Delivers a message to its receiver, and returns whether it has arrived.
+    fn send(&mut self, id: NodeId, messages: Vec<Message>) {
+        for message in messages {
+            self.group.check_sent(id, &message);
+            self.network.push_back(message);
+        }
+    }
+
+    /// Delivers a message unless its link is cut, and returns whether it has arrived.
     pub(super) fn deliver(&mut self, message: Message) -> bool {
-        let is_cut = self.cut.contains(&(message.from, message.to));
-        let target = self.machines.get_mut(&message.to).filter(|_| !is_cut);
-        self.observer.delivered(&message, target.is_none());
-        let Some(machine) = target else { return false };
-        // Encodes and decodes every message, so that each script also tests the encoding.
-        let wire = proto::eraftpb::Message::from(message.clone());
-        let bytes = wire.encode_to_vec();
-        let wire = proto::eraftpb::Message::decode(&bytes[..]).unwrap();
-        let received = Message::try_from(wire).unwrap_or_else(|error| panic!("{message}: {error}"));
-        assert_eq!(received, message, "encoding and decoding changed the message");
-        // A rejected message has no effect, like a lost one.
-        let _ = machine.node.step(message);
-        self.observer.node(machine.node.raft());
-        true
+        if self.group.loses(&message) {
+            self.group.lose(&message);
+            return false;
+        }
+        self.group.deliver(message)
     }
 
     /// Delivers all messages, including the responses, until none is left. This ends because no
@@ -205,7 +179,7 @@ impl Cluster {
         let mut delivered = Vec::new();
         loop {
             delivered.extend(self.run()?);
-            let slow = self.machines.iter().find(|(_, machine)| !machine.writing.is_empty());
+            let slow = self.group.members.iter().find(|(_, machine)| !machine.writing.is_empty());
             let Some((id, _)) = slow else { return Ok(delivered) };
             self.persist(*id, usize::MAX)?;
         }
@@ -213,25 +187,24 @@ impl Cluster {
 
     /// Completes the oldest `count` writes of `id`.
     pub(super) fn persist(&mut self, id: NodeId, count: usize) -> Result<Vec<Message>> {
-        let machine = self.machines.get_mut(&id).expect("the machine runs");
-        let mut sent = Vec::new();
-        for _ in 0..count.min(machine.writing.len()) {
-            let ready = machine.writing.pop_front().expect("count is at most the length");
+        let before = self.network.len();
+        for _ in 0..count {
+            let machine = self.group.at(id);
+            let Some(ready) = machine.writing.pop_front() else { break };
             let late = machine.write(ready)?;
-            sent.extend(machine.send(late, &mut self.observer));
+            self.send(id, late);
         }
-        self.network.extend(sent.iter().cloned());
-        Ok(sent)
+        Ok(self.network.range(before..).cloned().collect())
     }
 
     /// Lets the state machine of `id` apply all entries that it has received.
     pub(super) fn apply(&mut self, id: NodeId) -> Result<()> {
-        self.at(id).apply()
+        self.group.at(id).apply()
     }
 
     /// Takes a snapshot of the state machine of `id`, and compacts the log up to the applied index.
     pub(super) fn compact(&mut self, id: NodeId) {
-        let machine = self.at(id);
+        let machine = self.group.at(id);
         let (index, _, _) = *machine.history.last().expect("something is applied");
         let voters = machine.node.raft().voters().to_vec();
         let data = encode_history(&machine.history);
@@ -241,9 +214,9 @@ impl Cluster {
 
     /// Panics if an invariant of a node does not hold, or if two state machines differ.
     pub(super) fn check(&self) {
-        for (id, machine) in &self.machines {
+        for (id, machine) in &self.group.members {
             machine.node.check_invariants();
-            for (other_id, other) in &self.machines {
+            for (other_id, other) in &self.group.members {
                 let common = machine.history.len().min(other.history.len());
                 assert_eq!(
                     machine.history[..common],
@@ -255,15 +228,26 @@ impl Cluster {
     }
 }
 
-impl Machine {
-    /// Shows the observer these messages, together with the disk as it is now.
-    fn send(&self, messages: Vec<Message>, observer: &mut Observer) -> Vec<Message> {
-        for message in &messages {
-            observer.sent(message, Some(self.node.storage()));
-        }
-        messages
+impl Member for Machine {
+    fn raft(&self) -> &TestRaft {
+        self.node.raft()
     }
 
+    /// Encodes and decodes the message first, so that each script also tests the encoding.
+    fn receive(&mut self, message: Message) {
+        let bytes = proto::eraftpb::Message::from(message.clone()).encode_to_vec();
+        let wire = proto::eraftpb::Message::decode(&bytes[..]).unwrap();
+        let received = Message::try_from(wire).unwrap_or_else(|error| panic!("{message}: {error}"));
+        assert_eq!(received, message, "encoding and decoding changed the message");
+        let _ = self.node.step(message);
+    }
+
+    fn disk(&self) -> Option<&MemoryStorage> {
+        Some(self.node.storage())
+    }
+}
+
+impl Machine {
     /// Carries out a `Ready` from step 2 on. Slow operations stay in a queue. Returns the messages that have waited.
     fn handle(&mut self, ready: Ready, is_async: bool) -> Result<Vec<Message>> {
         self.reads.extend(ready.read_states.iter().cloned());

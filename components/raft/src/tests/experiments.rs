@@ -1,6 +1,6 @@
 //! The experiments of the book: short scenarios in which one rule of Raft prevents a loss.
 //!
-//! Most of them assert little. Without the rule, the [observer](super::observer) finds the violation.
+//! Most of them assert little. Without the rule, the [group](super::group) finds the violation.
 
 use super::network::Network;
 use super::{Body, entry_with, message};
@@ -26,7 +26,7 @@ mod project2aa {
         network.cut(1, 3);
         network.ignore(Body::is_from_leader);
         network.send([campaign(1)]);
-        network.observer.note("node 1 leads term 1, but no other node knows that yet");
+        network.note("node 1 leads term 1, but no other node knows that yet");
         network.send([campaign(3)]);
         assert!(network.at(1).is_leader() && !network.at(3).is_leader(), "only node 1 must win");
     }
@@ -42,11 +42,11 @@ mod project2ab {
         let mut network = Network::led_by_one(3);
         network.isolate(3);
         network.send([propose(1, "x")]);
-        network.observer.note("x is committed, and its client has the response");
+        network.note("x is committed, and its client has the response");
         network.recover();
         network.isolate(1);
         network.send([campaign(3)]);
-        network.observer.note("node 3 has lost, so node 2 campaigns");
+        network.note("node 3 has lost, so node 2 campaigns");
         network.send([campaign(2)]);
         assert_eq!(network.at(3).committed(), 3, "node 2 must win, and replicate x");
     }
@@ -59,10 +59,10 @@ mod project2ab {
             network.cut(one, other);
         }
         network.send([propose(1, "x")]);
-        network.observer.note("(a) x is on two of five nodes");
+        network.note("(a) x is on two of five nodes");
         network.ignore(|body| matches!(body, Body::Append { .. }));
         network.send([campaign(5)]);
-        network.observer.note("(b) node 5 leads term 2, and has another entry 2");
+        network.note("(b) node 5 leads term 2, and has another entry 2");
         network.recover();
         network.isolate(5);
         network.ignore(|body| matches!(body, Body::Append { .. }));
@@ -70,14 +70,12 @@ mod project2ab {
         network.send([campaign(1)]);
         let only_x = |to| message(1, to, 3, append(1, 1, &[entry_with(2, 1, "x")], 1));
         network.send([only_x(2), only_x(3)]);
-        network.observer.note("(c) node 1 leads term 3, and x is on a majority");
+        network.note("(c) node 1 leads term 3, and x is on a majority");
         network.recover();
         network.isolate(1);
         network.send([beat(5)]);
         network.send([campaign(5)]);
-        network
-            .observer
-            .note("(d) node 5 has overwritten x, but no client was told that x is committed");
+        network.note("(d) node 5 has overwritten x, but no client was told that x is committed");
         assert_eq!(network.at(3).core.log.term(2).unwrap(), 2, "node 5 must overwrite x");
     }
 
@@ -85,9 +83,7 @@ mod project2ab {
     #[test]
     fn an_old_append_arrives_late() {
         let mut network = super::committed_unknown_to_the_follower();
-        network
-            .observer
-            .note("the leader has committed x and y; now an earlier append with only x arrives");
+        network.note("the leader has committed x and y; now an earlier append with only x arrives");
         network.send([message(1, 2, 1, append(1, 1, &[entry_with(2, 1, "x")], 1))]);
         assert_eq!(network.at(1).committed(), 3, "the leader must commit what node 2 has accepted");
     }
@@ -99,7 +95,7 @@ mod project2ab {
         network.isolate(1);
         network.send([propose(1, "x")]);
         network.send([campaign(2)]);
-        network.observer.note("node 2 has committed its own entry 2, and node 1 still has x there");
+        network.note("node 2 has committed its own entry 2, and node 1 still has x there");
         network.recover();
         network.send([message(2, 1, 2, append(1, 1, &[], 2))]);
         network.send([beat(2)]);
@@ -113,7 +109,7 @@ mod project2ac {
 
     fn three(async_persist: bool) -> Cluster {
         let mut cluster = Cluster::new(3, Config { async_persist, ..Config::default() });
-        cluster.observer.checks_disks = false;
+        cluster.group.checks_disks = false;
         cluster
     }
 
@@ -122,11 +118,11 @@ mod project2ac {
     fn a_voter_restarts_during_an_election() {
         let mut cluster = three(false);
         cluster.preload(2, 1, &[]);
-        cluster.cut.extend([(1, 3), (3, 1)]);
+        cluster.group.cut(1, 3);
         cluster.node(3).campaign().unwrap();
         cluster.collect().unwrap();
         let delayed = std::mem::take(&mut cluster.network);
-        cluster.observer.note("node 3 campaigns, but its requests are delayed");
+        cluster.group.note("node 3 campaigns, but its requests are delayed");
         cluster.node(1).campaign().unwrap();
         // Node 2 crashes before the winner's first append arrives.
         while !cluster.node(1).raft().is_leader() {
@@ -148,19 +144,18 @@ mod project2ac {
         let mut cluster = three(true);
         cluster.node(1).campaign().unwrap();
         cluster.settle().unwrap();
-        cluster.cut.extend([(1, 3), (3, 1)]);
-        cluster.observer.fault("the link between 1 and 3 is cut".to_owned());
+        cluster.group.cut(1, 3);
         cluster.node(1).propose("x").unwrap();
         cluster.run().unwrap();
         cluster.persist(1, usize::MAX).unwrap();
         cluster.run().unwrap();
-        cluster.observer.note("x is on the leader's disk, and the disk of node 2 is still busy");
+        cluster.group.note("x is on the leader's disk, and the disk of node 2 is still busy");
         cluster.crash(2);
         cluster.crash(1);
         cluster.restart(2, 0);
         cluster.node(3).campaign().unwrap();
         cluster.settle().unwrap();
-        cluster.observer.note("x is lost, but its client has never got a response");
+        cluster.group.note("x is lost, but its client has never got a response");
     }
 }
 
@@ -171,9 +166,7 @@ mod project2c {
     #[test]
     fn a_snapshot_arrives_late() {
         let mut network = super::committed_unknown_to_the_follower();
-        network
-            .observer
-            .note("the leader has committed x and y; now a snapshot with only x arrives");
+        network.note("the leader has committed x and y; now a snapshot with only x arrives");
         let snapshot = Box::new(snapshot(2, 1, &[1, 2, 3]));
         network.send([message(1, 2, 1, Body::Snapshot { snapshot })]);
         assert_eq!(network.at(2).committed(), 2, "a snapshot must commit what it covers");

@@ -6,12 +6,12 @@
 
 mod cluster;
 mod experiments;
+mod group;
 mod joint;
 mod learners;
 mod limits;
 mod mistakes;
 mod network;
-mod observer;
 mod project2aa;
 mod project2ab;
 mod project2ac;

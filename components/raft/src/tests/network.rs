@@ -1,9 +1,8 @@
-//! A network without delays for the course's tests. It delivers a node's messages immediately, unless a
-//! link is cut. An [`Observer`] sees each step.
+//! A group of bare nodes, as in the Go course's tests. It delivers a node's messages immediately.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use super::observer::Observer;
+use super::group::{Group, Member};
 use super::{TestRaft, quiet, test_config};
 use crate::message::{Body, Message};
 use crate::{Config, MemoryStorage, NodeId, Raft};
@@ -31,12 +30,21 @@ pub(super) fn node(raft: TestRaft) -> Peer {
     Peer::Node(Box::new(raft))
 }
 
-/// The nodes, with ids from 1 on, and the faults between them.
-pub(super) struct Network {
-    peers: BTreeMap<NodeId, Option<Box<TestRaft>>>,
-    cut: BTreeSet<(NodeId, NodeId)>,
-    ignored: Option<fn(&Body) -> bool>,
-    pub(super) observer: Observer,
+/// The nodes, with ids from 1 on.
+pub(super) type Network = Group<TestRaft>;
+
+impl Member for TestRaft {
+    fn raft(&self) -> &TestRaft {
+        self
+    }
+
+    fn receive(&mut self, message: Message) {
+        let _ = self.step(message);
+    }
+
+    fn disk(&self) -> Option<&MemoryStorage> {
+        None
+    }
 }
 
 impl Network {
@@ -60,93 +68,56 @@ impl Network {
     /// Creates a network, and applies `adjust` to the configurations of new nodes.
     pub(super) fn with_config(peers: Vec<Peer>, adjust: fn(&mut Config)) -> Self {
         let ids: Vec<NodeId> = (1..=peers.len() as NodeId).collect();
-        let make = |(id, peer): (&NodeId, Peer)| match peer {
-            Peer::Node(mut raft) => {
-                raft.core.id = *id;
-                (*id, Some(raft))
-            }
-            Peer::Fresh => {
-                let mut config = test_config(*id, &ids, 10, 1);
-                adjust(&mut config);
-                let raft = Raft::new(config, MemoryStorage::new(), quiet()).unwrap();
-                (*id, Some(Box::new(raft)))
-            }
-            Peer::BlackHole => (*id, None),
-        };
-        let peers = ids.iter().zip(peers).map(make).collect();
-        Network { peers, cut: BTreeSet::new(), ignored: None, observer: Observer::new() }
-    }
-
-    /// Returns the node `id`.
-    pub(super) fn at(&mut self, id: NodeId) -> &mut TestRaft {
-        self.peers.get_mut(&id).unwrap().as_mut().expect("a node, not a black hole")
+        let mut network = Network::default();
+        for (&id, peer) in ids.iter().zip(peers) {
+            let mut raft = match peer {
+                Peer::Node(raft) => *raft,
+                Peer::Fresh => {
+                    let mut config = test_config(id, &ids, 10, 1);
+                    adjust(&mut config);
+                    Raft::new(config, MemoryStorage::new(), quiet()).unwrap()
+                }
+                Peer::BlackHole => {
+                    network.stop(id);
+                    continue;
+                }
+            };
+            raft.core.id = id;
+            network.members.insert(id, raft);
+        }
+        network
     }
 
     /// Returns all nodes.
-    pub(super) fn nodes(&mut self) -> impl Iterator<Item = &mut Box<TestRaft>> {
-        self.peers.values_mut().filter_map(Option::as_mut)
+    pub(super) fn nodes(&mut self) -> impl Iterator<Item = &mut TestRaft> {
+        self.members.values_mut()
     }
 
-    /// Delivers these messages and all responses.
+    /// Delivers these messages regardless of the links, and then all responses that the network does not lose.
     pub(super) fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
         let mut queue: VecDeque<Message> = messages.into_iter().collect();
-        for (id, peer) in &self.peers {
-            match peer {
-                Some(raft) => self.observer.node(raft),
-                None => self.observer.down(*id),
-            }
+        // The test may have called the nodes.
+        for id in self.ids() {
+            self.observe(id);
         }
         for _ in 0..MESSAGES_MAX {
             let Some(message) = queue.pop_front() else { return };
-            let receiver = self.peers.get_mut(&message.to).expect("a known receiver");
-            self.observer.delivered(&message, receiver.is_none());
-            let Some(raft) = receiver else { continue };
-            // The Go tests ignore rejections as well.
-            let _ = raft.step(message);
-            let said = raft.take_messages();
-            self.observer.node(raft);
-            for message in said {
-                self.observer.sent(&message, None);
-                if self.delivers(&message) {
-                    queue.push_back(message);
+            let id = message.to;
+            if !self.deliver(message) {
+                continue;
+            }
+            for message in self.at(id).take_messages() {
+                assert!(message.body != Body::Campaign, "a campaign is a local message");
+                self.check_sent(id, &message);
+                if self.loses(&message) {
+                    self.lose(&message);
                 } else {
-                    self.observer.delivered(&message, true);
+                    queue.push_back(message);
                 }
             }
         }
         panic!(
             "Without ticks a group becomes quiet, but its nodes have sent {MESSAGES_MAX} messages."
         );
-    }
-
-    fn delivers(&self, message: &Message) -> bool {
-        assert!(message.body != Body::Campaign, "a campaign is a local message");
-        !self.cut.contains(&(message.from, message.to))
-            && !self.ignored.is_some_and(|ignored| ignored(&message.body))
-    }
-
-    /// Cuts the link between two nodes in both directions.
-    pub(super) fn cut(&mut self, one: NodeId, other: NodeId) {
-        self.observer.fault(format!("the link between {one} and {other} is cut"));
-        self.cut.extend([(one, other), (other, one)]);
-    }
-
-    /// Cuts all links of `id`.
-    pub(super) fn isolate(&mut self, id: NodeId) {
-        self.observer.fault(format!("node {id} is cut off"));
-        self.cut.extend(self.peers.keys().flat_map(|other| [(id, *other), (*other, id)]));
-        self.cut.remove(&(id, id));
-    }
-
-    /// Loses all messages for which `ignored` returns true.
-    pub(super) fn ignore(&mut self, ignored: fn(&Body) -> bool) {
-        self.ignored = Some(ignored);
-    }
-
-    /// Repairs all faults.
-    pub(super) fn recover(&mut self) {
-        self.observer.fault("the network is repaired".to_owned());
-        self.cut.clear();
-        self.ignored = None;
     }
 }

@@ -264,7 +264,7 @@ impl Script {
                     self.cluster.network.push_back(message);
                 }
                 "delay" => self.cluster.late.push_back(message),
-                _ => self.cluster.observer.delivered(&message, true),
+                _ => self.cluster.group.lose(&message),
             }
         }
         Ok(output)
@@ -272,26 +272,19 @@ impl Script {
 
     fn disturb(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Output {
         if name == "heal" {
-            self.cluster.observer.fault("the network is repaired".to_owned());
-            self.cluster.cut.clear();
+            self.cluster.group.recover();
             return Ok(String::new());
         }
         let id = position(args)?;
         match name {
             "cut" => {
                 let other = position(args)?;
-                self.cluster.observer.fault(format!("the link from {id} to {other} is cut"));
-                self.cluster.cut.insert((id, other));
-                if args.next_pos() != Some("one-way") {
-                    self.cluster.cut.insert((other, id));
+                match args.next_pos() {
+                    Some("one-way") => self.cluster.group.cut_one_way(id, other),
+                    _ => self.cluster.group.cut(id, other),
                 }
             }
-            "isolate" => {
-                self.cluster.observer.fault(format!("node {id} is cut off"));
-                for other in self.cluster.machines.keys().filter(|other| **other != id) {
-                    self.cluster.cut.extend([(id, *other), (*other, id)]);
-                }
-            }
+            "isolate" => self.cluster.group.isolate(id),
             "crash" => self.cluster.crash(id),
             "restart" => {
                 let wait_ticks = args.take_key("wait").unwrap_or("0").parse()?;
@@ -322,7 +315,7 @@ impl Script {
                     writeln!(output, "{message}")?;
                 }
             }
-            "slow-apply" => self.cluster.at(id).applies_by_hand = true,
+            "slow-apply" => self.cluster.group.at(id).applies_by_hand = true,
             "apply" => {
                 self.cluster.collect()?;
                 self.cluster.apply(id)?;
@@ -335,7 +328,7 @@ impl Script {
     fn look(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Output {
         let only: Option<NodeId> = args.next_pos().map(str::parse).transpose()?;
         let mut output = String::new();
-        for (id, machine) in &self.cluster.machines {
+        for (id, machine) in &self.cluster.group.members {
             if only.is_some_and(|only| only != *id) {
                 continue;
             }

@@ -18,11 +18,12 @@ use std::collections::VecDeque;
 
 use prost::Message as _;
 use proto::eraftpb::{ConfChange, Entry, EntryType};
-use raft::{Body, Index, Lease, Message, NodeId, RawNode, Ready, Term};
+use raft::{Index, Lease, Message, NodeId, RawNode, Ready, Term};
 use slog::Logger;
+use test_support::rules::ONE_VOTE;
 
 use crate::raft::check::vote_up_to_date::VoteRequests;
-use crate::raft::check::{CORE, Verdict, durable, expect_normal, vote_once};
+use crate::raft::check::{CORE, Verdict, durable, expect_normal};
 use crate::raft::disk::Disk;
 use crate::raft::state::State;
 
@@ -279,22 +280,13 @@ impl Machine {
     fn send(&mut self, messages: Vec<Message>, sent: &mut Vec<Message>) -> Verdict {
         for message in messages {
             durable::check_message(&message, self.node.storage())?;
-            if let Some(vote) = vote_in(&message) {
+            if let Some(vote) = durable::vote_in(&message) {
                 let before = self.voted.replace((message.term, vote));
                 let is_kept = before.is_none_or(|(term, to)| term < message.term || to == vote);
-                vote_once::PROPERTY.require(is_kept, || format!("{message} after {before:?}"))?;
+                ONE_VOTE.require(is_kept, || format!("{message} after {before:?}"))?;
             }
             sent.push(message);
         }
         Ok(())
-    }
-}
-
-/// Returns the node for which the sender of `message` votes with it.
-fn vote_in(message: &Message) -> Option<NodeId> {
-    if matches!(message.body, Body::VoteResponse { granted: true }) {
-        Some(message.to)
-    } else {
-        matches!(message.body, Body::RequestVote { .. }).then_some(message.from)
     }
 }

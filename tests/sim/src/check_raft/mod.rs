@@ -27,7 +27,6 @@
 //! the bounds. The simulation in [`raft`](crate::raft) includes all of these.
 
 mod event;
-mod history;
 mod machine;
 mod message_set;
 mod scope;

@@ -1,19 +1,19 @@
 //! The states in which searches start. Some violations need a long history that a search from the
 //! beginning could not reach. Therefore a part of the history has already happened.
 
-use raft::{Message, NodeId, Position};
+use raft::{Message, NodeId};
 
+use crate::raft::FIRST_INDEX;
 use crate::raft::check::Verdict;
 use crate::raft::state::{Members, State as MachineState};
-use crate::raft::{FIRST_INDEX, FIRST_TERM};
 
 use super::event::{Event, Step};
-use super::history::History;
 use super::machine::Machine;
 use super::message_set::MessageSet;
 use super::scope::{FOUNDERS, Scope, Start};
 use super::state::{ClusterState, EnabledEvents, MACHINES_MAX, State};
 use super::state_space::StateSpace;
+use crate::raft::check::history::History;
 
 impl StateSpace {
     /// Creates the tables for `scope`, and its first state.
@@ -25,9 +25,7 @@ impl StateSpace {
         for (idx, id) in (1..=scope.machines).enumerate() {
             machines[idx] = space.machines.number(Machine::first(id.into(), initial, scope)?);
         }
-        let mut history = History::default();
-        history.committed.start(Position { term: FIRST_TERM, index: FIRST_INDEX });
-        let history = space.histories.number(history);
+        let history = space.histories.number(History::default());
         let cluster = ClusterState { machines, history, changes: 0 };
         let enabled = EnabledEvents { left: scope.limits, in_transit: MessageSet::default() };
         let mut state = State { cluster, enabled };

@@ -13,12 +13,12 @@ use crate::raft::disk::Disk;
 use crate::raft::machine::slot;
 
 use super::event::{Event, Step};
-use super::history::History;
 use super::machine::{Effect, Machine};
 use super::message_set::{MESSAGES_MAX, MessageSet};
 use super::scope::Scope;
 use super::state::{ClusterState, State};
 use super::table::{Map, Table};
+use crate::raft::check::history::History;
 
 /// The effect of an event on a machine.
 struct Outcome {
@@ -141,8 +141,9 @@ impl StateSpace {
             cluster.history = if let Some(known) = self.known_histories.get(&key) {
                 *known
             } else {
-                let history = self.histories.get(cluster.history);
-                let history = history.after(node, *commit_before, *is_new_leader)?;
+                let mut history = self.histories.get(cluster.history).clone();
+                let commit = node.raft().log().committed();
+                history.add(node.raft(), *commit_before, commit, *is_new_leader)?;
                 let history = self.histories.number(history);
                 self.known_histories.insert(key, history);
                 history
@@ -237,7 +238,7 @@ impl StateSpace {
     fn check_quorums(&self, cluster: &ClusterState, machine: u32) -> Verdict {
         let machine = self.machines.get(machine);
         let history = self.histories.get(cluster.history);
-        let Some(committed) = history.committed.at(machine.state.index) else { return Ok(()) };
+        let Some(committed) = history.committed_at(machine.state.index) else { return Ok(()) };
         quorum_holds::check(machine.id(), committed, machine.state.voters(), |id| {
             self.machines.get(cluster.machines[slot(id)]).node.storage().holds(committed)
         })
@@ -245,7 +246,7 @@ impl StateSpace {
 
     /// Checks the leases. The model has no time, so a lease ends only when its leader gives it up.
     fn check_leases(&self, cluster: &ClusterState) -> Verdict {
-        let last_term = self.histories.get(cluster.history).elections.last_term();
+        let last_term = self.histories.get(cluster.history).leaders.last_term();
         for machine in &cluster.machines[..usize::from(self.scope.machines)] {
             let machine = self.machines.get(*machine);
             if let Some(lease) = machine.lease {

@@ -84,7 +84,7 @@ impl Simulation {
         let machine = &mut self.machines[idx];
         let index = machine.state.index;
         while let Some(position) = machine.proposals.pop_front_if(|p| p.index <= index) {
-            if self.checks.committed.at(position.index) == Some(position) {
+            if self.checks.history.committed_at(position.index) == Some(position) {
                 self.checks.client.wrote(position.index);
             }
         }

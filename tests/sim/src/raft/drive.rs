@@ -4,14 +4,14 @@
 use prost::Message as _;
 use proto::eraftpb::{self, ConfChange, Entry, EntryType, HardState, Snapshot};
 use raft::{Message, Position, RawNode, Ready, Storage};
+use test_support::rules::{self, Entries};
 
 use super::check::lease::DriverLease;
-use super::check::log_matching::Entries;
 use super::check::{CORE, Verdict, durable, expect_normal, lease, quorum_holds};
 use super::disk::Disk;
 use super::machine::{ConfirmedRead, Job, Machine, slot};
 use super::simulation::Simulation;
-use super::state::State;
+use super::state::{State, digest};
 
 /// The maximum number of writes in progress. At the limit, the driver completes some of them first.
 const WRITES_MAX: usize = 32;
@@ -76,7 +76,9 @@ impl Simulation {
         });
         let machine = &self.machines[idx];
         match self.running_lease(machine) {
-            Some(current) => lease::check(machine.id, &current, self.checks.elections.last_term()),
+            Some(current) => {
+                lease::check(machine.id, &current, self.checks.history.leaders.last_term())
+            }
             None => Ok(()),
         }
     }
@@ -202,7 +204,7 @@ impl Simulation {
         if machine.state.index != machine.observed.commit {
             return Ok(());
         }
-        let Some(committed) = self.checks.committed.at(machine.state.index) else {
+        let Some(committed) = self.checks.history.committed_at(machine.state.index) else {
             return Ok(());
         };
         quorum_holds::check(machine.id, committed, machine.state.voters(), |id| {
@@ -231,10 +233,10 @@ pub(crate) fn write(node: &mut RawNode<Disk>, ready: &Ready, entries: &mut Entri
     let id = node.raft().id();
     let disk = node.storage_mut();
     expect_normal(disk.write(ready).map_err(Into::into))?;
-    if let Some(first) = ready.entries.first()
-        && let Ok(term_before) = disk.term(first.index - 1)
-    {
-        entries.written(&ready.entries, term_before)?;
+    for entry in &ready.entries {
+        let Entry { index, term, .. } = *entry;
+        let Ok(term_before) = disk.term(index - 1) else { continue };
+        entries.add(id, rules::Entry { index, term, term_before, digest: digest(entry) })?;
     }
     durable::check_written(id, disk)
 }

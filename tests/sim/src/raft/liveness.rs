@@ -154,8 +154,8 @@ impl Simulation {
     /// Returns whether the proposals can still be committed at their positions.
     fn may_still_come(&self, wanted: &[Position]) -> bool {
         wanted.iter().all(|position| {
-            self.checks.committed.at(position.index).is_none_or(|found| found == *position)
-                && self.checks.elections.last_term() == position.term
+            self.checks.history.committed_at(position.index).is_none_or(|found| found == *position)
+                && self.checks.history.leaders.last_term() == position.term
         })
     }
 

@@ -7,7 +7,7 @@
 //!              │ Network  links that lose, repeat, reorder, block        │
 //!              │ Machine  RawNode + Disk + State + a clock, twelve times │ ───► trace hash
 //!              │ Client   writes, reads through ReadIndex and leases     │ ───► counts
-//!              │ Checks   one property per file, checked after each step │ ───► or a violation
+//!              │ Checks   all properties, checked after each step        │ ───► or a violation
 //!              └─────────────────────────────────────────────────────────┘
 //! ```
 //!

@@ -7,9 +7,8 @@ use slog::Logger;
 use test_support::trace::{Recording, Trace};
 use util::Rng;
 
-use super::check::{
-    Checks, Verdict, durable, expect_normal, leader_completeness, leader_longest, lease,
-};
+use super::FIRST_INDEX;
+use super::check::{Checks, Verdict, durable, expect_normal, leader_longest, lease};
 use super::counts::Counts;
 use super::disk::Disk;
 use super::machine::{MACHINES_MAX, Machine, Observed, Phase, slot};
@@ -17,7 +16,6 @@ use super::nemesis::Nemesis;
 use super::network::{Fate, Network};
 use super::params::{Action, Params, Reads};
 use super::state::{Members, State};
-use super::{FIRST_INDEX, FIRST_TERM};
 
 /// The simulated environment; see the [module](self).
 pub(crate) struct Simulation {
@@ -60,8 +58,6 @@ impl Simulation {
             members: Members::of(1..=simulation.params.nodes),
             ..State::default()
         };
-        let position = raft::Position { term: FIRST_TERM, index: FIRST_INDEX };
-        simulation.checks.committed.start(position);
         simulation.checks.applied.start(first);
         for machine in 0..first.members.len() {
             simulation.machines[machine].disk = Disk::first(&first);
@@ -234,12 +230,10 @@ impl Simulation {
             machine.pending_reads.clear();
             machine.confirmed.clear();
         }
-        self.checks.committed.moved(log, now.term, before.commit, now.commit)?;
-        if now.is_leader && !(before.is_leader && before.term == now.term) {
+        let is_elected = now.is_leader && !(before.is_leader && before.term == now.term);
+        self.checks.history.add(raft, before.commit, now.commit, is_elected)?;
+        if is_elected {
             self.counts.elections += 1;
-            self.checks.elections.elected(machine.id, now.term)?;
-            let committed = self.checks.committed.last_before(now.term);
-            leader_completeness::check(machine.id, log, committed)?;
             self.check_leases()?;
         } else if now.is_leader {
             leader_longest::check_growth(before.last, now.last)?;
@@ -248,7 +242,7 @@ impl Simulation {
     }
 
     fn check_longest(&self, now: Observed) -> Verdict {
-        let Some(leader) = self.checks.elections.leader(now.last.term) else { return Ok(()) };
+        let Some(leader) = self.checks.history.leaders.of(now.last.term) else { return Ok(()) };
         let leader = self.machines[slot(leader)].node.as_ref().map(RawNode::raft);
         match leader {
             Some(raft) if raft.is_leader() && raft.term() == now.last.term => {
@@ -260,7 +254,7 @@ impl Simulation {
 
     /// Checks that no lease is valid while a later term has, or had, a leader.
     pub(crate) fn check_leases(&self) -> Verdict {
-        let last_term = self.checks.elections.last_term();
+        let last_term = self.checks.history.leaders.last_term();
         for machine in &self.machines {
             if let Some(current) = self.running_lease(machine) {
                 lease::check(machine.id, &current, last_term)?;
@@ -307,10 +301,8 @@ impl Simulation {
     pub(crate) fn send(&mut self, message: Message) -> Verdict {
         durable::check_message(&message, self.machines[slot(message.from)].disk())?;
         self.checks.vote_requests.leaves(&message)?;
-        if matches!(message.body, Body::VoteResponse { granted: true }) {
-            self.checks.votes.granted(message.from, message.to, message.term)?;
-        } else if matches!(message.body, Body::RequestVote { .. }) {
-            self.checks.votes.granted(message.from, message.from, message.term)?;
+        if let Some(candidate) = durable::vote_in(&message) {
+            self.checks.votes[slot(message.from)].add(message.from, message.term, candidate)?;
         } else if matches!(message.body, Body::TimeoutNow) {
             self.counts.transfers += 1;
         }

@@ -353,7 +353,7 @@ impl SimulatedCluster {
 
     fn send(&mut self, message: &RaftMessage) {
         let arrivals = self.network.arrivals(message, &self.settings, self.now, &mut self.rng);
-        let has_files = snapshot_files::of(message).is_some();
+        let has_files = raftstore::testing::has_snapshot(message);
         if arrivals.is_empty() {
             self.trace.record(|recording| record_message(recording, message, true));
             if self.settings.reports_losses {

@@ -3,8 +3,8 @@
 //! No message is sent before the state that it acknowledges is on disk (paper, Figure 2: "updated on
 //! stable storage before responding to RPCs").
 
-use proto::eraftpb::HardState;
 use raft::{Body, Index, Message, NodeId, Storage};
+use test_support::safety::check_durable;
 
 use super::super::disk::Disk;
 use super::{Property, Verdict};
@@ -33,29 +33,24 @@ pub(crate) fn check_written(id: NodeId, disk: &Disk) -> Verdict {
 
 /// Checks that `message` may be sent by a node with this disk.
 pub(crate) fn check_message(message: &Message, disk: &Disk) -> Verdict {
-    let Message { from, to, term, body } = message;
-    let HardState { term: durable_term, vote, .. } = *disk.hard_state();
-    // In an earlier term than that on disk, the same write may have replaced the entries that the
-    // message confirms. Such a message can no longer have an effect, because a majority knows the
-    // later term.
-    let is_current = *term == durable_term;
-    let is_kept = if let Body::AppendAccept { match_index } = body {
-        *match_index <= disk.last_index()
-    } else if let Body::VoteResponse { granted: true } = body {
-        vote == *to
-    } else if let Body::RequestVote { .. } = body {
-        vote == *from
-    } else if let Body::HeartbeatResponse { .. } = body {
-        true
-    } else {
+    // A leader's messages acknowledge nothing, and are costly to convert.
+    if message.body.is_from_leader() {
         return Ok(());
-    };
-    let holds = *term <= durable_term && (!is_current || is_kept);
-    PROPERTY.require(holds, || {
-        let last = disk.last_index();
-        format!(
-            "{message} was sent, but the sender's disk has term {durable_term}, vote {vote}, \
-             last index {last}"
-        )
-    })
+    }
+    let saved = *disk.hard_state();
+    if let Body::HeartbeatResponse { .. } = message.body {
+        return PROPERTY.require(message.term <= saved.term, || {
+            format!("{message} was sent, but the sender's disk has term {}", saved.term)
+        });
+    }
+    check_durable(&message.clone().into(), saved, disk.last_index())
+}
+
+/// Returns the node for which the sender of `message` votes with it.
+pub(crate) fn vote_in(message: &Message) -> Option<NodeId> {
+    if matches!(message.body, Body::VoteResponse { granted: true }) {
+        Some(message.to)
+    } else {
+        matches!(message.body, Body::RequestVote { .. }).then_some(message.from)
+    }
 }

@@ -1,15 +1,12 @@
-//! The properties that must always hold. Each property has its own file, which names its source.
+//! The properties that must always hold. Those that every harness of a Raft group checks are in [`test_support::rules`]:
+//! one leader and one vote in a term, Log Matching, State Machine Safety and Leader Completeness. Each of the others has a
+//! file here.
 //!
 //! | property | file | source |
 //! |---|---|---|
-//! | a term has at most one leader | `election_safety` | paper, Figure 3 |
-//! | a node votes at most once in a term, also across restarts | `vote_once` | paper, section 5.2 |
 //! | votes go to logs that are at least as up to date | `vote_up_to_date` | paper, section 5.4.1 |
 //! | a leader has the highest index of its term | `leader_longest` | Leader Append-Only, paper, Figure 3 |
-//! | equal positions have equal histories | `log_matching` | paper, Figure 3 |
-//! | committed logs are prefixes of each other | `committed_prefix` | State Machine Safety, paper, Figure 3 |
 //! | every quorum has a member with all committed entries | `quorum_holds` | paper, section 5.4.3 |
-//! | a new leader has all committed entries | `leader_completeness` | paper, Figure 3 |
 //! | a node confirms, applies and reads only what is on disk | `durable` | paper, section 5.2 and Figure 2 |
 //! | all state machines apply the same entries, in order, each once | `applied_sequence` | State Machine Safety, paper, Figure 3 |
 //! | reads return everything that was acknowledged before | `register` | thesis, chapter 6 |
@@ -20,22 +17,21 @@
 //! steps. Therefore the simulation can check every property after *every* step.
 
 pub(crate) mod applied_sequence;
-pub(crate) mod committed_prefix;
 pub(crate) mod durable;
-pub(crate) mod election_safety;
-pub(crate) mod leader_completeness;
+pub(crate) mod history;
 pub(crate) mod leader_longest;
 pub(crate) mod lease;
 pub(crate) mod liveness;
-pub(crate) mod log_matching;
 pub(crate) mod quorum_holds;
 pub(crate) mod register;
-pub(crate) mod vote_once;
 pub(crate) mod vote_up_to_date;
 
 use raft::Error;
 pub(crate) use test_support::property::Verdict;
 pub use test_support::property::{Property, Violation};
+use test_support::rules::{Entries, Votes};
+
+use super::machine::MACHINES_MAX;
 
 /// The assertions of the core itself, and errors that correct nodes never cause.
 pub(crate) static CORE: Property = Property {
@@ -66,11 +62,10 @@ pub(crate) fn expect_normal<T>(result: raft::Result<T>) -> Verdict<Option<T>> {
 /// The data that the checks keep between steps.
 #[derive(Default)]
 pub(crate) struct Checks {
-    pub(crate) elections: election_safety::Elections,
-    pub(crate) votes: vote_once::Votes,
+    pub(crate) history: history::History,
+    pub(crate) votes: [Votes; MACHINES_MAX],
     pub(crate) vote_requests: vote_up_to_date::VoteRequests,
-    pub(crate) entries: log_matching::Entries,
-    pub(crate) committed: committed_prefix::Committed,
+    pub(crate) entries: Entries,
     pub(crate) applied: applied_sequence::Applied,
     pub(crate) client: register::Client,
 }

@@ -6,13 +6,9 @@ use proto::RegionId;
 use raft::StateRole;
 use raftstore::ReadDelegate;
 use raftstore::worker::raft::RaftWorker;
+use test_support::rules;
 
 use super::{Property, Verdict};
-
-pub(crate) static PROPERTY: Property = Property {
-    name: "a region has at most one leader in a term",
-    source: "Election Safety, Raft paper, Figure 3",
-};
 
 pub(crate) static LEASES: Property = Property {
     name: "a key has at most one lease at a time",
@@ -22,7 +18,7 @@ pub(crate) static LEASES: Property = Property {
 /// The leader of each region in each term.
 #[derive(Debug, Default)]
 pub(crate) struct Leaders {
-    known: BTreeMap<(RegionId, u64), u64>,
+    known: BTreeMap<RegionId, rules::Leaders>,
 }
 
 impl Leaders {
@@ -33,17 +29,9 @@ impl Leaders {
             if status.soft_state.role != StateRole::Leader {
                 continue;
             }
-            let term = status.term;
-            let known = *self.known.entry((region, term)).or_insert_with(|| {
-                elected += 1;
-                own.id
-            });
-            PROPERTY.require(known == own.id, || {
-                format!(
-                    "peers {known} and {} are both leaders of region {region} in term {term}",
-                    own.id
-                )
-            })?;
+            let is_new = self.known.entry(region).or_default().add(own.id, status.term);
+            let is_new = is_new.map_err(|violation| violation.in_region(region.get()))?;
+            elected += u64::from(is_new);
         }
         Ok(elected)
     }
