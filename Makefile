@@ -20,8 +20,9 @@ $(CARGO) build $(1:%=--bin %) $(2)
 	cp -f "$(TARGET_DIR)/$(3)/$$program" bin/ && echo "bin/$$program" || exit 1; done
 endef
 RELEASED := --release -p tinykv
-# With these, all crates have the same features as in `make test`, which then compiles none of them again.
-AS_TESTED := --features coprocessor/testing,tinykv-codec/testing,tinykv-security/testing
+# With these, all libraries have the same features as in `make test`, which then compiles none of them again. The playground
+# needs neither jemalloc nor the load generator.
+AS_TESTED := --no-default-features --features coprocessor/testing,tinykv-codec/testing,tinykv-security/testing
 
 ## Run
 

@@ -7,16 +7,15 @@ use std::process::Command;
 
 use crate::root;
 
-/// The functions of a library are in nine files. A store does not run those of the last two.
+/// The functions of a library are in nine files. The fifth one has an inner loop, and is optimised.
 fn source(number: usize) -> String {
-    format!("{}/f{number}.cc", if number < 8 { "db" } else { "utilities" })
+    if number == 5 { "db/memtable.cc".to_owned() } else { format!("db/f{number}.cc") }
 }
 
 /// Creates a library with the layout of the RocksDB crate. Two files cannot share a unit if they
 /// `collide`. All files contain a function that says whether the compiler has optimised it.
 fn library(directory: &Path, collide: bool) {
     fs::create_dir_all(directory.join("rocksdb/db")).expect("a new directory");
-    fs::create_dir_all(directory.join("rocksdb/utilities")).expect("a new directory");
     let shared = "#pragma once\n\
         #ifdef __OPTIMIZE__\n\
         __attribute__((noinline)) inline int optimised() { return 1; }\n\
@@ -40,6 +39,7 @@ fn library(directory: &Path, collide: bool) {
 fn compile(directory: &Path, source: &str, object: &str) -> u64 {
     let mut command = Command::new(root().join("scripts/c++"));
     command.args(["-O1", "-I", ".", "-o", object, "-c", source]).current_dir(directory);
+    command.env("PROFILE", "debug");
     let output = command.output().expect("the script is there");
     assert!(output.status.success(), "{source}: {}", String::from_utf8_lossy(&output.stderr));
     fs::metadata(directory.join(object)).expect("the object was written").len()
@@ -74,19 +74,19 @@ fn every_function_of_the_library_is_in_its_units() {
 }
 
 #[test]
-fn profiles_with_equal_flags_share_compiled_units() {
+fn builds_with_equal_flags_share_compiled_units() {
     let home = tempfile::tempdir().unwrap();
     library(home.path(), false);
-    let compiles = |profile: &str, flag: &str| {
-        let out = home.path().join(profile).join("build/librocksdb-sys-1/out");
+    let compiles = |build: u32, flag: &str| {
+        let out = home.path().join(format!("debug/build/librocksdb-sys-{build}/out"));
         fs::create_dir_all(&out).unwrap();
         let mut command = Command::new(root().join("scripts/c++"));
         command.args([flag, "-I", ".", "-o"]).arg(out.join("a.o")).args(["-c", "rocksdb/db/f1.cc"]);
         command.current_dir(home.path()).output().unwrap().status.success()
     };
-    assert!(compiles("release", "-O1"));
+    assert!(compiles(1, "-O1"));
     // From now on, the compiler would fail.
     fs::remove_file(home.path().join("shared.h")).unwrap();
-    assert!(compiles("debug", "-O1"));
-    assert!(!compiles("other", "-O2"));
+    assert!(compiles(2, "-O1"));
+    assert!(!compiles(3, "-O2"));
 }
