@@ -31,6 +31,8 @@ pub(super) trait Member {
 pub(super) struct Group<M> {
     /// The members that run.
     pub(super) members: BTreeMap<NodeId, M>,
+    /// The nodes that were stopped, or that never respond.
+    stopped: BTreeSet<NodeId>,
     /// Links that lose all messages, from the first node to the second.
     cut: BTreeSet<(NodeId, NodeId)>,
     ignored: Option<fn(&Body) -> bool>,
@@ -46,6 +48,7 @@ impl<M> Default for Group<M> {
     fn default() -> Self {
         Group {
             members: BTreeMap::new(),
+            stopped: BTreeSet::new(),
             cut: BTreeSet::new(),
             ignored: None,
             safety: Safety::default(),
@@ -64,6 +67,11 @@ impl<M: Member> Group<M> {
 
     pub(super) fn ids(&self) -> Vec<NodeId> {
         self.members.keys().copied().collect()
+    }
+
+    /// Returns whether a node runs or was stopped.
+    pub(super) fn knows(&self, id: NodeId) -> bool {
+        self.members.contains_key(&id) || self.stopped.contains(&id)
     }
 
     /// Checks and records the state of a member.
@@ -121,6 +129,7 @@ impl<M: Member> Group<M> {
     pub(super) fn stop(&mut self, id: NodeId) -> Option<M> {
         self.recording.peer(1, id, "down".to_owned(), 0, |_| None);
         self.safety.crashed(id);
+        self.stopped.insert(id);
         self.members.remove(&id)
     }
 

@@ -103,6 +103,7 @@ impl Network {
         for _ in 0..MESSAGES_MAX {
             let Some(message) = queue.pop_front() else { return };
             let id = message.to;
+            assert!(self.knows(id), "{message} goes to a node that is not in the group");
             if !self.deliver(message) {
                 continue;
             }

@@ -281,7 +281,8 @@ impl Script {
                 let other = position(args)?;
                 match args.next_pos() {
                     Some("one-way") => self.cluster.group.cut_one_way(id, other),
-                    _ => self.cluster.group.cut(id, other),
+                    None => self.cluster.group.cut(id, other),
+                    Some(word) => return Err(format!("`cut` does not know `{word}`").into()),
                 }
             }
             "isolate" => self.cluster.group.isolate(id),
@@ -290,7 +291,8 @@ impl Script {
                 let wait_ticks = args.take_key("wait").unwrap_or("0").parse()?;
                 match args.next_pos() {
                     Some("wiped") => self.cluster.restart_wiped(id),
-                    _ => self.cluster.restart(id, wait_ticks),
+                    None => self.cluster.restart(id, wait_ticks),
+                    Some(word) => return Err(format!("`restart` does not know `{word}`").into()),
                 }
             }
             "disk" => {

@@ -32,9 +32,12 @@ impl Commits {
 
     /// Checks a node whose commit index was `before` at its previous step.
     pub fn advance(&mut self, node: &Node<'_>, before: u64) -> Verdict {
-        let Node { id, commit, .. } = *node;
+        let Node { id, commit, last_index, .. } = *node;
         COMMITTED.require(commit >= before, || {
             format!("The commit index of node {id} has gone back from {before} to {commit}.")
+        })?;
+        COMMITTED.require(commit <= last_index, || {
+            format!("Node {id} has committed entry {commit}, but its log ends at {last_index}.")
         })?;
         for index in before.max(1)..=commit {
             // The entry may have come with a snapshot.
@@ -48,6 +51,16 @@ impl Commits {
             })?;
         }
         Ok(())
+    }
+
+    /// Checks that no snapshot has skipped an entry that nobody has committed. This holds if all nodes began with the same log.
+    pub fn check_contiguous(&self) -> Verdict {
+        let first = self.0.keys().next().copied().unwrap_or(1);
+        let last = self.0.keys().next_back().copied().unwrap_or(0);
+        COMMITTED.require(first + self.0.len() as u64 == last + 1, || {
+            let missing = (first..last).find(|index| !self.0.contains_key(index)).unwrap_or(first);
+            format!("Entry {last} is committed, but no node has committed entry {missing}.")
+        })
     }
 
     /// Checks the log of a new leader. Because of Log Matching, the last entry of the earlier terms is enough.
@@ -68,5 +81,31 @@ impl Commits {
     /// Returns the term of the committed entry at an index.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         self.0.get(&index).map(|commit| commit.term)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Advances a node whose log has the entries from `first` to `last_index`.
+    fn advance(commits: &mut Commits, first: u64, last_index: u64, commit: u64) -> Verdict {
+        let term_at = &|index| (first..=last_index).contains(&index).then_some(5);
+        let node = Node { id: 1, term: 5, is_leader: false, commit, last_index, term_at };
+        commits.advance(&node, 5)?;
+        commits.check_contiguous()
+    }
+
+    #[test]
+    fn a_snapshot_may_skip_only_committed_entries() {
+        let mut commits = Commits::starting_at(5, 5);
+        assert!(advance(&mut commits, 5, 9, 7).is_ok());
+        assert!(advance(&mut commits, 8, 9, 8).is_ok());
+        assert!(advance(&mut commits, 10, 10, 10).is_err());
+    }
+
+    #[test]
+    fn a_committed_entry_is_in_the_log() {
+        assert!(advance(&mut Commits::starting_at(5, 5), 5, 6, 7).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Raft's safety rules, for every harness of a Raft group: the lessons, the judge, the simulations and the model checker.
+//! Raft's safety rules. Each harness of a Raft group takes those that apply to what it can see of a node.
 //!
 //! Each type remembers one aspect of a run, and checks what a step adds to it. The module knows no implementation of Raft.
 

@@ -39,6 +39,7 @@ impl History {
             term_at: &|index| raft.log().term(index).ok(),
         };
         self.commits.advance(&node, before)?;
+        self.commits.check_contiguous()?;
         if is_elected {
             self.leaders.elected(node.id, node.term)?;
             self.commits.check_leader(&node)?;

@@ -1,4 +1,4 @@
-//! The properties that must always hold. Those that every harness of a Raft group checks are in [`test_support::rules`]:
+//! The properties that must always hold. Those that the harnesses of a Raft group share are in [`test_support::rules`]:
 //! one leader and one vote in a term, Log Matching, State Machine Safety and Leader Completeness. Each of the others has a
 //! file here.
 //!
