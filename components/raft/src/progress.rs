@@ -225,7 +225,12 @@ impl Progress {
     pub(crate) fn on_heartbeat_response(&mut self, last_index: Index, config: &Config) {
         self.mark_active();
         match &mut self.state {
-            ProgressState::Probe { is_waiting } => *is_waiting = false,
+            ProgressState::Probe { is_waiting } => {
+                *is_waiting = false;
+                // The response to a message of an earlier term looks like a request for a snapshot, and the storage may
+                // never have one. A voter that does need it rejects the next append again.
+                self.needs_snapshot = false;
+            }
             // If the responses to all appends in flight were lost, the leader could never send
             // again. So one append is removed.
             ProgressState::Replicate { inflights }

@@ -112,3 +112,16 @@ fn a_membership_change_counts_even_if_the_log_is_compacted_first() {
     node.campaign().unwrap();
     assert_eq!(node.ready().unwrap().messages_after_persist.len(), 3);
 }
+
+#[test]
+fn the_response_to_an_old_heartbeat_does_not_stop_replication() {
+    let mut raft = raft(1, &[1, 2, 3], 10, 1);
+    raft.lead();
+    raft.take_messages();
+    let of_old_term = Body::AppendReject { base_index: 0, hint: Position::default() };
+    raft.step(message(2, 1, 1, of_old_term)).unwrap();
+    assert_eq!(raft.take_messages(), [], "the leader waits for a snapshot");
+    let alive = Body::HeartbeatResponse { round: 0, lease_duration: 0, is_installing: false };
+    raft.step(message(2, 1, 1, alive)).unwrap();
+    assert!(matches!(raft.take_messages()[..], [Message { body: Body::Append { .. }, .. }]));
+}
