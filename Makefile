@@ -49,9 +49,10 @@ image:
 	@$(call pack,image)
 
 .PHONY: book experiments
-experiments: compiler ## the traces that the book embeds, with and without each rule
-	tools/skeleton/check experiments
-book: python experiments ## the documentation, as a site with search
+experiments: compiler ## records the traces of the handouts again, with and without each rule
+	RECORDS=docs/course/experiments tools/skeleton/check experiments
+book: python skeleton ## the documentation, as a site with search
+	@$(SKELETON) pages
 	@mdbook --version >/dev/null 2>&1 || $(CARGO) install --locked mdbook --version '^0.5'
 	scripts/book "$(TARGET_DIR)/book"
 
@@ -66,7 +67,7 @@ SKELETON := "$(TARGET_DIR)/debug/skeleton"
 course: skeleton ## a skeleton to fill in; DIR=../my-tinykv FROM=3a BUG=n
 	@$(SKELETON) course "$(workspace)" "$(FROM)" "$(BUG)"
 	@$(CARGO) update --quiet --workspace --manifest-path "$(workspace)/Cargo.toml"
-project%: skeleton ## the tests of lesson 1, 2aa, ... 6d; ONLY=test SEED=n REAL=0 TRACE=1
+project%: skeleton ## the tests of lesson 1, 2aa, ... 6e; ONLY=test SEED=n REAL=0 TRACE=1
 	@$(SKELETON) project $*
 progress: skeleton ## the state of all lessons; JSON=1 SEED=n SEEDS=n
 	@$(SKELETON) progress

@@ -58,6 +58,7 @@ const ON_TOP: &[&str] = &[
     "workspace-hack",
     "course",
     "judge",
+    "my-kv",
     "my-raft",
     "raft-bench",
     "sim",

@@ -20,11 +20,13 @@ export function logPicture(noun = "store") {
   const create = () => element("li", {}, element("span"), element("ol", { class: "entries" }), element("em"));
   return {
     whole,
-    update(peers) {
-      const end = Math.max(...peers.map((peer) => peer.last ?? 0));
-      const first = Math.min(...peers.map((peer) => peer.first || end));
-      const start = Math.max(end - ENTRIES + 1, first);
-      list(rows, peers, (peer) => peer.store, create, (row, peer) => drawLog(row, peer, start, end, noun));
+    /** Shows the end of the logs, or the entries around the index `named`. A peer with a `name` is the disk of another one. */
+    update(peers, named = NaN) {
+      const last = Math.max(...peers.map((peer) => peer.last ?? 0));
+      const first = Math.min(...peers.map((peer) => peer.first || last));
+      const start = Math.max(Math.min(last - ENTRIES + 1, named ? named - ENTRIES / 2 : Infinity), first);
+      const range = { start, end: Math.min(last, start + ENTRIES - 1), named };
+      list(rows, peers, (peer) => `${peer.store} ${peer.name}`, create, (row, peer) => drawLog(row, peer, range, noun));
     },
   };
 }
@@ -33,20 +35,21 @@ export function logPicture(noun = "store") {
 function kindOf(entry, peer) {
   if (peer.role === null) return "old";
   if (entry < peer.first) return "gone";
+  if (peer.name) return "saved";
   if (entry <= peer.applied) return "applied";
   return entry <= peer.committed ? "committed" : "appended";
 }
 
-function drawLog(row, peer, start, end, noun) {
+function drawLog(row, peer, { start, end, named }, noun) {
   const [name, entries, note] = row.children;
-  write(name, `${noun} ${peer.store}`);
+  write(name, peer.name ?? `${noun} ${peer.store}`);
   const numbers = [];
   for (let entry = start; entry <= Math.min(peer.last ?? 0, end); entry += 1) numbers.push(entry);
   list(entries, numbers, (entry) => entry, () => element("li"), (cell, entry) => {
     // Terms are only known in a simulation. They are listed from the last entry backwards.
     const term = peer.terms?.[peer.last - entry];
     write(cell, term === undefined ? String(entry) : `${entry}\nt${term}`);
-    attribute(cell, "class", `entry ${kindOf(entry, peer)}`);
+    attribute(cell, "class", `entry ${kindOf(entry, peer)}${entry === named ? " named" : ""}`);
   });
   const isBehind = peer.role === null;
   note.style.setProperty("--entries", numbers.length);

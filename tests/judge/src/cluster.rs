@@ -1,17 +1,20 @@
-//! A group of nodes in simulated time. It advances in steps of one millisecond, and checks every `Ready`.
+//! Chooses the events of a run in simulated time, which advances in steps of one millisecond.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use test_support::property::enforce;
-use test_support::trace::{Kind, Recording, for_each_seed};
+use test_support::trace::Kind;
 use util_core::Rng;
 
-use crate::node::{Apply, Command, Config, ELECTION_TICKS, Node, NodeId, Role, Status};
-use crate::verdict::{History, Machine};
+use crate::adversary::{KEYS, random_operation};
+use crate::group::Group;
+use crate::history::{Event, Stage};
+use crate::network::Address;
+use crate::node::{Command, ELECTION_TICKS, Node, NodeId, Role, Status};
+use crate::service::{ClientId, Key, NoService, Operation, Service};
 
 /// The length of a tick in milliseconds.
-pub(crate) const TICK: u64 = 10;
+const TICK: u64 = 10;
 
 /// How many ticks a majority may take to elect a leader, and a follower to catch up.
 const TICKS_MAX: u64 = 20 * ELECTION_TICKS as u64;
@@ -19,140 +22,124 @@ const TICKS_MAX: u64 = 20 * ELECTION_TICKS as u64;
 /// With more messages in flight, the nodes respond to each other without end.
 const IN_FLIGHT_MAX: usize = 20_000;
 
-/// Runs a test for each seed, on a new group of this size.
-pub fn run<N: Node>(size: u64, test: impl Fn(&mut Cluster<N>)) {
-    for_each_seed("node", |seed, recording| test(&mut Cluster::new(size, seed, recording)));
-}
-
-/// A machine, whether its node runs or not.
-struct Server<N: Node> {
-    node: Option<N>,
-    disk: N::Disk,
-    machine: Machine,
-    /// The number of commands in the last snapshot that this machine has made.
-    compacted: usize,
-    /// Only servers on the same side of a partition reach each other.
-    side: u64,
-}
-
-/// The nodes and the network between them.
-pub struct Cluster<N: Node> {
-    servers: BTreeMap<NodeId, Server<N>>,
-    /// The sender, the receiver and the content of each message, by its time of arrival and its number.
-    in_flight: BTreeMap<(u64, u64), (NodeId, NodeId, N::Message)>,
-    /// The messages that wait for [`Cluster::release`], by their sender and their receiver.
-    delayed: BTreeMap<(NodeId, NodeId), Vec<N::Message>>,
+/// The nodes, their clocks, and the network between them.
+pub struct Cluster<'a, N: Node, S: Service = NoService> {
+    group: &'a mut Group<N, S>,
+    rng: Rng,
     now: u64,
-    sent: u64,
-    last_command: Command,
-    history: History,
-    recording: Option<Recording>,
-    pub(crate) rng: Rng,
-    /// The node that has just won an election, or has just been the first to apply a command.
-    pub(crate) in_front: Option<NodeId>,
+    /// The messages by their time of arrival.
+    in_flight: BTreeMap<u64, VecDeque<Address>>,
+    /// The number of messages that have been in flight.
+    collected: usize,
+    /// The messages that wait for [`Cluster::release`], by their sender and their receiver.
+    delayed: BTreeMap<(u64, u64), Vec<Address>>,
+    /// The last message that has arrived on each link.
+    last_arrived: BTreeMap<(u64, u64), Address>,
+    /// Only nodes on the same side of a partition reach each other. A client reaches all.
+    sides: BTreeMap<NodeId, u64>,
     /// Whether the network loses, duplicates and delays messages.
     pub is_unreliable: bool,
+    /// Whether all nodes tick at the same instant.
+    pub is_in_lockstep: bool,
     /// After how many commands a state machine makes a snapshot.
     pub compacts_every: Option<usize>,
 }
 
-impl<N: Node> Cluster<N> {
-    fn new(size: u64, seed: u64, recording: Option<Recording>) -> Self {
-        let server = || Server {
-            node: None,
-            disk: N::Disk::default(),
-            machine: Machine::default(),
-            compacted: 0,
-            side: 0,
-        };
-        let mut cluster = Cluster {
-            servers: (1..=size).map(|id| (id, server())).collect(),
+impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
+    /// Takes over a group. The messages that it has sent so far are lost.
+    pub(crate) fn new(group: &'a mut Group<N, S>) -> Self {
+        Cluster {
+            rng: Rng::new(group.setup.seed).fork("cluster"),
+            now: group.events.len() as u64,
             in_flight: BTreeMap::new(),
+            collected: group.network.all().len(),
             delayed: BTreeMap::new(),
-            now: 0,
-            sent: 0,
-            last_command: 0,
-            history: History::default(),
-            recording,
-            rng: Rng::new(seed),
-            in_front: None,
+            last_arrived: BTreeMap::new(),
+            sides: BTreeMap::new(),
             is_unreliable: false,
+            is_in_lockstep: false,
             compacts_every: None,
-        };
-        cluster.repair();
-        cluster
+            group,
+        }
     }
 
     /// Returns all nodes.
     pub fn ids(&self) -> Vec<NodeId> {
-        self.servers.keys().copied().collect()
+        self.group.setup.nodes().collect()
     }
 
     /// Returns all nodes except these.
     pub fn except(&self, ids: &[NodeId]) -> Vec<NodeId> {
-        self.servers.keys().copied().filter(|id| !ids.contains(id)).collect()
+        self.group.setup.nodes().filter(|id| !ids.contains(id)).collect()
     }
 
-    /// Returns the status of a node, unless it is down.
-    pub fn status(&self, id: NodeId) -> Option<Status> {
-        self.servers[&id].node.as_ref().map(N::status)
+    /// Returns all clients.
+    pub fn clients(&self) -> Vec<ClientId> {
+        self.group.setup.clients().collect()
+    }
+
+    /// Returns the status of a node that runs.
+    pub fn status(&self, id: NodeId) -> Status {
+        self.group.servers[&id].status().expect("the node runs")
     }
 
     /// Returns the number of messages that were sent.
-    pub fn sent(&self) -> u64 {
-        self.sent
+    pub fn sent(&self) -> usize {
+        self.group.network.all().len()
+    }
+
+    /// Calls `test`, and returns the size of each message that is sent meanwhile, as text.
+    pub fn message_sizes(&mut self, test: impl FnOnce(&mut Self)) -> Vec<usize> {
+        let before = self.sent();
+        test(self);
+        self.group.network.all()[before..].iter().map(|it| it.content.text().len()).collect()
     }
 
     /// Returns the size of a node's disk, as text.
     pub fn disk_size(&self, id: NodeId) -> usize {
-        format!("{:?}", self.servers[&id].disk).len()
+        format!("{:?}", self.group.servers[&id].disk).len()
+    }
+
+    /// Returns the size of a snapshot of the service on a node.
+    pub fn snapshot_size(&self, id: NodeId) -> usize {
+        self.group.servers[&id].service.snapshot().len()
     }
 
     /// Returns whether a node has applied a command, perhaps as part of a snapshot.
     pub fn has_applied(&self, id: NodeId, command: Command) -> bool {
-        let applied = &self.history.applied[..self.servers[&id].machine.count];
-        applied.iter().rev().any(|(_, it, _)| *it == command)
+        self.group.rules.has_applied(self.group.servers[&id].machine, command)
     }
 
-    fn server(&mut self, id: NodeId) -> &mut Server<N> {
-        self.servers.get_mut(&id).expect("it is a member")
-    }
-
-    fn record(&mut self, kind: Kind, text: impl FnOnce() -> String) {
-        if let Some(recording) = &mut self.recording {
-            recording.text(kind, text());
-        }
+    fn record_fault(&mut self, text: impl FnOnce() -> String) {
+        self.group.record(|trace| trace.recording.text(Kind::Fault, text()));
     }
 
     /// Lets these nodes reach only each other.
     pub fn isolate(&mut self, ids: &[NodeId]) {
-        self.record(Kind::Fault, || format!("the nodes {ids:?} are cut off"));
+        self.record_fault(|| format!("the nodes {ids:?} are cut off"));
         let side = self.rng.next_u64();
-        for id in ids {
-            self.server(*id).side = side;
-        }
+        self.sides.extend(ids.iter().map(|id| (*id, side)));
     }
 
     /// Ends all partitions and delays. The messages that are still delayed are lost.
     pub fn heal(&mut self) {
         self.delayed.clear();
-        if self.servers.values().any(|server| server.side != 0) {
-            self.record(Kind::Fault, || "the partitions end".to_owned());
-            self.servers.values_mut().for_each(|server| server.side = 0);
+        if !std::mem::take(&mut self.sides).is_empty() {
+            self.record_fault(|| "the partitions end".to_owned());
         }
     }
 
-    /// Delays the messages from one node to another, until [`Cluster::release`].
-    pub fn delay(&mut self, from: NodeId, to: NodeId) {
-        self.record(Kind::Fault, || format!("the messages from {from} to {to} are delayed"));
+    /// Delays the messages on a link, until [`Cluster::release`].
+    pub fn delay(&mut self, from: u64, to: u64) {
+        self.record_fault(|| format!("the messages from {from} to {to} are delayed"));
         self.delayed.insert((from, to), Vec::new());
     }
 
     /// Delivers the delayed messages in their order. They have passed before any later partition began.
-    pub fn release(&mut self, from: NodeId, to: NodeId) {
-        self.record(Kind::Fault, || format!("the delayed messages from {from} reach {to}"));
-        for message in self.delayed.remove(&(from, to)).expect("they were delayed") {
-            self.deliver(from, to, &message, false);
+    pub fn release(&mut self, from: u64, to: u64) {
+        self.record_fault(|| format!("the delayed messages from {from} reach {to}"));
+        for address in self.delayed.remove(&(from, to)).expect("they were delayed") {
+            self.play(Event::Deliver(address));
         }
     }
 
@@ -165,35 +152,18 @@ impl<N: Node> Cluster<N> {
 
     /// Stops a node. Only its disk survives.
     pub fn crash(&mut self, id: NodeId) {
-        self.record(Kind::Fault, || format!("node {id} crashes"));
-        let server = self.server(id);
-        server.node = None;
-        server.machine = Machine::default();
-        if let Some(recording) = &mut self.recording {
-            recording.stop_peers(id);
-        }
+        self.play(Event::Crash(id));
     }
 
     /// Starts a node from its disk, unless it runs.
     pub fn start(&mut self, id: NodeId) {
-        if self.servers[&id].node.is_none() {
-            self.record(Kind::Note, || format!("node {id} starts"));
-            let config = Config { id, voters: self.ids(), seed: self.rng.next_u64() };
-            let server = self.server(id);
-            server.node = Some(N::start(config, server.disk.clone()));
-            self.call(id, &|_| {});
-        }
+        self.play(Event::Start(id));
     }
 
     /// Proposes a new command to a node, and returns it if the node has accepted it.
     pub fn propose(&mut self, id: NodeId) -> Option<Command> {
-        self.last_command += 1;
-        let command = self.last_command;
-        self.record(Kind::Note, || format!("a client proposes command {command} to node {id}"));
-        let is_accepted = self.server(id).node.as_mut()?.propose(command);
-        self.history.proposed.extend(is_accepted.then_some(command));
-        self.call(id, &|_| {});
-        is_accepted.then_some(command)
+        self.play(Event::Propose(id));
+        self.group.accepted.take()
     }
 
     /// Proposes several commands at the same instant, and returns those that the node has accepted.
@@ -201,116 +171,94 @@ impl<N: Node> Cluster<N> {
         (0..count).filter_map(|_| self.propose(id)).collect()
     }
 
-    /// Gives a node a tick.
-    pub(crate) fn tick(&mut self, id: NodeId) {
-        self.record(Kind::Work, || format!("node {id}: tick"));
-        self.call(id, &N::tick);
+    /// Advances the clock of one node by this number of ticks.
+    pub fn tick(&mut self, id: NodeId, ticks: u32) {
+        (0..ticks).for_each(|_| self.play(Event::Tick(id)));
     }
 
-    /// Calls a node if it runs, and carries out its `Ready`.
-    fn call(&mut self, id: NodeId, input: &dyn Fn(&mut N)) {
-        let server = self.servers.get_mut(&id).expect("it is a member");
-        let Some(node) = &mut server.node else { return };
-        input(node);
-        let ready = node.ready();
-        let Status { role, term, .. } = node.status();
-        if let Some(disk) = ready.save {
-            server.disk = disk;
+    /// Advances the clock of one node until the node does something.
+    pub fn time_out(&mut self, id: NodeId) {
+        self.play(Event::Timeout(id));
+    }
+
+    /// Lets a client begin an operation, unless it has one in progress.
+    pub fn begin(&mut self, client: ClientId, operation: Operation) {
+        self.play(Event::Invoke(client, operation));
+    }
+
+    /// Lets each client that has no operation in progress begin a random one.
+    pub fn begin_random(&mut self) {
+        for client in self.clients() {
+            let operation = random_operation(&mut self.rng);
+            self.begin(client, operation);
         }
-        self.draw(id);
-        enforce(self.history.check_term(id, term, !ready.messages.is_empty()));
-        if role == Role::Leader && enforce(self.history.leaders.add(id, term)) {
-            self.in_front = Some(id);
-        }
-        for (to, message) in ready.messages {
-            assert!(
-                to != id && self.servers.contains_key(&to),
-                "A message goes to another member, but node {id} sends one to {to}."
-            );
-            self.send(id, to, &message);
-        }
-        for input in &ready.apply {
-            self.record(Kind::Note, || format!("node {id} applies {input:?}"));
-            let known = self.history.applied.len();
-            self.server(id).machine =
-                enforce(self.history.apply(id, self.servers[&id].machine, input));
-            if self.history.applied.len() > known {
-                self.in_front = Some(id);
-            }
-            if let Apply::Snapshot { .. } = input {
-                self.server(id).compacted = self.servers[&id].machine.count;
+    }
+
+    /// Plays an event and the compactions that are then due, and sends their messages.
+    fn play(&mut self, event: Event) {
+        self.group.play(event);
+        if let Some(every) = self.compacts_every {
+            for id in self.group.setup.nodes() {
+                if self.group.servers[&id].uncompacted() >= every {
+                    self.group.play(Event::Compact(id));
+                }
             }
         }
-        self.draw(id);
-        let Server { machine, compacted, .. } = self.servers[&id];
-        if self.compacts_every.is_some_and(|every| machine.count >= compacted + every) {
-            self.record(Kind::Note, || {
-                format!("node {id} compacts its log up to {}", machine.index)
-            });
-            self.server(id).compacted = machine.count;
-            self.call(id, &|node| node.compact(machine.index, machine.state()));
+        while let Some(envelope) = self.group.network.all().get(self.collected) {
+            self.collected += 1;
+            self.send(envelope.address);
         }
     }
 
-    /// Records the state of a node, in the notation of the first track.
-    fn draw(&mut self, id: NodeId) {
-        let server = &self.servers[&id];
-        let (Some(recording), Some(node)) = (&mut self.recording, &server.node) else { return };
-        let Status { role, term, first_index, last_index, commit } = node.status();
-        let role = format!("{role:?}").to_lowercase();
-        let applied = server.machine.index;
-        let status = format!(
-            "{id} {role} t{term} log={first_index}..{last_index} commit={commit} applied={applied}"
-        );
-        recording.peer(1, id, status, last_index, |index| node.term_at(index));
+    fn send(&mut self, address: Address) {
+        let is_slow = self.is_unreliable && self.rng.chance(1, 10);
+        let delay = if is_slow { self.rng.range(1..40 * TICK) } else { self.rng.range(1..4) };
+        self.in_flight.entry(self.now + delay).or_default().push_back(address);
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, message: &N::Message) {
-        let copies = if self.is_unreliable && self.rng.chance(1, 20) { 2 } else { 1 };
-        for _ in 0..copies {
-            let is_slow = self.is_unreliable && self.rng.chance(1, 10);
-            let delay = if is_slow { self.rng.range(1..40 * TICK) } else { self.rng.range(1..4) };
-            self.sent += 1;
-            self.in_flight.insert((self.now + delay, self.sent), (from, to, message.clone()));
-        }
-        assert!(
-            self.in_flight.len() < IN_FLIGHT_MAX,
-            "A group sends a few messages per tick and per command, but {IN_FLIGHT_MAX} are in flight."
-        );
-    }
-
-    fn deliver(&mut self, from: NodeId, to: NodeId, message: &N::Message, is_lost: bool) {
-        if let Some(recording) = &mut self.recording {
-            recording.message(1, (from, to), format!("{message:?}"), is_lost);
-        }
-        if !is_lost {
-            self.call(to, &|node| node.step(from, message.clone()));
+    fn arrive(&mut self, address: Address) {
+        let Address { from, to, .. } = address;
+        let is_between_nodes = [from, to].iter().all(|id| self.group.servers.contains_key(id));
+        let is_cut = is_between_nodes && self.sides.get(&from) != self.sides.get(&to);
+        let is_down = self.group.servers.get(&to).is_some_and(|it| it.status().is_none());
+        if is_cut || is_down || (self.is_unreliable && self.rng.chance(1, 10)) {
+            let Group { trace: Some(trace), network, .. } = self.group else { return };
+            trace.message(address, network.get(address).expect("it was sent").content.text(), true);
+        } else if let Some(delayed) = self.delayed.get_mut(&(from, to)) {
+            delayed.push(address);
+        } else {
+            self.play(Event::Deliver(address));
+            // A duplicate does most harm right after the message that has superseded it.
+            let previous = self.last_arrived.insert((from, to), address);
+            if let Some(previous) = previous.filter(|_| self.is_unreliable && self.rng.chance(1, 8))
+            {
+                self.play(Event::Deliver(previous));
+            }
         }
     }
 
     /// Advances the time by one millisecond.
-    pub(crate) fn advance(&mut self) {
+    fn advance(&mut self) {
         self.now += 1;
-        if let Some(recording) = &mut self.recording {
-            recording.set_time(Duration::from_millis(self.now));
+        let now = Duration::from_millis(self.now);
+        self.group.record(|trace| trace.recording.set_time(now));
+        for address in self.in_flight.remove(&self.now).unwrap_or_default() {
+            self.arrive(address);
         }
-        test_support::watchdog::feed();
-        while let Some(next) = self.in_flight.first_entry().filter(|next| next.key().0 <= self.now)
-        {
-            let (from, to, message) = next.remove();
-            let receiver = &self.servers[&to];
-            let is_unreachable =
-                receiver.node.is_none() || receiver.side != self.servers[&from].side;
-            let is_lost = is_unreachable || (self.is_unreliable && self.rng.chance(1, 10));
-            match self.delayed.get_mut(&(from, to)) {
-                Some(delayed) if !is_lost => delayed.push(message),
-                Some(_) | None => self.deliver(from, to, &message, is_lost),
+        let phase = self.now % TICK;
+        if phase == 0 {
+            test_support::watchdog::feed();
+            self.group.setup.clients().for_each(|id| self.play(Event::Tick(id)));
+            let in_flight: usize = self.in_flight.values().map(VecDeque::len).sum();
+            assert!(
+                in_flight < IN_FLIGHT_MAX,
+                "A group sends a few messages per tick and per command, but {in_flight} are in flight."
+            );
+        }
+        for id in self.group.setup.nodes() {
+            if phase == if self.is_in_lockstep { 0 } else { id } {
+                self.play(Event::Tick(id));
             }
-        }
-        // The nodes do not tick at the same instant.
-        let id = self.now % TICK;
-        if self.servers.contains_key(&id) {
-            self.tick(id);
         }
     }
 
@@ -331,12 +279,10 @@ impl<N: Node> Cluster<N> {
     #[track_caller]
     pub fn leader_of(&mut self, ids: &[NodeId]) -> NodeId {
         let look = |cluster: &Self| {
-            let all: Vec<Status> =
-                ids.iter().map(|id| cluster.status(*id)).collect::<Option<_>>()?;
-            let leader = all.iter().position(|it| it.role == Role::Leader)?;
-            let is_settled =
-                |it: &Status| it.term == all[leader].term && it.role != Role::Candidate;
-            all.iter().all(is_settled).then_some(ids[leader])
+            let leader = *ids.iter().find(|id| cluster.status(**id).role == Role::Leader)?;
+            let term = cluster.status(leader).term;
+            let mut all = ids.iter().map(|id| cluster.status(*id));
+            all.all(|it| it.term == term && it.role != Role::Candidate).then_some(leader)
         };
         let Some(leader) = self.wait(TICKS_MAX, look) else {
             panic!(
@@ -349,6 +295,7 @@ impl<N: Node> Cluster<N> {
     /// Proposes commands to the leader of these nodes, until all of them have applied one.
     #[track_caller]
     pub fn commit_on(&mut self, ids: &[NodeId]) -> Command {
+        let mut behind = Vec::new();
         // A message from before a repair may still depose the leader.
         for _ in 0..3 {
             let leader = self.leader_of(ids);
@@ -360,12 +307,47 @@ impl<N: Node> Cluster<N> {
             if self.wait(TICKS_MAX, is_applied).is_some() {
                 return command;
             }
+            behind = ids.iter().filter(|id| !self.has_applied(**id, command)).collect();
         }
-        let behind: Vec<_> =
-            ids.iter().filter(|id| !self.has_applied(**id, self.last_command)).collect();
         panic!(
-            "Connected nodes apply what their leader accepts, but after {TICKS_MAX} ticks the nodes {behind:?} have not applied command {}.",
-            self.last_command
+            "Connected nodes apply what their leader accepts, but after {TICKS_MAX} ticks the nodes {behind:?} have not applied the last command."
         );
+    }
+
+    /// Waits until all operations have returned.
+    #[track_caller]
+    pub fn finish(&mut self) {
+        let pending = |it: &Self| {
+            it.group.setup.clients().find_map(|id| Some((id, it.group.operations.pending(id)?)))
+        };
+        let ticks = 3 * TICKS_MAX;
+        self.wait(ticks, |it| pending(it).is_none().then_some(()));
+        if let Some((client, operation)) = pending(self) {
+            panic!(
+                "An operation returns while a majority is connected, but after {ticks} ticks {operation:?} of client {client} has not."
+            );
+        }
+    }
+
+    /// Ends all faults, and expects the group to work.
+    #[track_caller]
+    pub fn recover(&mut self) {
+        self.record_fault(|| "all faults end".to_owned());
+        self.repair();
+        let ids = self.ids();
+        match self.group.setup.stage {
+            Stage::Elections => _ = self.leader_of(&ids),
+            Stage::Replication | Stage::Persistence | Stage::Snapshots => _ = self.commit_on(&ids),
+            Stage::Service => {
+                self.finish();
+                for (client, key) in self.clients().into_iter().zip(0..KEYS) {
+                    self.begin(
+                        client,
+                        Operation::Get(Key::try_from(key).expect("there are few keys")),
+                    );
+                }
+                self.finish();
+            }
+        }
     }
 }

@@ -1,13 +1,29 @@
-//! The second track of the course: the student writes all of Raft behind the trait [`Node`], and a simulated
-//! [`Cluster`] judges it by its behaviour. The stages are in `tests/stages`, and `docs/course/6a.md` is the first handout.
+//! Judges any implementation of Raft by its behaviour. In the second track of the course, the student writes all of Raft
+//! behind the trait [`Node`], and then a [`Service`] on top. `docs/course/6a.md` is the first handout.
+//!
+//! A run is a list of events, which a `Group` plays and checks one by one. Either a [`Cluster`] chooses them in simulated
+//! time, or an `Adversary` in any order. The [`Judge`] removes events from a run that has failed, and shows what remains.
 
-mod chaos;
+mod adversary;
 mod cluster;
+mod group;
+mod history;
+mod judge;
+mod linearizable;
+mod network;
 mod node;
+mod service;
+mod shrink;
+mod trace;
 mod verdict;
+mod view;
 
 pub use util_core::Rng;
 
-pub use crate::chaos::Chaos;
-pub use crate::cluster::{Cluster, run};
+pub use crate::cluster::Cluster;
+pub use crate::history::Stage;
+pub use crate::judge::Judge;
 pub use crate::node::{Apply, Command, Config, ELECTION_TICKS, Node, NodeId, Ready, Role, Status};
+pub use crate::service::{
+    Action, Client, ClientId, Key, LocalNode, NoService, Operation, Service, Value,
+};

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 /// The id of a node, from 1 on.
 pub type NodeId = u64;
 
-/// A command for the state machine. The judge never proposes the same one twice.
+/// A command for the state machine. The judge never proposes the same one twice, but a service may.
 pub type Command = u64;
 
 /// The shortest election timeout that the judge expects. A message usually takes less than a third of a tick.
@@ -51,7 +51,7 @@ pub trait Node: Sized {
     /// Describes the node.
     fn status(&self) -> Status;
 
-    /// Returns the term of an entry. Only the page of a failure uses it.
+    /// Returns the term of an entry from `first_index` to `last_index`. With it, the judge finds a mistake where it happens, and draws the logs.
     fn term_at(&self, _index: u64) -> Option<u64> {
         None
     }
@@ -104,17 +104,17 @@ pub enum Role {
     Leader,
 }
 
-/// The state of a node. The judge uses the role and the term. The other fields are only for the page, and may be zero.
+/// The state of a node. The role and the term are required. The other fields may be zero until there is a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// Its role.
     pub role: Role,
     /// Its current term.
     pub term: u64,
-    /// The index of the first entry in its log.
+    /// The index of the first entry in its log, or of the next one if the log is empty.
     pub first_index: u64,
-    /// The index of the last one.
+    /// The index of the last one, or of the snapshot if no entry follows it.
     pub last_index: u64,
-    /// Its commit index.
+    /// Its commit index. Only the page of a failure uses it.
     pub commit: u64,
 }

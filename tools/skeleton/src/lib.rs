@@ -5,6 +5,7 @@
 //! The student gets a copy of this crate too, for the commands of [`tutor`].
 
 pub mod bug;
+pub mod experiments;
 pub mod lesson;
 pub mod tutor;
 pub mod workspace;

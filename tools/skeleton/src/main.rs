@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use skeleton::tutor::Tutor;
-use skeleton::{Result, bug, lesson, workspace};
+use skeleton::{Result, bug, experiments, lesson, workspace};
 
 const USAGE: &str = "make course DIR=../my-tinykv, with either FROM=lesson or BUG=number, or none";
 
@@ -28,6 +28,7 @@ fn run(arguments: &[&str]) -> Result<bool> {
     match *arguments {
         ["project", lesson] => return tutor()?.test(lesson),
         ["hint", function] => tutor()?.hint(function)?,
+        ["pages"] => experiments::write_pages(Path::new("."))?,
         ["progress"] => tutor()?.progress()?,
         ["course", directory, from, bug]
             if !directory.is_empty() && (from.is_empty() || bug.is_empty()) =>

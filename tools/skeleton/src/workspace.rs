@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::{Result, read, root};
+use crate::{Result, experiments, read, root};
 
 /// What the lessons need. The last step of the course, the playground, needs the rest of the servers and two tools.
 const COPIED: &[&str] = &[
@@ -38,7 +38,9 @@ const COPIED: &[&str] = &[
 ];
 
 /// The files that exist only in the student's workspace.
-const OWN: [(&str, &str); 5] = [
+const OWN: [(&str, &str); 7] = [
+    ("components/my-kv/Cargo.toml", include_str!("../template/my-kv.toml")),
+    ("components/my-kv/src/lib.rs", include_str!("../template/my-kv.txt")),
     ("components/my-raft/Cargo.toml", include_str!("../template/my-raft.toml")),
     ("components/my-raft/src/lib.rs", include_str!("../template/my-raft.txt")),
     ("README.md", include_str!("../template/README.txt")),
@@ -77,13 +79,18 @@ fn fill(directory: &Path) -> Result<()> {
     for path in COPIED {
         copy(&root().join(path), &directory.join(path), &mut files)?;
     }
+    experiments::write_pages(directory)?;
     for document in files.iter().filter(|file| file.extension().is_some_and(|it| it == "md")) {
         let exists = |target: &str| document.with_file_name(target).exists();
-        fs::write(document, without_dead_links(&read(document)?, exists))?;
+        fs::write(
+            document,
+            without_dead_links(&experiments::with_links(&read(document)?), exists),
+        )?;
     }
-    fs::create_dir_all(directory.join("components/my-raft/src"))?;
     for (path, text) in OWN {
-        fs::write(directory.join(path), text)?;
+        let path = directory.join(path);
+        fs::create_dir_all(path.parent().expect("it is in the workspace"))?;
+        fs::write(path, text)?;
     }
     let (own_manifest, _tests) =
         OWN_MANIFEST.split_once("\n# The workspace of a student").expect("it has this line");
@@ -97,7 +104,7 @@ fn fill(directory: &Path) -> Result<()> {
 
 /// Returns the version and the dependencies from our manifest, without the crates that are not in `directory`.
 fn shared_manifest(directory: &Path) -> Result<String> {
-    let ours = read(&root().join("Cargo.toml"))?.replace("tests/my-raft", "components/my-raft");
+    let ours = read(&root().join("Cargo.toml"))?.replace("tests/my-", "components/my-");
     let lines = ours.lines().skip_while(|line| *line != "[workspace.package]");
     let lines = lines.take_while(|line| !line.starts_with("[workspace.lints"));
     let is_there = |line: &&str| {

@@ -30,7 +30,8 @@ fn every_exercise_has_its_function_and_is_in_the_handout() {
         let handout = fs::read_to_string(handout).unwrap();
         for exercise in &lesson.exercises {
             let todo = exercise.marker(&lesson.name);
-            let file = exercise.file.as_deref().unwrap_or("my-raft/src/lib.rs");
+            let own = if lesson.name == "6e" { "my-kv/src/lib.rs" } else { "my-raft/src/lib.rs" };
+            let file = exercise.file.as_deref().unwrap_or(own);
             assert!(source(&directory, file).contains(&todo), "{todo}");
             assert!(handout.contains(&format!("`{}`", exercise.function)), "no handout has {todo}");
         }
@@ -73,6 +74,25 @@ fn every_common_mistake_is_a_mutant_and_every_experiment_is_shown() {
         }
         assert!(handout.contains("<details><summary>5. "), "five questions in {}", lesson.name);
     }
+}
+
+#[test]
+fn every_experiment_is_a_link_to_a_page_in_the_workspace() {
+    let home = tempfile::tempdir().unwrap();
+    let directory = home.path().join("mine");
+    course(&directory, "", "").unwrap();
+    let mut count = 0;
+    for (name, handout) in read_all(directory.join("docs/course"), ".md").unwrap() {
+        assert!(!handout.contains("<iframe"), "{name}");
+        for link in handout.split("](experiments/").skip(1) {
+            let page =
+                directory.join("docs/course/experiments").join(link.split(')').next().unwrap());
+            assert!(fs::read_to_string(page).unwrap().contains("{\"name\":"));
+            count += 1;
+        }
+    }
+    let patches = read_all("tests/mutants/course", ".patch").unwrap();
+    assert_eq!(count, 2 * patches.iter().filter(|(_, it)| it.contains("\nExperiment: ")).count());
 }
 
 #[test]

@@ -14,6 +14,7 @@ use test_support::safety::{Safety, check_durable};
 use test_support::trace::{Kind, Recording};
 
 use super::TestRaft;
+use super::judged::Disk;
 use crate::message::{Body, Message};
 use crate::{MemoryStorage, NodeId, Status, Storage};
 
@@ -81,6 +82,10 @@ impl<M: Member> Group<M> {
         let Status { term, last_index, committed: commit, .. } = status;
         let term_at = &|index| raft.log().term(index).ok();
         self.recording.peer(1, id, status.to_string(), last_index, term_at);
+        if let Some(disk) = self.members[&id].disk() {
+            let text = format!("{:?}", Disk(disk.clone()));
+            self.recording.disk(1, id, text, disk.last_index(), |index| disk.term(index).ok());
+        }
         let node = Node { id, term, is_leader: raft.is_leader(), commit, last_index, term_at };
         enforce(self.safety.observe(&node));
     }

@@ -8,6 +8,7 @@ mod cluster;
 mod experiments;
 mod group;
 mod joint;
+mod judged;
 mod learners;
 mod limits;
 mod mistakes;

@@ -1,10 +1,10 @@
-//! The four stages of the second track. They run the student's crate `my-raft`, or in this repository the reference.
+//! The stages of the second track. They run the student's crates `my-raft` and `my-kv`, or in this repository the references.
 
 mod project6a;
 mod project6b;
 mod project6c;
 mod project6d;
+mod project6e;
 
-fn run(size: u64, test: impl Fn(&mut judge::Cluster<my_raft::Raft>)) {
-    judge::run(size, test);
-}
+type Judge = judge::Judge<my_raft::Raft>;
+type Cluster<'a> = judge::Cluster<'a, my_raft::Raft>;

@@ -1,14 +1,16 @@
 //! Stage 6B: replication.
 
-use judge::Chaos;
+use judge::Stage;
 
-use crate::run;
+use crate::{Cluster, Judge};
+
+const JUDGE: Judge = Judge::new(Stage::Replication);
 
 /// Every node applies the commands that the leader accepts, and only a leader accepts any.
 #[test]
 fn commands_are_applied() {
     for size in [1, 3, 5] {
-        run(size, |cluster| {
+        JUDGE.run(size, |cluster| {
             for _ in 0..5 {
                 cluster.commit_on(&cluster.ids());
             }
@@ -27,7 +29,7 @@ fn commands_are_applied() {
 /// A majority commits without the other nodes, and those catch up when they return.
 #[test]
 fn a_follower_catches_up() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         let leader = cluster.leader_of(&cluster.ids());
         let absent = cluster.except(&[leader])[0];
         cluster.isolate(&[absent]);
@@ -42,7 +44,7 @@ fn a_follower_catches_up() {
 /// A leader in a minority commits nothing, because the majority may elect a leader without its entries.
 #[test]
 fn a_minority_commits_nothing() {
-    run(5, |cluster| {
+    JUDGE.run(5, |cluster| {
         cluster.commit_on(&cluster.ids());
         let leader = cluster.leader_of(&cluster.ids());
         let minority = [leader, cluster.except(&[leader])[0]];
@@ -63,7 +65,7 @@ fn a_minority_commits_nothing() {
 /// A node that lacks a committed entry never becomes leader, even if it has the highest term and the longest log.
 #[test]
 fn a_stale_node_does_not_win() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         for _ in 0..10 {
             let stale = cluster.leader_of(&cluster.ids());
             cluster.isolate(&[stale]);
@@ -84,7 +86,7 @@ fn a_stale_node_does_not_win() {
 /// A follower commits only as far as it has compared its log with the leader's, because the rest may be stale.
 #[test]
 fn a_stale_tail_is_not_committed() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         let old = cluster.leader_of(&cluster.ids());
         let others = cluster.except(&[old]);
         // The others get these entries, but the old leader never learns that they are committed.
@@ -112,7 +114,7 @@ fn a_stale_tail_is_not_committed() {
 /// A node that leads for a second time counts no acknowledgement from its first term, however late that arrives.
 #[test]
 fn an_old_acknowledgement_commits_nothing() {
-    run(5, |cluster| {
+    JUDGE.run(5, |cluster| {
         let first = cluster.leader_of(&cluster.ids());
         let witness = cluster.except(&[first])[0];
         cluster.isolate(&[first, witness]);
@@ -149,13 +151,48 @@ fn an_old_acknowledgement_commits_nothing() {
     });
 }
 
-/// All nodes apply the same commands under faults, among them the schedule of Figure 8.
+/// A leader sends only the entries that a follower may lack, so the cost of a command does not grow with the log.
 #[test]
-fn replication_under_faults() {
-    for size in [3, 5] {
-        run(size, |cluster| {
-            Chaos { has_clients: true, has_crashes: false }.run(cluster);
+fn a_long_log_is_not_sent_again() {
+    const COSTS: [&str; 3] =
+        ["ten commands", "the longest message of an election", "the first command of a new leader"];
+    let measure = |cluster: &mut Cluster<'_>| {
+        let ids = cluster.ids();
+        cluster.commit_on(&ids);
+        let steady =
+            cluster.message_sizes(|cluster| (0..10).for_each(|_| _ = cluster.commit_on(&ids)));
+        let old = cluster.leader_of(&ids);
+        let rest = cluster.except(&[old]);
+        cluster.isolate(&[old]);
+        let election = cluster.message_sizes(|cluster| _ = cluster.leader_of(&rest));
+        let first = cluster.message_sizes(|cluster| _ = cluster.commit_on(&rest));
+        cluster.recover();
+        let longest = steady.iter().chain(&election).max().copied().unwrap_or_default();
+        [steady.iter().sum(), longest, first.iter().sum()]
+    };
+    JUDGE.run(3, |cluster| {
+        let early = measure(cluster);
+        for _ in 0..80 {
+            let leader = cluster.leader_of(&cluster.ids());
+            cluster.propose_many(leader, 3);
             cluster.commit_on(&cluster.ids());
-        });
-    }
+        }
+        let late = measure(cluster);
+        // One command may wait for a heartbeat, or not, so ten are its measure too.
+        let limits = [4 * early[0], 4 * early[1], early[0]];
+        for (cost, (size, limit)) in COSTS.iter().zip(late.into_iter().zip(limits)) {
+            assert!(
+                size < limit,
+                "A leader sends only new entries, but after 300 entries the size of {cost} is {size} characters, and not below {limit}."
+            );
+        }
+    });
+}
+
+/// All nodes apply the same commands in any order of events, among them that of Figure 8.
+#[test]
+fn replication_in_any_order() {
+    JUDGE.search(3, 300);
+    JUDGE.search(4, 30);
+    JUDGE.search(5, 100);
 }

@@ -1,13 +1,15 @@
 //! Stage 6C: persistence.
 
-use judge::Chaos;
+use judge::Stage;
 
-use crate::run;
+use crate::Judge;
+
+const JUDGE: Judge = Judge::new(Stage::Persistence);
 
 /// Committed commands survive a power failure of all nodes, and each state machine gets them again.
 #[test]
 fn all_nodes_restart() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         for _ in 0..5 {
             cluster.commit_on(&cluster.ids());
             cluster.ids().into_iter().for_each(|id| cluster.crash(id));
@@ -20,7 +22,7 @@ fn all_nodes_restart() {
 /// A follower saves an entry before it acknowledges it, because the leader may be the only other node that has it.
 #[test]
 fn the_only_follower_restarts() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         for _ in 0..5 {
             let leader = cluster.leader_of(&cluster.ids());
             let [follower, absent] = cluster.except(&[leader])[..] else {
@@ -43,7 +45,7 @@ fn the_only_follower_restarts() {
 fn a_replaced_entry_is_saved() {
     // The new leader may or may not append an empty entry.
     for stale_entries in [1, 2] {
-        run(3, |cluster| {
+        JUDGE.run(3, |cluster| {
             cluster.commit_on(&cluster.ids());
             let old = cluster.leader_of(&cluster.ids());
             cluster.isolate(&[old]);
@@ -62,24 +64,44 @@ fn a_replaced_entry_is_saved() {
     }
 }
 
-/// A term has at most one leader, also if voters restart in the middle of an election.
+/// A node saves its vote also if it has entered the term earlier, when it rejected another candidate.
 #[test]
-fn elections_with_crashes() {
-    run(3, |cluster| {
-        for _ in 0..5 {
-            Chaos { has_clients: false, has_crashes: true }.run(cluster);
-            cluster.leader_of(&cluster.ids());
+fn a_vote_in_a_known_term_is_saved() {
+    JUDGE.run(5, |cluster| {
+        let leader = cluster.leader_of(&cluster.ids());
+        let [voter, stale, first, second] = cluster.except(&[leader])[..] else {
+            unreachable!("there are five")
+        };
+        cluster.crash(stale);
+        cluster.commit_on(&cluster.except(&[stale]));
+        cluster.start(stale);
+        let voters = [leader, voter];
+        for candidate in [stale, first, second] {
+            for other in cluster.except(&[candidate]) {
+                cluster.delay(candidate, other);
+                cluster.delay(other, candidate);
+            }
+            cluster.time_out(candidate);
+        }
+        cluster.run_for(1);
+        for candidate in [stale, first, second] {
+            for id in voters {
+                cluster.release(candidate, id);
+                cluster.crash(id);
+                cluster.start(id);
+            }
+        }
+        cluster.run_for(1);
+        for id in voters {
+            cluster.release(id, first);
+            cluster.release(id, second);
         }
     });
 }
 
-/// All nodes apply the same commands, also if any of them may crash at any time.
+/// A term has at most one leader, and all nodes apply the same commands, also if any of them may restart at any time.
 #[test]
-fn replication_with_crashes() {
-    for size in [3, 5] {
-        run(size, |cluster| {
-            Chaos { has_clients: true, has_crashes: true }.run(cluster);
-            cluster.commit_on(&cluster.ids());
-        });
-    }
+fn restarts_at_any_time() {
+    JUDGE.search(3, 300);
+    JUDGE.search(5, 60);
 }

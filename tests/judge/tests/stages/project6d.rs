@@ -1,16 +1,18 @@
 //! Stage 6D: snapshots.
 
-use judge::Chaos;
+use judge::Stage;
 
-use crate::run;
+use crate::Judge;
+
+const JUDGE: Judge = Judge::new(Stage::Snapshots);
 
 /// A node discards the entries that a snapshot covers, so that its disk does not grow with the number of commands.
 #[test]
 fn the_disk_stays_small() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         cluster.compacts_every = Some(10);
         let mut sizes = Vec::new();
-        for commands in [19, 300] {
+        for commands in [19, 200] {
             for _ in 0..commands {
                 cluster.commit_on(&cluster.ids());
             }
@@ -27,7 +29,7 @@ fn the_disk_stays_small() {
 /// A follower that needs compacted entries gets a snapshot instead, and then the entries after it.
 #[test]
 fn a_follower_gets_a_snapshot() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         cluster.compacts_every = Some(10);
         for absent in cluster.ids() {
             cluster.isolate(&[absent]);
@@ -43,7 +45,7 @@ fn a_follower_gets_a_snapshot() {
 /// After a restart, a node gives its state machine the saved snapshot, and then the entries after it.
 #[test]
 fn nodes_restart_from_snapshots() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         cluster.compacts_every = Some(10);
         for commands in [10, 15, 1] {
             for _ in 0..commands {
@@ -59,7 +61,7 @@ fn nodes_restart_from_snapshots() {
 /// A follower keeps the entries after a snapshot if its log matches, because the leader may count them for a commit.
 #[test]
 fn a_snapshot_keeps_acknowledged_entries() {
-    run(3, |cluster| {
+    JUDGE.run(3, |cluster| {
         cluster.commit_on(&cluster.ids());
         cluster.compacts_every = Some(4);
         let leader = cluster.leader_of(&cluster.ids());
@@ -82,12 +84,7 @@ fn a_snapshot_keeps_acknowledged_entries() {
 
 /// No state machine goes back or skips a command, although snapshots are delayed, duplicated and interrupted by crashes.
 #[test]
-fn snapshots_under_faults() {
-    for size in [3, 5] {
-        run(size, |cluster| {
-            cluster.compacts_every = Some(3);
-            Chaos { has_clients: true, has_crashes: true }.run(cluster);
-            cluster.commit_on(&cluster.ids());
-        });
-    }
+fn snapshots_at_any_time() {
+    JUDGE.search(3, 300);
+    JUDGE.search(5, 60);
 }

@@ -36,7 +36,7 @@ impl Entries {
         MATCHING.require(term_before == first.term_before, || {
             let previous = index - 1;
             format!(
-                "Before {index}@{term}, node {other} has {previous}@{}, but node {id} has {previous}@{term_before}.",
+                "Before {index}@{term}, node {other} had {previous}@{}, but node {id} has {previous}@{term_before}.",
                 first.term_before
             )
         })?;

@@ -8,6 +8,7 @@
 
 mod hashed;
 mod page;
+mod shell;
 mod test;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 pub use hashed::{Trace, mix};
 pub use page::Page;
-pub use test::{Test, for_each_seed, setting};
+pub use test::{Test, catch_silently, for_each_seed, is_traced, seeds, setting};
 
 /// The number of events that a recording keeps. A page with so many has about 10 MB.
 const EVENTS_MAX: usize = 100_000;
@@ -26,6 +27,9 @@ const TEXT_BYTES_MAX: usize = 400;
 
 /// The number of entries at the end of a log whose terms are recorded. The picture of the logs has as many columns.
 const TERMS: u64 = 16;
+
+/// The same for a short run, whose page can show any part of the logs.
+const TERMS_OF_LONG_LOGS: u64 = 64;
 
 /// The kind of an event that is only a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +49,7 @@ enum What {
     Text(Kind),
     Message { region: u64, from: u64, to: u64, is_lost: bool },
     Peer { region: u64, store: u64, terms: Vec<u64> },
+    Disk { region: u64, store: u64, first: u64, terms: Vec<u64> },
     Key(String),
 }
 
@@ -64,6 +69,7 @@ impl fmt::Display for Event {
                 write!(f, "{fate}: store {from} -> store {to}, region {region}: ")?;
             }
             What::Peer { region, store, .. } => write!(f, "store {store}, region {region}: ")?,
+            What::Disk { region, store, .. } => write!(f, "disk {store}, region {region}: ")?,
             What::Key(ref key) => write!(f, "key {key}: ")?,
         }
         f.write_str(&self.text)
@@ -81,8 +87,11 @@ pub struct Recording {
     dropped: u64,
     /// The last of them for each store and region, so that the page knows the peers at its first step.
     first_peers: BTreeMap<(u64, u64), Event>,
-    /// The status and the last term of the peer for each store and region.
-    peers: BTreeMap<(u64, u64), (String, Option<u64>)>,
+    /// The status and the terms of the peer for each store and region.
+    peers: BTreeMap<(u64, u64), (String, Vec<u64>)>,
+    /// The text of the disk for each store and region.
+    disks: BTreeMap<(u64, u64), String>,
+    keeps_long_logs: bool,
     /// The page of the test that owns this recording.
     test_page: Option<test::TestPage>,
 }
@@ -98,26 +107,19 @@ impl Recording {
         self.opens_at = Some(time);
     }
 
+    /// Records more entries of each log than the page shows at once.
+    pub fn keep_long_logs(&mut self) {
+        self.keeps_long_logs = true;
+    }
+
     /// Records a text.
     pub fn text(&mut self, kind: Kind, text: String) {
         self.push(What::Text(kind), text);
     }
 
     /// Records a message between two stores.
-    pub fn message(
-        &mut self,
-        region: u64,
-        (from, to): (u64, u64),
-        mut text: String,
-        is_lost: bool,
-    ) {
-        if text.len() > TEXT_BYTES_MAX {
-            // The commit index is at the end of an append.
-            let start = text.floor_char_boundary(TEXT_BYTES_MAX / 4 * 3);
-            let end = text.ceil_char_boundary(text.len() - TEXT_BYTES_MAX / 4);
-            text.replace_range(start..end, " … ");
-        }
-        self.push(What::Message { region, from, to, is_lost }, text);
+    pub fn message(&mut self, region: u64, (from, to): (u64, u64), text: String, is_lost: bool) {
+        self.push(What::Message { region, from, to, is_lost }, shortened(text));
     }
 
     /// Records the status of a peer, if it has changed. Its log ends at `last`, and `term` returns the term of an entry.
@@ -129,12 +131,36 @@ impl Recording {
         last: u64,
         term: impl Fn(u64) -> Option<u64>,
     ) {
-        let known = (status, term(last));
+        let known = (status, self.terms(last, term));
         if self.peers.get(&(store, region)) != Some(&known) {
-            let terms = (last.saturating_sub(TERMS) + 1..=last).rev().map_while(term).collect();
-            self.push(What::Peer { region, store, terms }, known.0.clone());
+            let (status, terms) = known.clone();
+            self.push(What::Peer { region, store, terms }, status);
             self.peers.insert((store, region), known);
         }
+    }
+
+    /// Records what a peer has saved: as text, and the log as for [`Recording::peer`]. Returns whether it has changed.
+    pub fn disk(
+        &mut self,
+        region: u64,
+        store: u64,
+        text: String,
+        last: u64,
+        term: impl Fn(u64) -> Option<u64>,
+    ) -> bool {
+        if self.disks.insert((store, region), text.clone()).as_ref() == Some(&text) {
+            return false;
+        }
+        let terms = self.terms(last, term);
+        let first = last + 1 - terms.len() as u64;
+        self.push(What::Disk { region, store, first, terms }, shortened(text));
+        true
+    }
+
+    /// Returns the terms at the end of a log, from the last entry backwards.
+    fn terms(&self, last: u64, term: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
+        let count = if self.keeps_long_logs { TERMS_OF_LONG_LOGS } else { TERMS };
+        (last.saturating_sub(count) + 1..=last).rev().map_while(term).collect()
     }
 
     /// Records the versions and the lock that a key has now.
@@ -179,6 +205,16 @@ impl Recording {
         }
         self.stream_last_event();
     }
+}
+
+fn shortened(mut text: String) -> String {
+    if text.len() > TEXT_BYTES_MAX {
+        // The commit index is at the end of an append.
+        let start = text.floor_char_boundary(TEXT_BYTES_MAX / 4 * 3);
+        let end = text.ceil_char_boundary(text.len() - TEXT_BYTES_MAX / 4);
+        text.replace_range(start..end, " … ");
+    }
+    text
 }
 
 #[cfg(test)]

@@ -13,12 +13,15 @@ const MESSAGES_SHOWN = 64;
 /** The text of `raft::Status`. Without a match, the peer is "down" or "removed". */
 const STATUS = /^\d+ (\w+) t(\d+).*? log=(\d+)\.\.(\d+) commit=(\d+) applied=(\d+)/;
 
+/** An entry in the text of a violation. */
+const ENTRY = /(\d+)@\d+|(?:entry|index) (\d+)/i;
+
 /** The kind of a message, by the text of `raft::Message`, or by the usual words in a student's own type. All others are drawn like heartbeats. */
 const BODIES = [
-  ["rejected", /^(reject|(pre-)?vote no)|(granted|success): false/i],
-  ["accepted", /^(accept|(pre-)?vote yes)|(granted|success): true/i],
-  ["vote", /^((pre-)?vote\?|timeout-now|(request)?vote)/i],
-  ["entries", /^(append|(install)?snapshot)(?!.*entries: \[\])/i],
+  ["rejected", /\b(reject|vote no)|(granted|success): false/i],
+  ["accepted", /\b(accept|vote yes)|(granted|success): true/i],
+  ["vote", /^((pre-)?vote|timeout-now)|\brequestvote/i],
+  ["entries", /\b(append|(install)?snapshot)(?!.*entries: \[\])/i],
 ];
 
 const seconds = (microseconds) => `${(microseconds / 1e6).toFixed(4)} s`;
@@ -34,8 +37,9 @@ function upTo(events, step) {
   return low;
 }
 
-function parse([at, text, kind, region, store, more], step) {
+function parse([at, text, kind, region, store, more, firstSaved], step) {
   const event = { at, text, kind, region: region ?? undefined, store, step };
+  if (kind === "save") return { ...event, first: firstSaved, last: firstSaved + more.length - 1, terms: more };
   if (kind !== "peer") return { ...event, to: more };
   const [, role = text, ...numbers] = STATUS.exec(text) ?? [];
   const [term, first, last, committed, applied] = numbers.map(Number);
@@ -48,7 +52,8 @@ function regionOf(all, id) {
   const peers = Map.groupBy(events.filter(({ kind }) => kind === "peer"), ({ store }) => store);
   const stores = [...peers].sort(([a], [b]) => a - b).map(([store, states]) => {
     const isNew = ({ role, term }, index) => role !== states[index - 1]?.role || term !== states[index - 1].term;
-    return { store, states, changes: states.filter(isNew) };
+    const disks = events.filter((event) => event.kind === "save" && event.store === store);
+    return { store, states, disks, changes: states.filter(isNew) };
   });
   return {
     events,
@@ -68,12 +73,14 @@ function drawnMessage({ at, text, kind, store, to }) {
   return { at, text, from: store, to, kind: found?.[0] ?? "heartbeat", isLost: kind === "lost" };
 }
 
-/** Converts a peer to the console's format. A peer that is down shows its last log. */
-function drawnPeer({ store, states }, step) {
+/** Converts a peer and its disk to the console's format. A peer that is down shows its last log. */
+function drawnPeer({ store, states, disks }, step) {
   const known = upTo(states, step);
   const state = states[known - 1];
   if (!state || state.role === "removed") return [];
-  return state.role === "down" ? { ...states[known - 2], store, role: null, text: "down" } : state;
+  const memory = state.role === "down" ? { ...states[known - 2], store, role: null, text: "down" } : state;
+  const disk = disks[upTo(disks, step) - 1];
+  return disk ? [memory, { ...disk, name: "its disk" }] : memory;
 }
 
 /** Returns the names and the lanes of a region. `last` is the last step. */
@@ -102,6 +109,7 @@ function lanesOf(region, noun, last, go) {
 /** Formats an event as text. */
 function wordsOf({ kind, text, store, to }, noun) {
   if (kind === "peer") return `${noun} ${store} is now: ${text}`;
+  if (kind === "save") return `${noun} ${store} saves: ${text}`;
   if (kind === "key") return `${store} is now: ${text.replaceAll("\n", "; ")}`;
   if (to === undefined) return text;
   return `${kind === "lost" ? "lost: " : ""}${store} → ${to} ${text.replace(/^\d+ -> \d+ /, "")}`;
@@ -120,13 +128,14 @@ function summaryOf({ headline, replay, dropped }) {
   );
 }
 
-function show(run) {
+function show() {
   // The last line is empty, or was cut off. The lines of a log may have been added late.
-  const rows = document.getElementById("events").text.split("\n").slice(1, -1).map((line) => JSON.parse(line));
+  const [run, ...rows] = document.getElementById("record").text.split("\n").slice(1, -1).map((line) => JSON.parse(line));
   const all = rows.sort(([a], [b]) => a - b).map(parse);
   const last = Math.max(all.length - 1, 1);
   const ids = [...new Set(all.filter(({ kind }) => kind === "peer").map(({ region }) => region))].sort((a, b) => a - b);
   const named = Number(/region (\d+)/.exec(run.headline)?.[1]);
+  const entry = Number(ENTRY.exec(run.headline)?.slice(1).find(Boolean));
   // A run ends at its first violation.
   let [region, step] = [undefined, all.findLastIndex(({ at }) => at <= (run.opensAt ?? Infinity))];
 
@@ -166,9 +175,9 @@ function show(run) {
     const latest = (some, most) => some.slice(Math.max(upTo(some, step) - most, 0), upTo(some, step));
     const states = region.stores.flatMap((store) => drawnPeer(store, step));
     messages.update(latest(region.messages, MESSAGES_SHOWN).map(drawnMessage), region.stores, new Set());
-    logs.update(states);
+    logs.update(states, entry);
     const keys = region.keys.flatMap((versions) => latest(versions, 1));
-    const label = ({ kind, store }) => (kind === "key" ? store : `${run.noun} ${store}`);
+    const label = ({ kind, store, name }) => name ?? (kind === "key" ? store : `${run.noun} ${store}`);
     const status = (state) => element("tr", {}, element("td", {}, label(state)), element("td", {}, state.text));
     statuses.replaceChildren(...[...states, ...keys].map(status));
     const line = (event) => {

@@ -5,23 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use super::shell::page_of;
 use super::{Event, Recording, What};
-
-macro_rules! console {
-    ($name:literal) => {
-        include_str!(concat!("../../../../lib/gateway/console/", $name))
-    };
-}
-
-const STYLES: [&str; 2] = [console!("style.css"), include_str!("page.css")];
-
-/// A page that is opened from a file cannot import modules, so they are concatenated.
-const SCRIPTS: [&str; 4] = [
-    console!("elements.js"),
-    console!("messages.js"),
-    console!("logs.js"),
-    include_str!("page.js"),
-];
 
 /// What a page says about its run.
 #[derive(Clone, Copy, Debug)]
@@ -48,9 +33,7 @@ impl Page<'_> {
     }
 
     pub(super) fn path(&self) -> PathBuf {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace");
-        let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
-        root.join(target).join(format!("traces/{}.html", self.name))
+        directory().join(format!("{}.html", self.name))
     }
 
     /// Writes the page. The caller may append the [`row`] of each further event.
@@ -62,28 +45,26 @@ impl Page<'_> {
         Ok(file)
     }
 
-    /// Returns the page. Its last element has the events, and is never closed, so that the page is complete at any time.
     pub(crate) fn html(&self, recording: &Recording) -> String {
         let events: String =
             recording.first_peers.values().chain(&recording.events).map(row).collect();
         let [name, headline, replay, noun] =
             [self.name, self.headline, self.replay, self.noun].map(quoted);
-        let lines = SCRIPTS.iter().flat_map(|script| script.lines());
-        let script: Vec<&str> = lines.filter(|line| !line.starts_with("import ")).collect();
-        format!(
-            "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
-             <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-             <style>\n{styles}</style>\n<main></main>\n<script type=\"module\">\n{script}\n\
-             show({{ name: {name}, headline: {headline}, replay: {replay}, noun: {noun}, \
-             dropped: {dropped}, opensAt: {opens_at} }});\n</script>\n\
-             <script type=\"text/plain\" id=\"events\">\n{events}",
-            styles = STYLES.concat(),
-            script = script.join("\n"),
-            dropped = recording.dropped,
-            opens_at =
-                recording.opens_at.map_or("null".to_owned(), |at| at.as_micros().to_string()),
-        )
+        let dropped = recording.dropped;
+        let opens_at =
+            recording.opens_at.map_or("null".to_owned(), |at| at.as_micros().to_string());
+        page_of(&format!(
+            "{{\"name\":{name},\"headline\":{headline},\"replay\":{replay},\"noun\":{noun},\
+             \"dropped\":{dropped},\"opensAt\":{opens_at}}}\n{events}"
+        ))
     }
+}
+
+/// Returns the directory of all pages.
+pub(super) fn directory() -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace");
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
+    root.join(target).join("traces")
 }
 
 /// Returns an event as a line with a JSON array.
@@ -95,6 +76,9 @@ pub(super) fn row(event: &Event) -> String {
             format!("\"{kind}\",{region},{from},{to}")
         }
         What::Peer { region, store, terms } => format!("\"peer\",{region},{store},{terms:?}"),
+        What::Disk { region, store, first, terms } => {
+            format!("\"save\",{region},{store},{terms:?},{first}")
+        }
         What::Key(key) => format!("\"key\",null,{}", quoted(key)),
     };
     format!("[{},{},{rest}]\n", event.at.as_micros(), quoted(&event.text))

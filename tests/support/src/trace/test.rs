@@ -8,11 +8,13 @@
 use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io::Write as _;
+use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Once;
 
-use super::page::{Page, row};
+use super::page::{Page, directory, row};
 use super::{EVENTS_MAX, Kind, Recording};
 
 const UNFINISHED: &str = "The test has not finished.\nAfter the last of these events, the code has looped, or has \
@@ -25,7 +27,7 @@ thread_local! {
 }
 
 /// The test that runs on this thread.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Test {
     /// A name for its page.
     pub name: String,
@@ -52,6 +54,18 @@ impl Test {
         };
         Test { name: path.replace("::", "-"), command }
     }
+
+    /// Returns the run of this test with one seed.
+    #[must_use]
+    pub fn with_seed(self, seed: u64) -> Self {
+        let name = format!("{}-{seed}", self.name);
+        Test { name, command: format!("{} SEED={seed} SEEDS=1", self.command) }
+    }
+
+    /// Returns the path of a file beside the page of this test.
+    pub fn path(&self, extension: &str) -> PathBuf {
+        directory().join(format!("{}.{extension}", self.name))
+    }
 }
 
 /// Where a recording is written.
@@ -75,7 +89,8 @@ impl Recording {
         Self::of(Test::current(), noun)
     }
 
-    fn of(test: Test, noun: &'static str) -> Self {
+    /// Creates the recording of a test.
+    pub fn of(test: Test, noun: &'static str) -> Self {
         watch_panics();
         let mut recording = Recording::default();
         let mut page = TestPage { test, noun, stream: None };
@@ -85,6 +100,11 @@ impl Recording {
         }
         recording.test_page = Some(page);
         recording
+    }
+
+    /// Lets the recording end without a page, because another run of the test writes one.
+    pub fn discard_page(&mut self) {
+        self.test_page = None;
     }
 
     pub(super) fn stream_last_event(&mut self) {
@@ -113,7 +133,8 @@ impl Drop for Recording {
     }
 }
 
-fn is_traced() -> bool {
+/// Returns whether each run is recorded, and not only one that has failed.
+pub fn is_traced() -> bool {
     setting("TRACE", 0) != 0
 }
 
@@ -125,29 +146,36 @@ pub fn setting<T: FromStr>(name: &str, otherwise: T) -> T {
     }
 }
 
-/// Calls `play` for `SEEDS` seeds from `SEED` on. A recording is slow, so only a seed that fails runs again with one.
+/// Returns `SEEDS` seeds from `SEED` on.
+pub fn seeds() -> Range<u64> {
+    let first = setting("SEED", 1);
+    first..first + setting("SEEDS", 1)
+}
+
+/// Calls `play` for each of the [`seeds`]. A recording is slow, so only a seed that fails runs again with one.
 pub fn for_each_seed(noun: &'static str, play: impl Fn(u64, Option<Recording>)) {
-    let first = setting("SEED", 1_u64);
-    for seed in first..first + setting("SEEDS", 1) {
-        let play_recorded = || {
-            let Test { name, command } = Test::current();
-            let name = format!("{name}-{seed}");
-            let command = format!("{command} SEED={seed} SEEDS=1");
-            play(seed, Some(Recording::of(Test { name, command }, noun)));
-        };
+    for seed in seeds() {
+        let play_recorded =
+            || play(seed, Some(Recording::of(Test::current().with_seed(seed), noun)));
         if is_traced() {
             play_recorded();
         } else if let Err(panic) = catch_unwind(AssertUnwindSafe(|| play(seed, None))) {
             // The first run has printed the panic.
-            IS_SILENT.set(true);
-            let has_passed = catch_unwind(AssertUnwindSafe(play_recorded)).is_ok();
-            IS_SILENT.set(false);
-            if has_passed {
+            if catch_silently(play_recorded).is_ok() {
                 eprintln!("Seed {seed} has now passed. Does the code read a clock, or a HashMap?");
             }
             resume_unwind(panic);
         }
     }
+}
+
+/// Calls a function, and returns the message of its panic instead of printing it.
+pub fn catch_silently(call: impl FnOnce()) -> Result<(), String> {
+    watch_panics();
+    let was_silent = IS_SILENT.replace(true);
+    let outcome = catch_unwind(AssertUnwindSafe(call));
+    IS_SILENT.set(was_silent);
+    outcome.map_err(|_| LAST_PANIC.with_borrow(String::clone))
 }
 
 fn watch_panics() {

@@ -97,7 +97,9 @@ impl Tutor {
             let failed = failures(&outcomes).count();
             passed += outcomes.len() - failed;
             unwritten = self.unwritten(lesson);
-            if let Some((name, outcome)) = failures(&outcomes).next() {
+            let clearest =
+                failures(&outcomes).min_by_key(|(_, it)| it.history_length().unwrap_or(u64::MAX));
+            if let Some((name, outcome)) = clearest {
                 print_failure(lesson, name, outcome, &options)?;
                 let handout = format!("The handout is docs/course/{}.md.", lesson.name);
                 println!("\n{passed} of {} tests pass. {handout}", passed + failed);
@@ -172,7 +174,11 @@ fn print_failure(lesson: &Lesson, name: &str, outcome: &Outcome, options: &Optio
     }
     if !lines.iter().any(|it| it.starts_with("replay with: ") || it.starts_with("once more: ")) {
         let seeds = format!(" SEED={} SEEDS={}", options.seed, options.seeds);
-        let seeds = if lesson.cluster.is_some() { seeds.as_str() } else { "" };
+        let seeds = if lesson.cluster.is_some() || outcome.history_length().is_some() {
+            seeds.as_str()
+        } else {
+            ""
+        };
         println!("replay with: make project{} ONLY={name}{seeds}", lesson.name);
     }
     Ok(())

@@ -37,6 +37,14 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
+    /// Returns the number of events or steps to which a failure was shrunk.
+    pub(super) fn history_length(&self) -> Option<u64> {
+        let mut lines = self.output.lines();
+        let line = lines.find_map(|line| line.strip_prefix("The shortest history found has "))?;
+        let (before, _) = line.split_once(" events").or_else(|| line.split_once(" steps"))?;
+        before.rsplit(' ').next()?.parse().ok()
+    }
+
     /// Returns the seed with which a failure can be replayed.
     pub(super) fn seed(&self) -> Option<u64> {
         let command = self.output.lines().find_map(|line| line.strip_prefix("replay with: "))?;

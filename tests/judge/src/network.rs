@@ -1,0 +1,62 @@
+//! All messages of a run. Each can be delivered at any later time, and any number of times.
+
+/// Identifies a message by what has caused it, so that the address stays valid in a run with fewer events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+    /// The position of the event in which it was sent.
+    pub(crate) cause: usize,
+    /// The number of earlier messages of this event on the same link.
+    pub(crate) ordinal: usize,
+}
+
+pub(crate) struct Envelope<M> {
+    pub(crate) address: Address,
+    /// The term in which the sender was.
+    pub(crate) term: u64,
+    pub(crate) content: M,
+    pub(crate) is_delivered: bool,
+}
+
+/// The messages in the order in which they were sent.
+pub(crate) struct Network<M>(Vec<Envelope<M>>);
+
+impl<M> Network<M> {
+    pub(crate) fn new() -> Self {
+        Network(Vec::new())
+    }
+
+    pub(crate) fn all(&self) -> &[Envelope<M>] {
+        &self.0
+    }
+
+    pub(crate) fn send(&mut self, (from, to): (u64, u64), cause: usize, term: u64, content: M) {
+        let mut address = Address { from, to, cause, ordinal: 0 };
+        while self.position(address).is_some() {
+            address.ordinal += 1;
+        }
+        self.0.push(Envelope { address, term, content, is_delivered: false });
+    }
+
+    pub(crate) fn get(&self, address: Address) -> Option<&Envelope<M>> {
+        self.position(address).map(|position| &self.0[position])
+    }
+
+    pub(crate) fn get_mut(&mut self, address: Address) -> Option<&mut Envelope<M>> {
+        self.position(address).map(|position| &mut self.0[position])
+    }
+
+    /// Returns the latest message of a link that has not been delivered.
+    pub(crate) fn latest(&self, from: u64, to: u64) -> Option<Address> {
+        let pending = self.0.iter().rev().filter(|envelope| !envelope.is_delivered);
+        pending.map(|envelope| envelope.address).find(|it| it.from == from && it.to == to)
+    }
+
+    fn position(&self, address: Address) -> Option<usize> {
+        let first = self.0.partition_point(|envelope| envelope.address.cause < address.cause);
+        let mut same_cause =
+            self.0[first..].iter().take_while(|it| it.address.cause == address.cause);
+        same_cause.position(|envelope| envelope.address == address).map(|offset| first + offset)
+    }
+}

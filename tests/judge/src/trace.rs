@@ -1,0 +1,192 @@
+//! The trace of a run: one line for each event, and a page.
+
+use std::collections::BTreeMap;
+
+use test_support::trace::{Kind, Recording};
+
+use crate::history::{CLIENTS, Event};
+use crate::network::Address;
+use crate::node::{Apply, NodeId};
+use crate::view::View;
+
+/// The page shows regions, and a group is one.
+const REGION: u64 = 1;
+
+/// The length to which a message is cut in a line. The page has more of it.
+const MESSAGE_CHARS_MAX: usize = 130;
+
+/// The number of lines at the end of a history that the terminal shows, and of a recovery.
+const LINES_MAX: usize = 30;
+const RECOVERY_LINES_MAX: usize = 6;
+
+/// An event, and what it has changed.
+struct Line {
+    /// The position of the event in the run.
+    position: usize,
+    text: String,
+    effects: Vec<String>,
+}
+
+pub(crate) struct Trace {
+    pub(crate) recording: Recording,
+    /// The number of events so far.
+    events: usize,
+    /// All events but the ticks.
+    lines: Vec<Line>,
+    views: BTreeMap<NodeId, View>,
+}
+
+impl Trace {
+    pub(crate) fn new(mut recording: Recording) -> Self {
+        recording.keep_long_logs();
+        Trace { recording, events: 0, lines: Vec::new(), views: BTreeMap::new() }
+    }
+
+    /// Begins the next event. `detail` is the text of its message or its command.
+    pub(crate) fn begin(&mut self, event: Event, detail: &str, is_duplicate: bool) {
+        let position = self.events;
+        self.events += 1;
+        let (kind, text) = match event {
+            Event::Begin => return,
+            Event::Deliver(address) => {
+                let text = self.deliver(address, detail, is_duplicate);
+                return self.lines.push(Line { position, text, effects: Vec::new() });
+            }
+            Event::Tick(id) => (Kind::Work, format!("a timer of {} expires", name(id))),
+            Event::Timeout(id) => (Kind::Note, format!("a timer of {} expires", name(id))),
+            Event::Propose(id) => {
+                (Kind::Note, format!("command {detail} is proposed to node {id}"))
+            }
+            Event::Crash(id) => (Kind::Fault, format!("node {id} crashes")),
+            Event::Start(id) => (Kind::Note, format!("node {id} restarts")),
+            Event::Compact(id) => (Kind::Note, format!("node {id} compacts its log")),
+            Event::Invoke(id, operation) => {
+                (Kind::Note, format!("client {id} begins {operation:?}"))
+            }
+        };
+        let shown =
+            if let Event::Tick(id) = event { format!("{}: tick", name(id)) } else { text.clone() };
+        self.recording.text(kind, shown);
+        self.lines.push(Line { position, text, effects: Vec::new() });
+    }
+
+    /// Removes the line of a tick, because no timer has expired.
+    pub(crate) fn retract_timeout(&mut self) {
+        self.lines.pop();
+    }
+
+    /// Records a message on the page, and returns its line.
+    fn deliver(&mut self, address: Address, message: &str, is_duplicate: bool) -> String {
+        let Address { from, to, cause, .. } = address;
+        let message = message.strip_prefix(&format!("{from} -> {to} ")).unwrap_or(message);
+        let sent_in = self.lines.partition_point(|line| line.position <= cause);
+        let remark = if is_duplicate {
+            format!(" (from event {sent_in}, again)")
+        } else if sent_in < self.lines.len() {
+            format!(" (from event {sent_in})")
+        } else {
+            String::new()
+        };
+        let again = if is_duplicate { " (a duplicate)" } else { "" };
+        self.message(address, format!("{message}{again}"), false);
+        let mut short: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
+        if short.len() < message.len() {
+            short.push_str(" ...");
+        }
+        format!("{from} -> {to} {short}{remark}")
+    }
+
+    /// Records a message on the page. Only nodes have a lane there.
+    pub(crate) fn message(
+        &mut self,
+        Address { from, to, .. }: Address,
+        text: String,
+        is_lost: bool,
+    ) {
+        if CLIENTS.contains(&from) || CLIENTS.contains(&to) {
+            let fate = if is_lost { "lost: " } else { "" };
+            self.recording.text(Kind::Note, format!("{fate}{} → {} {text}", name(from), name(to)));
+        } else {
+            self.recording.message(REGION, (from, to), text, is_lost);
+        }
+    }
+
+    /// Adds what a node or a client does in the current event.
+    pub(crate) fn effect(&mut self, id: u64, text: String) {
+        self.recording.text(Kind::Note, format!("{} {text}", name(id)));
+        self.add_to_line(text);
+    }
+
+    fn add_to_line(&mut self, text: String) {
+        if let Some(line) = self.lines.last_mut() {
+            line.effects.push(text);
+        }
+    }
+
+    pub(crate) fn apply(&mut self, id: NodeId, input: &Apply) {
+        let text = match input {
+            Apply::Command { index, command } => format!("applies {command} at index {index}"),
+            Apply::Snapshot { index, .. } => format!("applies the snapshot of index {index}"),
+        };
+        self.effect(id, text);
+    }
+
+    pub(crate) fn save(&mut self, id: NodeId, saved: &View, text: String) {
+        let last_index = saved.status.last_index;
+        if self.recording.disk(REGION, id, text, last_index, |index| saved.term_at(index)) {
+            self.add_to_line("saves".to_owned());
+        }
+    }
+
+    pub(crate) fn stop(&mut self, id: NodeId) {
+        self.views.remove(&id);
+        self.recording.stop_peers(id);
+    }
+
+    pub(crate) fn draw(&mut self, id: NodeId, view: View) {
+        let last_index = view.status.last_index;
+        self.recording
+            .peer(REGION, id, format!("{id} {view}"), last_index, |index| view.term_at(index));
+        let before = self.views.get(&id);
+        let role = Some(view.role()).filter(|role| before.is_none_or(|it| it.role() != *role));
+        let log = Some(view.log()).filter(|log| before.is_none_or(|it| it.log() != *log));
+        role.into_iter()
+            .chain(log.map(|log| format!("log {log}")))
+            .for_each(|it| self.add_to_line(it));
+        self.views.insert(id, view);
+    }
+
+    /// Returns the text for the terminal. The events from the position `recovery` on are those of the recovery.
+    pub(crate) fn text(&self, size: u64, recovery: usize) -> String {
+        let count = self.lines.partition_point(|line| line.position < recovery);
+        let mut text = vec![format!(
+            "The shortest history found has {size} nodes and {count} events. Each other message is lost."
+        )];
+        text.extend(self.last_lines(0..count, LINES_MAX));
+        if count < self.lines.len() {
+            text.push("Then all nodes run, and the network is healthy.".to_owned());
+            text.extend(self.last_lines(count..self.lines.len(), RECOVERY_LINES_MAX));
+            let state = |(id, view): (_, &View)| {
+                format!("Node {id} is now: {}, log {}", view.role(), view.log())
+            };
+            text.extend(self.views.iter().map(state));
+        }
+        text.join("\n")
+    }
+
+    fn last_lines(&self, range: std::ops::Range<usize>, most: usize) -> Vec<String> {
+        let first = range.end.saturating_sub(most).max(range.start);
+        let omitted =
+            (first > range.start).then(|| "      ... (the page has all events)".to_owned());
+        let numbered = (first + 1..).zip(&self.lines[first..range.end]);
+        let lines = numbered.map(|(number, Line { text, effects, .. })| {
+            let arrow = if effects.is_empty() { "" } else { "  => " };
+            format!("{number:>4}. {text}{arrow}{}", effects.join(", "))
+        });
+        omitted.into_iter().chain(lines).collect()
+    }
+}
+
+fn name(id: u64) -> String {
+    if CLIENTS.contains(&id) { format!("client {id}") } else { format!("node {id}") }
+}
