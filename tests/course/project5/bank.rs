@@ -4,8 +4,9 @@ use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use proto::Timestamp;
-use storage::mvcc::encode_user_key;
-use storage::txn::{CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, TxnStatus};
+use proto::kvrpcpb::Context;
+use storage::mvcc::{Row, encode_user_key};
+use storage::txn::{CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Scan, TxnStatus};
 use storage::{KeyError, Kv, Locked};
 
 use super::KEYS;
@@ -43,15 +44,53 @@ impl Bank {
     pub(super) async fn run_any(&self, service: &Service) {
         let [from, to] = [service.pick_key(), service.pick_key()];
         if from == to {
-            let audit = self.read(service, 0..KEYS.len()).await;
+            let audit = self.audit(service).await;
             self.history.borrow_mut().extend(audit);
         } else if let Some(mut transfer) = self.read(service, [from, to]).await {
             for (&(account, before), change) in transfer.reads.iter().zip([-1, 1]) {
                 let after = Balance { amount: before.amount + change, writer: transfer.start_ts };
-                transfer.writes.push((account, after));
+                // An empty account is deleted.
+                transfer
+                    .writes
+                    .push((account, if after.amount == 0 { Balance::default() } else { after }));
             }
             self.commit(service, transfer).await;
         }
+    }
+
+    /// Begins a transaction, and reads all accounts in it by scans.
+    async fn audit(&self, service: &Service) -> Option<Transaction> {
+        let start_ts = self.next_ts(service);
+        let mut reads = Vec::new();
+        while reads.len() < KEYS.len() {
+            let start = key(reads.len());
+            let scan = Scan {
+                start: start.clone(),
+                limit: u32::MAX,
+                version: start_ts.into(),
+                ..Scan::default()
+            };
+            // A scan ends with the region that its request names.
+            let scan = async |kv: &Kv, context: &Context| {
+                let region = service.cluster.scheduler().region_by_key(&encode_user_key(&start));
+                let region = region.filter(|it| {
+                    it.id == context.region_id && it.region_epoch == context.region_epoch
+                });
+                Ok((kv.read(context, scan.clone()).await?, region))
+            };
+            let (rows, region) = service.request(&encode_user_key(&start), scan).await?.ok()?;
+            let end = region?.end_key;
+            let is_inside = |key: &Bytes| end.is_empty() || encode_user_key(key) < end;
+            for account in (reads.len()..KEYS.len()).take_while(|it| is_inside(&key(*it))) {
+                let balance = match rows.iter().find(|row| *row.key() == key(account)) {
+                    Some(Row::Value { value, .. }) => Balance::decode(value),
+                    Some(Row::Locked(_)) => self.get(service, key(account), start_ts).await?,
+                    None => Balance::default(),
+                };
+                reads.push((account, balance));
+            }
+        }
+        Some(Transaction { start_ts, reads, ..Transaction::default() })
     }
 
     /// Begins a transaction, and reads accounts in it.
@@ -89,7 +128,11 @@ impl Bank {
         let primary = key(transfer.writes[0].0);
         // The secondary key comes first, so that a reader may find it before the primary is locked.
         for &(account, balance) in transfer.writes.iter().rev() {
-            let mutations = vec![Mutation::Put(key(account), balance.encode())];
+            let mutations = vec![if balance == Balance::default() {
+                Mutation::Delete(key(account))
+            } else {
+                Mutation::Put(key(account), balance.encode())
+            }];
             let primary = primary.clone();
             let prewrite = Prewrite {
                 mutations,
@@ -186,7 +229,7 @@ impl Bank {
             history.push(Transaction { commit_ts, ..transfer });
         }
         loop {
-            if let Some(audit) = self.read(service, 0..KEYS.len()).await {
+            if let Some(audit) = self.audit(service).await {
                 history.push(audit);
                 return history;
             }

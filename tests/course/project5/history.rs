@@ -17,7 +17,7 @@ static FIRST_WINS: Property = Property {
     source: "snapshot isolation",
 };
 
-/// The value of an account. An account without a value has the default.
+/// The value of an account. An account without a value has the default, and so has one that was deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Balance {
     pub(super) amount: i64,

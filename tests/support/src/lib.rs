@@ -17,6 +17,7 @@ pub mod rules;
 #[cfg(feature = "safety")]
 pub mod safety;
 pub mod scripts;
+pub mod steps;
 #[cfg(feature = "stores")]
 pub mod stores;
 pub mod trace;

@@ -11,6 +11,7 @@ mod joint;
 mod judged;
 mod learners;
 mod limits;
+mod membership;
 mod mistakes;
 mod network;
 mod project2aa;

@@ -4,6 +4,7 @@ mod balance;
 mod convergence;
 mod fixture;
 mod learners;
+mod lesson_models;
 mod lifecycle;
 mod merges;
 mod metadata_writer;

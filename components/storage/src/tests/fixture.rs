@@ -100,11 +100,22 @@ impl Wrapper for Recorder {
 }
 
 /// A record in a column family.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Row {
     cf: Cf,
     key: Bytes,
     value: Bytes,
+}
+
+impl Row {
+    pub(super) fn of_lock(key: &[u8], lock: &Lock) -> Row {
+        Row { cf: Cf::Lock, key: Bytes::copy_from_slice(key), value: lock.to_bytes().into() }
+    }
+
+    pub(super) fn of_write(key: &[u8], ts: u64, write: Write, short_value: Option<&[u8]>) -> Row {
+        let value = write.to_bytes_with_value(short_value).into();
+        Row { cf: Cf::Write, key: encode_key(key, ts.into()).into(), value }
+    }
 }
 
 impl fmt::Display for Row {
@@ -115,7 +126,8 @@ impl fmt::Display for Row {
                 write!(f, "the value {:?} of key {key:?} at {ts}", &self.value[..])
             }
             (Cf::Write, Some((key, ts))) => {
-                write!(f, "the record {:?} of key {key:?} at {ts}", Write::parse(&self.value).ok())
+                let record = Write::parse_with_value(&self.value).ok();
+                write!(f, "the record {record:?} of key {key:?} at {ts}")
             }
             _ => {
                 write!(f, "the lock {:?} on key {:?}", Lock::parse(&self.value).ok(), &self.key[..])
@@ -132,15 +144,12 @@ pub(super) fn value(key: &[u8], ts: u64, value: &[u8]) -> Row {
 
 /// W(key, ts) = kind(start).
 pub(super) fn write(key: &[u8], ts: u64, kind: WriteKind, start_ts: u64) -> Row {
-    let record = Write { kind, start_ts: start_ts.into() }.to_bytes();
-    Row { cf: Cf::Write, key: encode_key(key, ts.into()).into(), value: record.into() }
+    Row::of_write(key, ts, Write { kind, start_ts: start_ts.into() }, None)
 }
 
 /// W(key, ts) = put(start) with a short value.
 pub(super) fn short_put(key: &[u8], ts: u64, start_ts: u64, value: &[u8]) -> Row {
-    let record =
-        Write { kind: WriteKind::Put, start_ts: start_ts.into() }.to_bytes_with_value(Some(value));
-    Row { cf: Cf::Write, key: encode_key(key, ts.into()).into(), value: record.into() }
+    Row::of_write(key, ts, Write { kind: WriteKind::Put, start_ts: start_ts.into() }, Some(value))
 }
 
 /// L(key) = (primary, kind, ts, ttl).
@@ -152,7 +161,7 @@ pub(super) fn lock(key: &[u8], primary: &[u8], kind: WriteKind, ts: u64, ttl: u6
         kind,
         ..Lock::default()
     };
-    Row { cf: Cf::Lock, key: Bytes::copy_from_slice(key), value: lock.to_bytes().into() }
+    Row::of_lock(key, &lock)
 }
 
 /// Returns the keys for a command.
@@ -291,6 +300,21 @@ impl Builder {
                 self.bytes_of(row).as_ref() == Some(&row.value),
                 "There must be {row}, but there is {found}."
             );
+        }
+    }
+
+    /// Checks that these records exist, and no others.
+    #[track_caller]
+    pub(super) fn check_all(&self, rows: &[Row]) {
+        let rows_of =
+            |cf| self.storage.rows(cf).into_iter().map(move |(key, value)| Row { cf, key, value });
+        let found: Vec<Row> =
+            [Cf::Default, Cf::Lock, Cf::Write].into_iter().flat_map(rows_of).collect();
+        if let Some(missing) = rows.iter().find(|row| !found.contains(row)) {
+            self.check(std::slice::from_ref(missing));
+        }
+        if let Some(extra) = found.iter().find(|row| !rows.contains(row)) {
+            panic!("There must not be {extra}.");
         }
     }
 

@@ -91,6 +91,7 @@ mod project4a {
 
 mod project4b {
     use crate::KeyError;
+    use crate::mvcc::Lock;
     use crate::mvcc::WriteKind::{Put, Rollback};
     use crate::tests::fixture::{Builder, Row, put, write};
 
@@ -99,6 +100,13 @@ mod project4b {
         let mut builder = Builder::with(rows);
         let prewrite = builder.prewrite(&[put(&[3], &[42])]);
         matches!(builder.conflicts(prewrite).unwrap()[..], [KeyError::Conflict(_)])
+    }
+
+    /// A lock whose transaction must commit after a timestamp does not stop a read at that timestamp.
+    #[test]
+    fn a_read_passes_a_lock_that_commits_later() {
+        let lock = Lock { ts: 10.into(), min_commit_ts: 20.into(), kind: Put, ..Lock::default() };
+        assert_eq!([19, 20].map(|version| lock.blocks_read_at(version.into())), [false, true]);
     }
 
     /// A prewrite that finds its own lock succeeds, because its first response may be lost.

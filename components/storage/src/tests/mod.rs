@@ -17,6 +17,7 @@ mod fixture;
 mod gc_worker;
 mod known_bugs;
 mod latches;
+mod lesson_models;
 mod local_recovery;
 mod mistakes;
 mod mvcc_model;
