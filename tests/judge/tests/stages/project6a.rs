@@ -56,7 +56,7 @@ fn a_minority_elects_nobody() {
         cluster.isolate(half);
         cluster.is_unreliable = true;
         let leads = |it: &Cluster<'_>, id| it.status(id).role == Role::Leader;
-        let winner = cluster.wait(300, |it| half.iter().find(|id| leads(it, **id)));
+        let winner = cluster.wait(1000, |it| half.iter().find(|id| leads(it, **id)));
         assert_eq!(
             winner, None,
             "A leader needs a majority, but one of {half:?} has won in a group of four."

@@ -12,7 +12,7 @@ fn the_disk_stays_small() {
     JUDGE.run(3, |cluster| {
         cluster.compacts_every = Some(10);
         let mut sizes = Vec::new();
-        for commands in [19, 200] {
+        for commands in [19, 300] {
             for _ in 0..commands {
                 cluster.commit_on(&cluster.ids());
             }
