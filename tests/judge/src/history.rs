@@ -73,7 +73,8 @@ impl Event {
             Event::Tick(id) => Event::Tick(rename(id)?),
             Event::Timeout(id) => Event::Timeout(rename(id)?),
             Event::Deliver(address) => {
-                let (from, to) = (rename(address.from)?, rename(address.to)?);
+                let from = rename(address.from)?;
+                let to = rename(address.to)?;
                 Event::Deliver(Address { from, to, ..address })
             }
             Event::Propose(id) => Event::Propose(rename(id)?),
@@ -90,7 +91,8 @@ impl Event {
             ("tick", &[id]) => Event::Tick(id),
             ("timeout", &[id]) => Event::Timeout(id),
             ("deliver", &[from, to, cause, ordinal]) => {
-                let (cause, ordinal) = (cause.try_into().ok()?, ordinal.try_into().ok()?);
+                let cause = cause.try_into().ok()?;
+                let ordinal = ordinal.try_into().ok()?;
                 Event::Deliver(Address { from, to, cause, ordinal })
             }
             ("propose", &[id]) => Event::Propose(id),

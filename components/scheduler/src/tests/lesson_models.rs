@@ -139,7 +139,8 @@ mod project3c {
         /// Returns a rank that is lower for a better move, or `None` if the move is not allowed.
         fn rank(&self, region: u64, from: u64, to: u64) -> Option<(i64, u8)> {
             let (stores, lags) = &self.regions[&region];
-            let (source, target) = (*self.loads.get(&from)?, *self.loads.get(&to)?);
+            let source = *self.loads.get(&from)?;
+            let target = *self.loads.get(&to)?;
             let position = stores.iter().position(|it| *it == from)?;
             // A region that is not healthy may only lose the peer that lags.
             let is_movable =
@@ -204,7 +205,9 @@ mod project3c {
         else {
             panic!("This is no move: {operator}");
         };
-        let (id, from, to) = (operator.region.get(), from.get(), to.get());
+        let id = operator.region.get();
+        let from = from.get();
+        let to = to.get();
         let Some((source, role)) = model.rank(id, from, to) else {
             panic!("This move is not allowed, or does not even the stores out: {operator}");
         };

@@ -46,7 +46,8 @@ fn change(rng: &mut Rng) -> Change {
 /// Returns a record of a transaction that has ended. With these, a key has many versions.
 fn record(rng: &mut Rng) -> Step {
     let start_ts = rng.range(1..60);
-    let (change, ts) = (change(rng), commit_ts(rng, start_ts));
+    let change = change(rng);
+    let ts = commit_ts(rng, start_ts);
     let commit = rng.chance(2, 3).then_some((change, ts));
     Step::Record { key: pick(rng, &KEYS), start_ts, commit }
 }
