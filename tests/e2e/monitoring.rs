@@ -28,7 +28,7 @@ impl Prometheus {
         });
         std::fs::write(cluster.home().join("prometheus.yml"), config.to_string()).unwrap();
         std::fs::write(cluster.home().join("alerts.yml"), RULES).unwrap();
-        let address = format!("127.0.0.1:{}", test_support::etcd::free_port());
+        let address = launcher::reserve_address().unwrap().to_string();
         let program =
             test_support::etcd::debian_binary("prometheus", "prometheus", &["prometheus"]);
         let mut command = Command::new(program);

@@ -2,16 +2,21 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+pub use launcher::reserve_address;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{RangeRequest, StatusRequest};
 use tempfile::TempDir;
 use tonic::transport::Endpoint;
+
+use crate::wait::until;
+
+/// etcd accepts connections before it serves them.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the path of `etcd` or `etcdctl`. The variable `ETCD` names another version of the former.
 pub fn binary(name: &str) -> PathBuf {
@@ -37,11 +42,6 @@ pub fn debian_binary(name: &str, main: &str, packages: &[&str]) -> PathBuf {
             panic!("{reason}This test needs {name}. Install {main}, and put {name} on the PATH.")
         },
     )
-}
-
-/// Returns a port that is free now.
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// An etcd cluster.
@@ -83,7 +83,7 @@ impl Etcd {
     /// Starts one member with a second address, which requires a certificate of a `trusted` CA. Returns this
     /// address, too.
     pub async fn start_encrypted(trusted: &Path, certificate: &Path, key: &Path) -> (Self, String) {
-        let url = format!("https://127.0.0.1:{}", free_port());
+        let url = format!("https://{}", reserve_address().unwrap());
         let flags = [
             "--client-cert-auth".to_owned(),
             format!("--trusted-ca-file={}", trusted.display()),
@@ -99,7 +99,7 @@ impl Etcd {
         let home = if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() };
         let binary = binary("etcd");
         let home = home.unwrap();
-        let url = |_| format!("http://127.0.0.1:{}", free_port());
+        let url = |_| format!("http://{}", reserve_address().unwrap());
         let (urls, peers): (Vec<_>, Vec<_>) = (0..count).map(|n| (url(n), url(n))).unzip();
         let cluster: Vec<String> =
             peers.iter().enumerate().map(|(number, peer)| format!("m{number}={peer}")).collect();
@@ -122,9 +122,9 @@ impl Etcd {
             command.spawn().expect("it can be started")
         };
         let processes: Vec<Child> = (0..count).map(start).collect();
-        let etcd = Etcd { url: urls[0].clone(), urls, processes, _home: home };
-        for url in &etcd.urls {
-            wait_until_serving(url).await;
+        let mut etcd = Etcd { url: urls[0].clone(), urls, processes, _home: home };
+        for (url, process) in etcd.urls.iter().zip(&mut etcd.processes) {
+            wait_until_serving(url, process).await;
         }
         etcd
     }
@@ -145,15 +145,14 @@ impl Etcd {
     }
 }
 
-async fn wait_until_serving(url: &str) {
-    let channel = Endpoint::try_from(url.to_owned()).unwrap().connect_lazy();
-    let mut kv = KvClient::new(channel);
-    for _ in 0..600 {
-        let request = RangeRequest { key: b"k"[..].into(), ..RangeRequest::default() };
-        if kv.range(request).await.is_ok() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    panic!("etcd does not serve at {url}");
+async fn wait_until_serving(url: &str, process: &mut Child) {
+    let endpoint = Endpoint::try_from(url.to_owned()).unwrap().timeout(REQUEST_TIMEOUT);
+    let mut kv = KvClient::new(endpoint.connect_lazy());
+    let request = RangeRequest { key: b"k"[..].into(), ..RangeRequest::default() };
+    until(&format!("etcd at {url}"), async || {
+        let is_serving = kv.range(request.clone()).await.is_ok();
+        assert_eq!(process.try_wait().unwrap(), None, "etcd at {url} has ended");
+        is_serving
+    })
+    .await;
 }

@@ -1,11 +1,10 @@
 //! Starts the systems that a benchmark compares. Each runs in processes of its own.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use launcher::Process;
+use launcher::{Process, reserve_address};
 use security::Security;
 use tempfile::TempDir;
 
@@ -59,7 +58,8 @@ impl Started {
             return Err(StartError::Missing(binary));
         }
         let home = TempDir::new()?;
-        let hosts = free_hosts(2 * MEMBERS)?;
+        let hosts = (0..2 * MEMBERS).map(|_| Ok(reserve_address()?.to_string()));
+        let hosts = hosts.collect::<std::io::Result<Vec<_>>>()?;
         let (clients, peers) = hosts.split_at(MEMBERS);
         let cluster: Vec<String> =
             peers.iter().enumerate().map(|(n, peer)| format!("m{n}=http://{peer}")).collect();
@@ -83,7 +83,7 @@ impl Started {
 
     /// Starts this executable again, as a server that stores nothing.
     pub(crate) fn bare(value_bytes: usize) -> Result<Self, StartError> {
-        let host = free_hosts(1)?.remove(0);
+        let host = reserve_address()?.to_string();
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["bare", "--address", &host, "--value-bytes", &value_bytes.to_string()]);
         let server = start(&mut command)?;
@@ -125,10 +125,4 @@ fn version(binary: &mut Command) -> String {
     let output = binary.arg("--version").output();
     let text = output.map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&text).lines().next().unwrap_or("unknown version").to_owned()
-}
-
-/// Returns different addresses of this machine with ports that are free now.
-fn free_hosts(count: usize) -> std::io::Result<Vec<String>> {
-    let bound: Result<Vec<_>, _> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
-    bound?.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
 }

@@ -17,8 +17,10 @@
 //! Out of scope: timeouts, and the reaction to a server that does not start. The playground reacts to signals while it
 //! waits, a benchmark reports an error, and a test panics.
 
+mod port;
 mod process;
 mod server;
 
+pub use port::reserve_address;
 pub use process::Process;
 pub use server::{FAST_HEARTBEATS, Server, address, binary};

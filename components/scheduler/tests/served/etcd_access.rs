@@ -12,7 +12,7 @@ use scheduler::node::Running;
 use security::ca::CertificateAuthority;
 use server_common::{About, Failure};
 use slog::{Discard, Logger, o};
-use test_support::etcd::{Etcd, free_port};
+use test_support::etcd::{Etcd, reserve_address};
 use util::clock::{Clock as _, SystemClock};
 use util::shutdown::Stop;
 use util::worker::Worker;
@@ -59,7 +59,7 @@ async fn a_scheduler_starts_only_if_etcd_rejects_the_certificates_of_the_cluster
     let both = home.path().join("both.pem");
     fs::write(&both, [&own.ca, &trusted.ca].map(|ca| fs::read(ca).unwrap()).concat()).unwrap();
     let (etcd, encrypted) = Etcd::start_encrypted(&both, &own.certificate, &own.key).await;
-    let down = format!("https://127.0.0.1:{}", free_port());
+    let down = format!("https://{}", reserve_address().unwrap());
     let mut config = config();
     let security::Config { ca, certificate, key, .. } = own.clone();
     config.etcd.ca = ca;

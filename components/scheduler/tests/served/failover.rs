@@ -19,7 +19,7 @@ use util::clock::SystemClock;
 use util::units::Period;
 
 use crate::fixture::{Fixture, channel, config, store};
-use test_support::etcd::{Etcd, free_port};
+use test_support::etcd::{Etcd, reserve_address};
 
 fn member(etcd: &[String], name: &str) -> Config {
     Config {
@@ -161,7 +161,7 @@ async fn no_scheduler_leads_while_a_record_is_corrupt() {
 async fn dead_etcd_member_fails_only_the_first_request() {
     // A scheduler with its own key space serves as the etcd member.
     let live = Fixture::with(config(), Arc::new(SystemClock)).await;
-    let dead = format!("http://127.0.0.1:{}", free_port());
+    let dead = format!("http://{}", reserve_address().unwrap());
     let connector = Security::default().connector_to_etcd();
     let endpoints = Endpoints::new(&[dead, live.url.clone()], &connector, None).unwrap();
     let ask = || {

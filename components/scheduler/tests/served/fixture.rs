@@ -16,6 +16,7 @@ use scheduler::error::NodeError;
 use scheduler::node::Running;
 use server_common::{About, Failure};
 use slog::{Discard, Logger, o};
+use test_support::wait::TIMEOUT;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
@@ -70,7 +71,9 @@ impl Fixture {
             about: About::of(config),
             logger: logger.clone(),
         };
-        let running = Running::start(config, environment).await?;
+        // A scheduler waits for its etcd without a limit.
+        let starting = tokio::time::timeout(TIMEOUT, Running::start(config, environment));
+        let running = starting.await.expect("the scheduler starts in time")?;
         let addr = running.addr;
         let status_addr = running.status_addr;
         let stopping = stop.stopping();
