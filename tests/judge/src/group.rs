@@ -327,6 +327,7 @@ impl<N: Node, S: Service> Group<N, S> {
             );
             self.send((id, to), status.term, Content::Raft(message));
         }
+        // A rule may fail before `observe`, and the page must show the node as it is then.
         self.draw(id);
         enforce(self.rules.check_term(id, status.term, sends));
         for input in &ready.apply {
@@ -404,7 +405,8 @@ impl<N: Node, S: Service> Group<N, S> {
         let envelope =
             if let Event::Deliver(address) = event { self.network.get(address) } else { None };
         let detail = envelope.map_or_else(|| self.next_command.to_string(), |it| it.content.text());
-        trace.begin(event, &detail, envelope.is_some_and(|it| it.is_delivered));
+        let is_duplicate = envelope.is_some_and(|it| it.is_delivered);
+        trace.begin(self.events.len() - 1, event, &detail, is_duplicate);
     }
 
     fn draw(&mut self, id: NodeId) {

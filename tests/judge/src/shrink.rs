@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use test_support::trace::catch_silently;
 
@@ -15,8 +15,9 @@ use crate::network::Address;
 use crate::node::{Node, NodeId};
 use crate::service::Service;
 
-/// After this time, the shortest history so far is good enough.
-const TIME_MAX: Duration = Duration::from_secs(8);
+/// After so many events in all attempts, the shortest history so far is good enough. That takes some seconds. A limit on
+/// the time would make the result depend on the machine.
+const PLAYED_MAX: usize = 800_000;
 
 /// Up to this length, each pair of events is tried.
 const PAIRS_EVENTS_MAX: usize = 60;
@@ -60,18 +61,13 @@ pub(crate) fn replay<N: Node, S: Service>(
 }
 
 /// Returns a short history that fails, unless these events pass, and the group recovers after them.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a student waits in real time, and the result is saved"
-)]
 pub(crate) fn shrink<N: Node, S: Service>(group: Group<N, S>) -> Option<History> {
     let Group { setup, events, changes, .. } = group;
     let idle = idle_events(&events, &changes);
-    let start = Instant::now();
     let all: Selection = events.iter().copied().enumerate().collect();
     let mut shrinker = Shrinker::<N, S> {
         best: History { setup, events, has_recovery: true },
-        has_time: &|| start.elapsed() < TIME_MAX,
+        played: 0,
         types: PhantomData,
     };
     shrinker.best = shrinker.failure(setup, &all, Orphans::Skip)?;
@@ -110,36 +106,43 @@ fn idle_events(events: &[Event], changes: &[usize]) -> Vec<bool> {
     origins.iter().copied().map(is_idle).collect()
 }
 
-struct Shrinker<'a, N, S> {
+struct Shrinker<N, S> {
     /// The shortest history that is known to fail.
     best: History,
-    has_time: &'a dyn Fn() -> bool,
+    /// The number of events in all attempts so far.
+    played: usize,
     types: PhantomData<(N, S)>,
 }
 
-impl<N: Node, S: Service> Shrinker<'_, N, S> {
+impl<N: Node, S: Service> Shrinker<N, S> {
     fn cost(&self) -> (u64, usize) {
         (self.best.setup.size, self.best.events.len())
     }
 
     /// Plays events. If they fail, returns those that have had an effect.
-    fn failure(&self, setup: Setup, events: &Selection, orphans: Orphans) -> Option<History> {
+    fn failure(&mut self, setup: Setup, events: &Selection, orphans: Orphans) -> Option<History> {
         test_support::watchdog::feed();
         let mut group = Group::<N, S>::new(setup, None);
-        if catch_silently(|| replay(&mut group, events.iter().copied(), orphans)).is_err() {
+        let outcome = catch_silently(|| replay(&mut group, events.iter().copied(), orphans));
+        self.played += events.len();
+        if outcome.is_err() {
             return Some(History { setup, events: group.events, has_recovery: false });
         }
         if !self.best.has_recovery {
             return None;
         }
         let history = History { setup, events: group.events.clone(), has_recovery: true };
-        catch_silently(|| Cluster::new(&mut group).recover()).is_err().then_some(history)
+        let outcome = catch_silently(|| Cluster::new(&mut group).recover());
+        self.played += group.events.len() - history.events.len();
+        outcome.is_err().then_some(history)
     }
 
     /// Keeps a candidate if it fails, and returns whether it does.
     fn attempt(&mut self, setup: Setup, events: &Selection) -> bool {
-        let mut attempts =
-            [Orphans::Skip, Orphans::Adopt].into_iter().filter(|_| (self.has_time)());
+        if self.is_exhausted() {
+            return false;
+        }
+        let mut attempts = [Orphans::Skip, Orphans::Adopt].into_iter();
         let Some(history) = attempts.find_map(|it| self.failure(setup, events, it)) else {
             return false;
         };
@@ -147,8 +150,12 @@ impl<N: Node, S: Service> Shrinker<'_, N, S> {
         true
     }
 
+    fn is_exhausted(&self) -> bool {
+        self.played >= PLAYED_MAX
+    }
+
     fn remove_where(&mut self, is_removed: impl Fn(usize, Event) -> bool) -> bool {
-        if !(self.has_time)() {
+        if self.is_exhausted() {
             return false;
         }
         let events = self.best.events.iter().copied().enumerate();

@@ -29,8 +29,6 @@ struct Line {
 
 pub(crate) struct Trace {
     pub(crate) recording: Recording,
-    /// The number of events so far.
-    events: usize,
     /// All events but the ticks.
     lines: Vec<Line>,
     views: BTreeMap<NodeId, View>,
@@ -39,21 +37,26 @@ pub(crate) struct Trace {
 impl Trace {
     pub(crate) fn new(mut recording: Recording) -> Self {
         recording.keep_long_logs();
-        Trace { recording, events: 0, lines: Vec::new(), views: BTreeMap::new() }
+        Trace { recording, lines: Vec::new(), views: BTreeMap::new() }
     }
 
-    /// Begins the next event. `detail` is the text of its message or its command.
-    pub(crate) fn begin(&mut self, event: Event, detail: &str, is_duplicate: bool) {
-        let position = self.events;
-        self.events += 1;
+    /// Begins the event at `position`. `detail` is the text of its message or its command.
+    pub(crate) fn begin(
+        &mut self,
+        position: usize,
+        event: Event,
+        detail: &str,
+        is_duplicate: bool,
+    ) {
         let (kind, text) = match event {
             Event::Begin => return,
             Event::Deliver(address) => {
                 let text = self.deliver(address, detail, is_duplicate);
                 return self.lines.push(Line { position, text, effects: Vec::new() });
             }
-            Event::Tick(id) => (Kind::Work, format!("a timer of {} expires", name(id))),
-            Event::Timeout(id) => (Kind::Note, format!("a timer of {} expires", name(id))),
+            Event::Tick(id) | Event::Timeout(id) => {
+                (Kind::Note, format!("a timer of {} expires", name(id)))
+            }
             Event::Propose(id) => {
                 (Kind::Note, format!("command {detail} is proposed to node {id}"))
             }
@@ -64,9 +67,12 @@ impl Trace {
                 (Kind::Note, format!("client {id} begins {operation:?}"))
             }
         };
-        let shown =
-            if let Event::Tick(id) = event { format!("{}: tick", name(id)) } else { text.clone() };
-        self.recording.text(kind, shown);
+        // The page cannot retract a tick that turns out to have no effect.
+        if let Event::Tick(id) = event {
+            self.recording.text(Kind::Work, format!("{}: tick", name(id)));
+        } else {
+            self.recording.text(kind, text.clone());
+        }
         self.lines.push(Line { position, text, effects: Vec::new() });
     }
 
