@@ -265,35 +265,6 @@ fn the_last_common_position_is_found_in_a_few_reads() {
 }
 
 #[test]
-fn binary_search_finds_the_same_position_as_a_linear_search() {
-    let mut rng = util_core::Rng::new(3);
-    for _ in 0..200 {
-        let mut term = 1;
-        let terms: Vec<Term> = (0..=rng.below(12))
-            .map(|_| {
-                term += rng.below(3);
-                term
-            })
-            .collect();
-        let last = terms.len() as Index;
-        let mut storage = storage_with(&terms);
-        let compacted = rng.below(last + 1);
-        if compacted > 0 {
-            storage.compact(compacted).unwrap();
-        }
-        let log = raft_over(storage, 1, &[1, 2], 10, 1).core.log;
-        for (index, term) in (0..=last + 2).flat_map(|index| (0..20).map(move |t| (index, t))) {
-            let mut walk = index.min(last);
-            while walk > 0 && log.term(walk).is_ok_and(|found| found > term) {
-                walk -= 1;
-            }
-            let want = Position { term: log.term(walk).unwrap_or(0), index: walk };
-            assert_eq!(log.find_conflict_by_term(index, term).unwrap(), want);
-        }
-    }
-}
-
-#[test]
 fn entries_of_earlier_leaders_do_not_reduce_the_pending_bytes() {
     let config = Config { pending_bytes_max: 100, ..test_config(1, &[1, 2, 3], 10, 1) };
     let mut raft = Raft::new(config, storage_with(&[1, 1]), quiet()).unwrap();

@@ -123,6 +123,17 @@ mod project2aa {
         assert_eq!((network.at(1).state(), network.at(1).term()), (StateRole::Leader, 1));
     }
 
+    /// A late vote of the election that has timed out says nothing about the next one.
+    #[test]
+    fn a_vote_is_no_pre_vote() {
+        let config = Config { pre_vote: true, ..test_config(1, &[1, 2, 3], 10, 1) };
+        let mut raft = Raft::new(config, MemoryStorage::new(), quiet()).unwrap();
+        raft.become_candidate();
+        raft.step(campaign(1)).unwrap();
+        raft.step(message(2, 1, 1, Body::VoteResponse { granted: true })).unwrap();
+        assert_eq!(raft.term(), 1, "the node has no pre-vote but its own");
+    }
+
     /// A vote does not make its candidate the leader, because that candidate may lose.
     #[test]
     fn a_voter_learns_its_leader_from_a_heartbeat() {
@@ -178,6 +189,36 @@ mod project2ab {
         network.send([campaign(1)]);
         assert_eq!(network.at(2).committed(), 3, "the follower must catch up");
     }
+
+    /// `find_conflict_by_term` returns the same position as a walk backwards, also in a compacted log.
+    #[test]
+    fn a_conflict_is_found_in_any_log() {
+        let mut rng = util_core::Rng::new(3);
+        for _ in 0..200 {
+            let mut term = 1;
+            let terms: Vec<Term> = (0..=rng.below(12))
+                .map(|_| {
+                    term += rng.below(3);
+                    term
+                })
+                .collect();
+            let last = terms.len() as Index;
+            let mut storage = storage_with(&terms);
+            let compacted = rng.below(last + 1);
+            if compacted > 0 {
+                storage.compact(compacted).unwrap();
+            }
+            let log = raft_over(storage, 1, &[1, 2], 10, 1).core.log;
+            for (index, term) in (0..=last + 2).flat_map(|index| (0..20).map(move |t| (index, t))) {
+                let mut walk = index.min(last);
+                while walk > 0 && log.term(walk).is_ok_and(|found| found > term) {
+                    walk -= 1;
+                }
+                let want = Position { term: log.term(walk).unwrap_or(0), index: walk };
+                assert_eq!(log.find_conflict_by_term(index, term).unwrap(), want);
+            }
+        }
+    }
 }
 
 mod project2ac {
@@ -211,6 +252,53 @@ mod project2ac {
         node.step(message(2, 1, 1, heartbeat(1))).unwrap();
         assert!(!node.ready().unwrap().must_sync, "only the commit index has changed");
     }
+
+    /// A new term alone is a reason for a `Ready`, and so is a new role alone.
+    #[test]
+    fn each_change_of_state_is_reported() {
+        let config = test_config(1, &[1, 2], 10, 1);
+        let mut node = RawNode::new(config, MemoryStorage::new(), quiet()).unwrap();
+        let rejection = |term| message(2, 1, term, Body::VoteResponse { granted: false });
+        node.step(rejection(1)).unwrap();
+        assert!(node.has_ready(), "the term has changed");
+        node.campaign().unwrap();
+        let ready = node.ready().unwrap();
+        node.advance(&ready).unwrap();
+        node.step(rejection(2)).unwrap();
+        assert!(node.has_ready(), "the candidate has become a follower");
+    }
+
+    /// `advance` reports that the entries of a `Ready` are on disk, and that its committed entries are applied.
+    #[test]
+    fn advance_reports_both_disk_and_state_machine() {
+        let config = test_config(1, &[1, 2, 3], 10, 1);
+        let mut node = RawNode::new(config, MemoryStorage::new(), quiet()).unwrap();
+        node.step(message(2, 1, 1, append(0, 0, &[entry(1, 1)], 1))).unwrap();
+        while node.has_ready() {
+            let ready = node.ready().unwrap();
+            node.storage_mut().append(&ready.entries);
+            node.advance(&ready).unwrap();
+        }
+        let log = node.raft().log();
+        assert_eq!(log.unstable_entries(), [], "the entry is on disk");
+        assert_eq!(log.applied, 1, "the entry is applied");
+    }
+
+    /// With asynchronous writes, a candidate counts its own vote only when the `Ready` with that vote is on disk.
+    #[test]
+    fn an_earlier_write_does_not_save_the_own_vote() {
+        let config = Config { async_persist: true, ..test_config(1, &[1, 2, 3], 10, 1) };
+        let mut node = RawNode::new(config, MemoryStorage::new(), quiet()).unwrap();
+        node.campaign().unwrap();
+        let first_vote = node.ready().unwrap();
+        node.campaign().unwrap();
+        let second_vote = node.ready().unwrap();
+        node.step(message(2, 1, 2, Body::VoteResponse { granted: true })).unwrap();
+        node.on_persisted(first_vote.number).unwrap();
+        assert_eq!(node.raft().state(), StateRole::Candidate, "the vote on disk is of term 1");
+        node.on_persisted(second_vote.number).unwrap();
+        assert_eq!(node.raft().state(), StateRole::Leader);
+    }
 }
 
 mod project2c {
@@ -223,6 +311,20 @@ mod project2c {
         raft.core.log.committed = 3;
         raft.handle_snapshot(2, snapshot(1, 1, &[1, 2]));
         assert_eq!(raft.take_messages(), [message(1, 2, 0, Body::AppendAccept { match_index: 3 })]);
+    }
+
+    /// A snapshot that ends before the compacted entries would leave a gap, so the leader waits for a newer one.
+    #[test]
+    fn a_snapshot_that_leaves_a_gap_is_not_sent() {
+        let mut storage = MemoryStorage::new();
+        storage.apply_snapshot(snapshot(1, 1, &[1, 2])).unwrap();
+        storage.append(&[entry(2, 1), entry(3, 1)]);
+        storage.compact(2).unwrap();
+        storage.set_hard_state(HardState { term: 1, vote: 0, commit: 3 });
+        let mut raft = raft_over(storage, 1, &[], 10, 1);
+        raft.lead();
+        *raft.progress(2) = Progress::new(2, 1);
+        assert_eq!(raft.take_messages(), []);
     }
 
     /// A snapshot from before the commit index changes nothing, also if the log no longer has its last entry.
