@@ -212,6 +212,7 @@ impl SnapManager {
 
 /// Keeps a built snapshot for followers. After it is dropped, another thread deletes the files.
 #[derive(Debug)]
+#[cfg_attr(test, derive(Default))]
 #[expect(dead_code, reason = "only the reference count is used")]
 pub struct Offer(Arc<()>);
 

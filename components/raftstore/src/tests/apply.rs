@@ -21,7 +21,7 @@ use super::cluster::{Waiter, batch, found, peer};
 use crate::apply::{encode_admin, encode_change_peer, encode_read, encode_write};
 use crate::error::RegionError;
 use crate::message::{
-    Admin, AdminResponse, Applied, CommandResponse, Completion, Effect, Header, Proposal,
+    Admin, AdminResponse, Applied, CommandResponse, Completion, Header, Proposal,
 };
 use crate::metrics::{self, ApplyMetrics};
 use crate::router::Router;
@@ -29,7 +29,7 @@ use crate::state;
 use crate::task::ApplyTask;
 use crate::worker::apply::ApplyWorker;
 
-const REGION: RegionId = RegionId::new(1);
+pub(crate) const REGION: RegionId = RegionId::new(1);
 
 /// Returns metrics that are not exported.
 fn unexported_metrics() -> ApplyMetrics {
@@ -43,7 +43,7 @@ pub(crate) struct Fixture {
     tasks: Tasks<Vec<ApplyTask>>,
     pub(crate) worker: Inline<ApplyWorker>,
     pub(crate) completions: Queue<Completion>,
-    region: Region,
+    pub(crate) region: Region,
     next: u64,
     term: u64,
 }
@@ -80,7 +80,7 @@ impl Fixture {
         fixture
     }
 
-    fn register(&self) {
+    pub(crate) fn register(&self) {
         let state = state::initial_apply_state();
         let region = self.region.clone();
         self.give(vec![ApplyTask::Register { peer: peer(1), region, state, term: 5 }]);
@@ -95,7 +95,7 @@ impl Fixture {
         Header { region: REGION, peer: Some(peer(1)), epoch, term: 0 }
     }
 
-    fn entry(&mut self, entry_type: EntryType, data: impl Into<bytes::Bytes>) -> Entry {
+    pub(crate) fn entry(&mut self, entry_type: EntryType, data: impl Into<bytes::Bytes>) -> Entry {
         let index = self.next;
         self.next += 1;
         Entry { entry_type: entry_type.into(), term: self.term, index, data: data.into() }
@@ -112,12 +112,12 @@ impl Fixture {
     }
 
     /// Returns an entry that reads a key.
-    fn read(&mut self, key: &str) -> Entry {
+    pub(crate) fn read(&mut self, key: &str) -> Entry {
         let data = encode_read(self.region.epoch().version, &[key.to_owned().into()]);
         self.entry(EntryType::EntryNormal, data)
     }
 
-    fn admin(&mut self, admin: &Admin) -> Entry {
+    pub(crate) fn admin(&mut self, admin: &Admin) -> Entry {
         let data = encode_admin(&self.header(), peer(1), admin).unwrap();
         self.entry(EntryType::EntryNormal, data)
     }
@@ -128,7 +128,10 @@ impl Fixture {
     }
 
     /// Applies entries in one batch. A client waits for each entry.
-    fn apply(&mut self, entries: Vec<Entry>) -> Vec<Option<Result<CommandResponse, RegionError>>> {
+    pub(crate) fn apply(
+        &mut self,
+        entries: Vec<Entry>,
+    ) -> Vec<Option<Result<CommandResponse, RegionError>>> {
         let mut waiters = self.begin(entries);
         waiters.iter_mut().map(|waiter| waiter.try_take().map(|response| response.0)).collect()
     }
@@ -163,12 +166,12 @@ impl Fixture {
         reports
     }
 
-    fn get(&self, key: &str) -> Option<bytes::Bytes> {
+    pub(crate) fn get(&self, key: &str) -> Option<bytes::Bytes> {
         self.kv.get(Cf::Default, key.as_bytes()).unwrap()
     }
 }
 
-fn split_at(key: &str) -> Admin {
+pub(crate) fn split_at(key: &str) -> Admin {
     let new_region = RegionId::new(2);
     let new_peers = [21, 22].map(PeerId::new).to_vec();
     Admin::Split { key: key.to_owned().into(), new_region, new_peers }
@@ -239,24 +242,6 @@ fn a_read_does_not_show_what_a_later_leader_has_written() {
 }
 
 #[test]
-fn data_and_applied_index_are_written_atomically() {
-    for keep in 0..=6 {
-        let mut fixture = Fixture::new();
-        for key in ["a", "b", "c"] {
-            let entry = fixture.write(&[(key, "1")]);
-            assert!(fixture.apply_one(entry).is_ok());
-        }
-        let kv = fixture.kv.crash(keep);
-        let state = state::apply_state(&kv, REGION).unwrap();
-        let applied = state.map_or(5, |state| state.applied_index);
-        for (index, key) in (6..).zip(["a", "b", "c"]) {
-            let is_there = kv.get(Cf::Default, key.as_bytes()).unwrap().is_some();
-            assert_eq!(is_there, index <= applied, "{key} after a crash that keeps {keep}");
-        }
-    }
-}
-
-#[test]
 fn log_read_has_the_term_of_its_entry() {
     let mut fixture = Fixture::new();
     fixture.term = 9;
@@ -307,89 +292,8 @@ fn split_key_is_truncated_to_user_key() {
     assert_eq!(state::region_of(&left).end_key, boundary);
 }
 
-#[test]
-fn invalid_split_is_rejected_deterministically() {
-    let rejected = |admin: Admin| {
-        let mut fixture = Fixture::new();
-        fixture.region.end_key = "m".into();
-        fixture.register();
-        let entry = fixture.admin(&admin);
-        let error = fixture.apply_one(entry).unwrap_err();
-        assert_eq!(fixture.reports().iter().flat_map(|report| &report.effects).count(), 0);
-        let left = state::region_state(&*fixture.kv, REGION).unwrap().unwrap();
-        assert_eq!(state::region_of(&left).epoch().version, 1);
-        error
-    };
-    let split = |key: &str, new_region: u64, new_peers: &[u64]| Admin::Split {
-        key: key.to_owned().into(),
-        new_region: RegionId::new(new_region),
-        new_peers: new_peers.iter().copied().map(PeerId::new).collect(),
-    };
-    for key in ["", "m", "z"] {
-        let error = rejected(split(key, 2, &[21, 22]));
-        assert!(matches!(error, RegionError::KeyNotInRegion { .. }), "{key:?}: {error}");
-    }
-    let long = "k".repeat(MAX_KEY_BYTES + 1);
-    for admin in [
-        split("c", 0, &[21, 22]),
-        split("c", 1, &[21, 22]),
-        split("c", 2, &[21]),
-        split("c", 2, &[21, 22, 23]),
-        split("c", 2, &[21, 21]),
-        split("c", 2, &[0, 21]),
-        split(&long, 2, &[21, 22]),
-    ] {
-        let error = rejected(admin);
-        assert!(matches!(error, RegionError::Rejected(_)), "{error}");
-    }
-}
-
-#[test]
-fn invalid_conf_change_is_rejected_deterministically() {
-    use ConfChangeType::{AddNode, RemoveNode};
-    let other = |id, store| Peer::new(PeerId::new(id), StoreId::new(store));
-    for (change, changed) in [
-        (AddNode, other(9, 1)),
-        (AddNode, other(2, 9)),
-        (RemoveNode, other(9, 9)),
-        (RemoveNode, other(9, 2)),
-        (AddNode, other(0, 9)),
-        (AddNode, other(9, 0)),
-    ] {
-        let mut fixture = Fixture::new();
-        let entry = fixture.change(change, changed);
-        let error = fixture.apply_one(entry).unwrap_err();
-        assert!(matches!(error, RegionError::Rejected(_)), "{change:?} {changed:?}: {error}");
-    }
-    let mut fixture = Fixture::new();
-    fixture.region.peers.truncate(1);
-    fixture.register();
-    let entry = fixture.change(RemoveNode, peer(1));
-    assert!(
-        matches!(fixture.apply_one(entry), Err(RegionError::Rejected(_))),
-        "the last peer cannot be removed"
-    );
-}
-
-#[test]
-fn compact_log_stays_between_truncated_and_applied() {
-    let mut fixture = Fixture::new();
-    let first = fixture.write(&[("a", "1")]);
-    fixture.apply(vec![first]);
-    for (index, effects) in [(4, 0), (5, 0), (99, 0), (6, 1), (6, 0)] {
-        let entry = fixture.admin(&Admin::CompactLog { index, term: 6 });
-        fixture.reports();
-        assert!(matches!(
-            fixture.apply_one(entry),
-            Ok(CommandResponse::Admin(AdminResponse::CompactLog))
-        ));
-        let reported = fixture.reports().remove(0).effects;
-        assert_eq!(reported.len(), effects, "to {index}: {reported:?}");
-    }
-}
-
 /// Returns the data of a write in version 1 with one change. No leader may encode such a change.
-fn write_of(what: u8, key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
+pub(crate) fn write_of(what: u8, key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
     let mut data = vec![0x01, 1, what];
     encode_compact(&mut data, key);
     if let Some(value) = value {
@@ -457,62 +361,4 @@ fn fuzzed_entries_apply_deterministically() {
         assert_eq!(outcome(&entries), outcome(&entries), "{entries:?}");
     }
     assert!(mark::hits("an entry that does not parse") > 100);
-}
-
-#[test]
-fn malformed_requests_are_rejected() {
-    let mut fixture = Fixture::new();
-    let without_changes = fixture.write(&[]);
-    assert!(fixture.apply_one(without_changes).is_ok());
-    let whole = write_of(0x00, b"k", Some(b"v"));
-    let entry = fixture.entry(EntryType::EntryNormal, whole.clone());
-    assert!(fixture.apply_one(entry).is_ok());
-    let mut cases = vec![
-        ("an unknown command", vec![0x09]),
-        ("the store's own records", write_of(0x04, b"k", Some(b"v"))),
-        ("neither put nor delete", write_of(0x30, b"k", Some(b"v"))),
-        ("a range without an end", write_of(0x20, b"k", None)),
-        ("a value after a delete", write_of(0x10, b"k", Some(b"value"))),
-        ("a good change, and half of one", [whole.clone(), whole[2..4].to_vec()].concat()),
-        ("an administration command without content", vec![0x02]),
-        ("a read of half a key", vec![0x03, 1, 6, b'k']),
-        ("a version without an end", vec![0x01, 0xff]),
-    ];
-    cases.extend((1..whole.len()).filter(|end| *end != 2).map(|end| ("cut", whole[..end].into())));
-    for (what, data) in cases {
-        let entry = fixture.entry(EntryType::EntryNormal, data);
-        let response = fixture.apply_one(entry);
-        assert!(matches!(response, Err(RegionError::Rejected(_))), "{what}: {response:?}");
-    }
-    assert_eq!(fixture.get("k"), Some("v".into()), "nothing has changed");
-}
-
-#[test]
-fn an_entry_that_removes_the_peer_leaves_a_tombstone_and_no_data() {
-    let mut fixture = Fixture::new();
-    let entries = vec![
-        fixture.write(&[("a", "1")]),
-        fixture.change(ConfChangeType::RemoveNode, peer(1)),
-        fixture.write(&[("b", "2")]),
-    ];
-    let responses = fixture.apply(entries);
-    assert!(matches!(responses[1], Some(Ok(CommandResponse::Admin(AdminResponse::ChangePeer(_))))));
-    assert!(
-        matches!(responses[2], Some(Err(RegionError::StaleCommand))),
-        "a destroyed peer must apply nothing"
-    );
-    let record = state::region_state(&*fixture.kv, REGION).unwrap().unwrap();
-    let tombstone = state::region_of(&record);
-    assert!(state::is_tombstone(&record));
-    assert_eq!(tombstone.epoch().conf_ver, 2);
-    assert_eq!(
-        tombstone.peer_on_store(StoreId::new(1)),
-        Some(&peer(1)),
-        "the tombstone names the peer"
-    );
-    assert_eq!((fixture.get("a"), fixture.get("b")), (None, None));
-    assert_eq!(state::apply_state(&*fixture.kv, REGION).unwrap(), None);
-    let effects: Vec<_> = fixture.reports().into_iter().flat_map(|report| report.effects).collect();
-    assert!(matches!(effects[..], [Effect::PeersChanged { .. }, Effect::Destroyed]));
-    assert_eq!(fixture.kv.pending_batches(), 0, "the tombstone is synced, and all before it");
 }

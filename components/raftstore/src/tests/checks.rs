@@ -16,7 +16,7 @@ fn write(key: &str) -> Command {
     put(key, "1")
 }
 
-fn rejected(response: Option<Result<CommandResponse, RegionError>>) -> RegionError {
+pub(crate) fn rejected(response: Option<Result<CommandResponse, RegionError>>) -> RegionError {
     response.expect("it is rejected immediately").expect_err("it is rejected")
 }
 
@@ -205,28 +205,6 @@ fn invalid_commands_are_rejected() {
     let header = alone.header(1, FIRST);
     let error = rejected(alone.ask(1, header, change(RemoveNode, peer(1))));
     assert!(matches!(error, RegionError::Rejected(_)), "the last peer cannot be removed: {error}");
-}
-
-#[test]
-fn a_change_of_the_region_needs_the_whole_epoch() {
-    let mut cluster = Cluster::three();
-    cluster.lead(FIRST, 1);
-    let old = cluster.header(1, FIRST);
-    cluster.change(FIRST, RemoveNode, peer(3));
-    let split = Admin::Split {
-        key: "m".into(),
-        new_region: RegionId::new(2),
-        new_peers: vec![PeerId::new(21), PeerId::new(22), PeerId::new(23)],
-    };
-    for admin in [
-        split,
-        Admin::ChangePeer { change: RemoveNode, peer: peer(2) },
-        Admin::TransferLeader { to: peer(2) },
-    ] {
-        let error = rejected(cluster.ask(1, old, Command::Admin(admin)));
-        assert!(matches!(error, RegionError::EpochNotMatch { .. }), "{error}");
-    }
-    assert!(cluster.ask(1, old, write("a")).unwrap().is_ok(), "a write ignores conf_ver");
 }
 
 #[test]

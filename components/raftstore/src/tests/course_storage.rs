@@ -15,7 +15,7 @@ use crate::{bootstrap, keys, state};
 const REGION: RegionId = RegionId::new(1);
 const STORE: StoreId = StoreId::new(1);
 
-fn engines() -> Engines {
+pub(crate) fn engines() -> Engines {
     let memory = |layout| Arc::new(Memory::new(layout));
     Engines::new(memory(Layout::Kv), memory(Layout::Raft))
 }
@@ -24,13 +24,13 @@ fn entry(index: u64, term: u64) -> Entry {
     Entry { index, term, data: vec![0].into(), ..Entry::default() }
 }
 
-fn entries(of: &[(u64, u64)]) -> Vec<Entry> {
+pub(crate) fn entries(of: &[(u64, u64)]) -> Vec<Entry> {
     of.iter().map(|(index, term)| entry(*index, *term)).collect()
 }
 
 /// Returns a storage with this log. The first entry is compacted, and the last one is applied. The raft
 /// engine has the entries, and the initial raft state.
-fn storage_with(log: &[(u64, u64)]) -> (PeerStorage, Engines) {
+pub(crate) fn storage_with(log: &[(u64, u64)]) -> (PeerStorage, Engines) {
     let engines = engines();
     bootstrap::bootstrap_store(&engines, 1, STORE).unwrap();
     let region = bootstrap::prepare_bootstrap(&engines, STORE, REGION, 1.into()).unwrap();
@@ -53,7 +53,11 @@ fn append(storage: &PeerStorage, engines: &Engines, log: &[(u64, u64)]) -> RaftL
 }
 
 /// Returns the storage after appending more entries.
-fn appended(storage: &PeerStorage, engines: &Engines, log: &[(u64, u64)]) -> PeerStorage {
+pub(crate) fn appended(
+    storage: &PeerStorage,
+    engines: &Engines,
+    log: &[(u64, u64)],
+) -> PeerStorage {
     let after = append(storage, engines, log);
     let mut batch = WriteBatch::new();
     state::put_raft_state(&mut batch, REGION, &after);
@@ -82,7 +86,7 @@ fn meta_keys(engines: &Engines) -> usize {
 }
 
 /// Returns the number of keys for logs and their states in an engine.
-fn raft_keys(engine: &dyn Engine) -> usize {
+pub(crate) fn raft_keys(engine: &dyn Engine) -> usize {
     let (start, end) = keys::raft_range(REGION);
     count(engine, &start, &end)
 }

@@ -1,8 +1,7 @@
 //! Splits, while messages create or remove the peer of the right part.
 
-use engine::Engine as _;
 use proto::RegionId;
-use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
+use proto::eraftpb::ConfChangeType::AddNode;
 use proto::eraftpb::{Message, MessageType};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::RaftMessage;
@@ -14,7 +13,6 @@ use super::net::{from_store, kind};
 use super::stale::message;
 use crate::config::Config;
 use crate::message::{Admin, Completion};
-use crate::state;
 use crate::task::RegionTask;
 
 #[test]
@@ -52,38 +50,6 @@ fn vote_requests_are_kept_until_split_is_applied() {
     cluster.wait_for_leader(RegionId::new(2));
 }
 
-#[test]
-fn split_does_not_recreate_tombstoned_peer() {
-    let mut cluster = Cluster::three();
-    cluster.lead(FIRST, 1);
-    cluster.put("a", "1");
-    cluster.put("x", "1");
-    cluster.at(3).is_apply_paused = true;
-    cluster.split(FIRST, "m", 2);
-    let second = RegionId::new(2);
-    cluster.wait_for_leader(second);
-    cluster.change(second, RemoveNode, Peer { id: 23, store_id: 3 });
-    // A tombstone reaches store 3 before the split, for a peer that a message had created.
-    let mut batch = engine::WriteBatch::new();
-    let leader = cluster.leader(second).unwrap();
-    let gone = state::tombstone_region(
-        &cluster.region(leader, second),
-        Peer { id: 23, store_id: 3 },
-        RegionEpoch { conf_ver: 2, version: 2 },
-    );
-    state::put_tombstone(&mut batch, &gone);
-    cluster.machines[&3].kv.engine.write(&batch, engine::Durability::Synced).unwrap();
-    cluster.at(3).is_apply_paused = false;
-    cluster.tick(20);
-    assert!(cluster.status(3, second).is_none());
-    assert_eq!(
-        cluster.data(3, &Region::new(second, "m", "")).len(),
-        0,
-        "no peer of this store owns it"
-    );
-    cluster.converge(FIRST);
-}
-
 /// Returns a region on stores 1 to 3, and a vote request for the right part of a pending split. Store 3 got
 /// the request while it had no regions yet, and has responded to it.
 pub(crate) fn vote_request_before_split() -> (Cluster, RaftMessage) {
@@ -108,17 +74,7 @@ pub(crate) fn vote_request_before_split() -> (Cluster, RaftMessage) {
     (cluster, call)
 }
 
-#[test]
-fn peer_created_before_split_keeps_vote_and_vote_guard() {
-    keeps_vote_and_vote_guard(false);
-}
-
-#[test]
-fn peer_created_before_split_keeps_vote_guard_after_restart() {
-    keeps_vote_and_vote_guard(true);
-}
-
-fn keeps_vote_and_vote_guard(restarts: bool) {
+pub(crate) fn keeps_vote_and_vote_guard(restarts: bool) {
     let (mut cluster, mut heartbeat) = vote_request_before_split();
     let second = RegionId::new(2);
     let inner = heartbeat.message.as_mut().unwrap();

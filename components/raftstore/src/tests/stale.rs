@@ -12,7 +12,7 @@ use super::cluster::{Cluster, FIRST, peer, quiet};
 use super::net::{from_store, kind};
 use crate::config::Config;
 use crate::message::Admin;
-use crate::peer::stale::{Verdict, check_message, check_tombstone, is_newer_removal};
+use crate::peer::stale::{Verdict, check_tombstone};
 use crate::{keys, state};
 
 /// Returns a vote request, or another message, from a peer that knows the region at this epoch.
@@ -26,91 +26,10 @@ pub(crate) fn message(from: u64, to: Peer, conf_ver: u64) -> RaftMessage {
     }
 }
 
-fn region(conf_ver: u64, peers: &[u64]) -> Region {
+pub(crate) fn region(conf_ver: u64, peers: &[u64]) -> Region {
     let mut region = Region::new(FIRST, "", "").with_peers(peers.iter().map(|id| peer(*id)));
     region.region_epoch = Some(RegionEpoch { conf_ver, version: 1 });
     region
-}
-
-#[test]
-fn six_cases_of_stale_messages() {
-    // The members were 1, 2 and 3 at `conf_ver` 3. Each case has the region that the receiver knows, the
-    // message, and the decision.
-    let living = |case: &str, message: &RaftMessage, known: &Region, own: u64, wants_vote| {
-        (case.to_owned(), check_message(message, known, peer(own), wants_vote))
-    };
-    let buried = |case: &str, message: &RaftMessage, known: &Region, wants_vote| {
-        (case.to_owned(), check_tombstone(message, known, wants_vote))
-    };
-    let removed_2 = region(4, &[1, 3]);
-    let removed_3 = region(4, &[1, 2, 3]);
-    let removed_2_and_3 = region(6, &[1, 4, 3]);
-    let others_came = region(6, &[1, 2, 3, 4, 5, 6]);
-    let seen = [
-        living("a: 2 responds to 1", &message(2, peer(1), 3), &removed_2, 1, false),
-        living("b: 2 asks 1", &message(2, peer(1), 3), &removed_2, 1, true),
-        living("b: 2 asks 3", &message(2, peer(3), 3), &removed_2, 3, true),
-        buried("c: 2 asks 3, which is gone", &message(2, peer(3), 3), &removed_3, true),
-        buried("d: 2 asks 3, both are gone", &message(2, peer(3), 3), &removed_2_and_3, true),
-        living("e: 2 asks 1, still a member", &message(2, peer(1), 3), &others_came, 1, true),
-        buried(
-            "f: 2 asks 3, which saw it as a member",
-            &message(2, peer(3), 3),
-            &others_came,
-            true,
-        ),
-    ];
-    let expected = [
-        ("a: 2 responds to 1", Verdict::Fresh),
-        ("b: 2 asks 1", Verdict::StaleSender),
-        ("b: 2 asks 3", Verdict::StaleSender),
-        ("c: 2 asks 3, which is gone", Verdict::Ignore),
-        ("d: 2 asks 3, both are gone", Verdict::StaleSender),
-        ("e: 2 asks 1, still a member", Verdict::Fresh),
-        ("f: 2 asks 3, which saw it as a member", Verdict::Ignore),
-    ];
-    for ((case, verdict), (expected_case, expected)) in seen.iter().zip(expected) {
-        assert_eq!(case, expected_case);
-        assert_eq!(*verdict, expected, "{case}");
-    }
-}
-
-#[test]
-fn higher_peer_id_is_the_newer_peer() {
-    let known = region(4, &[1, 2, 3]);
-    let on_3 = |id| Peer { id, store_id: 3 };
-    for (to, conf_ver, verdict) in [
-        (on_3(3), 4, Verdict::Fresh),
-        (on_3(3), 2, Verdict::Fresh),
-        (on_3(2), 4, Verdict::ForRemovedPeer),
-        (on_3(33), 6, Verdict::OwnIsRemoved),
-        (on_3(33), 4, Verdict::Ignore),
-    ] {
-        let message = message(1, to, conf_ver);
-        assert_eq!(
-            check_message(&message, &known, peer(3), false),
-            verdict,
-            "{to:?} at {conf_ver}"
-        );
-    }
-    let tombstone = region(6, &[1, 2, 3]);
-    for (to, conf_ver, verdict) in [
-        (on_3(3), 5, Verdict::Ignore),
-        (on_3(3), 6, Verdict::Ignore),
-        (on_3(3), 7, Verdict::Fresh),
-        (on_3(2), 6, Verdict::Ignore),
-        (on_3(33), 6, Verdict::Fresh),
-        (on_3(33), 7, Verdict::Fresh),
-        (on_3(33), 5, Verdict::Ignore),
-    ] {
-        let message = message(1, to, conf_ver);
-        assert_eq!(check_tombstone(&message, &tombstone, false), verdict, "{to:?} {conf_ver}");
-    }
-    let told = |to, conf_ver| is_newer_removal(&message(1, to, conf_ver), &known, peer(3));
-    assert_eq!(
-        [told(peer(3), 5), told(peer(3), 4), told(peer(2), 5), told(on_3(33), 5)],
-        [true, false, false, false]
-    );
 }
 
 #[test]
@@ -248,40 +167,6 @@ fn tombstone_responds_only_to_last_of_two_peers() {
     for (case, message, tombstone, expected) in cases {
         assert_eq!(check_tombstone(&message, tombstone, false), expected, "{case}");
     }
-}
-
-#[test]
-fn tombstone_is_permanent() {
-    let mut cluster = Cluster::three();
-    cluster.lead(FIRST, 1);
-    cluster.change(FIRST, RemoveNode, peer(3));
-    cluster.tick_until("the peer is destroyed", |cluster| cluster.has_tombstone(3, FIRST));
-    let vote = |conf_ver| {
-        let mut call = message(2, peer(3), conf_ver);
-        call.message = Some(Message {
-            msg_type: MessageType::MsgRequestVote.into(),
-            from: 2,
-            to: 3,
-            term: 99,
-            index: 99,
-            log_term: 98,
-            ..Message::default()
-        });
-        call
-    };
-    for restarts in 0..2 {
-        for conf_ver in [0, 1, 2] {
-            cluster.deliver(vote(conf_ver));
-            cluster.settle();
-            assert_eq!(cluster.process(3).unwrap().raft.peers(), 0, "at {conf_ver}, {restarts}");
-        }
-        cluster.restart(3, restarts);
-    }
-    // A newer peer of the region on this store is accepted.
-    let next = Peer { id: 33, store_id: 3 };
-    cluster.change(FIRST, AddNode, next);
-    cluster.converge(FIRST);
-    assert_eq!(cluster.status(3, FIRST).unwrap().id, 33);
 }
 
 #[test]
