@@ -11,7 +11,6 @@ use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
 mod lists;
-mod stubs;
 
 /// The directories with .proto files.
 const DIRECTORIES: [&str; 5] = ["tinykv", "tikv", "tipb", "etcd", "tinykvext"];
@@ -40,9 +39,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     for field in fields_of(&descriptors, &BOXED).into_iter().chain([BOXED_ONEOF.to_owned()]) {
         compiler.boxed(field);
     }
-    if env::var_os("CARGO_FEATURE_GRPC").is_some() {
-        compiler.service_generator(Box::new(stubs::Stubs));
-    }
+    #[cfg(feature = "grpc")]
+    compiler.service_generator(
+        tonic_prost_build::configure()
+            .build_transport(false)
+            .codec_path("crate::codec::MessageCodec")
+            .service_generator(),
+    );
     compiler.compile_fds(descriptors)?;
     Ok(())
 }

@@ -67,13 +67,13 @@
 //! that the server and the client share.
 
 pub mod calls;
+#[cfg(feature = "grpc")]
+mod codec;
 pub mod entry;
 pub mod ids;
 pub mod lists;
 pub mod region;
 pub mod replacement;
-#[cfg(feature = "grpc")]
-pub mod rpc;
 pub mod timestamp;
 
 pub use ids::{PeerId, RegionId, StoreId};

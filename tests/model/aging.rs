@@ -4,6 +4,7 @@ use bytes::Bytes;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use rpc::Cluster as _;
+use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 
 use crate::backups::{Fault, Form};
@@ -112,7 +113,7 @@ impl Fixture<'_> {
         }
     }
 
-    async fn leader_of(&self, name: &str) -> Attempt<(TinyKvClient, Option<Context>)> {
+    async fn leader_of(&self, name: &str) -> Attempt<(TinyKvClient<Channel>, Option<Context>)> {
         let scheduler = self.main.client.scheduler();
         let found =
             scheduler.region(&Key::Txn(name.into()).position()).await?.ok_or("no region")?;

@@ -227,6 +227,8 @@ fn only_the_root_package_starts_binaries_in_tests() {
 fn compiled(options: &str) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["tree", "--locked", "--prefix=none", "--format={p} {f}"]).args(options.split(' '));
+    // Without a target, Cargo merges a build script's crate with its equal in a binary, and shows the dependencies of only one.
+    cargo.arg("--target=host-tuple");
     let output = cargo.current_dir(root()).output().expect("Cargo has built this test");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8_lossy(&output.stdout);

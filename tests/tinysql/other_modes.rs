@@ -8,6 +8,7 @@ use proto::kvrpcpb::{Context, GetRequest, KeyError, KvPair};
 use proto::schedulerpb::GetStoreRequest;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{Mutation, Op, PessimisticAction, PessimisticLockRequest, PrewriteRequest};
+use tonic::transport::Channel;
 
 use crate::coprocessor::{all_rows, handles, row_key};
 use crate::one_store;
@@ -17,7 +18,7 @@ use crate::tinysql::{TinySql, dial, put};
 const ROW: &[u8] = b"\x80\x00\x01\x00\x00\x00\x02\x01\x00\x06";
 
 /// Writes the row 0, and returns a client of TiKV's service for the region of the table.
-async fn other_client(sql: &mut TinySql) -> (TikvClient, Option<Context>) {
+async fn other_client(sql: &mut TinySql) -> (TikvClient<Channel>, Option<Context>) {
     sql.commit(&[put(row_key(0), ROW)]).await.unwrap();
     let region = sql.locate(&row_key(0)).await;
     let request = GetStoreRequest { header: sql.header, store_id: region.peer().store_id };

@@ -29,7 +29,7 @@ use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status, Streaming};
 
-pub(crate) type Stub = TinyKvClient;
+pub(crate) type Stub = TinyKvClient<Channel>;
 
 /// The maximum number of attempts. TinySQL limits the total time instead.
 const ATTEMPTS_MAX: u32 = 300;
@@ -150,7 +150,7 @@ impl TinySql {
         sql
     }
 
-    pub(crate) fn scheduler(&self) -> SchedulerClient {
+    pub(crate) fn scheduler(&self) -> SchedulerClient<Channel> {
         SchedulerClient::new(self.channel.clone())
     }
 

@@ -36,6 +36,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use crate::dial::Connection;
 use crate::failure::{Failure, is_marked_not_done};
 
 /// Size of the queue. Callers wait while it is full.
@@ -79,7 +80,7 @@ pub(crate) struct Batches {
 
 impl Batches {
     /// Starts the task that sends the batches.
-    pub(crate) fn start(store: TikvClient) -> Self {
+    pub(crate) fn start(store: TikvClient<Connection>) -> Self {
         let (sender, queue) = mpsc::channel(QUEUE_MAX);
         let is_supported = Arc::new(AtomicBool::new(true));
         let task = Task {
@@ -119,7 +120,7 @@ struct Task {
 }
 
 impl Task {
-    async fn run(mut self, mut store: TikvClient) {
+    async fn run(mut self, mut store: TikvClient<Connection>) {
         let (sender, messages) = mpsc::channel(1);
         let mut opening = Box::pin(store.batch_commands(ReceiverStream::new(messages)));
         let sender = Some(sender);

@@ -8,7 +8,7 @@ use proto::tinykvext::{ServerInfoRequest, ServerInfoResponse};
 use security::Security;
 use tokio::time::timeout;
 
-use crate::dial::{connect, url, with_sources};
+use crate::dial::{Connection, connect, url, with_sources};
 
 /// Timeout of a request, including the connection.
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -28,7 +28,7 @@ pub enum InfoError {
 pub struct ServerClient {
     address: String,
     security: Security,
-    stub: Option<DiagnosticsClient>,
+    stub: Option<DiagnosticsClient<Connection>>,
 }
 
 impl ServerClient {

@@ -15,7 +15,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::addresses::Addresses;
 use crate::batch::Batches;
 use crate::config::Config;
-use crate::dial::{dial, url};
+use crate::dial::{Connection, dial, url};
 use crate::failure::Failure;
 use crate::scheduler::SchedulerClient;
 
@@ -26,9 +26,9 @@ const RESPONSE_BYTES_MAX: usize = 128 << 20;
 #[derive(Clone)]
 pub struct Stub {
     /// Reads and writes.
-    pub(crate) tikv: TikvClient,
+    pub(crate) tikv: TikvClient<Connection>,
     /// Administration and backups.
-    pub(crate) ext: TinyKvExtClient,
+    pub(crate) ext: TinyKvExtClient<Connection>,
     /// The requests that a connection for watches may have in flight.
     pub(crate) slots: Arc<Semaphore>,
     /// The batch stream, which starts with the first request. `None` if the settings disable batches.

@@ -25,6 +25,7 @@ use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use serde::{Deserialize, Serialize};
 use tinykv_client::{Client, Config};
+use tonic::transport::Channel;
 use util::Rng;
 use util::clock::{Clock as _, SystemClock};
 
@@ -39,7 +40,7 @@ const START: Duration = Duration::from_millis(20);
 /// A client of the two counters.
 enum Counters {
     TinyKv(Client),
-    Etcd(KvClient),
+    Etcd(KvClient<Channel>),
 }
 
 impl Counters {
@@ -89,7 +90,7 @@ async fn increment_in_transaction(client: &Client, key: Bytes) -> Result<Done, F
 }
 
 /// Increments a counter by compare-and-swap. A failed swap returns the new value, so a retry is one request.
-async fn increment_by_swap(kv: &mut KvClient, key: Bytes) -> Result<Done, Failure> {
+async fn increment_by_swap(kv: &mut KvClient<Channel>, key: Bytes) -> Result<Done, Failure> {
     let read = RangeRequest { key, ..RangeRequest::default() };
     let mut found =
         kv.range(read.clone()).await.map_err(|status| etcd::failure(&status))?.into_inner();

@@ -12,14 +12,16 @@ use bench::system::tinykv::TinyKv;
 use bench::system::{Failure, System};
 use bytes::Bytes;
 use proto::etcdserverpb::PutRequest;
-use proto::rpc::client::Client as Grpc;
 use security::Security;
 use tinykv_client::Client;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::Request;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Endpoint;
+use tonic_prost::ProstCodec;
 use util::Rng;
 
 use super::cluster::Cluster;
@@ -154,7 +156,9 @@ async fn etcd_latency(context: &Context<'_>, hosts: &str) -> Result<f64> {
     let endpoint = Endpoint::try_from(format!("http://{host}")).expect("it is an address");
     let create = EtcdRequest { create: Some(PutRequest { key: key(0), ..PutRequest::default() }) };
     let mut grpc = Grpc::new(endpoint.connect_lazy());
-    let events = grpc.server_streaming::<_, ()>("/etcdserverpb.Watch/Watch", Request::new(create));
+    grpc.ready().await.map_err(|error| Failure::Unknown(error.to_string()))?;
+    let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+    let events = grpc.server_streaming(Request::new(create), path, ProstCodec::<_, ()>::default());
     let mut events = events.await.map_err(|status| failure(&status))?.into_inner();
     events.message().await.map_err(|status| failure(&status))?;
     let put = PutRequest {

@@ -17,12 +17,13 @@ use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use test_support::cluster::Process;
 use test_support::rounds::Table;
 use tokio::runtime::Runtime;
+use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 use util::clock::{Clock, SystemClock};
 
 mod echo;
 
-type Client = TinyKvClient;
+type Client = TinyKvClient<Channel>;
 
 const CONNECTIONS: usize = 4;
 const REQUESTS_IN_FLIGHT: usize = 256;

@@ -71,7 +71,7 @@ impl Load {
     }
 
     /// Returns a client for one of the schedulers.
-    pub(crate) fn client(&self, place: usize) -> SchedulerClient {
+    pub(crate) fn client(&self, place: usize) -> SchedulerClient<Channel> {
         SchedulerClient::new(self.shared.channels[place].clone())
     }
 

@@ -19,7 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 struct Running {
     process: Process,
     channel: Channel,
-    client: SchedulerClient,
+    client: SchedulerClient<Channel>,
     header: Option<RequestHeader>,
 }
 

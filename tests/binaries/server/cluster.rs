@@ -9,6 +9,7 @@ use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use rpc::SchedulerClient;
 use test_support::cluster::{Cluster, Settings};
 use test_support::wait::eventually;
+use tonic::transport::Channel;
 use util::Rng;
 
 struct Client {
@@ -22,7 +23,7 @@ impl Client {
     }
 
     /// Returns a stub for the leader of a key's region, and the context for requests.
-    async fn leader(&self, key: &str) -> Option<(TinyKvClient, Context)> {
+    async fn leader(&self, key: &str) -> Option<(TinyKvClient<Channel>, Context)> {
         let (region, peer) = self.region(key).await?;
         let address = self.scheduler.store(peer.on_store()).await.ok()??.address;
         let stub = TinyKvClient::connect_to(&address).await?;
@@ -75,7 +76,7 @@ trait ConnectTo: Sized {
     fn connect_to(address: &str) -> impl Future<Output = Option<Self>>;
 }
 
-impl ConnectTo for TinyKvClient {
+impl ConnectTo for TinyKvClient<Channel> {
     async fn connect_to(address: &str) -> Option<Self> {
         let endpoint = tonic::transport::Endpoint::try_from(format!("http://{address}")).ok()?;
         Some(TinyKvClient::new(endpoint.connect().await.ok()?))

@@ -11,6 +11,7 @@ use proto::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use proto::tipb::{ColumnInfo, DagRequest, Executor, TableScan};
 use test_support::cluster::Process;
+use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 
 const SERVES: &str = "the node serves";
@@ -38,7 +39,7 @@ fn request(tp: i64, start_ts: u64) -> Request {
     Request { tp, data, ranges, start_ts, ..Request::default() }
 }
 
-async fn ask(client: &mut TinyKvClient, request: Request) -> Response {
+async fn ask(client: &mut TinyKvClient<Channel>, request: Request) -> Response {
     client.coprocessor(request).await.expect(SERVES).into_inner()
 }
 

@@ -11,6 +11,7 @@ use storage::mvcc::{Lock, WriteKind, encode_user_key};
 use test_support::cluster::{Cluster, Settings};
 use test_support::wait::eventually;
 use tinykv_client::Client;
+use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 
 async fn now(client: &Client) -> u64 {
@@ -32,7 +33,7 @@ fn prewrite(context: &Context, keys: [&'static str; 2], start_version: u64) -> P
 }
 
 /// Returns the context of the first region, and a connection to its store.
-async fn first_region(client: &Client) -> (Context, TikvClient) {
+async fn first_region(client: &Client) -> (Context, TikvClient<Channel>) {
     let found = client.scheduler().region(b"").await.unwrap().unwrap().region;
     let region_epoch = found.region_epoch;
     let peer = Some(found.peers[0]);

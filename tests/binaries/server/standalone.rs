@@ -14,10 +14,11 @@ use proto::tikvpb::{BatchCommandsRequest, BatchedRequest, batched_request};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use test_support::cluster::Process;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-type Client = TinyKvClient;
+type Client = TinyKvClient<Channel>;
 
 const SERVES: &str = "the node serves";
 

@@ -11,6 +11,7 @@ use proto::kvrpcpb::{Context, RawGetRequest, RawPutRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
 
 use super::{Target, connect};
 
@@ -82,7 +83,7 @@ impl NormalClients {
 }
 
 /// Writes a key and reads it. A busy store is asked again.
-async fn exchange(mut stub: TinyKvClient, context: &Context, number: usize) {
+async fn exchange(mut stub: TinyKvClient<Channel>, context: &Context, number: usize) {
     let key = Bytes::from(format!("tame{number}"));
     loop {
         let request = RawPutRequest {

@@ -29,7 +29,7 @@ impl GrpcEtcd {
         GrpcEtcd { endpoints, runtime }
     }
 
-    fn leases(&self) -> LeaseClient {
+    fn leases(&self) -> LeaseClient<Endpoints> {
         LeaseClient::new(self.endpoints.clone())
     }
 }

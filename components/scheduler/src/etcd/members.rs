@@ -121,7 +121,7 @@ impl Members {
         Ok(self.client()?.member_list(MemberListRequest {}).await?.into_inner().members)
     }
 
-    fn client(&self) -> RpcResult<ClusterClient> {
+    fn client(&self) -> RpcResult<ClusterClient<Endpoints>> {
         let why = match self {
             Members::Supervised(member, _) => return Ok(ClusterClient::new(member.clone())),
             Members::None => {

@@ -24,7 +24,7 @@ use util::clock::{Clock, SystemClock};
 use util::shutdown::Stop;
 use util::worker::Worker;
 
-pub(crate) type Client = SchedulerClient;
+pub(crate) type Client = SchedulerClient<Channel>;
 
 pub(crate) struct Fixture {
     pub(crate) channel: Channel,
@@ -134,7 +134,7 @@ impl Fixture {
         Some(RequestHeader { cluster_id: self.cluster_id })
     }
 
-    pub(crate) fn kv(&self) -> KvClient {
+    pub(crate) fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel.clone())
     }
 

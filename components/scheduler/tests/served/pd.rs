@@ -10,11 +10,12 @@ use proto::pdpb::{
 use proto::schedulerpb::{GetAllStoresRequest, GetRegionRequest, GetStoreRequest};
 use test_support::wait::repeat_until;
 use tonic::codegen::tokio_stream::{StreamExt as _, iter};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::fixture::{Fixture, region};
 
-fn pd(fixture: &Fixture) -> PdClient {
+fn pd(fixture: &Fixture) -> PdClient<Channel> {
     PdClient::new(fixture.channel.clone())
 }
 

@@ -16,7 +16,7 @@ use proto::kvrpcpb::Context;
 use proto::metapb::Peer;
 use proto::raft_serverpb::StoreIdent;
 use proto::raft_serverpb::{Done, PeerState, RaftApplyState};
-use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
+use proto::tinykvext::tiny_kv_ext_server::TinyKvExt;
 use proto::tinykvext::{
     BatchRaftMessage, ChangePeerRequest, ChangePeerResponse, ComputeHashRequest,
     ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, ListReplicasRequest,
@@ -37,6 +37,7 @@ use tonic::{Request, Response, Status, Streaming};
 use util::metrics::Counts;
 use util::reply::Reply;
 
+use super::ext_server::ExtServer;
 use super::limiter::bounded;
 use super::watch::WatchResponses;
 use super::{RpcResult, Service, context};
@@ -51,10 +52,9 @@ const LOAD_KEYS_MAX: usize = 1 << 20;
 
 impl Service {
     /// Returns the gRPC service `tinykvext.TinyKvExt`.
-    pub fn into_ext_server(self) -> Bounded<TinyKvExtServer<Self>> {
+    pub fn into_ext_server(self) -> Bounded<ExtServer> {
         let limiter = Arc::clone(&self.limiter);
-        let server = TinyKvExtServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        bounded(server, limiter)
+        bounded(ExtServer::new(self, MESSAGE_BYTES_MAX), limiter)
     }
 
     /// Sends a command to a region, and waits for its result.

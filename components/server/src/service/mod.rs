@@ -24,6 +24,7 @@ mod batch;
 mod coprocessor;
 mod delete_range;
 mod dialect;
+mod ext_server;
 mod limiter;
 mod raw;
 mod read_pool;

@@ -91,14 +91,17 @@ impl Task {
         }
     }
 
-    async fn connect(&self) -> Result<TinyKvExtClient, TransportError> {
+    async fn connect(&self) -> Result<TinyKvExtClient<rpc::dial::Connection>, TransportError> {
         let address = self.shared.resolver.resolve(self.store).await?;
         let channel = self.shared.connect(&address).await?;
         Ok(TinyKvExtClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Sends messages until the stream ends.
-    async fn stream(&self, mut client: TinyKvExtClient) -> Result<(), Status> {
+    async fn stream(
+        &self,
+        mut client: TinyKvExtClient<rpc::dial::Connection>,
+    ) -> Result<(), Status> {
         let (sender, messages) = channel(STREAM_BATCHES);
         let request = with_cluster(ReceiverStream::new(messages), self.shared.cluster);
         let mut call = std::pin::pin!(client.batch_raft(request));

@@ -38,9 +38,9 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub(crate) struct Leader {
     /// The stub of the scheduler service.
-    pub(crate) stub: Stub,
+    pub(crate) stub: Stub<Connection>,
     /// The stub of the extension service.
-    pub(crate) extension: SchedulerExtClient,
+    pub(crate) extension: SchedulerExtClient<Connection>,
     /// The connection of both stubs, also used for `pdpb.PD` and for forwarded requests.
     pub(crate) channel: Connection,
     /// The header of all requests.

@@ -7,6 +7,7 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
 use tonic::Status;
+use tonic::transport::Channel;
 use tonic::transport::Endpoint;
 use util::Rng;
 
@@ -18,7 +19,7 @@ use crate::workload::Operation;
 #[derive(Clone)]
 pub struct Etcd {
     /// The connection to the leader.
-    pub kv: KvClient,
+    pub kv: KvClient<Channel>,
     values: Arc<Values>,
 }
 

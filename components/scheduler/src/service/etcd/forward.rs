@@ -26,7 +26,7 @@ impl Forwarder {
     }
 
     /// Returns a client that reads no response larger than `keys` keys may be.
-    pub(super) fn client(&self, keys: usize) -> KvClient {
+    pub(super) fn client(&self, keys: usize) -> KvClient<Endpoints> {
         KvClient::new(self.endpoints.clone())
             .max_decoding_message_size(keys * RESPONSE_BYTES_PER_KEY)
     }
