@@ -4,8 +4,7 @@ use bytes::Bytes;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use rpc::Cluster as _;
-use tonic::transport::Channel;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::backups::{Fault, Form};
 use crate::ctl::{Attempt, until};

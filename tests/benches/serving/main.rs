@@ -17,8 +17,7 @@ use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use test_support::cluster::Process;
 use test_support::rounds::Table;
 use tokio::runtime::Runtime;
-use tonic::transport::Channel;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 use util::clock::{Clock, SystemClock};
 
 mod echo;

@@ -11,8 +11,7 @@ use proto::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use proto::tipb::{ColumnInfo, DagRequest, Executor, TableScan};
 use test_support::cluster::Process;
-use tonic::transport::Channel;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 const SERVES: &str = "the node serves";
 const TABLE: i64 = 41;

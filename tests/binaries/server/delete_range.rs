@@ -11,8 +11,7 @@ use storage::mvcc::{Lock, WriteKind, encode_user_key};
 use test_support::cluster::{Cluster, Settings};
 use test_support::wait::eventually;
 use tinykv_client::Client;
-use tonic::transport::Channel;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 async fn now(client: &Client) -> u64 {
     client.timestamp().await.unwrap().get()

@@ -14,8 +14,7 @@ use proto::tikvpb::{BatchCommandsRequest, BatchedRequest, batched_request};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use test_support::cluster::Process;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 type Client = TinyKvClient<Channel>;

@@ -112,7 +112,7 @@ impl Fixture {
     }
 
     /// Returns an entry that reads a key.
-    pub(crate) fn read(&mut self, key: &str) -> Entry {
+    fn read(&mut self, key: &str) -> Entry {
         let data = encode_read(self.region.epoch().version, &[key.to_owned().into()]);
         self.entry(EntryType::EntryNormal, data)
     }

@@ -15,7 +15,7 @@ use crate::{bootstrap, keys, state};
 const REGION: RegionId = RegionId::new(1);
 const STORE: StoreId = StoreId::new(1);
 
-pub(crate) fn engines() -> Engines {
+fn engines() -> Engines {
     let memory = |layout| Arc::new(Memory::new(layout));
     Engines::new(memory(Layout::Kv), memory(Layout::Raft))
 }

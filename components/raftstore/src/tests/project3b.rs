@@ -13,7 +13,7 @@ use super::cluster::{Cluster, FIRST, peer, put, quiet};
 use super::splits::keeps_vote_and_vote_guard;
 use super::stale::{message, region};
 use crate::error::RegionError;
-use crate::message::{Admin, AdminResponse, Command, CommandResponse, Effect};
+use crate::message::{Admin, AdminResponse, Command, CommandResponse, Completion, Effect};
 use crate::peer::stale::{Verdict, check_message, check_tombstone, is_newer_removal};
 use crate::state;
 
@@ -42,7 +42,7 @@ fn the_longest_key_is_a_split_key() {
     fixture.apply_one(entry).unwrap();
 }
 
-/// A split does not overwrite a region that the store has. It stops the store.
+/// A split does not overwrite a region that the store has. It stops the store, so the client gets no result.
 #[test]
 fn a_split_into_an_existing_region_is_an_error() {
     let mut fixture = Fixture::new();
@@ -51,7 +51,9 @@ fn a_split_into_an_existing_region_is_an_error() {
     fixture.kv.write(&batch, engine::Durability::Synced).unwrap();
     let entry = fixture.admin(&split_at("m"));
     let response = fixture.apply(vec![entry]).remove(0);
-    assert!(!matches!(response, Some(Ok(_))), "{response:?}");
+    assert!(response.is_none(), "{response:?}");
+    let report = fixture.completions.try_take();
+    assert!(matches!(report, Some(Completion::Failed(_))), "{report:?}");
 }
 
 /// A candidate is stale only if its epoch is older. With the same epoch, the receiver may be the one that lags.
