@@ -41,7 +41,6 @@ use super::ext_server::ExtServer;
 use super::limiter::bounded;
 use super::watch::WatchResponses;
 use super::{RpcResult, Service, context};
-use crate::config::MESSAGE_BYTES_MAX;
 use crate::respond::{ErrorResponse, Protocol, RequestError, data_loss, overloaded, region_error};
 
 /// Maximum number of region loads in a response.
@@ -54,7 +53,7 @@ impl Service {
     /// Returns the gRPC service `tinykvext.TinyKvExt`.
     pub fn into_ext_server(self) -> Bounded<ExtServer> {
         let limiter = Arc::clone(&self.limiter);
-        bounded(ExtServer::new(self, MESSAGE_BYTES_MAX), limiter)
+        bounded(ExtServer::new(self), limiter)
     }
 
     /// Sends a command to a region, and waits for its result.

@@ -22,6 +22,7 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstDecoder;
 
 use super::Service;
+use crate::config::MESSAGE_BYTES_MAX;
 
 const WATCH: &str = "/tinykvext.TinyKvExt/Watch";
 
@@ -33,20 +34,19 @@ const UNCOMPRESSED: u8 = 0;
 pub struct ExtServer {
     service: Arc<Service>,
     generated: TinyKvExtServer<Service>,
-    request_bytes_max: usize,
 }
 
 impl ExtServer {
-    pub(super) fn new(service: Service, request_bytes_max: usize) -> Self {
+    pub(super) fn new(service: Service) -> Self {
         let service = Arc::new(service);
         let generated = TinyKvExtServer::from_arc(Arc::clone(&service))
-            .max_decoding_message_size(request_bytes_max);
-        ExtServer { service, generated, request_bytes_max }
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        ExtServer { service, generated }
     }
 
     async fn watch(self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         let (metadata, extensions, body) = Request::from_http(request).into_parts();
-        let limit = Some(self.request_bytes_max);
+        let limit = Some(MESSAGE_BYTES_MAX);
         let mut messages = Streaming::new_request(ProstDecoder::default(), body, None, limit);
         let message = messages.message().await?;
         let message = message.ok_or_else(|| Status::internal("the request has no message"))?;
