@@ -14,8 +14,11 @@ use crate::servers::{has_damage, reported};
 use crate::words::{any, count, plural, stores};
 use crate::{schedulers, zones};
 
-/// A disk is almost full if less than `1 / DISK_PARTS` of it is free.
+/// The warning of a full disk comes when less than `1 / DISK_PARTS` of it is free, before the store rejects data.
 const DISK_PARTS: u64 = 20;
+
+/// So much free space is enough on any disk. A large disk that is filled with other files is no problem of the cluster.
+const ENOUGH_BYTES: u64 = 4 << 30;
 
 /// The health of a cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -290,8 +293,8 @@ fn without_space(cluster: &Cluster) -> usize {
 }
 
 fn full_disks(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
-    let is_full =
-        |store: &Store| store.is_almost_full || store.available < store.capacity / DISK_PARTS;
+    let needed = |store: &Store| ENOUGH_BYTES.min(store.capacity / DISK_PARTS);
+    let is_full = |store: &Store| store.is_almost_full || store.available < needed(store);
     let full = cluster.stores_that(is_full);
     let names = stores(&full).to_lowercase();
     let title = match full.len() {

@@ -210,6 +210,17 @@ fn unresponsive_stores_report_their_impact() {
 }
 
 #[test]
+fn a_large_disk_needs_only_a_few_free_gib() {
+    for (available, level) in [(4 << 30, Level::Healthy), (3 << 30, Level::Action)] {
+        let laptop = but(cluster(ALL, &[], &[ALL]), |cluster| {
+            cluster.stores[1].capacity = 1 << 40;
+            cluster.stores[1].available = available;
+        });
+        assert_eq!(assess(&laptop).level, level, "{available}");
+    }
+}
+
+#[test]
 fn other_problems_come_with_advice() {
     let full = but(cluster(ALL, &[], &[ALL]), |cluster| {
         cluster.stores[1].capacity = 1000;
