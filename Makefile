@@ -120,7 +120,7 @@ test-all: test test-binaries test-long test-docs test-course e2e chaos model bro
 test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
 test-long:
 	$(TEST) --release --test long
-	for simulation in raft stores "stores --hard" "stores --real-scheduler" bank; do \
+	for simulation in raft stores "stores --hard" "stores --real-scheduler" bank serializable; do \
 		$(CARGO) run --release --bin simulate -- $$simulation --seconds $(or $(SECONDS),60) || exit 1; done
 test-docs:
 	$(TEST) --test docs
@@ -168,9 +168,9 @@ option = $(if $($(2)),--$(1) $($(2)))
 seeds = $(call option,seed,SEED) $(call option,from,FROM) $(call option,count,COUNT) $(call option,lines,LINES)
 scenario = $(if $(filter hard,$(SCENARIO)),--hard) $(if $(filter real,$(SCHEDULER)),--real-scheduler)
 
-.PHONY: simulate simulate-bank soak simulate-raft check-raft
-simulate simulate-bank: packages ## stores; transactions; SEED=n SECONDS=n SCENARIO=hard
-	$(SIMULATE) $(if $(filter simulate,$@),stores,bank) $(scenario) $(seeds) $(call option,seconds,SECONDS)
+.PHONY: simulate simulate-bank simulate-serializable soak simulate-raft check-raft
+simulate simulate-bank simulate-serializable: packages ## stores; transactions; SEED=n SECONDS=n SCENARIO=hard
+	$(SIMULATE) $(if $(filter simulate,$@),stores,$(@:simulate-%=%)) $(scenario) $(seeds) $(call option,seconds,SECONDS)
 soak: packages
 	$(SIMULATE) stores $(scenario) --seconds $(or $(SECONDS),3600) --keep-going
 simulate-raft check-raft: packages ## Raft groups: random histories; all short ones
@@ -194,7 +194,8 @@ bench-cluster: build etcd
 	$(LOAD) --peer etcd --workload scan --scan-rows 1000 --clients 8
 	$(LOAD) --workload timestamps --clients 256
 	$(LOAD) --tls --batched --workload put,get --clients 256
-	$(LOAD) --batched --transactions --workload put,pairs,bank,ycsb-f --clients 256 --json $(TARGET_DIR)/bench-txn.json --html $(TARGET_DIR)/bench-txn.html
+	$(LOAD) --batched --transactions --peer etcd --workload put --keys 2 --clients 32
+	$(LOAD) --batched --transactions --peer etcd --workload put,get,pairs,bank,ycsb-f --clients 256 --json $(TARGET_DIR)/bench-txn.json --html $(TARGET_DIR)/bench-txn.html
 # Each scenario starts clusters of its own. A quick look: SECONDS=2 ROUNDS=1 KILLS=2 ENDURANCE=30.
 bench-scenarios: packages etcd
 	$(CARGO) bench --bench scenarios -- $(or $(ONLY),all) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \

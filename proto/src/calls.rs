@@ -105,6 +105,12 @@ macro_rules! for_each_rpc {
                 $crate::tinykvext::AwaitChangesRequest => $crate::tinykvext::AwaitChangesResponse;
             kv_read_values as ReadValues, Read:
                 $crate::tinykvext::ReadValuesRequest => $crate::tinykvext::ReadValuesResponse;
+            kv_atomic as Atomic, NonIdempotent:
+                $crate::tinykvext::AtomicRequest => $crate::tinykvext::AtomicResponse;
+            kv_validate as Validate, Read:
+                $crate::tinykvext::ValidateRequest => $crate::tinykvext::ValidateResponse;
+            kv_count as Count, Read:
+                $crate::tinykvext::CountRequest => $crate::tinykvext::CountResponse;
         }
     };
 }

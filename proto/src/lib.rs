@@ -63,9 +63,10 @@
 //! transport: a client uses a channel that its owner has connected. Without the feature, the crate
 //! contains only messages. That is sufficient for Raft, the regions and the simulator.
 //!
-//! [`ids`], [`region`] and [`entry`] add a few functions to these messages. [`calls`] is the table of RPCs
+//! [`ids`], [`region`], [`entry`] and [`atomic`] add a few functions to these messages. [`calls`] is the table of RPCs
 //! that the server and the client share.
 
+pub mod atomic;
 pub mod calls;
 #[cfg(feature = "grpc")]
 mod codec;

@@ -10,6 +10,7 @@ mod gateway;
 mod gc;
 mod locks;
 mod playground;
+mod recipes;
 mod scheduler;
 mod server;
 mod settings;

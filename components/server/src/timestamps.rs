@@ -44,10 +44,10 @@ impl CommitTimestamps {
         CommitTimestamps { client, cut_off, paused_until: Mutex::default(), last, last_expiry, log }
     }
 
-    async fn request(&self) -> storage::Result<(Timestamp, Option<ExpiryTime>)> {
+    async fn request(&self, count: u16) -> storage::Result<(Timestamp, Option<ExpiryTime>)> {
         let is_paused = SystemClock.now() < *self.paused_until.lock();
         if !is_paused && !self.cut_off.is_on() {
-            let response = self.client.timestamp_and_time().await;
+            let response = self.client.timestamps_and_time(count).await;
             let now = SystemClock.now();
             let error = match response {
                 Ok((timestamp, time)) => {
@@ -66,7 +66,15 @@ impl CommitTimestamps {
 
 impl Timestamps for CommitTimestamps {
     fn next(&self) -> Pending<'_, Timestamp> {
-        Box::pin(async { Ok(self.request().await?.0) })
+        Box::pin(async { Ok(self.request(1).await?.0) })
+    }
+
+    fn next_many(&self, count: usize) -> Pending<'_, Vec<Timestamp>> {
+        let count = u16::try_from(count).expect("a group is small");
+        Box::pin(async move {
+            let (last, _) = self.request(count).await?;
+            Ok((0..count).rev().map(|back| Timestamp::new(last.get() - u64::from(back))).collect())
+        })
     }
 
     fn now_ms(&self) -> u64 {
@@ -75,7 +83,7 @@ impl Timestamps for CommitTimestamps {
 
     fn expiry_time(&self) -> Pending<'_, ExpiryTime> {
         Box::pin(async {
-            let (_, time) = self.request().await?;
+            let (_, time) = self.request(1).await?;
             let time =
                 time.ok_or(RegionError::Busy("the scheduler is not sure of the time yet"))?;
             *self.last_expiry.lock() = (time.earliest_ms, SystemClock.now());

@@ -21,7 +21,8 @@ use crate::raw::RawKv;
 use crate::txn::pushes::RejectedCommits;
 use crate::txn::recovery::{Recovery, Undecided, key_error, undecided};
 use crate::txn::{
-    CheckStatus, Commit, DeleteRange, Locker, ResolveLock, Rollback, TxnStatus, boundary,
+    Atomic, CheckStatus, Commit, DeleteRange, Evaluated, Locker, ResolveLock, Rollback, TxnStatus,
+    boundary,
 };
 use crate::watch::Watches;
 
@@ -101,6 +102,15 @@ impl Kv {
         command: C,
     ) -> impl Future<Output = Result<Response<C>>> {
         self.pipeline.run(context.into(), command)
+    }
+
+    /// Executes an [atomic operation](crate::txn::atomic).
+    pub fn atomic<'a>(
+        &'a self,
+        context: impl Into<RequestContext<'a>>,
+        atomic: Atomic,
+    ) -> impl Future<Output = Result<Evaluated>> {
+        self.pipeline.atomic(context.into(), atomic)
     }
 
     /// Returns a snapshot for reads at `version`, for callers such as the coprocessor.

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use proto::tikvpb::{BatchGetRequest, RawBatchGetRequest};
 use rpc::keys::{check_key, encode};
 
+use crate::entry::Versions;
 use crate::txn::is_rejected;
-use crate::{IntoBytes, Raw, Snapshot};
+use crate::{Entry, IntoBytes, Raw, Snapshot};
 use rpc::Environment;
 use rpc::error::{Cause, Error, Result};
 use rpc::request::Operation;
@@ -24,6 +25,10 @@ fn sorted(keys: impl IntoIterator<Item = impl IntoBytes>) -> Result<Vec<Bytes>> 
         .try_for_each(|key| check_key(key))
         .map_err(|cause| Error::without_attempts(NAME, cause))?;
     Ok(keys.into_iter().collect())
+}
+
+pub(crate) fn by_key(entries: Vec<Entry>) -> BTreeMap<Bytes, Entry> {
+    entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect()
 }
 
 impl Raw {
@@ -64,18 +69,39 @@ impl<E: Environment> Snapshot<E> {
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,
     ) -> Result<BTreeMap<Bytes, Bytes>> {
+        Ok(self.entries(keys, Versions::Without).await?.into_iter().map(Into::into).collect())
+    }
+
+    /// Returns the values of those keys that exist, with their versions.
+    pub async fn batch_get_versioned(
+        &self,
+        keys: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> Result<BTreeMap<Bytes, Entry>> {
+        Ok(by_key(self.entries(keys, Versions::With).await?))
+    }
+
+    pub(crate) async fn entries(
+        &self,
+        keys: impl IntoIterator<Item = impl IntoBytes>,
+        versions: Versions,
+    ) -> Result<Vec<Entry>> {
         let keys = sorted(keys)?;
         let version = self.version().get();
+        let need_commit_ts = versions == Versions::With;
         let get = async |operation: &mut Operation| {
             let mut rest = keys.as_slice();
             let mut most = KEYS_MAX;
-            let mut found = BTreeMap::new();
+            let mut found = Vec::new();
             while let Some(first) = rest.first() {
                 let route = self.requests.locate(operation, &encode(first)).await?;
                 let count =
                     rest.partition_point(|key| route.region.contains(&encode(key))).min(most);
-                let request =
-                    BatchGetRequest { keys: rest[..count].to_vec(), version, ..Default::default() };
+                let request = BatchGetRequest {
+                    context: None,
+                    keys: rest[..count].to_vec(),
+                    version,
+                    need_commit_ts,
+                };
                 let Some(response) = self.requests.try_read(operation, &route, &request).await?
                 else {
                     continue;
@@ -84,7 +110,7 @@ impl<E: Environment> Snapshot<E> {
                     most = count.div_ceil(4);
                     continue;
                 }
-                found.extend(self.values_of(operation, response.pairs).await?);
+                found.extend(self.values_of(operation, response.pairs, versions).await?);
                 rest = &rest[count..];
             }
             Ok(found)

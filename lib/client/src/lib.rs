@@ -23,7 +23,9 @@
 //! This is a transaction, which writes everything or nothing. If another transaction writes the same keys at the same
 //! time, the client runs the function again. [`Client::begin`] returns a transaction without this loop.
 //!
-//! The raw API has no transactions, and costs less:
+//! Single keys need no transaction. [`Client::get`], [`Client::put`] and [`Client::atomic`] take one request each.
+//!
+//! The raw API has neither transactions nor versions, and costs even less:
 //!
 //! ```no_run
 //! # async fn example(client: tinykv_client::Client) -> tinykv_client::Result<()> {
@@ -46,8 +48,10 @@
 //!
 //! Follower reads.
 
+mod atomic;
 mod batch_get;
 mod delete_range;
+mod entry;
 mod into_bytes;
 mod key_range;
 mod raw;
@@ -67,6 +71,9 @@ use util_core::Rng;
 use util_core::clock::{Clock, SystemClock};
 pub use util_core::memory::MemoryQuota;
 
+use crate::atomic::Ids;
+pub use crate::atomic::{Atomic, Executed};
+pub use crate::entry::Entry;
 pub use crate::into_bytes::IntoBytes;
 pub use crate::key_range::KeyRange;
 pub use crate::raw::{Raw, Swap};
@@ -79,11 +86,16 @@ pub use crate::watch::{Changes, Event, Watch};
 pub struct Client<E = Network> {
     requests: Arc<Requests<E>>,
     watches: Arc<Watches>,
+    ids: Arc<Ids>,
 }
 
 impl<E> Clone for Client<E> {
     fn clone(&self) -> Self {
-        Client { requests: Arc::clone(&self.requests), watches: Arc::clone(&self.watches) }
+        Client {
+            requests: Arc::clone(&self.requests),
+            watches: Arc::clone(&self.watches),
+            ids: Arc::clone(&self.ids),
+        }
     }
 }
 
@@ -137,7 +149,8 @@ impl<E: Environment> Client<E> {
         rng: Rng,
     ) -> Self {
         let requests = Arc::new(Requests::new(environment, config, clock, rng));
-        Client { requests, watches: Watches::new(MemoryQuota::new(usize::MAX, None)) }
+        let watches = Watches::new(MemoryQuota::new(usize::MAX, None));
+        Client { requests, watches, ids: Arc::default() }
     }
 
     /// Returns a timestamp that is greater than that of every commit that has ended.

@@ -20,6 +20,7 @@ use proto::kvrpcpb::{KvPair, RawDeleteRequest, RawGetRequest, RawPutRequest};
 use proto::tikvpb::{RawBatchPutRequest, RawCasRequest, RawScanRequest};
 use rpc::keys::{check_key, check_pair};
 
+use crate::Entry;
 use crate::KeyRange;
 use crate::into_bytes::IntoBytes;
 use crate::scan::{Pairs, Position, Scan, Source};
@@ -211,6 +212,7 @@ impl Raw {
                     start_key,
                     end_key,
                     reverse: scan.is_reverse,
+                    key_only: scan.keys_only,
                     limit,
                     stored_form: self.stored_form,
                     ..Default::default()
@@ -224,7 +226,7 @@ impl Raw {
                 let is_full = pairs.len() >= limit as usize;
                 let exit = scan.exit(&route.region);
                 scan.advance(pairs.last().map(|pair| &pair.key), is_full, exit);
-                found.extend(pairs.into_iter().map(|pair| (pair.key, pair.value)));
+                found.extend(pairs.into_iter().map(Entry::of_pair));
             }
             Ok(found)
         };

@@ -4,6 +4,8 @@
 //! the region. A region may split between two pages. The page then ends at the boundary that came with its
 //! response, so the scan skips no key. A reverse scan does the same from the end of its range.
 
+use std::marker::PhantomData;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, Stream, TryStreamExt as _};
@@ -12,7 +14,8 @@ use proto::region::is_before_end;
 use rpc::Result;
 use rpc::keys::after;
 
-use crate::KeyRange;
+use crate::entry::Versions;
+use crate::{Entry, KeyRange};
 
 /// The order in which a scan reads its range. In both, the range includes its start and excludes its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,14 +28,14 @@ pub enum Direction {
 
 /// The pairs of one response, and where the next page begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
+pub struct Page<T = (Bytes, Bytes)> {
     /// The pairs in the order of the scan. Only the last page of a range may be empty.
-    pub pairs: Vec<(Bytes, Bytes)>,
+    pub pairs: Vec<T>,
     /// The start of the remaining range, or in a reverse scan its end. `None` if nothing remains.
     pub next: Option<Bytes>,
 }
 
-pub(crate) type Pairs = Vec<(Bytes, Bytes)>;
+pub(crate) type Pairs = Vec<Entry>;
 
 /// What a scan reads.
 pub(crate) trait Source: Send + Sync {
@@ -59,18 +62,42 @@ pub(crate) trait Source: Send + Sync {
 ///
 /// It reads one page after the other, and each page has its own timeout.
 #[must_use = "a scan reads nothing until it is awaited"]
-pub struct Scan<'a> {
+pub struct Scan<'a, T = (Bytes, Bytes)> {
     source: Box<dyn Source + 'a>,
     position: Position,
     /// The number of pairs that the scan may still return.
     limit: Option<usize>,
+    item: PhantomData<fn() -> T>,
 }
 
 impl<'a> Scan<'a> {
     pub(crate) fn new(source: impl Source + 'a, range: KeyRange, page: u32) -> Self {
         let KeyRange { start, end } = range;
-        let position = Position { start, end, is_reverse: false, page, is_done: false };
-        Scan { source: Box::new(source), position, limit: None }
+        let position = Position {
+            start,
+            end,
+            is_reverse: false,
+            keys_only: false,
+            versions: Versions::Without,
+            page,
+            is_done: false,
+        };
+        Scan { source: Box::new(source), position, limit: None, item: PhantomData }
+    }
+
+    /// Returns an [`Entry`] with its version instead of each pair.
+    pub fn versioned(self) -> Scan<'a, Entry> {
+        let Scan { source, position, limit, .. } = self;
+        let position = Position { versions: Versions::With, ..position };
+        Scan { source, position, limit, item: PhantomData }
+    }
+}
+
+impl<'a, T: From<Entry> + Send + 'a> Scan<'a, T> {
+    /// Returns empty values, which the stores then neither read nor send.
+    pub fn keys_only(mut self) -> Self {
+        self.position.keys_only = true;
+        self
     }
 
     /// Sets the order. The default is forward.
@@ -85,7 +112,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Returns the pairs one by one, and keeps only a page of them in memory. The stream ends after an error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<(Bytes, Bytes)>> + Send + Unpin + 'a {
+    pub fn into_stream(self) -> impl Stream<Item = Result<T>> + Send + Unpin + 'a {
         let pages = stream::try_unfold(self, async |mut scan| -> Result<_> {
             let pairs = scan.next_pairs().await?;
             Ok((!pairs.is_empty()).then(|| (stream::iter(pairs.into_iter().map(Ok)), scan)))
@@ -95,7 +122,7 @@ impl<'a> Scan<'a> {
 
     /// Returns the first pairs as one response of a store contains them: at most the limit, and at most 64 MiB. This is
     /// for a caller that continues later, or in another process.
-    pub async fn page(mut self) -> Result<Page> {
+    pub async fn page(mut self) -> Result<Page<T>> {
         if let Some(limit) = self.limit {
             self.position.page = u32::try_from(limit).unwrap_or(u32::MAX);
         }
@@ -104,20 +131,26 @@ impl<'a> Scan<'a> {
     }
 
     /// Returns the next page, which is empty after the last one.
-    async fn next_pairs(&mut self) -> Result<Pairs> {
+    async fn next_pairs(&mut self) -> Result<Vec<T>> {
         let left = self.limit.map_or(u32::MAX, |limit| u32::try_from(limit).unwrap_or(u32::MAX));
         if left == 0 || !self.position.has_more() {
             return Ok(Vec::new());
         }
         self.position.page = self.position.page.min(left);
-        let pairs = self.source.read(&mut self.position).await?;
+        let mut pairs = self.source.read(&mut self.position).await?;
+        if self.position.keys_only {
+            // Locked keys and a transaction's own writes come with their values.
+            for entry in &mut pairs {
+                entry.value.clear();
+            }
+        }
         self.limit = self.limit.map(|limit| limit.saturating_sub(pairs.len()));
-        Ok(pairs)
+        Ok(pairs.into_iter().map(T::from).collect())
     }
 }
 
-impl<'a> IntoFuture for Scan<'a> {
-    type Output = Result<Vec<(Bytes, Bytes)>>;
+impl<'a, T: From<Entry> + Send + 'a> IntoFuture for Scan<'a, T> {
+    type Output = Result<Vec<T>>;
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
@@ -132,6 +165,8 @@ pub(crate) struct Position {
     /// Exclusive. An empty key stands for the end of the key space.
     pub(crate) end: Bytes,
     pub(crate) is_reverse: bool,
+    pub(crate) keys_only: bool,
+    pub(crate) versions: Versions,
     /// Maximum number of pairs in a page.
     pub(crate) page: u32,
     is_done: bool,
@@ -145,6 +180,17 @@ impl Position {
     /// Returns the start of the remaining range, or in a reverse scan its end.
     pub(crate) fn next(&self) -> Option<Bytes> {
         self.has_more().then(|| if self.is_reverse { &self.end } else { &self.start }.clone())
+    }
+
+    /// Returns the range that the scan has covered since an earlier position.
+    pub(crate) fn passed_since(&self, earlier: &Position) -> KeyRange {
+        let mut passed = KeyRange { start: earlier.start.clone(), end: earlier.end.clone() };
+        match self.next() {
+            Some(next) if self.is_reverse => passed.start = next,
+            Some(next) => passed.end = next,
+            None => {}
+        }
+        passed
     }
 
     /// Returns `start_key` and `end_key` of the next request. A reverse request starts at the end of its range.
@@ -200,6 +246,8 @@ mod tests {
             start: key("a"),
             end: key("m"),
             is_reverse,
+            keys_only: false,
+            versions: Versions::Without,
             page: 2,
             is_done: false,
         };

@@ -116,9 +116,12 @@ pub enum Cause {
     Malformed(String),
 }
 
-/// Two transactions wrote the same key, and the other one committed first.
+/// Another transaction has committed a key that this one writes, or has read in serializable mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("another transaction wrote the key at {committed_at}, after the start at {started_at}")]
+#[error(
+    "another transaction wrote the key \"{}\" at {committed_at}, after the start at {started_at}",
+    .key.escape_ascii()
+)]
 pub struct Conflict {
     /// The start timestamp of the transaction that failed.
     pub started_at: Timestamp,

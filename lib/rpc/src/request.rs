@@ -18,6 +18,7 @@
 //! | lock, heartbeat, prewrite, rollback, status check, lock resolution, commit of secondary keys | yes, they are idempotent | other clients find the outcome |
 //! | commit of the primary key, prewrite of a one-phase or async commit | yes, it is idempotent | **the operation is undetermined** |
 //! | raw put, raw delete, compare-and-swap | no: it could overwrite a newer write | **the operation is undetermined** |
+//! | atomic operation | only with a new id, after a status check | **the operation is undetermined** |
 //! | split, change of peers | no: if the first request succeeded, the second one is rejected | **the operation is undetermined** |
 
 use std::collections::BTreeSet;
@@ -78,6 +79,12 @@ impl Operation {
     /// Adds a failed attempt to the list for the error message.
     pub fn record_failure(&mut self, target: impl Into<String>, failure: &impl ToString) {
         self.attempts.add(target, failure.to_string());
+    }
+
+    /// Forgets the transactions that a read has pushed, before a read at another timestamp.
+    pub fn forget_pushes(&mut self) {
+        self.read_version = None;
+        self.pushed.clear();
     }
 
     /// Returns the number of failed attempts.

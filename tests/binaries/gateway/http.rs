@@ -35,9 +35,13 @@ impl Response {
         self.header("etag").expect("the response has a tag")
     }
 
-    /// Returns the pairs of a page.
+    /// Returns the pairs of a page, without their versions.
     pub(crate) fn pairs(&self) -> Vec<Value> {
-        self.json()["pairs"].as_array().expect("a page has pairs").clone()
+        let mut pairs = self.json()["pairs"].as_array().expect("a page has pairs").clone();
+        for pair in &mut pairs {
+            pair.as_object_mut().expect("a pair is an object").remove("version");
+        }
+        pairs
     }
 
     /// Checks the status and the code of an error.

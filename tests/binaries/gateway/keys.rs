@@ -31,6 +31,11 @@ fn single_keys(fixture: &Fixture) {
         assert_eq!(fixture.send("DELETE", "/v1/keys/apple", &[], b"").status, 204);
     }
     assert_eq!(fixture.get("/v1/keys/apple").status, 404);
+    let again = fixture.put("/v1/keys/apple", "red");
+    let put_if =
+        |tags: &str| fixture.send("PUT", "/v1/keys/apple", &[&format!("If-Match: {tags}")], b"");
+    put_if(written.tag()).expect_problem(412, "condition-failed");
+    assert_eq!(put_if(&format!("{}, {}", written.tag(), again.tag())).status, 204);
 }
 
 fn unusual_keys(fixture: &Fixture) {
@@ -39,28 +44,29 @@ fn unusual_keys(fixture: &Fixture) {
     fixture.put("/v1/keys?key_base64=b2RkL_8=", "3");
     assert_eq!(fixture.get("/v1/keys?key=odd/a/b+c").text(), "1");
     assert_eq!(fixture.get("/v1/keys/odd/%ff").text(), "3");
-    let listed = fixture.get("/v1/keys?prefix=odd/").json();
+    let listed = fixture.get("/v1/keys?prefix=odd/");
     let expected = json!([
         {"key": "odd/..", "value": "2"},
         {"key": "odd/a/b c", "value": "1"},
         {"key_base64": "b2RkL_8=", "value": "3"},
     ]);
-    assert_eq!((&listed["pairs"], &listed["next"]), (&expected, &Value::Null));
+    assert_eq!((json!(listed.pairs()), &listed.json()["next"]), (expected, &Value::Null));
+    let keys = fixture.get("/v1/keys?prefix=odd/.&keys_only=true").pairs();
+    assert_eq!(keys, [json!({"key": "odd/.."})]);
     assert_eq!(fixture.send("DELETE", "/v1/keys?key=odd/..", &[], b"").status, 204);
     assert_eq!(fixture.get("/v1/keys?key=odd/..").status, 404);
 }
 
 fn timestamps(fixture: &Fixture) {
-    fixture.put("/v1/keys/time/a", "old");
-    let read = fixture.get("/v1/keys/time/a");
-    let at = read.header("tinykv-at").expect("a timestamp");
+    let written = fixture.put("/v1/keys/time/a", "old");
+    let at = written.tag().trim_matches('"');
     fixture.put("/v1/keys/time/a", "new");
     fixture.put("/v1/keys/time/b", "new");
     assert_eq!(fixture.get(&format!("/v1/keys/time/a?at={at}")).text(), "old");
     let listed = fixture.get(&format!("/v1/keys?prefix=time/&at={at}")).json();
     assert_eq!(
         listed,
-        json!({"at": at, "pairs": [{"key": "time/a", "value": "old"}], "next": null})
+        json!({"at": at, "pairs": [{"key": "time/a", "value": "old", "version": at}], "next": null})
     );
     fixture.get("/v1/keys/time/a?at=18446744073709551615").expect_problem(400, "invalid");
 }

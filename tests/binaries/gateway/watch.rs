@@ -38,6 +38,8 @@ fn a_watch_continues_a_list_and_resumes_at_its_last_event() {
     let header = format!("Last-Event-ID: {}\r\n", put["at"].as_str().unwrap());
     let delete = events(&fixture, &target, &header).next().unwrap();
     assert_eq!(delete["changes"], json!([{"key": "fruit/apple", "exists": false}]));
+    let delete = events(&fixture, &format!("{target}&previous=true"), &header).next().unwrap();
+    assert_eq!(delete["previous"], put["changes"]);
 
     fixture.get("/v1/watch?since=18446744073709551615").expect_problem(400, "invalid");
     fixture.gateway.terminate();

@@ -48,6 +48,11 @@ KNOWN = {
     "tikvpb.Tikv.KvAwaitChanges",
     "tikvpb.Tikv.KvReadValues",
     "tikvpb.Tikv.KvScanChanges",
+    # Our own, for atomic operations, versions and serializable transactions.
+    "kvrpcpb.ScanRequest.need_commit_ts = 100: unused",
+    "tikvpb.Tikv.KvAtomic",
+    "tikvpb.Tikv.KvCount",
+    "tikvpb.Tikv.KvValidate",
     # PD has dropped or renamed these since the course copied them.
     "schedulerpb.GetRegionResponse.slaves = 4: unused",
     "schedulerpb.ScanRegionsResponse.regions = 2: region_metas",

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Parser};
 use parking_lot::Mutex;
+use sim::bank::Workload;
 use sim::check_raft::{SCOPES, Scope, search};
 use sim::marks::{self, Reached};
 use sim::outcome::{Failure, Run};
@@ -40,6 +41,8 @@ enum Command {
     Stores(Stores),
     /// Simulate whole stores, with clients that run transactions.
     Bank(Stores),
+    /// Simulate whole stores, and search the history of serializable transactions for cycles.
+    Serializable(Stores),
     /// Try all runs of three or four Raft nodes within bounds.
     CheckRaft(Bounds),
     /// Let a large cluster with the real scheduler lose one of five zones, and grow to twice its size.
@@ -127,7 +130,11 @@ fn main() -> ExitCode {
             .sum(|seed, lines| raft::play(seed, steps, lines))
             .is_some_and(|counts| runs.prove_enough(&counts.missing())),
         Command::Stores(stores) => stores.run(),
-        Command::Bank(stores) => stores.run_banks(),
+        Command::Bank(stores) => stores.run_banks(Workload::Transfers, bank::Counts::missing),
+        Command::Serializable(stores) => {
+            let workload = Workload::Dependencies { serializable: true };
+            stores.run_banks(workload, bank::Counts::missing_dependencies)
+        }
         Command::CheckRaft(bounds) => bounds.search(),
         Command::Growth { zone_stores, regions } => {
             drop(std::panic::take_hook());
@@ -241,9 +248,14 @@ impl Stores {
         self.runs.prove_enough(&scheduler.missing())
     }
 
-    fn run_banks(&self) -> bool {
-        let counts = self.runs.sum(|seed, lines| bank::play(self.scenario(), seed, lines));
-        counts.is_some_and(|counts| self.runs.prove_enough(&counts.missing()))
+    fn run_banks(
+        &self,
+        workload: Workload,
+        missing: fn(&bank::Counts) -> Vec<&'static str>,
+    ) -> bool {
+        let counts =
+            self.runs.sum(|seed, lines| bank::play(workload, self.scenario(), seed, lines));
+        counts.is_some_and(|counts| self.runs.prove_enough(&missing(&counts)))
     }
 }
 

@@ -153,10 +153,13 @@ impl Files {
 /// A command.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum Command {
+    /// The commands of `txn`, without that word.
+    #[command(flatten)]
+    Keys(Data),
     /// Read and write raw keys, without transactions. They are separate from the keys of `txn`.
     #[command(subcommand)]
     Raw(Data),
-    /// Read and write transactional keys. Each command is a transaction.
+    /// Read and write transactional keys. The word `txn` may be left out.
     #[command(subcommand)]
     Txn(Data),
     /// Print the changes of transactional keys as they are committed, until ctrl-c.
@@ -322,6 +325,7 @@ pub enum Data {
         /// Key to write.
         key: String,
         /// Value; it may be empty.
+        #[arg(allow_negative_numbers = true)]
         value: String,
         /// Let the key expire after this time, such as 30s or 2h; only for `raw`.
         #[arg(long, value_name = "PERIOD")]
@@ -339,6 +343,14 @@ pub enum Data {
         /// Let the key expire after this time, such as 30s or 2h; only for `raw`.
         #[arg(long, value_name = "PERIOD")]
         ttl: Option<Period>,
+    },
+    /// Add to the decimal number in a key; only for `txn`.
+    Add {
+        /// Key to write. Without a value, it counts as zero.
+        key: String,
+        /// Amount; it may be negative.
+        #[arg(allow_negative_numbers = true)]
+        amount: i64,
     },
     /// Delete a key.
     Delete {
@@ -359,23 +371,36 @@ pub enum Data {
         yes: bool,
     },
     /// List keys and values in key order.
-    Scan {
-        /// First key; empty means the beginning of the key space.
-        #[arg(default_value = "")]
-        start: String,
-        /// End key, exclusive; empty means the end of the key space.
-        #[arg(default_value = "")]
-        end: String,
-        /// Maximum number of pairs.
-        #[arg(long, default_value_t = 100, value_name = "NUMBER")]
-        limit: usize,
-        /// List the same range from its last key down.
-        #[arg(long)]
-        reverse: bool,
-        /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-        at: Option<Moment>,
-    },
+    Scan(Scan),
+}
+
+/// The arguments of `scan`.
+#[derive(Clone, Debug, Default, PartialEq, Args)]
+pub struct Scan {
+    /// First key; empty means the beginning of the key space.
+    #[arg(default_value = "")]
+    pub start: String,
+    /// End key, exclusive; empty means the end of the key space.
+    #[arg(default_value = "")]
+    pub end: String,
+    /// Only keys with this prefix, instead of a range.
+    #[arg(long, conflicts_with_all = ["start", "end"])]
+    pub prefix: Option<String>,
+    /// Leave the values out.
+    #[arg(long)]
+    pub keys_only: bool,
+    /// Print only the number of keys; only for `txn`.
+    #[arg(long, conflicts_with_all = ["keys_only", "limit", "reverse"])]
+    pub count: bool,
+    /// Maximum number of pairs.
+    #[arg(long, default_value_t = 100, value_name = "NUMBER")]
+    pub limit: usize,
+    /// List the same range from its last key down.
+    #[arg(long)]
+    pub reverse: bool,
+    /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
+    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
+    pub at: Option<Moment>,
 }
 
 /// The arguments of `regions`.
@@ -498,14 +523,22 @@ mod tests {
             ),
             (
                 "raw scan a b --limit 3",
-                Command::Raw(Data::Scan {
+                Command::Raw(Data::Scan(Scan {
                     start: text("a"),
                     end: text("b"),
                     limit: 3,
-                    reverse: false,
-                    at: None,
-                }),
+                    ..Scan::default()
+                })),
             ),
+            (
+                "scan --prefix a",
+                Command::Keys(Data::Scan(Scan {
+                    prefix: Some(text("a")),
+                    limit: 100,
+                    ..Scan::default()
+                })),
+            ),
+            ("add k -2", Command::Keys(Data::Add { key: text("k"), amount: -2 })),
         ];
         for (line, expected) in cases {
             assert_eq!(parse(line), Ok(expected), "{line}");

@@ -1,12 +1,12 @@
 //! Commands that read and write keys.
 
 use bytes::Bytes;
-use tinykv_client::{Direction, Snapshot, Swap, Timestamp, Transaction};
+use tinykv_client::{Atomic, Direction, KeyRange, Snapshot, Swap, Timestamp};
 use util::units::Period;
 
-use crate::args::{Data, Moment};
+use crate::args::{Data, Moment, Scan};
 use crate::error::CtlError;
-use crate::output::{Cell, Output, Table};
+use crate::output::{Cell, Output, Style, Table};
 use crate::{Form, Result, Session};
 
 /// Runs a command on raw keys, without a transaction.
@@ -17,8 +17,11 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
     match args {
         Data::Get { at: Some(_), .. }
         | Data::BatchGet { at: Some(_), .. }
-        | Data::Scan { at: Some(_), .. } => {
+        | Data::Scan(Scan { at: Some(_), .. }) => {
             Err(CtlError::usage("raw keys have one version only; --at is for `txn`"))
+        }
+        Data::Add { .. } | Data::Scan(Scan { count: true, .. }) => {
+            Err(CtlError::usage("`add` and --count are for `txn`"))
         }
         Data::Get { key, at: None } => {
             let key = form.read(key)?;
@@ -50,66 +53,90 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
             raw.delete_range(form.read(start)?..form.read(end)?).await?;
             Ok(deleted(start, end))
         }
-        Data::Scan { start, end, limit, reverse, at: None } => {
-            let pairs = raw
-                .scan(form.read(start)?..form.read(end)?)
-                .direction(direction(*reverse))
-                .limit(*limit);
-            Ok(many(form, pairs.await?))
-        }
+        Data::Scan(args) => list(form, args, raw.scan(range(form, args)?)).await,
     }
 }
 
-/// Runs a command on transactional keys. Each command is a transaction.
+/// Runs a command on transactional keys.
 pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
     let form = session.form;
+    let client = &session.client;
     match args {
         Data::Put { ttl: Some(_), .. } | Data::Cas { ttl: Some(_), .. } => {
             Err(CtlError::usage("transactional keys do not expire; --ttl is for `raw`"))
         }
         Data::Get { key, at } => {
             let key = form.read(key)?;
-            let value = snapshot(session, *at).await?.get(key.clone()).await?;
-            one(form, &key, value).map(Output::Record)
+            let entry = match at {
+                None => client.get(key.clone()).await?,
+                at => snapshot(session, *at).await?.get_versioned(key.clone()).await?,
+            };
+            let (value, version) = entry.map(|entry| (entry.value, entry.version)).unzip();
+            let mut fields = one(form, &key, value)?;
+            // Scripts need the version, as a string because jq rounds large numbers. A table stays short.
+            let version = version.filter(|_| session.style == Style::Json);
+            fields.extend(version.map(|version| ("version", Cell::Text(version.to_string()))));
+            Ok(Output::Record(fields))
         }
         Data::Put { key, value, ttl: None } => {
-            let mut txn = session.client.begin().await?;
-            txn.put(form.read(key)?, form.read(value)?)?;
-            commit(txn, "written", key).await
+            Ok(committed("written", key, client.put(form.read(key)?, form.read(value)?).await?))
+        }
+        Data::Add { key, amount } => {
+            let sum = client.add(form.read(key)?, *amount).await?;
+            one(form, &form.read(key)?, Some(sum.to_string().into())).map(Output::Record)
         }
         Data::BatchGet { keys, at } => {
             let keys = read_all(form, keys)?;
             Ok(many(form, snapshot(session, *at).await?.batch_get(keys).await?))
         }
         Data::Cas { key, value, expect, ttl: None } => {
-            let expected = read_expected(form, expect.as_deref())?;
-            let mut txn = session.client.begin().await?;
-            let found = txn.get(form.read(key)?).await?;
-            if found != expected {
-                return Err(unexpected(form, key, found));
+            let condition = match read_expected(form, expect.as_deref())? {
+                Some(expected) => Atomic::new().if_value(form.read(key)?, expected),
+                None => Atomic::new().if_missing(form.read(key)?),
+            };
+            let executed = client.atomic(condition.put(form.read(key)?, form.read(value)?)).await?;
+            match executed.failed {
+                None => Ok(committed("written", key, executed.version)),
+                Some((_, found)) => Err(unexpected(form, key, found.map(|entry| entry.value))),
             }
-            txn.put(form.read(key)?, form.read(value)?)?;
-            commit(txn, "written", key).await
         }
         Data::Delete { key } => {
-            let mut txn = session.client.begin().await?;
-            txn.delete(form.read(key)?)?;
-            commit(txn, "deleted", key).await
+            Ok(committed("deleted", key, client.delete(form.read(key)?).await?))
         }
         Data::DeleteRange { start, end, .. } => {
-            session.client.delete_range(form.read(start)?..form.read(end)?).await?;
+            client.delete_range(form.read(start)?..form.read(end)?).await?;
             Ok(deleted(start, end))
         }
-        Data::Scan { start, end, limit, reverse, at } => {
-            let snapshot = snapshot(session, *at).await?;
-            let pairs = snapshot
-                .scan(form.read(start)?..form.read(end)?)
-                .direction(direction(*reverse))
-                .limit(*limit)
-                .await?;
-            Ok(many(form, pairs))
+        Data::Scan(args) => {
+            let snapshot = snapshot(session, args.at).await?;
+            let range = range(form, args)?;
+            if args.count {
+                return Ok(Output::Record(vec![(
+                    "keys",
+                    Cell::Number(snapshot.count(range).await?),
+                )]));
+            }
+            list(form, args, snapshot.scan(range)).await
         }
     }
+}
+
+fn range(form: Form, args: &Scan) -> Result<KeyRange> {
+    Ok(match &args.prefix {
+        Some(prefix) => KeyRange::prefix(form.read(prefix)?),
+        None => KeyRange::new(form.read(&args.start)?, form.read(&args.end)?),
+    })
+}
+
+async fn list(form: Form, args: &Scan, scan: tinykv_client::Scan<'_>) -> Result<Output> {
+    let direction = if args.reverse { Direction::Reverse } else { Direction::Forward };
+    let scan = scan.direction(direction).limit(args.limit);
+    if !args.keys_only {
+        return Ok(many(form, scan.await?));
+    }
+    let keys =
+        scan.keys_only().await?.into_iter().map(|(key, _)| vec![Cell::Key(form.write(&key))]);
+    Ok(Output::Table(Table { columns: &["key"], rows: keys.collect() }))
 }
 
 async fn snapshot(session: &Session, at: Option<Moment>) -> Result<Snapshot> {
@@ -120,17 +147,9 @@ async fn snapshot(session: &Session, at: Option<Moment>) -> Result<Snapshot> {
     Ok(session.client.snapshot(at))
 }
 
-/// Commits a transaction on one key. `action` is the name of the key's field in the output.
-async fn commit(txn: Transaction, action: &'static str, key: &str) -> Result<Output> {
-    let committed = txn.commit().await?;
-    let at = Cell::nonzero(committed.at().map_or(0, Timestamp::get));
-    // Waits for the secondary keys, or the user's next command would find their locks.
-    committed.settled().await;
-    Ok(Output::Record(vec![(action, Cell::Key(key.to_owned())), ("at", at)]))
-}
-
-fn direction(is_reverse: bool) -> Direction {
-    if is_reverse { Direction::Reverse } else { Direction::Forward }
+/// Returns the output of a write. `action` is the name of the key's field.
+fn committed(action: &'static str, key: &str, at: Timestamp) -> Output {
+    Output::Record(vec![(action, Cell::Key(key.to_owned())), ("at", Cell::Number(at.get()))])
 }
 
 fn read_all(form: Form, keys: &[String]) -> Result<Vec<Vec<u8>>> {

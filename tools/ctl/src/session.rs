@@ -78,7 +78,7 @@ impl Session {
     async fn execute(&self, command: &Command, progress: Progress<'_>) -> Result<Output> {
         match command {
             Command::Raw(args) => data::raw(self, args).await,
-            Command::Txn(args) => data::txn(self, args).await,
+            Command::Keys(args) | Command::Txn(args) => data::txn(self, args).await,
             Command::Watch(args) => watch::run(self, args).await,
             Command::Regions(regions) => show::regions(self, regions).await,
             Command::Region(region) => show::region(self, region).await,
@@ -177,6 +177,7 @@ impl Session {
             Command::Restore(args) if args.check => Some(backup::check(args, form)),
             Command::Completion { shell } => Some(Ok(Output::Text(completion(*shell)))),
             Command::Raw(_)
+            | Command::Keys(_)
             | Command::Txn(_)
             | Command::Watch(_)
             | Command::Regions(_)
@@ -237,6 +238,6 @@ mod tests {
         let mut bash = bash.expect("there is a bash");
         bash.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
         let words = String::from_utf8(bash.wait_with_output().unwrap().stdout).unwrap();
-        assert!(words.contains("get batch-get put cas delete delete-range scan"), "{words}");
+        assert!(words.contains("get batch-get put cas add delete delete-range scan"), "{words}");
     }
 }

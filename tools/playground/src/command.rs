@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use ctl::args::{Data, Move, PeerLocation, Region, Regions};
+use ctl::args::{Data, Move, PeerLocation, Region, Regions, Scan};
 use ctl::output::{Output, Style};
 use ctl::{Command, Session};
 use proto::StoreId;
@@ -84,7 +84,7 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
         ("delete", [key]) => data(Data::Delete { key: (*key).to_owned() }),
         ("scan", [] | [_] | [_, _]) => {
             let word = |at: usize| words.get(at).copied().unwrap_or_default().to_owned();
-            data(Data::Scan { start: word(0), end: word(1), limit: 100, reverse: false, at: None })
+            data(Data::Scan(Scan { start: word(0), end: word(1), limit: 100, ..Scan::default() }))
         }
         ("watch", _) if is_raw => return Err(UsageError("raw keys cannot be watched".to_owned())),
         ("watch", [] | [_]) => Input::Watch(Some(rest.to_owned())),

@@ -140,7 +140,8 @@ error_responses! {
         kvrpcpb::GetResponse, kvrpcpb::CommitResponse, kvrpcpb::BatchRollbackResponse,
         kvrpcpb::ResolveLockResponse, tikvpb::CheckTxnStatusResponse, tikvpb::TxnHeartBeatResponse,
         tikvpb::CleanupResponse, tikvpb::CheckSecondaryLocksResponse,
-        tikvpb::ScanLockResponse, tikvpb::BufferBatchGetResponse
+        tikvpb::ScanLockResponse, tikvpb::BufferBatchGetResponse,
+        tinykvext::ValidateResponse, tinykvext::CountResponse
     ];
     (key, _) => Ok(Self { errors: vec![key], ..Self::default() }), [
         kvrpcpb::PrewriteResponse, tikvpb::PrewriteResponse, tikvpb::PessimisticLockResponse,
@@ -193,6 +194,21 @@ raw_write_responses!(
     tikvpb::RawCasResponse,
     tikvpb::RawDeleteRangeResponse
 );
+
+impl ErrorResponse for tinykvext::AtomicResponse {
+    fn with_region_error(error: Box<errorpb::Error>) -> Self {
+        Self { region_error: Some(error), ..Self::default() }
+    }
+
+    fn with_error(key: KeyError, _: String) -> Result<Self, Status> {
+        Ok(Self { error: Some(key.into()), ..Self::default() })
+    }
+
+    /// An error in the response would mean that nothing is written.
+    fn undetermined(text: String) -> Result<Self, Status> {
+        Err(Status::aborted(text))
+    }
+}
 
 fn failed_pair(error: KeyError) -> KvPair {
     KvPair { error: Some(error.into()), ..KvPair::default() }

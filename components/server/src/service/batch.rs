@@ -40,6 +40,7 @@ use prost::Message as _;
 use proto::tikvpb::batched_request::Request as AnyRequest;
 use proto::tikvpb::batched_response::Response as AnyResponse;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchedRequest, BatchedResponse};
+use proto::tinykvext::AtomicOperation;
 use server_common::limiter::{PART_BYTES, Permit};
 use slog::warn;
 use tokio::sync::mpsc;
@@ -288,7 +289,12 @@ fn list_length(request: &AnyRequest) -> usize {
         AnyRequest::RawBatchDelete(request) => request.keys.len(),
         AnyRequest::RawBatchScan(request) => request.ranges.len(),
         AnyRequest::ReadValues(request) => request.changes.len(),
+        AnyRequest::Atomic(request) => {
+            request.operation.as_ref().map_or(0, AtomicOperation::entries)
+        }
+        AnyRequest::Validate(request) => request.ranges.len(),
         AnyRequest::Get(_)
+        | AnyRequest::Count(_)
         | AnyRequest::Flush(_)
         | AnyRequest::BufferBatchGet(_)
         | AnyRequest::Cleanup(_)
@@ -418,6 +424,9 @@ fn handler(request: AnyRequest) -> Box<dyn AnyHandler> {
         AnyRequest::ScanChanges(request) => request,
         AnyRequest::AwaitChanges(request) => request,
         AnyRequest::ReadValues(request) => request,
+        AnyRequest::Atomic(request) => request,
+        AnyRequest::Validate(request) => request,
+        AnyRequest::Count(request) => request,
     }
 }
 

@@ -4,7 +4,7 @@
 //! | module | RPCs |
 //! |---|---|
 //! | `rpcs` | where unary RPCs arrive |
-//! | `raw`, `txn`, `tikv`, `coprocessor` | the handlers of reads and writes |
+//! | `raw`, `txn`, `tikv`, `atomic`, `coprocessor` | the handlers of reads and writes |
 //! | `delete_range`, `split` | the handlers that take several steps |
 //! | `limiter` | the limits on requests in progress |
 //! | `table` | the response type, the effect and the metric of each request |
@@ -20,6 +20,7 @@
 //! `storage` checks the rest of the request, and [`respond`](crate::respond) translates the error.
 
 mod admin;
+mod atomic;
 mod batch;
 mod coprocessor;
 mod delete_range;

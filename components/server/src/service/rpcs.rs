@@ -333,6 +333,27 @@ impl Tikv for Service {
         self.unary(Protocol::Tikv, request).await
     }
 
+    async fn kv_atomic(
+        &self,
+        request: Request<tinykvext::AtomicRequest>,
+    ) -> RpcResult<tinykvext::AtomicResponse> {
+        self.unary(Protocol::Tikv, request).await
+    }
+
+    async fn kv_validate(
+        &self,
+        request: Request<tinykvext::ValidateRequest>,
+    ) -> RpcResult<tinykvext::ValidateResponse> {
+        self.unary(Protocol::Tikv, request).await
+    }
+
+    async fn kv_count(
+        &self,
+        request: Request<tinykvext::CountRequest>,
+    ) -> RpcResult<tinykvext::CountResponse> {
+        self.unary(Protocol::Tikv, request).await
+    }
+
     async fn split_region(
         &self,
         request: Request<tikvpb::SplitRegionRequest>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::Timestamp;
 use proto::calls::Effect;
-use proto::kvrpcpb::{Action, CommitResponse, GetRequest, GetResponse, KvPair, LockInfo};
+use proto::kvrpcpb::{Action, CommitResponse, LockInfo};
 use proto::tikvpb::{
     self, Assertion, BatchGetRequest, BatchGetResponse, CheckSecondaryLocksRequest,
     CheckSecondaryLocksResponse, CheckTxnStatusResponse, CleanupRequest, CleanupResponse,
@@ -19,13 +19,13 @@ use server_common::limiter::Permit;
 use storage::txn::{
     AcquireLocks, Acquired, AsyncCommit, BatchGet, CheckSecondaries, CheckStatus, Commit,
     Heartbeat, Locking, Mutation, Prewrite, PrewriteOptions, Prewritten, PrimaryLock, ReleaseLocks,
-    ScanLocks, SecondaryStatus, StatusOptions, TxnStatus, WithCommitTs,
+    ScanLocks, SecondaryStatus, StatusOptions, TxnStatus,
 };
 use storage::{Abort, Error, KeyError, RequestContext};
 
 use super::read_pool::ResponseMemory;
-use super::txn::{pair, read_options};
-use super::{Dialect, Handler, Service, check_pairs, context, unsupported};
+use super::txn::read_options;
+use super::{Dialect, Handler, Service, context, unsupported};
 use crate::respond::{
     Protocol, RequestError, for_tikv, key_error, lock_info, pessimistic_lock_info,
 };
@@ -271,23 +271,12 @@ impl Handler for BatchGetRequest {
         permit: &Permit,
     ) -> Result<BatchGetResponse, RequestError> {
         let mut context = context(self.context);
-        let options = read_options(&mut context);
-        let mut get = BatchGet { keys: self.keys, version: self.version.into(), options };
+        let options = read_options(&mut context, self.need_commit_ts);
+        let get = BatchGet { keys: self.keys, version: self.version.into(), options };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let context = RequestContext::new(&context, &budget);
-        let pairs = if self.need_commit_ts {
-            get.options.committed.clear();
-            let rows = Box::pin(service.kv.read(context, WithCommitTs(get))).await?;
-            check_pairs(permit, rows.len())?;
-            rows.into_iter()
-                .map(|(row, commit_ts)| KvPair { commit_ts: commit_ts.get(), ..pair(row) })
-                .collect()
-        } else {
-            let rows = service.kv.read(context, get).await?;
-            check_pairs(permit, rows.len())?;
-            rows.into_iter().map(pair).collect()
-        };
+        let pairs = service.read_pairs(context, permit, get, self.need_commit_ts).await?;
         Ok(BatchGetResponse { region_error: None, pairs })
     }
 }
@@ -345,24 +334,6 @@ impl Handler for ScanLockRequest {
         by_key.extend(found.locks.iter().map(|it| (it.key.clone(), lock_info(it))));
         let locks = by_key.into_values().take(limit).collect();
         Ok(ScanLockResponse { locks, ..ScanLockResponse::default() })
-    }
-}
-
-impl Service {
-    /// Serves a get that asks for the commit timestamp, as a batch get of one key.
-    pub(super) async fn get_with_commit_ts(
-        &self,
-        request: GetRequest,
-        permit: &Permit,
-    ) -> Result<GetResponse, RequestError> {
-        let GetRequest { context, key, version, need_commit_ts } = request;
-        let batch = BatchGetRequest { context, keys: vec![key], version, need_commit_ts };
-        Ok(match batch.handle(self, permit).await?.pairs.pop() {
-            Some(KvPair { error, value, commit_ts, .. }) => {
-                GetResponse { error, value, commit_ts, ..GetResponse::default() }
-            }
-            None => GetResponse { not_found: true, ..GetResponse::default() },
-        })
     }
 }
 

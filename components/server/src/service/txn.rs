@@ -10,9 +10,10 @@ use proto::kvrpcpb::{
 };
 use server_common::limiter::Permit;
 use storage::mvcc::{Direction, Row};
+use storage::pipeline::Query;
 use storage::txn::{
-    CheckStatus, Commit, Get, Locking, Mutation, Prewrite, PrewriteOptions, ReadOptions,
-    ResolveLock, Rollback, Scan, StatusOptions, TxnStatus,
+    CheckStatus, Commit, Get, GetVersioned, Locking, Mutation, Prewrite, PrewriteOptions,
+    ReadOptions, ResolveLock, Rollback, Scan, StatusOptions, TxnStatus, WithCommitTs,
 };
 use storage::{Error, KeyError, RequestContext, Retryable};
 
@@ -23,18 +24,20 @@ use crate::respond::Protocol;
 use crate::respond::{RequestError, key_error, locked_pair};
 
 impl Handler for GetRequest {
-    async fn handle(self, service: &Service, permit: &Permit) -> Result<GetResponse, RequestError> {
-        if self.need_commit_ts {
-            return Box::pin(service.get_with_commit_ts(self, permit)).await;
-        }
+    async fn handle(self, service: &Service, _: &Permit) -> Result<GetResponse, RequestError> {
         let mut context = context(self.context);
         let get = Get {
             key: self.key,
             version: self.version.into(),
-            options: read_options(&mut context),
+            options: read_options(&mut context, self.need_commit_ts),
         };
-        Ok(match service.kv.read(&context, get).await? {
-            Some(value) => GetResponse { value, ..GetResponse::default() },
+        let found = if self.need_commit_ts {
+            service.kv.read(&context, GetVersioned(get)).await?
+        } else {
+            service.kv.read(&context, get).await?.map(|value| (value, Timestamp::ZERO))
+        };
+        Ok(match found {
+            Some((value, ts)) => GetResponse { value, commit_ts: ts.get(), ..Default::default() },
             None => GetResponse { not_found: true, ..GetResponse::default() },
         })
     }
@@ -58,13 +61,34 @@ impl Handler for ScanRequest {
             direction: if self.reverse { Direction::Reverse } else { Direction::Forward },
             end: self.end_key,
             keys_only: self.key_only,
-            options: read_options(&mut context),
+            options: read_options(&mut context, self.need_commit_ts),
         };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
-        let rows = service.kv.read(RequestContext::new(&context, &budget), scan).await?;
+        let context = RequestContext::new(&context, &budget);
+        let pairs = service.read_pairs(context, permit, scan, self.need_commit_ts).await?;
+        Ok(ScanResponse { region_error: None, pairs })
+    }
+}
+
+impl Service {
+    /// Executes a scan or a batch get.
+    pub(super) async fn read_pairs(
+        &self,
+        context: RequestContext<'_>,
+        permit: &Permit,
+        query: impl Query<Output = Vec<Row>>,
+        need_commit_ts: bool,
+    ) -> Result<Vec<KvPair>, RequestError> {
+        if !need_commit_ts {
+            let rows = self.kv.read(context, query).await?;
+            check_pairs(permit, rows.len())?;
+            return Ok(rows.into_iter().map(pair).collect());
+        }
+        let rows = Box::pin(self.kv.read(context, WithCommitTs(query))).await?;
         check_pairs(permit, rows.len())?;
-        Ok(ScanResponse { region_error: None, pairs: rows.into_iter().map(pair).collect() })
+        let versioned = |(row, ts): (Row, Timestamp)| KvPair { commit_ts: ts.get(), ..pair(row) };
+        Ok(rows.into_iter().map(versioned).collect())
     }
 }
 
@@ -178,7 +202,11 @@ impl Handler for ResolveLockRequest {
 }
 
 /// Takes the transactions whose outcome the client knows out of a context.
-pub(super) fn read_options(context: &mut kvrpcpb::Context) -> ReadOptions {
+pub(super) fn read_options(context: &mut kvrpcpb::Context, need_commit_ts: bool) -> ReadOptions {
+    if need_commit_ts {
+        // The value in a lock has no commit timestamp.
+        context.committed_locks.clear();
+    }
     ReadOptions {
         resolved: context.resolved_locks.drain(..).map(Timestamp::new).collect(),
         committed: context.committed_locks.drain(..).map(Timestamp::new).collect(),
@@ -186,7 +214,7 @@ pub(super) fn read_options(context: &mut kvrpcpb::Context) -> ReadOptions {
     }
 }
 
-pub(super) fn pair(row: Row) -> KvPair {
+fn pair(row: Row) -> KvPair {
     match row {
         Row::Value { key, value } => KvPair { error: None, key, value, ..Default::default() },
         Row::Locked(locked) => locked_pair(&locked),

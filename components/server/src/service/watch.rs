@@ -65,8 +65,9 @@ impl Watches {
             .iter()
             .cloned()
             .map(|(key, value)| key_change(key, value, timestamp.into()));
+        let previous = event.changes.previous().iter().cloned().map(Into::into).collect();
         Ok((
-            WatchResponse { timestamp, changes: changes.collect() },
+            WatchResponse { timestamp, changes: changes.collect(), previous },
             permit.expect("it is never closed"),
         ))
     }
@@ -176,12 +177,13 @@ impl Service {
     ) -> Result<WatchResponses, Status> {
         let watches = self.watches.clone().ok_or_else(standalone)?;
         let client = &watches.client;
-        let WatchRequest { start_key, end_key, since } = request.into_inner();
+        let WatchRequest { start_key, end_key, since, with_previous } = request.into_inner();
         let since = match since {
             0 => client.timestamp().await.map_err(|error| status(&error))?,
             since => Timestamp::new(since),
         };
         let watch = client.watch(start_key..end_key, since);
+        let watch = if with_previous { watch.with_previous() } else { watch };
         let responses = try_unfold((watches, watch, None), |(watches, mut watch, sent)| async {
             // The transport asks for the next message when the last one has left.
             drop(sent);

@@ -324,7 +324,7 @@ async fn reads_follow_the_outcomes_that_the_client_knows() {
         version: 99,
         key_only: true,
         reverse: true,
-        sample_step: 0,
+        ..ScanRequest::default()
     };
     assert_eq!(node.ask(scan).await.pairs, [row("b", "")]);
     let scan = ScanLockRequest { max_version: 99, end_key: "c".into(), ..Default::default() };

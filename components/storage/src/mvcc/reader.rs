@@ -57,6 +57,10 @@ impl<'a> MvccReader<'a> {
         MvccReader { reader, writes: None, target: Vec::new() }
     }
 
+    pub(crate) fn snapshot(&self) -> &'a dyn Reader {
+        self.reader
+    }
+
     /// Returns the lock on a key.
     pub fn lock(&self, user_key: &[u8]) -> Result<Option<Lock>> {
         self.reader.get(Cf::Lock, user_key)?.map(|record| Lock::parse(&record)).transpose()
@@ -98,7 +102,7 @@ impl<'a> MvccReader<'a> {
 
     /// Returns the value that is in the record at which [`walk`](Self::walk) has stopped, if the
     /// value is that short.
-    fn short_value(&self) -> Result<Option<Bytes>> {
+    pub(crate) fn short_value(&self) -> Result<Option<Bytes>> {
         let found = self.writes.as_ref().expect("a walk has stopped at a record").cursor.value();
         Ok(Write::parse_with_value(found)?.1.map(Bytes::copy_from_slice))
     }

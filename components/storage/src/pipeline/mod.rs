@@ -35,6 +35,7 @@ use crate::backend::{Changes, Reader, Storage};
 use crate::budget::{Budget, RequestContext, Unlimited};
 use crate::error::{Abort, KeyError, Result};
 use crate::limits::Limits;
+use crate::txn::atomic::Groups;
 use crate::txn::pessimistic::waits::LockWaits;
 use crate::txn::{DeleteRange, LockTable};
 use crate::watch::Watched;
@@ -49,6 +50,7 @@ pub(crate) struct Pipeline {
     pub(crate) raw_latches: Arc<Latches>,
     pub(crate) locks: Arc<LockTable>,
     pub(crate) waits: LockWaits,
+    pub(crate) groups: Groups,
     pub(crate) watched: Watched,
     reads: ReadExecutor,
 }
@@ -63,6 +65,7 @@ impl Pipeline {
             latches: Latches::new(limits.waiting_commands),
             raw_latches: Latches::new(limits.waiting_commands),
             waits: LockWaits::new(limits.lock_waiters),
+            groups: Groups::default(),
             watched: Watched::new(limits.change_waiters),
             reads: ReadExecutor::new(Arc::clone(&locks), limits),
             locks,
@@ -112,13 +115,25 @@ impl Pipeline {
         command: C,
     ) -> Result<Response<C>> {
         let latches = self.latch(command.latches()).await?;
+        self.perform_latched(context, command, latches).await
+    }
+
+    /// Executes a command that has its latches.
+    pub(crate) async fn perform_latched<C: Command>(
+        &self,
+        context: RequestContext<'_>,
+        command: C,
+        latches: LatchGuard,
+    ) -> Result<Response<C>> {
         let reader = self.storage.snapshot(context.region).await?;
         let (command, decision) = self.read_phase(command, &reader, context.budget).await?;
         let unlocked = command.unlocks(&decision);
         let mut writer = self.writer(context, &*reader, &latches);
         let Outcome { writes, response } = decision.finish(&command, &mut writer).await?;
         let range_delete = writer.range_delete;
-        self.notify(&command, unlocked);
+        if C::MAY_RELEASE_LOCKS {
+            self.notify(&command, unlocked);
+        }
         self.write(context.region, reader, writes, latches, range_delete).await?;
         Ok(response)
     }

@@ -70,6 +70,9 @@ pub trait Query: ReadPhase {
 
 /// A request that reads some keys, makes a decision, and writes them. After an error nothing is written.
 pub trait Command: ReadPhase<Output: Decision<Self>> + Sized {
+    /// Whether requests that wait for locks on its keys should try again after it.
+    const MAY_RELEASE_LOCKS: bool = true;
+
     /// Validates the request before it is executed.
     fn check(&self, limits: &Limits) -> Result<()>;
 

@@ -26,6 +26,17 @@ pub trait Timestamps: Send + Sync {
     /// meanwhile, so the call must fail soon if the scheduler is unreachable.
     fn next(&self) -> Pending<'_, Timestamp>;
 
+    /// Like [`next`](Self::next), for several timestamps in ascending order.
+    fn next_many(&self, count: usize) -> Pending<'_, Vec<Timestamp>> {
+        Box::pin(async move {
+            let mut timestamps = Vec::with_capacity(count);
+            for _ in 0..count {
+                timestamps.push(self.next().await?);
+            }
+            Ok(timestamps)
+        })
+    }
+
     /// Estimates the physical part of the next timestamp, without a request.
     fn now_ms(&self) -> u64;
 
@@ -60,8 +71,17 @@ impl Oracle {
 
     /// Returns a new timestamp.
     pub(crate) async fn next(&self) -> Result<Timestamp> {
+        self.source()?.next().await
+    }
+
+    /// Returns new timestamps in ascending order.
+    pub(crate) async fn next_many(&self, count: usize) -> Result<Vec<Timestamp>> {
+        self.source()?.next_many(count).await
+    }
+
+    fn source(&self) -> Result<&dyn Timestamps> {
         let why = "a standalone node has no timestamps; commit in two phases";
-        self.0.as_ref().ok_or_else(|| Error::invalid(why))?.next().await
+        self.0.as_deref().ok_or_else(|| Error::invalid(why))
     }
 
     /// Returns the time by which raw keys expire.

@@ -3,6 +3,7 @@
 //! Each function first [publishes](super::latches) the latches, and only then asks the scheduler. A reader that came
 //! before already had its timestamp, so it reads below the new one. A later reader waits for the outcome of the write.
 
+use bytes::Bytes;
 use proto::RegionId;
 use proto::Timestamp;
 
@@ -31,6 +32,20 @@ impl Writer<'_> {
     pub(crate) async fn commit_ts(&self, start_ts: Timestamp) -> Result<Timestamp> {
         self.latches.publish(self.region, start_ts);
         self.oracle.next().await
+    }
+
+    /// Returns ascending commit timestamps. It then releases the latches of the keys that are only read, because all later
+    /// writers of these commit later.
+    pub(crate) async fn commit_timestamps(
+        &self,
+        start_ts: Timestamp,
+        count: usize,
+        is_written: impl Fn(&Bytes) -> bool,
+    ) -> Result<Vec<Timestamp>> {
+        let unwritten = self.latches.publish_written(self.region, start_ts, is_written);
+        let timestamps = self.oracle.next_many(count).await?;
+        self.latches.release(unwritten);
+        Ok(timestamps)
     }
 
     /// Returns the time by which raw keys expire.

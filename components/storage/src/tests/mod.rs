@@ -6,6 +6,7 @@
 //! course runs without a label are in `unlabelled`.
 
 mod async_commit;
+mod atomic;
 mod budget;
 mod clocked;
 mod contract;

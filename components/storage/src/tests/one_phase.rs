@@ -22,16 +22,16 @@ use crate::txn::{
 use crate::{Changes, KeyError, Kv, Limits, Pending, RegionError, Result, Storage, Timestamps};
 
 /// A sentinel timestamp: the scheduler has not responded yet.
-const PENDING: u64 = 0;
+pub(super) const PENDING: u64 = 0;
 /// A sentinel timestamp: the scheduler is unreachable.
-const UNREACHABLE: u64 = 1;
+pub(super) const UNREACHABLE: u64 = 1;
 
 /// A storage that can delay a write, and a source of timestamps.
-struct Fixture {
+pub(super) struct Fixture {
     storage: Arc<Recorder>,
-    now: AtomicU64,
-    is_slow: AtomicBool,
-    is_deposed: AtomicBool,
+    pub(super) now: AtomicU64,
+    pub(super) is_slow: AtomicBool,
+    pub(super) is_deposed: AtomicBool,
     delayed: Mutex<Option<Changes>>,
 }
 
@@ -72,7 +72,7 @@ impl Wrapper for Fixture {
 
 impl Fixture {
     /// Commits `k` at 20 for a client that disconnects while the write is in flight.
-    fn abandon_commit(&self, builder: &Builder) -> Changes {
+    pub(super) fn abandon_commit(&self, builder: &Builder) -> Changes {
         self.is_slow.store(true, Relaxed);
         drop(waiting(commit(builder, 10, &[put(b"k", b"v")])));
         self.delayed.lock().take().unwrap()
@@ -80,7 +80,7 @@ impl Fixture {
 }
 
 /// Returns a store whose commit timestamps are 20, 30, and so on.
-fn store() -> (Builder, Arc<Fixture>) {
+pub(super) fn store() -> (Builder, Arc<Fixture>) {
     let mut builder = Builder::new();
     let fixture = Arc::new(Fixture {
         storage: Arc::clone(&builder.storage),
@@ -94,7 +94,7 @@ fn store() -> (Builder, Arc<Fixture>) {
     (builder, fixture)
 }
 
-fn prewrite(start_ts: u64, mutations: &[Mutation]) -> Prewrite {
+pub(super) fn prewrite(start_ts: u64, mutations: &[Mutation]) -> Prewrite {
     Prewrite {
         mutations: mutations.to_vec(),
         primary: mutations[0].key().clone(),

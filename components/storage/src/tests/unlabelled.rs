@@ -11,7 +11,7 @@ use crate::pipeline::Latches;
 #[test]
 fn acquire_latches() {
     let latches = Latches::new(0);
-    let mut first = latches.try_acquire(keys(&[&[], &[3], &[3, 0, 42]])).unwrap();
+    let first = latches.try_acquire(keys(&[&[], &[3], &[3, 0, 42]])).unwrap();
     assert!(latches.try_acquire(keys(&[&[]])).is_none());
     assert!(latches.try_acquire(keys(&[&[3, 0, 42]])).is_none());
 

@@ -6,7 +6,7 @@ use proto::Timestamp;
 use super::{Get, KEYS_PER_YIELD, Keys, Query, ReadOptions, ReadPhase, View};
 use crate::error::{KeyError, Result};
 use crate::limits::{Limits, ResponseSize};
-use crate::mvcc::{MvccReader, Row};
+use crate::mvcc::Row;
 use crate::pipeline::YieldNow;
 
 /// Reads several keys of a region in one snapshot.
@@ -59,42 +59,6 @@ impl ReadPhase for BatchGet {
             };
             size.add_row(&row)?;
             rows.push(row);
-        }
-        Ok(rows)
-    }
-}
-
-/// A [`BatchGet`] that also returns the commit timestamp of each value.
-///
-/// A lock has no commit timestamp, so the client must not list any as [committed](ReadOptions::committed).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WithCommitTs(pub BatchGet);
-
-impl Query for WithCommitTs {
-    fn check(&self, limits: &Limits) -> Result<()> {
-        self.0.check(limits)
-    }
-
-    fn version(&self) -> Timestamp {
-        self.0.version
-    }
-
-    fn reads(&self) -> (Keys<'_>, Timestamp) {
-        self.0.reads()
-    }
-}
-
-impl ReadPhase for WithCommitTs {
-    type Output = Vec<(Row, Timestamp)>;
-
-    async fn execute(&self, view: &View<'_>) -> Result<Vec<(Row, Timestamp)>> {
-        let mut rows = Vec::new();
-        for (count, row) in (1..).zip(self.0.execute(view).await?) {
-            if count % KEYS_PER_YIELD == 0 {
-                YieldNow::default().await;
-            }
-            let change = MvccReader::new(view.reader).newest_change(row.key(), self.0.version)?;
-            rows.push((row, change.map_or(Timestamp::ZERO, |(_, commit_ts)| commit_ts)));
         }
         Ok(rows)
     }

@@ -37,13 +37,15 @@
 //! regardless of its number of keys. [`ResolveLock`] runs one command for each page of locks.
 //!
 //! Each command serves the course and TiKV's clients. The course uses the default options, and does not need
-//! [`pessimistic`], [`heartbeat`], [`batch_get`] and [`read_options`].
+//! the modules that say so, such as [`pessimistic`], [`atomic`] and [`validate`].
 
 pub mod async_commit;
+pub mod atomic;
 pub mod batch_get;
 pub(crate) mod boundary;
 pub mod check_status;
 pub mod commit;
+pub mod count;
 pub mod delete_range;
 pub mod get;
 pub mod heartbeat;
@@ -58,11 +60,15 @@ pub mod rollback;
 pub mod scan;
 pub mod scan_changes;
 pub mod scan_locks;
+pub mod validate;
+pub mod versioned;
 
 pub use async_commit::{AsyncCommit, CheckSecondaries, SecondaryStatus};
-pub use batch_get::{BatchGet, WithCommitTs};
+pub use atomic::{Atomic, Evaluated};
+pub use batch_get::BatchGet;
 pub use check_status::{CheckStatus, PrimaryLock, StatusOptions, TxnStatus};
 pub use commit::Commit;
+pub use count::{Count, Counted};
 pub use delete_range::DeleteRange;
 pub use get::Get;
 pub use heartbeat::Heartbeat;
@@ -76,6 +82,8 @@ pub use rollback::Rollback;
 pub use scan::Scan;
 pub use scan_changes::{AllVersions, Change, ChangesFound, ReadValues, ScanChanges};
 pub use scan_locks::{LocksFound, ScanLocks};
+pub use validate::{Validate, Validated};
+pub use versioned::{GetVersioned, WithCommitTs};
 
 use crate::error::{Error, Result};
 use crate::pipeline::{Command, Keys, Latched, Outcome, Query, ReadPhase, View};

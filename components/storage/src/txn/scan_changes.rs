@@ -47,7 +47,7 @@ const VALUES_PAGE_BYTES: usize = 1 << 20;
 const VERSIONS_MAX: usize = 1024;
 
 /// The maximum number of locks in a response.
-const LOCKS_MAX: usize = 256;
+pub(super) const LOCKS_MAX: usize = 256;
 
 /// The number of keys that the search reads before it yields.
 const SEARCH_KEYS_PER_YIELD: usize = 1024;
@@ -349,7 +349,7 @@ impl ReadPhase for ReadValues {
 }
 
 /// Moves to the first record of the next key.
-fn leave(cursor: &mut dyn Cursor, user: &[u8]) -> Result<bool> {
+pub(super) fn leave(cursor: &mut dyn Cursor, user: &[u8]) -> Result<bool> {
     for _ in 0..STEPS_BEFORE_SEEK {
         if !cursor.is_valid() || split_key(cursor.key())?.0 != user {
             return Ok(cursor.is_valid());

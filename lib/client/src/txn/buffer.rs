@@ -6,6 +6,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use proto::tikvpb::{Mutation, Op};
 
+use crate::Entry;
+use crate::batch_get::by_key;
+
 /// The writes by key. The last write of a key wins.
 #[derive(Debug, Default)]
 pub(crate) struct Buffer {
@@ -48,7 +51,8 @@ impl Buffer {
         self.range(start, end).count()
     }
 
-    fn range<'a>(
+    /// Returns the writes in a range, without locks.
+    pub(crate) fn range<'a>(
         &'a self,
         start: &Bytes,
         end: &'a Bytes,
@@ -60,20 +64,17 @@ impl Buffer {
     }
 
     /// Applies the writes to the pairs of a range.
-    pub(crate) fn overlay(
-        &self,
-        read: Vec<(Bytes, Bytes)>,
-        start: &Bytes,
-        end: &Bytes,
-    ) -> Vec<(Bytes, Bytes)> {
-        let mut merged: BTreeMap<Bytes, Bytes> = read.into_iter().collect();
+    pub(crate) fn overlay(&self, read: Vec<Entry>, start: &Bytes, end: &Bytes) -> Vec<Entry> {
+        let mut merged = by_key(read);
         for (key, write) in self.range(start, end) {
             match write {
-                Write::Put(value) => drop(merged.insert(key.clone(), value.clone())),
+                Write::Put(value) => {
+                    merged.insert(key.clone(), Entry::unversioned(key.clone(), value.clone()));
+                }
                 Write::Delete | Write::Lock => drop(merged.remove(key)),
             }
         }
-        merged.into_iter().collect()
+        merged.into_values().collect()
     }
 
     /// Returns the writes in the order of their keys.
@@ -116,9 +117,9 @@ mod tests {
         assert_eq!(buffer.get(b"b"), Some(&last), "a lock must not replace the last write");
         assert_eq!((buffer.get(b"c"), buffer.get(b"e")), (Some(&Write::Delete), None));
         let read = [("a", "1"), ("c", "1"), ("d", "1")];
-        let read = read.map(|(key, value)| (bytes(key), bytes(value))).to_vec();
+        let read = read.map(|(key, value)| Entry::unversioned(bytes(key), bytes(value))).to_vec();
         let seen = buffer.overlay(read, &bytes("a"), &bytes("m"));
-        let seen: Vec<_> = seen.iter().map(|(key, value)| (&key[..], &value[..])).collect();
+        let seen: Vec<_> = seen.iter().map(|it| (&it.key[..], &it.value[..])).collect();
         assert_eq!(seen, [(&b"a"[..], &b"1"[..]), (b"b", b"3"), (b"d", b"1")]);
         assert_eq!(buffer.count(&bytes(""), &bytes("")), 3);
         let ops: Vec<i32> = buffer.into_mutations().iter().map(|mutation| mutation.op).collect();

@@ -5,6 +5,7 @@
 //!   prewrite   a              lock every key, and write the values; a is the primary, and comes first
 //!   prewrite      b  c
 //!   timestamp  ts             greater than the timestamp of every read that did not see the locks
+//!   validate                  only if the transaction is serializable: its reads still hold at ts
 //!   commit     a       <----  the commit point: before it nothing is written, after it everything is
 //!   commit        b  c        the secondary keys; other clients can do this as well
 //! ```
@@ -28,8 +29,10 @@ use tokio::sync::oneshot;
 
 use super::Transaction;
 use super::phase::{self, BATCH_BYTES, Commit, Phase, Prewrite, Rollback};
+use super::validate::Reads;
 use proto::Timestamp;
 use rpc::Environment;
+use rpc::backoff::Reason;
 use rpc::error::{Cause, Result};
 use rpc::failure::check_key_error;
 use rpc::request::{Operation, Requests};
@@ -78,21 +81,47 @@ pub(super) struct Committer<E> {
     pub(super) prewrite: Prewrite,
     /// All keys, the primary key first.
     pub(super) keys: Vec<Bytes>,
+    reads: Reads,
+}
+
+/// Returns a new timestamp above `floor`. Stores accept commits that are slightly ahead of the scheduler, and a write
+/// below such a version would be hidden.
+pub(crate) async fn timestamp_after<E: Environment>(
+    requests: &Requests<E>,
+    operation: &mut Operation,
+    floor: Timestamp,
+) -> Result<Timestamp, Cause> {
+    loop {
+        let now = requests.environment.timestamp().await.map_err(|error| {
+            operation.record_failure("the scheduler", &error);
+            error.cause().clone()
+        })?;
+        if now > floor {
+            return Ok(now);
+        }
+        operation.record_failure("the scheduler", &format!("a key has the future version {floor}"));
+        requests.pause(operation, Reason::Conflict).await?;
+    }
 }
 
 /// Commits a transaction that has at least one write.
-pub(super) async fn run<E: Environment>(txn: &mut Transaction<E>) -> Result<Committed> {
+pub(super) async fn run<E: Environment>(
+    txn: &mut Transaction<E>,
+    reads: Reads,
+) -> Result<Committed> {
     let mutations = std::mem::take(&mut txn.buffer).into_mutations();
-    let committer = Committer::new(txn, &mutations);
+    // A prewrite that decides the outcome would leave no time for a validation.
+    let two_phase = txn.options.two_phase || !reads.ranges.is_empty();
+    let committer = Committer::new(txn, &mutations, reads);
     let mut progress = Progress::Nothing;
-    if !txn.options.two_phase {
+    if !two_phase {
         progress = committer.one_phase(&mutations).await?;
     }
     let done = if let Progress::Committed(at) = progress {
         Committed { at: Some(at), secondaries: None }
     } else {
         txn.locks.keep_alive(&committer.prewrite.primary);
-        if progress == Progress::Nothing && !txn.options.two_phase {
+        if progress == Progress::Nothing && !two_phase {
             progress = Box::pin(committer.async_commit(&mutations)).await?;
         }
         Box::pin(committer.finish(progress, mutations)).await.inspect_err(|error| {
@@ -107,7 +136,7 @@ pub(super) async fn run<E: Environment>(txn: &mut Transaction<E>) -> Result<Comm
 }
 
 impl<E: Environment> Committer<E> {
-    fn new(txn: &Transaction<E>, mutations: &[Mutation]) -> Self {
+    fn new(txn: &Transaction<E>, mutations: &[Mutation], reads: Reads) -> Self {
         let mut keys: Vec<Bytes> = mutations.iter().map(|mutation| mutation.key.clone()).collect();
         if let Some(primary) = txn.locks.requested.first() {
             let before = keys.partition_point(|key| key < primary);
@@ -121,7 +150,7 @@ impl<E: Environment> Committer<E> {
             locked,
             txn_size: keys.len() as u64,
         };
-        Committer { requests: Arc::clone(&txn.snapshot.requests), prewrite, keys }
+        Committer { requests: Arc::clone(&txn.snapshot.requests), prewrite, keys, reads }
     }
 
     /// Does what is left of a commit with locks.
@@ -152,17 +181,17 @@ impl<E: Environment> Committer<E> {
         Box::pin(self.requests.run("prewrite", prewrite)).await
     }
 
+    /// Returns a timestamp at which the transaction may commit.
     async fn commit_timestamp(&self, operation: &mut Operation) -> Result<Timestamp, Cause> {
         let start_ts = self.prewrite.start.ts;
-        let taken = self.requests.environment.timestamp().await;
-        let commit_ts = taken.map_err(|error| {
-            operation.record_failure("the scheduler", &error);
-            error.cause().clone()
-        })?;
+        let seen_ts = self.prewrite.locked.values().copied().max().unwrap_or(0);
+        let commit_ts = timestamp_after(&self.requests, operation, seen_ts.into()).await?;
         if commit_ts <= start_ts {
             let text = format!("the timestamp went backwards from {start_ts} to {commit_ts}");
             return Err(Cause::Malformed(text));
         }
+        operation.rename("commit");
+        self.reads.validate(&self.requests, operation, commit_ts).await?;
         Ok(commit_ts)
     }
 

@@ -1,4 +1,4 @@
-//! Transactions with snapshot isolation.
+//! Transactions with snapshot isolation, or serializable ones.
 //!
 //! A transaction reads the data at its start timestamp, and buffers its writes. The commit writes all of them
 //! at one later timestamp, or nothing. If another transaction has written one of the keys since the start,
@@ -21,6 +21,7 @@
 //! ```text
 //!   Transaction = Snapshot (snapshot)  reads at the start timestamp
 //!               + Buffer   (buffer)    writes until the commit
+//!               + ReadSet  (read_set, validate)       if it is serializable
 //!               + Lease                protects it from GC
 //!               + Locks    (pessimistic, heartbeat)   locks before the commit
 //!       commit -> one_phase            one request, if all keys are in one region
@@ -37,14 +38,17 @@ mod async_commit;
 mod buffer;
 mod changes;
 mod commit;
+mod count;
 mod heartbeat;
 mod one_phase;
 mod pessimistic;
 mod phase;
+mod read_set;
 mod snapshot;
 mod transact;
+mod validate;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -58,13 +62,20 @@ use self::buffer::{Buffer, Write};
 pub use self::changes::ChangesPage;
 pub(crate) use self::changes::{into_pair, scan_changes};
 pub use self::commit::Committed;
+pub(crate) use self::commit::timestamp_after;
+pub(crate) use self::one_phase::decide;
 use self::pessimistic::Locks;
 pub use self::phase::batch_len;
+use self::read_set::ReadSet;
 pub use self::snapshot::Snapshot;
-pub(crate) use self::snapshot::is_rejected;
-use crate::KeyRange;
+pub(crate) use self::snapshot::{get_entry, is_rejected};
+use self::validate::Reads;
+pub(crate) use self::validate::check_history;
+use crate::batch_get::by_key;
+use crate::entry::Versions;
 use crate::into_bytes::IntoBytes;
 use crate::scan::{Pairs, Position, Scan, Source};
+use crate::{Entry, KeyRange};
 use proto::Timestamp;
 use rpc::error::{Cause, Error, Result};
 use rpc::lease::Lease;
@@ -74,8 +85,8 @@ use rpc::{Environment, Network};
 /// How a transaction runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// If the transaction writes, it also [locks](Transaction::lock) the keys of its gets and the rows of its scans.
-    /// This prevents write skew, except through keys that others *add* to a scanned range.
+    /// If the transaction writes, its commit fails if another one has changed a key or a range that it has read. This
+    /// prevents write skew. It takes two phases, unless the transaction writes or locks each key that it reads.
     pub serializable: bool,
     /// Uses neither one-phase nor async commit. This is slower, but after an unknown outcome, a read is enough to
     /// decide it.
@@ -90,8 +101,8 @@ pub struct Transaction<E: Environment = Network> {
     locks: Locks<E>,
     /// Whether the application has read from the snapshot, which then cannot advance any more.
     has_read: AtomicBool,
-    /// The keys that a serializable transaction has read.
-    reads: Mutex<BTreeSet<Bytes>>,
+    /// What a serializable transaction has read.
+    reads: Mutex<ReadSet>,
     /// The last error of a read or a lock. The application may return it as an error of its own type.
     last_failure: Mutex<Option<Error>>,
     _lease: Lease<E>,
@@ -123,19 +134,32 @@ impl<E: Environment> Transaction<E> {
 
     /// Returns the value of a key: the one that the transaction has written, or the one in its snapshot.
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>> {
-        let key = key.into_bytes();
+        Ok(self.entry(key.into_bytes(), Versions::Without).await?.map(|entry| entry.value))
+    }
+
+    /// Like [`get`](Self::get), with the version of the value.
+    pub async fn get_versioned(&self, key: impl IntoBytes) -> Result<Option<Entry>> {
+        self.entry(key.into_bytes(), Versions::With).await
+    }
+
+    async fn entry(&self, key: Bytes, versions: Versions) -> Result<Option<Entry>> {
+        let unversioned = |value: &Bytes| Entry::unversioned(key.clone(), value.clone());
         match self.buffer.get(&key) {
-            Some(Write::Put(value)) => Ok(Some(value.clone())),
-            Some(Write::Delete) => Ok(None),
-            Some(Write::Lock) | None => {
-                let value = match self.locks.held.get(&key) {
-                    Some(held) if held.at >= self.version() => held.value.clone(),
-                    Some(_) | None => self.noting_failure(self.snapshot.get(&key).await)?,
-                };
-                self.note_reads([&key]);
-                Ok(value)
-            }
+            Some(Write::Put(value)) => return Ok(Some(unversioned(value))),
+            Some(Write::Delete) => return Ok(None),
+            Some(Write::Lock) | None => {}
         }
+        let entry = match self.locks.held.get(&key).filter(|held| held.at >= self.version()) {
+            Some(held) if versions == Versions::Without => Ok(held.value.as_ref().map(unversioned)),
+            Some(held) => {
+                let at_lock = Snapshot::new(Arc::clone(&self.snapshot.requests), held.at);
+                Box::pin(at_lock.entry(key.clone(), versions)).await
+            }
+            None => self.snapshot.entry(key.clone(), versions).await,
+        };
+        let entry = self.noting_failure(entry)?;
+        self.note_read(|reads| reads.add_key(&key));
+        Ok(entry)
     }
 
     /// Returns the values of those keys that exist, as [`get`](Self::get) does, with fewer requests.
@@ -143,14 +167,31 @@ impl<E: Environment> Transaction<E> {
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,
     ) -> Result<BTreeMap<Bytes, Bytes>> {
+        Ok(self.entries(keys, Versions::Without).await?.into_iter().map(Into::into).collect())
+    }
+
+    /// Like [`batch_get`](Self::batch_get), with the versions of the values.
+    pub async fn batch_get_versioned(
+        &self,
+        keys: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> Result<BTreeMap<Bytes, Entry>> {
+        Ok(by_key(self.entries(keys, Versions::With).await?))
+    }
+
+    async fn entries(
+        &self,
+        keys: impl IntoIterator<Item = impl IntoBytes>,
+        versions: Versions,
+    ) -> Result<Vec<Entry>> {
         let (own, others): (Vec<Bytes>, Vec<Bytes>) = keys
             .into_iter()
             .map(IntoBytes::into_bytes)
             .partition(|key| self.buffer.get(key).is_some() || self.locks.held.contains_key(key));
-        let mut found = self.noting_failure(self.snapshot.batch_get(others.clone()).await)?;
-        self.note_reads(&others);
+        let mut found =
+            self.noting_failure(self.snapshot.entries(others.clone(), versions).await)?;
+        self.note_read(|reads| others.iter().for_each(|key| reads.add_key(key)));
         for key in own {
-            found.extend(self.get(key.clone()).await?.map(|value| (key, value)));
+            found.extend(self.entry(key, versions).await?);
         }
         Ok(found)
     }
@@ -163,20 +204,17 @@ impl<E: Environment> Transaction<E> {
     /// Reads the next page of a scan.
     async fn read_page(&self, scan: &mut Position) -> Result<Pairs> {
         let wanted = scan.page;
+        let before = scan.clone();
         let mut pairs = Vec::new();
         while pairs.is_empty() && scan.has_more() {
-            let Position { mut start, mut end, .. } = scan.clone();
+            let step = scan.clone();
             // Each buffered write may hide one pair of the snapshot, so the client reads more.
-            let hidden = self.buffer.count(&start, &end).min(snapshot::PAGE as usize);
+            let hidden = self.buffer.count(&step.start, &step.end).min(snapshot::PAGE as usize);
             scan.page = scan.page.saturating_add(u32::try_from(hidden).unwrap_or_default());
             let read = self.noting_failure(self.snapshot.read_page(scan).await)?;
             scan.page = scan.page.min(wanted);
             // Buffered writes beyond the part that was read must not appear too early.
-            match scan.next() {
-                Some(next) if scan.is_reverse => start = next,
-                Some(next) => end = next,
-                None => {}
-            }
+            let KeyRange { start, end } = scan.passed_since(&step);
             pairs = self.buffer.overlay(read, &start, &end);
         }
         if scan.is_reverse {
@@ -184,9 +222,10 @@ impl<E: Environment> Transaction<E> {
         }
         if pairs.len() > wanted as usize {
             pairs.truncate(wanted as usize);
-            scan.resume_after(&pairs[pairs.len() - 1].0);
+            scan.resume_after(&pairs[pairs.len() - 1].key);
         }
-        self.note_reads(pairs.iter().map(|(key, _)| key));
+        let KeyRange { start, end } = scan.passed_since(&before);
+        self.note_read(|reads| reads.add(&start, &end));
         Ok(pairs)
     }
 
@@ -213,12 +252,16 @@ impl<E: Environment> Transaction<E> {
         result.inspect_err(|error| *self.last_failure.lock() = Some(error.clone()))
     }
 
-    fn note_reads<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes>) {
+    fn note_read(&self, add: impl FnOnce(&mut ReadSet)) {
         self.has_read.store(true, Ordering::Relaxed);
         if self.options.serializable {
-            // A copy, because the key of a row keeps its whole response in memory.
-            self.reads.lock().extend(keys.into_iter().map(|key| Bytes::copy_from_slice(key)));
+            add(&mut self.reads.lock());
         }
+    }
+
+    /// Returns the approximate memory in which a serializable transaction remembers its reads.
+    pub fn read_set_bytes(&self) -> usize {
+        self.reads.lock().memory()
     }
 
     fn write(&mut self, operation: &'static str, key: Bytes, write: Write) -> Result<()> {
@@ -235,13 +278,17 @@ impl<E: Environment> Transaction<E> {
         if self.buffer.is_empty() {
             return Ok(Committed::nothing());
         }
-        for key in self.reads.get_mut().iter().chain(&self.locks.requested) {
+        for key in &self.locks.requested {
             self.buffer.write(key.clone(), Write::Lock);
         }
+        let is_prewritten = |key: &[u8]| self.buffer.get(key).is_some();
+        let ranges = std::mem::take(self.reads.get_mut()).into_ranges(is_prewritten);
+        let ranges = ranges.map_err(|cause| Error::without_attempts("commit", cause))?;
+        let reads = Reads { ranges, version: self.version(), start_ts: self.start() };
         let (sender, receiver) = oneshot::channel();
         // The separate task releases the locks even if the caller stops waiting.
         Arc::clone(&self.snapshot.requests.environment).spawn(async move {
-            let _ = sender.send(commit::run(&mut self).await);
+            let _ = sender.send(commit::run(&mut self, reads).await);
         });
         receiver
             .await

@@ -11,18 +11,19 @@
 
 use std::pin::pin;
 
-use proto::kvrpcpb::GetRequest;
+use bytes::Bytes;
 use proto::tikvpb::{Mutation, PrewriteRequest};
 use rpc::keys::encode;
 use rpc::locks::resolve::status_request;
 
 use super::commit::{Committer, Progress};
 use super::phase::{BATCH_BYTES, BULK_BYTES, Phase};
+use super::validate::check_history;
 use proto::Timestamp;
 use rpc::Environment;
 use rpc::error::{Cause, Result};
 use rpc::failure::{Outcome, locks_of};
-use rpc::request::Operation;
+use rpc::request::{Operation, Requests};
 
 impl<E: Environment> Committer<E> {
     /// Commits sorted writes with one request, if that is possible.
@@ -53,7 +54,8 @@ impl<E: Environment> Committer<E> {
     ) -> Result<Progress> {
         let requests = &self.requests;
         if operation.is_unknown() {
-            let mut status = Box::pin(self.decide());
+            let mut status =
+                Box::pin(decide(requests, &self.prewrite.primary, self.prewrite.start.ts));
             match requests.within(requests.config.commit_total, status.as_mut()).await.flatten() {
                 Some(Timestamp::ZERO) => {
                     operation.set_known();
@@ -114,31 +116,23 @@ impl<E: Environment> Committer<E> {
             }
         }
     }
+}
 
-    /// Rolls the transaction back unless it is committed. Returns the commit timestamp or zero, if the store knows it.
-    async fn decide(&self) -> Option<Timestamp> {
-        let requests = &self.requests;
-        let primary = &self.prewrite.primary;
-        let key = encode(primary);
-        let start_ts = self.prewrite.start.ts;
-        let mut operation = requests.operation("commit");
-        let check = status_request(primary.clone(), start_ts, Timestamp::MAX);
-        let (status, _) = requests.send(&mut operation, &key, &check).await.ok()?;
-        if status.error.is_some() || status.lock_ttl > 0 {
-            return None;
-        }
-        if status.commit_version == 0 {
-            // If garbage collection may have removed the commit record, the store rejects this read.
-            let get = GetRequest {
-                key: primary.clone(),
-                version: start_ts.get(),
-                ..GetRequest::default()
-            };
-            let (read, _) = requests.send(&mut operation, &key, &get).await.ok()?;
-            if read.error.is_some_and(|error| error.locked.is_none()) {
-                return None;
-            }
-        }
-        Some(status.commit_version.into())
+/// Rolls a transaction back unless it is committed. Returns the commit timestamp or zero, if the store knows it.
+pub(crate) async fn decide<E: Environment>(
+    requests: &Requests<E>,
+    primary: &Bytes,
+    start_ts: Timestamp,
+) -> Option<Timestamp> {
+    let mut operation = requests.operation("commit");
+    let check = status_request(primary.clone(), start_ts, Timestamp::MAX);
+    let (status, _) = requests.send(&mut operation, &encode(primary), &check).await.ok()?;
+    if status.error.is_some() || status.lock_ttl > 0 {
+        return None;
     }
+    if status.commit_version == 0 {
+        // The commit record may have existed.
+        check_history(requests, [primary.clone()].into(), start_ts).await.ok()?;
+    }
+    Some(status.commit_version.into())
 }

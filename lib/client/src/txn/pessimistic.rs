@@ -21,10 +21,10 @@ use bytes::Bytes;
 use proto::tikvpb::{Mutation, Op, PessimisticLockRequest, WakeUpMode};
 use rpc::keys::{check_key, encode};
 
-use super::Transaction;
 use super::buffer::Write;
 use super::heartbeat::{Heartbeat, Start};
 use super::phase::{self, Release};
+use super::{Transaction, timestamp_after};
 use crate::into_bytes::IntoBytes;
 use proto::Timestamp;
 use rpc::Environment;
@@ -96,14 +96,16 @@ impl<E: Environment> Transaction<E> {
         self.locks.is_incomplete = true;
         let version = self.version();
         let has_read = *self.has_read.get_mut();
-        let held = Box::pin(self.locks.request(key, version)).await.and_then(|held| {
-            if held.at > version && has_read && !may_be_newer {
-                let conflict =
-                    Conflict { started_at: version, committed_at: held.at, key: key.clone() };
-                return Err(Error::without_attempts(NAME, Cause::Conflict(Box::new(conflict))));
-            }
-            Ok(held)
-        });
+        let needs_issued = self.options.serializable && !has_read;
+        let held =
+            Box::pin(self.locks.request(key, version, needs_issued)).await.and_then(|held| {
+                if held.at > version && has_read && !may_be_newer {
+                    let conflict =
+                        Conflict { started_at: version, committed_at: held.at, key: key.clone() };
+                    return Err(Error::without_attempts(NAME, Cause::Conflict(Box::new(conflict))));
+                }
+                Ok(held)
+            });
         // A deadlock ends only when its victim releases its locks.
         let held = self.noting_failure(held).inspect_err(|_| self.locks.release())?;
         if !has_read {
@@ -142,10 +144,23 @@ impl<E: Environment> Locks<E> {
         self.heartbeat.get_or_insert_with(|| Heartbeat::new(&self.requests, &self.start, primary));
     }
 
-    async fn request(&mut self, key: &Bytes, version: Timestamp) -> Result<LockedValue> {
+    /// Locks a key. With `needs_issued`, it returns only when the scheduler has passed the version of the key: the snapshot
+    /// moves there, and a validation would miss a later commit below it.
+    async fn request(
+        &mut self,
+        key: &Bytes,
+        version: Timestamp,
+        needs_issued: bool,
+    ) -> Result<LockedValue> {
         check_key(key).map_err(|cause| Error::without_attempts(NAME, cause))?;
         self.requested.push(key.clone());
-        let wait = async |operation: &mut Operation| self.wait(operation, key, version).await;
+        let wait = async |operation: &mut Operation| {
+            let held = self.wait(operation, key, version).await?;
+            if needs_issued && held.at > version {
+                timestamp_after(&self.requests, operation, held.at).await?;
+            }
+            Ok(held)
+        };
         self.requests.run(NAME, wait).await
     }
 

@@ -12,9 +12,10 @@ use proto::kvrpcpb::{GetRequest, KvPair, ScanRequest};
 use proto::region::{ends_within, is_before_end};
 use rpc::keys::{check_key, encode, first_key};
 
-use crate::KeyRange;
+use crate::entry::Versions;
 use crate::into_bytes::IntoBytes;
 use crate::scan::{Pairs, Position, Scan, Source};
+use crate::{Entry, KeyRange};
 use proto::Timestamp;
 use rpc::Route;
 use rpc::error::{Cause, Result};
@@ -49,29 +50,36 @@ impl<E: Environment> Snapshot<E> {
 
     /// Returns the value of a key.
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>> {
-        let key = key.into_bytes();
-        let get = async |operation: &mut Operation| self.try_get(operation, key.clone()).await;
+        Ok(self.entry(key.into_bytes(), Versions::Without).await?.map(|entry| entry.value))
+    }
+
+    /// Returns the value of a key with its version.
+    pub async fn get_versioned(&self, key: impl IntoBytes) -> Result<Option<Entry>> {
+        self.entry(key.into_bytes(), Versions::With).await
+    }
+
+    pub(super) async fn entry(&self, key: Bytes, versions: Versions) -> Result<Option<Entry>> {
+        let get = async |operation: &mut Operation| self.try_get(operation, key, versions).await;
         self.requests.run("get", get).await
     }
 
-    pub(super) async fn try_get(
+    pub(crate) async fn try_get(
         &self,
         operation: &mut Operation,
         key: Bytes,
-    ) -> Result<Option<Bytes>, Cause> {
-        check_key(&key)?;
-        let encoded = encode(&key);
+        versions: Versions,
+    ) -> Result<Option<Entry>, Cause> {
         let version = self.version.get();
-        let request = GetRequest { key, version, ..GetRequest::default() };
+        let need_commit_ts = versions == Versions::With;
+        let request = GetRequest { context: None, key, version, need_commit_ts };
         loop {
-            let (response, _) = self.requests.send(operation, &encoded, &request).await?;
-            match response.error.map(|error| KeyFailure::from_key_error(*error)) {
-                None => return Ok((!response.not_found).then_some(response.value)),
-                Some(KeyFailure::Locked(lock)) => {
+            match get_entry(&self.requests, operation, &request).await? {
+                Ok(entry) => return Ok(entry),
+                Err(KeyFailure::Locked(lock)) => {
                     Box::pin(self.requests.resolve_for_read(operation, vec![lock], self.version))
                         .await?;
                 }
-                Some(KeyFailure::Final(cause)) => return Err(cause),
+                Err(KeyFailure::Final(cause)) => return Err(cause),
             }
         }
     }
@@ -101,6 +109,8 @@ impl<E: Environment> Snapshot<E> {
                     reverse,
                     limit,
                     version,
+                    key_only: scan.keys_only,
+                    need_commit_ts: scan.versions == Versions::With,
                     ..Default::default()
                 };
                 let Some(response) = self.requests.try_read(operation, &route, &request).await?
@@ -113,7 +123,7 @@ impl<E: Environment> Snapshot<E> {
                 let is_full = response.pairs.len() >= limit as usize;
                 let exit = first_key(scan.exit(&route.region));
                 scan.advance(response.pairs.last().map(key_of), is_full, &exit);
-                found.extend(self.values_of(operation, response.pairs).await?);
+                found.extend(self.values_of(operation, response.pairs, scan.versions).await?);
             }
             Ok(found)
         };
@@ -145,14 +155,14 @@ impl<E: Environment> Snapshot<E> {
         &self,
         operation: &mut Operation,
         page: Vec<KvPair>,
-    ) -> Result<Vec<(Bytes, Bytes)>, Cause> {
+        versions: Versions,
+    ) -> Result<Vec<Entry>, Cause> {
         let mut pairs = Vec::with_capacity(page.len());
-        for pair in page {
-            match pair.error.map(|error| KeyFailure::from_key_error(*error)) {
-                None => pairs.push((pair.key, pair.value)),
+        for mut pair in page {
+            match pair.error.take().map(|error| KeyFailure::from_key_error(*error)) {
+                None => pairs.push(Entry::of_pair(pair)),
                 Some(KeyFailure::Locked(lock)) => {
-                    let value = self.try_get(operation, lock.key.clone()).await?;
-                    pairs.extend(value.map(|value| (lock.key, value)));
+                    pairs.extend(self.try_get(operation, lock.key, versions).await?);
                 }
                 Some(KeyFailure::Final(cause)) => return Err(cause),
             }
@@ -165,6 +175,22 @@ impl<E: Environment> Source for Snapshot<E> {
     fn read<'a>(&'a self, position: &'a mut Position) -> BoxFuture<'a, Result<Pairs>> {
         Box::pin(self.read_page(position))
     }
+}
+
+/// Sends a get until a store executes it.
+pub(crate) async fn get_entry<E: Environment>(
+    requests: &Requests<E>,
+    operation: &mut Operation,
+    request: &GetRequest,
+) -> Result<Result<Option<Entry>, KeyFailure>, Cause> {
+    check_key(&request.key)?;
+    let (response, _) = requests.send(operation, &encode(&request.key), request).await?;
+    if let Some(error) = response.error {
+        return Ok(Err(KeyFailure::from_key_error(*error)));
+    }
+    let version = response.commit_ts.into();
+    let entry = Entry { key: request.key.clone(), value: response.value, version };
+    Ok(Ok((!response.not_found).then_some(entry)))
 }
 
 /// Returns whether the store rejected the page. The response reports this error only inside its pairs.

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Options, Transaction};
+use super::{Committed, Options, Transaction};
 use crate::Client;
 use rpc::Environment;
 use rpc::backoff::{Backoff, Reason};
@@ -80,6 +80,15 @@ impl<E: Environment> Client<E> {
         options: Options,
         work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A> + Clone,
     ) -> Result<T, A> {
+        Ok(self.transact_committed(options, work).await?.0)
+    }
+
+    /// Like [`transact_with`](Self::transact_with), and also returns the commit with its timestamp.
+    pub async fn transact_committed<T, A: From<Error>>(
+        &self,
+        options: Options,
+        work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A> + Clone,
+    ) -> Result<(T, Committed), A> {
         let Requests { environment, clock, config, .. } = &*self.requests;
         let start = clock.now();
         let mut backoff = Backoff::new(self.requests.new_rng());
@@ -107,7 +116,7 @@ impl<E: Environment> Client<E> {
         options: Options,
         work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A>,
         contested: &BTreeSet<Bytes>,
-    ) -> Result<T, FailedRun<A>> {
+    ) -> Result<(T, Committed), FailedRun<A>> {
         let mut txn = self.begin_with(options).await?;
         // All callers lock in the order of the keys, so these locks alone cause no deadlock.
         for key in contested {
@@ -116,8 +125,7 @@ impl<E: Environment> Client<E> {
         let result = work(&mut txn).await;
         let cause = txn.last_failure.get_mut().take();
         let value = result.map_err(|error| FailedRun { error, cause })?;
-        txn.commit().await?;
-        Ok(value)
+        Ok((value, txn.commit().await?))
     }
 }
 

@@ -9,6 +9,9 @@ use util_core::memory::Charge;
 
 use proto::Timestamp;
 
+use super::previous::Previous;
+use crate::Entry;
+
 /// The memory of a change in addition to its key and value.
 pub(super) const CHANGE_BYTES: usize = 256;
 
@@ -29,7 +32,7 @@ impl Event {
 
     /// Returns the approximate memory of the changes.
     pub fn bytes(&self) -> usize {
-        self.changes.0.bytes
+        self.changes.shared.bytes + self.changes.previous.as_ref().map_or(0, |it| it.bytes)
     }
 }
 
@@ -37,7 +40,10 @@ type Change = (Bytes, Option<Bytes>);
 
 /// The changes of an event. Clones share them.
 #[derive(Clone)]
-pub struct Changes(Arc<Shared>);
+pub struct Changes {
+    shared: Arc<Shared>,
+    previous: Option<Arc<Previous>>,
+}
 
 struct Shared {
     changes: Vec<Change>,
@@ -51,7 +57,18 @@ impl Changes {
         let size =
             |(key, value): &Change| CHANGE_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
         let bytes = changes.iter().map(size).sum();
-        Changes(Arc::new(Shared { changes, bytes, _memory: memory.map(|it| it.split_off(bytes)) }))
+        let shared = Shared { changes, bytes, _memory: memory.map(|it| it.split_off(bytes)) };
+        Changes { shared: Arc::new(shared), previous: None }
+    }
+
+    /// Returns the entries that the changes have replaced, in key order. It is empty unless the watch
+    /// [asks for them](super::Watch::with_previous).
+    pub fn previous(&self) -> &[Entry] {
+        self.previous.as_ref().map_or(&[], |previous| &previous.entries)
+    }
+
+    pub(super) fn set_previous(&mut self, previous: Previous) {
+        self.previous = Some(Arc::new(previous));
     }
 }
 
@@ -65,7 +82,7 @@ impl Deref for Changes {
     type Target = [Change];
 
     fn deref(&self) -> &[Change] {
-        &self.0.changes
+        &self.shared.changes
     }
 }
 
@@ -79,6 +96,6 @@ impl Eq for Changes {}
 
 impl fmt::Debug for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.changes.fmt(f)
+        self.shared.changes.fmt(f)
     }
 }

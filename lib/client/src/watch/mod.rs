@@ -12,6 +12,7 @@
 mod event;
 mod feed;
 mod part;
+mod previous;
 mod reader;
 mod task;
 mod waits;
@@ -21,6 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::stream::{Stream, try_unfold};
 use parking_lot::Mutex;
 use proto::region::is_before_end;
@@ -28,6 +30,7 @@ use util_core::memory::MemoryQuota;
 
 pub use self::event::{Changes, Event};
 use self::feed::{Cursor, Feeds, Next};
+use self::previous::Backlog;
 use crate::{Client, KeyRange};
 use proto::Timestamp;
 use rpc::error::{Cause, Error, Result};
@@ -69,6 +72,8 @@ pub struct Watch<E = Network> {
     range: Range,
     cursor: Cursor,
     has_started: bool,
+    /// Only a watch with previous values has one.
+    backlog: Option<Backlog>,
 }
 
 impl<E: Environment> Client<E> {
@@ -78,7 +83,7 @@ impl<E: Environment> Client<E> {
         let KeyRange { start, end } = range.into();
         let range = (start, end);
         let cursor = self.watches.ranges.lock().entry(range.clone()).or_default().open(since.get());
-        Watch { client: self.clone(), range, cursor, has_started: false }
+        Watch { client: self.clone(), range, cursor, has_started: false, backlog: None }
     }
 
     /// Returns a client whose watches together stay within a quota. An event counts until its last clone is dropped.
@@ -90,12 +95,35 @@ impl<E: Environment> Client<E> {
 }
 
 impl<E: Environment> Watch<E> {
+    /// Lets the events have their [previous](Changes::previous) values. This costs a read for each batch of events, which
+    /// watches do not share.
+    #[must_use]
+    pub fn with_previous(mut self) -> Self {
+        self.backlog.get_or_insert_default();
+        self
+    }
+
     /// Returns the next event. The first one comes at once, and then about one for each
     /// [`watch_progress`](crate::Config::watch_progress), or more.
     ///
     /// While a part of the range is unavailable, this keeps trying. The caller may drop the future, and loses no event.
     /// After [`Cause::HistoryLost`], scan the range again.
     pub async fn recv(&mut self) -> Result<Event> {
+        if self.backlog.as_ref().is_none_or(Backlog::is_empty) {
+            let mut event = self.next_event().await?;
+            loop {
+                let Some(backlog) = &mut self.backlog else { return Ok(event) };
+                // An error comes again at the next call.
+                let next = backlog.push(event).then(|| self.next_event().now_or_never()?.ok());
+                let Some(next) = next.flatten() else { break };
+                event = next;
+            }
+        }
+        let backlog = self.backlog.as_mut().expect("a watch without one has returned");
+        Box::pin(backlog.pop(&self.client)).await
+    }
+
+    async fn next_event(&mut self) -> Result<Event> {
         if !self.has_started {
             Box::pin(self.start()).await?;
         }

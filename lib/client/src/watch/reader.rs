@@ -221,7 +221,7 @@ pub(super) async fn timestamp<E: Environment>(requests: &Requests<E>) -> Result<
     Ok(retry(requests, || requests.environment.timestamp()).await?.get())
 }
 
-async fn retry<E: Environment, T, F: Future<Output = Result<T>>>(
+pub(super) async fn retry<E: Environment, T, F: Future<Output = Result<T>>>(
     requests: &Requests<E>,
     attempt: impl Fn() -> F,
 ) -> Result<T> {

@@ -1,13 +1,12 @@
-//! Pessimistic locks, and serializable transactions.
+//! Pessimistic locks.
 
 use std::time::Duration;
 
 use proto::tikvpb::{Mutation, Op, PessimisticLockRequest};
 use rpc::keys::encode;
 use test_support::wait::repeat_until;
-use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Config, Options, Timestamp};
+use tinykv_client::{Client, Config, Timestamp};
 
 use crate::mock_cluster::{Fault, MockCluster};
 use crate::txn::{no_lock_is_left, read, write};
@@ -141,23 +140,4 @@ async fn first_locked_key_is_the_primary() {
     txn.commit().await.unwrap().settled().await;
     assert_eq!([cluster.asked("kv_prewrite"), cluster.asked("kv_commit")], [[2, 1], [2, 1]]);
     assert_eq!(cluster.locks().await, []);
-}
-
-#[tokio::test]
-async fn a_serializable_transaction_fails_if_a_key_that_it_has_read_changes() {
-    // A missing key, a row of a scan, a row of a page, and a phantom.
-    for (key, is_read) in [("g", true), ("s1", true), ("p1", true), ("s2", false)] {
-        for serializable in [false, true] {
-            let (_cluster, client) = start().await;
-            write(&client, &[("p1", "1"), ("s1", "1")]).await;
-            let options = Options { serializable, ..Options::default() };
-            let mut txn = client.begin_with(options).await.unwrap();
-            txn.get("g").await.unwrap();
-            txn.scan(KeyRange::prefix("s")).limit(10).await.unwrap();
-            txn.scan("p".."q").limit(10).page().await.unwrap();
-            txn.put("w", "1").unwrap();
-            write(&client, &[(key, "2")]).await;
-            assert_eq!(txn.commit().await.is_err(), serializable && is_read, "{key}");
-        }
-    }
 }

@@ -3,8 +3,8 @@
 //! - [`scheduler`]: the scheduler client with a real scheduler ([`real`]), behind a proxy that can interrupt
 //!   the network ([`gate`]).
 //! - [`table`]: every row of the table of failures.
-//! - [`raw`], [`txn`], [`reads`], [`one_phase`], [`locks`], [`transact`], [`contention`]: the guarantees of the
-//!   interfaces.
+//! - [`raw`], [`txn`], [`reads`], [`one_phase`], [`locks`], [`transact`], [`contention`], [`atomic`],
+//!   [`serializable`]: the guarantees of the interfaces.
 //! - [`batch`]: the batch stream. The other tests use it as well, because it is the default.
 //! - [`bank`]: many concurrent transactions with random failures.
 //!
@@ -18,6 +18,7 @@ mod real;
 mod services;
 mod streams;
 
+mod atomic;
 mod bank;
 mod batch;
 mod contention;
@@ -26,6 +27,7 @@ mod one_phase;
 mod raw;
 mod reads;
 mod scheduler;
+mod serializable;
 mod table;
 mod transact;
 mod txn;

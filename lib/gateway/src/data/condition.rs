@@ -1,20 +1,31 @@
-//! `If-Match` and `If-None-Match`: a condition on the value of a single key.
+//! `If-Match` and `If-None-Match`: a condition on a single key.
 
 use std::hash::{DefaultHasher, Hasher as _};
 
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::http::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
-use tinykv_client::Transaction;
+use tinykv_client::{Atomic, Client, Entry, Timestamp, Transaction};
 
 use crate::problem::Problem;
 
-/// Returns the entity tag of a value. It depends only on the value and on the version of the standard library, so
+/// Returns the entity tag of a transactional key.
+pub(crate) fn version_tag(version: Timestamp) -> String {
+    format!("\"{version}\"")
+}
+
+/// Returns the version in an entity tag.
+fn version_in(tag: &str) -> Option<Timestamp> {
+    let version = Timestamp::non_zero(tag.trim_matches('"').parse().ok()?)?;
+    (version_tag(version) == tag).then_some(version)
+}
+
+/// Returns the entity tag of a raw value, which has no version. It depends only on the value and on the version of the standard library, so
 /// gateways of the same version return the same tags, even after a restart.
 ///
 /// The hash need not be collision-resistant: a client that could craft a collision can also write without a
 /// condition.
-pub(crate) fn etag(value: &[u8]) -> String {
+pub(crate) fn raw_tag(value: &[u8]) -> String {
     let mut hasher = DefaultHasher::new();
     hasher.write(value);
     format!("\"{:x}-{:016x}\"", value.len(), hasher.finish())
@@ -40,18 +51,35 @@ pub(crate) enum Condition {
 }
 
 impl Condition {
-    /// Returns whether the condition holds in a transaction.
-    pub(super) async fn check(
-        &self,
-        txn: &Transaction,
-        key: &Bytes,
-    ) -> tinykv_client::Result<bool> {
-        Ok(*self == Condition::None || self.holds(txn.get(key).await?.as_deref()))
+    /// Fails unless the condition holds in a transaction. Its own writes have no tag.
+    pub(super) async fn require(&self, txn: &Transaction, key: &Bytes) -> Result<(), Problem> {
+        if *self == Condition::None {
+            return Ok(());
+        }
+        let entry = txn.get_versioned(key).await?;
+        let tag = |it: Entry| Some(it.version).filter(|it| !it.is_zero()).map(version_tag);
+        if self.holds(entry.map(tag).map(Option::unwrap_or_default)) {
+            return Ok(());
+        }
+        Err(condition_failed())
     }
 
-    /// Fails unless the condition holds in a transaction.
-    pub(super) async fn require(&self, txn: &Transaction, key: &Bytes) -> Result<(), Problem> {
-        if self.check(txn, key).await? { Ok(()) } else { Err(condition_failed()) }
+    /// Returns an atomic operation with this condition.
+    pub(super) async fn atomic(&self, client: &Client, key: &Bytes) -> Result<Atomic, Problem> {
+        let atomic = Atomic::new();
+        let versions: Vec<Timestamp> = match self {
+            Condition::None => return Ok(atomic),
+            Condition::Absent => return Ok(atomic.if_missing(key)),
+            Condition::Exists => return Ok(atomic.if_exists(key)),
+            Condition::HasTag(tags) => tags.iter().filter_map(|tag| version_in(tag)).collect(),
+        };
+        let version = match versions[..] {
+            [] => None,
+            [version] => Some(version),
+            // A key never returns to a version, so only the current one can match.
+            _ => client.get(key).await?.map(|it| it.version).filter(|it| versions.contains(it)),
+        };
+        Ok(atomic.if_version(key, version.ok_or_else(condition_failed)?))
     }
 
     /// Reads the condition of a write.
@@ -60,7 +88,12 @@ impl Condition {
             (None, None) => Ok(Condition::None),
             (None, Some(tags)) if tags == ["*"] => Ok(Condition::Absent),
             (Some(tags), None) if tags == ["*"] => Ok(Condition::Exists),
-            (Some(tags), None) => Ok(Condition::HasTag(tags)),
+            (Some(tags), None) if tags.iter().all(|tag| tag.ends_with('"')) => {
+                Ok(Condition::HasTag(tags))
+            }
+            (Some(_), None) => {
+                Err(Problem::invalid("a tag in If-Match has double quotes, as in the header ETag"))
+            }
             (_, Some(_)) => Err(Problem::invalid(
                 "a write has either If-Match, or If-None-Match: *; use POST /v1/txn for other \
                  conditions",
@@ -68,11 +101,11 @@ impl Condition {
         }
     }
 
-    /// Returns whether the condition holds for a value.
-    pub(crate) fn holds(&self, value: Option<&[u8]>) -> bool {
-        match (self, value) {
+    /// Returns whether the condition holds for a key with this tag, or for a missing one.
+    pub(crate) fn holds(&self, tag: Option<String>) -> bool {
+        match (self, tag) {
             (Condition::None, _) | (Condition::Absent, None) | (Condition::Exists, Some(_)) => true,
-            (Condition::HasTag(tags), Some(value)) => tags.contains(&etag(value)),
+            (Condition::HasTag(tags), Some(tag)) => tags.contains(&tag),
             (Condition::Absent, Some(_)) | (Condition::Exists | Condition::HasTag(_), None) => {
                 false
             }
@@ -109,8 +142,8 @@ mod tests {
 
     #[test]
     fn each_header_has_its_condition() {
-        let red = etag(b"red");
-        let blue = etag(b"blue");
+        let red = raw_tag(b"red");
+        let blue = raw_tag(b"blue");
         let either = format!("{red}, {blue}").leak();
         let cases = [
             (vec![], [true, true, true]),
@@ -122,12 +155,17 @@ mod tests {
             let condition = Condition::of_write(&headers(&lines)).unwrap();
             for (value, expected) in [None, Some(&b"red"[..]), Some(b"green")].iter().zip(expected)
             {
-                assert_eq!(condition.holds(*value), expected, "{condition:?} {value:?}");
+                assert_eq!(
+                    condition.holds(value.map(raw_tag)),
+                    expected,
+                    "{condition:?} {value:?}"
+                );
             }
         }
         for lines in [vec![(IF_NONE_MATCH, "\"x\"")], vec![(IF_MATCH, "*"), (IF_NONE_MATCH, "*")]] {
             assert!(Condition::of_write(&headers(&lines)).is_err(), "{lines:?}");
         }
+        assert!(Condition::of_write(&headers(&[(IF_MATCH, "12")])).is_err());
         assert!(is_cached(&headers(&[(IF_NONE_MATCH, either)]), &red));
         assert!(!is_cached(&headers(&[(IF_MATCH, either)]), &red));
     }

@@ -1,8 +1,7 @@
 //! Reads, writes and deletes a single key.
 //!
-//! The key is the rest of the path, or the parameter `key`. A transactional write is a transaction that also checks the
-//! condition of the request, so no other write comes between the check and the write. A raw write with a
-//! condition is a compare-and-swap.
+//! The key is the rest of the path, or the parameter `key`. A transactional write is an atomic operation with the
+//! condition of the request. A raw write with a condition is a compare-and-swap.
 
 use std::time::Duration;
 
@@ -10,10 +9,10 @@ use axum::body::{Body, Bytes};
 use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName};
 use axum::http::{StatusCode, Uri};
 use axum::response::{AppendHeaders, IntoResponse, Response};
-use tinykv_client::{Raw, Swap};
+use tinykv_client::{Atomic, Entry, Raw, Swap, Timestamp};
 
 use super::Api;
-use super::condition::{Condition, condition_failed, etag, is_cached};
+use super::condition::{Condition, condition_failed, is_cached, raw_tag, version_tag};
 use super::list::{self, Source};
 use super::text::{Parameters, percent_decode};
 use crate::problem::Problem;
@@ -26,9 +25,6 @@ const SWAPS_MAX: usize = 16;
 
 /// The media type of values.
 pub(crate) const OCTETS: &str = "application/octet-stream";
-
-/// The header with the timestamp at which a key was read.
-const AT: HeaderName = HeaderName::from_static("tinykv-at");
 
 /// The header with the seconds until a raw key expires.
 const TTL: HeaderName = HeaderName::from_static("tinykv-ttl");
@@ -92,26 +88,34 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
         };
         return list::get(&api, request, source, parameters).await;
     };
-    let (value, header) = match kind {
+    let (value, tag, header) = match kind {
         Keys::Raw => {
             parameters.finish()?;
-            let (value, ttl) = api.client.raw().get_with_ttl(key).await?.unzip();
-            (value, ttl.flatten().map(|ttl| (TTL, ttl.as_secs().to_string())))
+            let (value, ttl) = api.client.raw().get_with_ttl(key).await?.ok_or_else(missing)?;
+            let tag = raw_tag(&value);
+            (value, tag, ttl.map(|ttl| (TTL, ttl.as_secs().to_string())))
         }
         Keys::Transactional => {
             let at = parameters.take_number("at")?;
             parameters.finish()?;
-            let at = api.timestamp(at).await?;
-            (api.client.snapshot(at).get(key).await?, Some((AT, at.to_string())))
+            let Entry { value, version, .. } = read(&api, key, at).await?.ok_or_else(missing)?;
+            (value, version_tag(version), None)
         }
     };
-    let value = request.charge(value.ok_or_else(missing)?)?;
-    let tag = etag(&value);
+    let value = request.charge(value)?;
     let tags = AppendHeaders(header.into_iter().chain([(ETAG, tag.clone())]));
     if is_cached(&headers, &tag) {
         return Ok((StatusCode::NOT_MODIFIED, tags).into_response());
     }
     Ok((tags, [(CONTENT_TYPE, OCTETS)], value).into_response())
+}
+
+/// Reads a transactional key at a timestamp, or its newest value.
+async fn read(api: &Api, key: Bytes, at: Option<u64>) -> Result<Option<Entry>, Problem> {
+    if at.is_none() {
+        return Ok(api.client.get(key).await?);
+    }
+    Ok(api.client.snapshot(api.timestamp(at).await?).get_versioned(key).await?)
 }
 
 /// Writes a value.
@@ -127,12 +131,21 @@ pub(crate) async fn put(
     let key = written(key, parameters)?;
     let (_request, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     let condition = Condition::of_write(&headers)?;
-    match kind {
-        Keys::Raw if condition == Condition::None => raw.put(key, &value).await?,
-        Keys::Raw => swap(&raw, &key, &value, &condition).await?,
-        Keys::Transactional => write(&api, &key, Some(&value), &condition).await?,
-    }
-    Ok((StatusCode::NO_CONTENT, [(ETAG, etag(&value))]).into_response())
+    let tag = match kind {
+        Keys::Raw if condition == Condition::None => {
+            raw.put(key, &value).await?;
+            raw_tag(&value)
+        }
+        Keys::Raw => {
+            swap(&raw, &key, &value, &condition).await?;
+            raw_tag(&value)
+        }
+        Keys::Transactional => {
+            let atomic = condition.atomic(&api.client, &key).await?;
+            version_tag(write(&api, atomic.put(key, value)).await?)
+        }
+    };
+    Ok((StatusCode::NO_CONTENT, [(ETAG, tag)]).into_response())
 }
 
 /// Deletes a key, which need not exist.
@@ -143,37 +156,24 @@ pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<Sta
     match kind {
         Keys::Raw => api.client.raw().delete(key).await?,
         Keys::Transactional => {
-            write(&api, &key, None, &Condition::of_write(&headers)?).await?;
+            let atomic = Condition::of_write(&headers)?.atomic(&api.client, &key).await?;
+            write(&api, atomic.delete(key)).await?;
         }
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Writes or deletes a transactional key, if the condition holds.
-async fn write(
-    api: &Api,
-    key: &Bytes,
-    value: Option<&Bytes>,
-    condition: &Condition,
-) -> Result<(), Problem> {
-    let transaction = async |txn: &mut tinykv_client::Transaction| -> Result<(), Problem> {
-        if !condition.check(txn, key).await? {
-            return Err(condition_failed());
-        }
-        match value {
-            Some(value) => txn.put(key, value)?,
-            None => txn.delete(key)?,
-        }
-        Ok(())
-    };
-    api.client.transact(transaction).await
+/// Returns the commit timestamp of a write, if its condition holds.
+async fn write(api: &Api, atomic: Atomic) -> Result<Timestamp, Problem> {
+    let executed = api.client.atomic(atomic).await?;
+    if executed.failed.is_some() { Err(condition_failed()) } else { Ok(executed.version) }
 }
 
 /// Writes a raw key, if the condition holds.
 async fn swap(raw: &Raw, key: &Bytes, value: &Bytes, condition: &Condition) -> Result<(), Problem> {
     let mut found = if *condition == Condition::Absent { None } else { raw.get(key).await? };
     for _ in 0..SWAPS_MAX {
-        if !condition.holds(found.as_deref()) {
+        if !condition.holds(found.as_deref().map(raw_tag)) {
             return Err(condition_failed());
         }
         match raw.compare_and_swap(key, found, value).await? {

@@ -4,7 +4,7 @@
 //! of the range, and the timestamp: all pages of transactional keys show the same state. A list of named
 //! keys is a batch get, and has one page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use axum::body::Bytes;
 use axum::response::Response;
@@ -12,12 +12,11 @@ use codec::text::encode_base64;
 use proto::region::ends_within;
 use serde::Serialize;
 use tinykv_client::KeyRange;
-use tinykv_client::{Client, Direction, Raw, Timestamp, Transaction};
+use tinykv_client::{Client, Direction, Entry, Raw, Timestamp, Transaction};
 use utoipa::ToSchema;
 
 use super::request::ActiveRequest;
-use super::text::{self, Pair, Parameters};
-use super::txn::Entry;
+use super::text::{self, Listed, Parameters};
 use super::{Api, json};
 use crate::problem::Problem;
 
@@ -113,24 +112,27 @@ impl Source<'_> {
         api.timestamp(at).await.map(Some)
     }
 
-    async fn page(&self, rest: &Rest, limit: usize) -> tinykv_client::Result<tinykv_client::Page> {
+    async fn page(
+        &self,
+        rest: &Rest,
+        limit: usize,
+        keys_only: bool,
+    ) -> tinykv_client::Result<tinykv_client::Page<Entry>> {
         let Rest { at, start, end, direction } = rest;
+        let scan = match self {
+            Source::Raw(raw) => raw.scan(start..end),
+            Source::Snapshot(client) => client.snapshot(*at).scan(start..end),
+            Source::Transaction(txn) => txn.scan(start..end),
+        };
+        let scan = if keys_only { scan.keys_only() } else { scan };
+        scan.versioned().direction(*direction).limit(limit).page().await
+    }
+
+    async fn count(&self, at: Timestamp, range: KeyRange) -> Result<u64, Problem> {
         match self {
-            Source::Raw(raw) => {
-                raw.scan(start..end).direction(*direction).limit(limit).page().await
-            }
-            Source::Snapshot(client) => {
-                client
-                    .snapshot(*at)
-                    .scan(start..end)
-                    .direction(*direction)
-                    .limit(limit)
-                    .page()
-                    .await
-            }
-            Source::Transaction(txn) => {
-                txn.scan(start..end).direction(*direction).limit(limit).page().await
-            }
+            Source::Raw(_) => Err(Problem::invalid("only transactional keys can be counted")),
+            Source::Snapshot(client) => Ok(client.snapshot(at).count(range).await?),
+            Source::Transaction(txn) => Ok(txn.count(range).await?),
         }
     }
 
@@ -138,12 +140,16 @@ impl Source<'_> {
         &self,
         at: Timestamp,
         keys: Vec<Bytes>,
-    ) -> tinykv_client::Result<BTreeMap<Bytes, Bytes>> {
-        match self {
-            Source::Raw(raw) => raw.batch_get(keys).await,
-            Source::Snapshot(client) => client.snapshot(at).batch_get(keys).await,
-            Source::Transaction(txn) => txn.batch_get(keys).await,
-        }
+    ) -> tinykv_client::Result<Vec<Entry>> {
+        let entries = match self {
+            Source::Raw(raw) => {
+                let entry = |(key, value)| Entry { key, value, version: Timestamp::ZERO };
+                return Ok(raw.batch_get(keys).await?.into_iter().map(entry).collect());
+            }
+            Source::Snapshot(client) => client.snapshot(at).batch_get_versioned(keys).await?,
+            Source::Transaction(txn) => txn.batch_get_versioned(keys).await?,
+        };
+        Ok(entries.into_values().collect())
     }
 }
 
@@ -165,8 +171,15 @@ pub(crate) async fn get(
         let at = source.timestamp(api, parameters).await?;
         let keys: Vec<Bytes> = keys.into_iter().collect();
         let pairs = read_keys(&request, &source, at.unwrap_or_default(), &keys).await?;
-        return json(request, &Page { at: at.map(|at| at.to_string()), pairs, next: None });
+        return json(request, &Page { at: at.map(|at| at.to_string()), pairs, ..Page::default() });
     }
+    if parameters.take_flag("count")? {
+        let (start, end) = take_range(&mut parameters)?;
+        let at = source.timestamp(api, parameters).await?;
+        let count = Some(source.count(at.unwrap_or_default(), KeyRange { start, end }).await?);
+        return json(request, &Page { at: at.map(|at| at.to_string()), count, ..Page::default() });
+    }
+    let keys_only = parameters.take_flag("keys_only")?;
     let limit = parameters.take_number("limit")?.map_or(Ok(LIMIT), usize::try_from);
     let limit = limit.ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
     let limit = limit
@@ -186,32 +199,33 @@ pub(crate) async fn get(
         rest
     } else {
         let (start, end) = take_range(&mut parameters)?;
-        let direction = match parameters.take_text("reverse").as_deref() {
-            None | Some(b"false") => Direction::Forward,
-            Some(b"true") => Direction::Reverse,
-            Some(_) => return Err(Problem::invalid("reverse must be true or false")),
-        };
+        let is_reverse = parameters.take_flag("reverse")?;
+        let direction = if is_reverse { Direction::Reverse } else { Direction::Forward };
         let at = source.timestamp(api, parameters).await?.unwrap_or_default();
         Rest { at, start, end, direction }
     };
     let at = has_timestamp.then(|| rest.at.to_string());
-    let (pairs, next) = read(&request, &source, rest, limit).await?;
-    json(request, &Page { at, pairs, next: next.map(|rest| rest.to_cursor()) })
+    let (pairs, next) = read(&request, &source, rest, limit, keys_only).await?;
+    json(request, &Page { at, pairs, next: next.map(|rest| rest.to_cursor()), count: None })
 }
 
 /// A part of a list.
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 pub(super) struct Page {
     /// The timestamp of the read. All pages of a list have the same.
     // A string, because JavaScript rounds large numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     at: Option<String>,
-    #[schema(value_type = Vec<Entry>)]
-    pairs: Vec<Pair>,
+    #[schema(value_type = Vec<super::txn::Entry>)]
+    pairs: Vec<Listed>,
     /// The cursor for the next page. null after the last one.
     #[schema(required)]
     next: Option<String>,
+    /// With the parameter `count`: the number of keys in the range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    count: Option<u64>,
 }
 
 /// Reads those of the keys that exist.
@@ -220,17 +234,17 @@ async fn read_keys(
     source: &Source<'_>,
     at: Timestamp,
     keys: &[Bytes],
-) -> Result<Vec<Pair>, Problem> {
+) -> Result<Vec<Listed>, Problem> {
     let mut pairs = Vec::new();
     let mut bytes = 0;
     for step in keys.chunks(KEYS_STEP) {
-        for (key, value) in source.batch_get(at, step.to_vec()).await? {
-            bytes += value.len();
+        for entry in source.batch_get(at, step.to_vec()).await? {
+            bytes += entry.value.len();
             if bytes > PAGE_BYTES {
                 return Err(Problem::too_large("the response", PAGE_BYTES));
             }
-            request.count(key.len() + value.len())?;
-            pairs.push(Pair { key, value: Some(value) });
+            request.count(entry.key.len() + entry.value.len())?;
+            pairs.push(entry.into());
         }
     }
     Ok(pairs)
@@ -242,19 +256,20 @@ async fn read(
     source: &Source<'_>,
     mut rest: Rest,
     limit: usize,
-) -> Result<(Vec<Pair>, Option<Rest>), Problem> {
+    keys_only: bool,
+) -> Result<(Vec<Listed>, Option<Rest>), Problem> {
     let mut pairs = Vec::new();
     let mut bytes = 0;
     let mut step = FIRST_STEP;
     while pairs.len() < limit && bytes < PAGE_BYTES {
         let wanted = step.min(limit - pairs.len());
-        let page = source.page(&rest, wanted).await?;
-        let size = |(key, value): &(Bytes, Bytes)| key.len() + value.len();
+        let page = source.page(&rest, wanted, keys_only).await?;
+        let size = |entry: &Entry| entry.key.len() + entry.value.len();
         let added = page.pairs.iter().map(size).sum::<usize>();
         request.count(added)?;
         bytes += added;
         let found = page.pairs.into_iter();
-        pairs.extend(found.map(|(key, value)| Pair { key, value: Some(value) }));
+        pairs.extend(found.map(|entry| Listed { entry, is_key_only: keys_only }));
         let Some(next) = page.next else { return Ok((pairs, None)) };
         match rest.direction {
             Direction::Forward => rest.start = next,

@@ -110,7 +110,7 @@ fn table() -> Vec<Route> {
 
 /// Returns the routes of single transactional keys.
 fn transactional_routes() -> Vec<Route> {
-    use Input::{At, Condition, Key, Known, Range};
+    use Input::{At, Condition, Count, Key, Known, Range};
     let list = "List transactional keys with their values, or read the key of the parameter `key`";
     let get = "Read a transactional key";
     let put = "Write a transactional key";
@@ -118,7 +118,7 @@ fn transactional_routes() -> Vec<Route> {
     let all = "/v1/keys";
     let one = "/v1/keys/{*key}";
     vec![
-        route(all, keys::get, Doc::list("listKeys", list, &[Key, Range, At, Known])),
+        route(all, keys::get, Doc::list("listKeys", list, &[Key, Range, Count, At, Known])),
         route(all, keys::put, Doc::put("putKeyOfQuery", put, &[Key, Condition])),
         route(all, keys::delete, Doc::delete("deleteKeyOfQuery", delete, &[Key, Condition])),
         route(one, keys::get, Doc::get("getKey", get, &[At, Known])),
@@ -148,7 +148,7 @@ fn raw_routes() -> Vec<Route> {
 
 /// Returns the routes of transactions, and that of the description.
 fn transaction_routes() -> Vec<Route> {
-    use Input::{Condition, Key, Range};
+    use Input::{Condition, Count, Key, Range};
     let list =
         "List keys with their values in a transaction, or read the key of the parameter `key`";
     let get = "Read a key in a transaction, with its own writes";
@@ -160,7 +160,7 @@ fn transaction_routes() -> Vec<Route> {
     vec![
         route("/v1/txn", txn::post, Doc::run_transaction()),
         route("/v1/txns", session::begin, Doc::begin()),
-        route(all, session::get, Doc::list("listKeysInTransaction", list, &[Key, Range])),
+        route(all, session::get, Doc::list("listKeysInTransaction", list, &[Key, Range, Count])),
         route(all, session::put, Doc::put("putKeyInTransactionOfQuery", put, &[Key, Condition])),
         route(all, session::delete, Doc::delete(in_query, delete, &[Key, Condition])),
         route(one, session::get, Doc::get("getKeyInTransaction", get, &[])),

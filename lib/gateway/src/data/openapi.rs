@@ -50,6 +50,10 @@ pub(super) enum Input {
     Watched,
     /// A timestamp for reads.
     At,
+    /// Whether the keys of a range are only counted.
+    Count,
+    /// Whether a transaction is serializable.
+    Isolation,
     /// The time to live of a raw key.
     Ttl,
     /// A condition on the value that is overwritten.
@@ -129,12 +133,11 @@ impl Doc {
 
     pub(super) fn begin() -> Self {
         let begun = (201, "The transaction has begun.", &[Payload::Json("Begun")][..]);
-        Doc::new(
-            Method::POST,
-            "beginTransaction",
-            "Begin a transaction over several requests",
-            begun,
-        )
+        let summary = "Begin a transaction over several requests";
+        Doc {
+            takes: &[Input::Isolation],
+            ..Doc::new(Method::POST, "beginTransaction", summary, begun)
+        }
     }
 
     pub(super) fn commit() -> Self {
@@ -227,8 +230,10 @@ fn operation(path: &str, doc: &Doc) -> Operation {
             HeaderBuilder::new().schema(Some(text())).description(Some(about)).build()
         };
         success = success
-            .header("ETag", header("The tag of the value, for If-Match and If-None-Match."))
-            .header("TinyKV-At", header("The timestamp of a transactional read, for `at`."))
+            .header(
+                "ETag",
+                header("For If-Match and If-None-Match: the version, or the hash of a raw value."),
+            )
             .header("TinyKV-TTL", header("The seconds until a raw key expires, if it does."));
         let same = "The ETag of the value matches If-None-Match.";
         operation = operation.response("304", ResponseBuilder::new().description(same));
@@ -259,6 +264,8 @@ impl Input {
     fn parameters(self) -> Vec<Parameter> {
         let query = |name, about| parameter(ParameterIn::Query, name, about, text());
         let header = |name, about| parameter(ParameterIn::Header, name, about, text());
+        let boolean = || ObjectBuilder::new().schema_type(SchemaType::new(Type::Boolean));
+        let flag = |name, about| parameter(ParameterIn::Query, name, about, boolean());
         let prefix = || query("prefix", "Only keys with this prefix; or prefix_base64.");
         let start = || query("start", "The first key; or start_base64.");
         let end = || query("end", "The end key, exclusive; or end_base64.");
@@ -271,6 +278,7 @@ impl Input {
                     "since",
                     "The changes after this timestamp, such as `at` of a list. The default is now.",
                 ),
+                flag("previous", "Events also have the values that their changes have replaced."),
                 header("Last-Event-ID", "The id of the last event. It replaces `since`."),
             ],
             Input::Key => {
@@ -280,7 +288,6 @@ impl Input {
                 let limit = ObjectBuilder::new().schema_type(SchemaType::new(Type::Integer));
                 let limit = limit.minimum(Some(1)).maximum(Some(1000)).default(Some(100.into()));
                 let about = "Maximum number of keys in a page. Large values make a page shorter.";
-                let flag = ObjectBuilder::new().schema_type(SchemaType::new(Type::Boolean));
                 let keys = Vec::<String>::schema();
                 let named = "Exactly these keys, at most 1000; or keys_base64. Can be combined only with `at`.";
                 vec![
@@ -288,11 +295,12 @@ impl Input {
                     start(),
                     end(),
                     parameter(ParameterIn::Query, "limit", about, limit),
-                    parameter(ParameterIn::Query, "reverse", "The last key comes first.", flag),
+                    flag("reverse", "The last key comes first."),
+                    flag("keys_only", "The values are left out."),
                     parameter(ParameterIn::Query, "keys", named, keys),
                     query(
                         "cursor",
-                        "`next` of the previous page. Can be combined only with `limit`.",
+                        "`next` of the previous page. Can be combined only with `limit` and `keys_only`.",
                     ),
                 ]
             }
@@ -300,6 +308,13 @@ impl Input {
                 let about =
                     "Read the state at this timestamp, which an earlier response contained.";
                 vec![query("at", about)]
+            }
+            Input::Count => vec![flag("count", "Returns only the number of keys in the range.")],
+            Input::Isolation => {
+                vec![flag(
+                    "serializable",
+                    "The commit fails if a key or a range that was read has changed.",
+                )]
             }
             Input::Ttl => {
                 let seconds = ObjectBuilder::new().schema_type(SchemaType::new(Type::Integer));

@@ -19,19 +19,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_TYPE, ETAG};
 use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use parking_lot::{Mutex, MutexGuard};
 use security::Identity;
 use security::token::secret;
 use serde::Serialize;
 use server_common::limiter::Permit;
-use tinykv_client::{Timestamp, Transaction};
+use tinykv_client::error::Cause;
+use tinykv_client::{Entry, Error, Options, Timestamp, Transaction};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::condition::Condition;
+use super::condition::{Condition, version_tag};
 use super::keys::{OCTETS, VALUE_BYTES_MAX, key, missing, written};
 use super::list::{self, Source};
 use super::request::keep;
@@ -75,7 +76,8 @@ struct Table {
 struct Session {
     used: Instant,
     slot: Slot,
-    _permit: Permit,
+    /// It also has the memory of the read set.
+    permit: Permit,
 }
 
 /// How a transaction ended.
@@ -122,7 +124,7 @@ impl Sessions {
 
     fn add(&self, id: Id, txn: Transaction, permit: Permit) {
         let slot = Arc::new(tokio::sync::Mutex::new(Some(txn)));
-        self.current().open.insert(id, Session { used: Instant::now(), slot, _permit: permit });
+        self.current().open.insert(id, Session { used: Instant::now(), slot, permit });
     }
 
     /// Returns an open transaction, and restarts its idle timeout.
@@ -131,6 +133,14 @@ impl Sessions {
         let session = table.open.get_mut(id)?;
         session.used = Instant::now();
         Some(Arc::clone(&session.slot))
+    }
+
+    /// Charges the memory in which a serializable transaction remembers its reads so far.
+    fn charge_reads(&self, id: &Id, txn: &Transaction) -> Result<(), Problem> {
+        let table = self.0.lock();
+        let Some(Session { permit, .. }) = table.open.get(id) else { return Ok(()) };
+        let more = txn.read_set_bytes().saturating_sub(permit.bytes());
+        if permit.acquire_bytes(more) { Ok(()) } else { Err(Problem::busy()) }
     }
 
     /// Returns how a transaction ended, or `None` if the gateway does not know it.
@@ -175,16 +185,17 @@ impl Sessions {
 async fn commit_now(txn: Transaction) -> End {
     match txn.commit().await {
         Ok(committed) => End::Committed(committed.at()),
-        Err(error) => End::Failed(failed_commit(error.into())),
+        Err(error) => End::Failed(failed_commit(error)),
     }
 }
 
 /// Returns the error of a commit. The transaction has ended, so a retry of the same request would not help.
-fn failed_commit(problem: Problem) -> Problem {
-    if problem.outcome == Outcome::Unknown {
-        return problem;
+fn failed_commit(error: Error) -> Problem {
+    // A client retries a conflict, but an invalid transaction would fail again.
+    if error.is_undetermined() || matches!(error.cause(), Cause::Invalid(_)) {
+        return error.into();
     }
-    let detail = format!("{}; nothing is written, so begin another transaction", problem.detail);
+    let detail = format!("{error}; nothing is written, so begin another transaction");
     Problem::new(StatusCode::CONFLICT, "conflict", detail)
 }
 
@@ -249,7 +260,10 @@ pub(super) struct Committed {
 }
 
 /// Begins a transaction.
-pub(crate) async fn begin(api: Api) -> Result<Response, Problem> {
+pub(crate) async fn begin(api: Api, uri: Uri) -> Result<Response, Problem> {
+    let mut parameters = Parameters::read(uri.query())?;
+    let serializable = parameters.take_flag("serializable")?;
+    parameters.finish()?;
     let request = api.start()?;
     let Some(permit) = api.caller.acquire_transaction() else {
         let detail = "the gateway has too many open transactions; commit or roll back yours, and \
@@ -257,7 +271,7 @@ pub(crate) async fn begin(api: Api) -> Result<Response, Problem> {
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail));
     };
     let digits = secret().ok_or_else(Problem::no_randomness)?;
-    let txn = api.client.begin().await?;
+    let txn = api.client.begin_with(Options { serializable, ..Options::default() }).await?;
     let begun = json(request, &Begun { id: digits.clone(), at: txn.start().to_string() })?;
     api.sessions.add(Id { owner: api.caller.identity.clone(), digits }, txn, permit);
     Ok((StatusCode::CREATED, begun).into_response())
@@ -287,12 +301,14 @@ pub(crate) async fn get(api: Api, uri: Uri) -> Result<Response, Problem> {
     let request = api.start()?;
     let slot = slot.lock().await;
     let txn = slot.as_ref().ok_or_else(|| api.sessions.reject(&id))?;
+    api.sessions.charge_reads(&id, txn)?;
     let Some(key) = key else {
         return list::get(&api, request, Source::Transaction(txn), parameters).await;
     };
     parameters.finish()?;
-    let value = request.charge(txn.get(key).await?.ok_or_else(missing)?)?;
-    Ok(([(CONTENT_TYPE, OCTETS)], value).into_response())
+    let Entry { value, version, .. } = txn.get_versioned(key).await?.ok_or_else(missing)?;
+    let tag = AppendHeaders((!version.is_zero()).then(|| (ETAG, version_tag(version))));
+    Ok((tag, [(CONTENT_TYPE, OCTETS)], request.charge(value)?).into_response())
 }
 
 /// Writes a key at the commit.

@@ -11,6 +11,7 @@ use axum::body::Bytes;
 use codec::text::{Text, decode_base64, encode, encode_base64};
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
+use tinykv_client::Entry;
 
 use super::to_json;
 use crate::problem::Problem;
@@ -82,6 +83,15 @@ impl Parameters {
             number.ok_or_else(|| Problem::invalid(format!("{name} must be a number")))
         };
         self.take_text(name).map(number).transpose()
+    }
+
+    /// Takes a parameter that is `true` or `false`. The default is false.
+    pub(crate) fn take_flag(&mut self, name: &str) -> Result<bool, Problem> {
+        match self.take_text(name).as_deref() {
+            None | Some(b"false") => Ok(false),
+            Some(b"true") => Ok(true),
+            Some(_) => Err(Problem::invalid(format!("{name} must be true or false"))),
+        }
     }
 
     /// Checks that no parameter remains.
@@ -159,6 +169,34 @@ impl Serialize for Pair {
         match &self.value {
             Some(value) => write_member(&mut map, ["value", "value_base64"], value)?,
             None => map.serialize_entry("exists", &false)?,
+        }
+        map.end()
+    }
+}
+
+/// A key that exists as a JSON object, with its version if it has one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Listed {
+    pub(crate) entry: Entry,
+    pub(crate) is_key_only: bool,
+}
+
+impl From<Entry> for Listed {
+    fn from(entry: Entry) -> Self {
+        Listed { entry, is_key_only: false }
+    }
+}
+
+impl Serialize for Listed {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Entry { key, value, version } = &self.entry;
+        let mut map = serializer.serialize_map(None)?;
+        write_member(&mut map, ["key", "key_base64"], key)?;
+        if !self.is_key_only {
+            write_member(&mut map, ["value", "value_base64"], value)?;
+        }
+        if !version.is_zero() {
+            map.serialize_entry("version", &version.to_string())?;
         }
         map.end()
     }

@@ -4,34 +4,31 @@
 //!   {
 //!     "if":     [{"key": "apple", "value": "red"}, {"key": "pear", "exists": false}],
 //!     "put":    [{"key": "pear", "value": "green"}],
+//!     "add":    [{"key": "pears", "by": 1}],
 //!     "delete": [{"key": "apple"}]
 //!   }
 //! ```
 //!
-//! The transaction also locks the keys of its conditions. So the conditions still hold at the moment of the commit,
-//! also for keys that the transaction does not write.
+//! It is one atomic operation of the client, so the conditions hold at the moment of the commit.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::marker::PhantomData;
 
 use axum::body::{Body, Bytes};
 use axum::response::Response;
+use proto::atomic::ENTRIES_MAX;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use tinykv_client::Transaction;
+use tinykv_client::{Atomic, Executed, Timestamp};
 use utoipa::ToSchema;
 
-use super::text::{Pair, decode};
+use super::text::{Listed, Pair, decode};
 use super::{Api, json, written_json};
 use crate::problem::Problem;
 
 /// Maximum size of a request. The largest value fits as base64.
 const BODY_BYTES_MAX: usize = 16 << 20;
-
-/// Maximum number of conditions and writes together.
-const ENTRIES_MAX: usize = 1000;
 
 /// A JSON object. A derived `Deserialize` alone would also read the members from a list, in their order.
 struct Object<T>(T);
@@ -67,7 +64,7 @@ fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Text {
-    /// Conditions: a key with its value, or with `exists`.
+    /// Conditions: a key with its value, its version, or `exists`.
     #[serde(default)]
     #[schema(value_type = Vec<Entry>)]
     r#if: Entries,
@@ -79,6 +76,10 @@ pub(super) struct Text {
     #[serde(default)]
     #[schema(value_type = Vec<Entry>)]
     delete: Entries,
+    /// Keys with decimal numbers, each with the amount `by`.
+    #[serde(default)]
+    #[schema(value_type = Vec<Entry>)]
+    add: Entries,
 }
 
 /// A list whose parsing stops at [`ENTRIES_MAX`]: an empty entry takes 3 bytes in a body, but a hundred bytes of
@@ -133,30 +134,13 @@ pub(super) struct Entry {
     #[serde(default, deserialize_with = "given")]
     #[schema(nullable = false)]
     exists: Option<bool>,
-}
-
-/// The expected state of a condition's key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Expected {
-    Value(Bytes),
-    Exists(bool),
-}
-
-impl Expected {
-    fn holds(&self, value: Option<&Bytes>) -> bool {
-        match self {
-            Expected::Value(expected) => value == Some(expected),
-            Expected::Exists(expected) => value.is_some() == *expected,
-        }
-    }
-}
-
-/// A validated request.
-#[derive(Debug, PartialEq, Eq)]
-struct Plan {
-    conditions: Vec<(Bytes, Expected)>,
-    /// `None` deletes the key.
-    writes: Vec<(Bytes, Option<Bytes>)>,
+    /// The commit timestamp of the value.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(nullable = false)]
+    version: Option<String>,
+    #[serde(default, deserialize_with = "given")]
+    #[schema(nullable = false)]
+    by: Option<i64>,
 }
 
 /// Returns the bytes of a field that is given as text or as base64, or `None` if it is missing.
@@ -175,93 +159,109 @@ fn bytes(
     }
 }
 
+/// The members of an entry beside its key.
+#[derive(Default, PartialEq)]
+struct Members {
+    value: Option<Bytes>,
+    exists: Option<bool>,
+    version: Option<Timestamp>,
+    by: Option<i64>,
+}
+
 impl Entry {
-    /// Returns the key, the value, and the member `exists`.
-    fn read(self) -> Result<(Bytes, Option<Bytes>, Option<bool>), Problem> {
+    fn read(self) -> Result<(Bytes, Members), Problem> {
         let key = bytes("key", self.key, self.key_base64)?;
         let key = key.ok_or_else(|| Problem::invalid("each entry needs a key or key_base64"))?;
-        Ok((key, bytes("value", self.value, self.value_base64)?, self.exists))
+        let value = bytes("value", self.value, self.value_base64)?;
+        let version = self.version.map(|text| text.parse().map(Timestamp::new)).transpose();
+        let version = version.map_err(|_| Problem::invalid("a version is a number in a string"))?;
+        Ok((key, Members { value, exists: self.exists, version, by: self.by }))
     }
 }
 
-impl Plan {
-    fn read(body: &[u8]) -> Result<Self, Problem> {
-        let Object(text) = serde_json::from_slice::<Object<Text>>(body)
-            .map_err(|error| Problem::invalid(format!("the body is not a transaction: {error}")))?;
-        let Text { r#if: Entries(conditions), put: Entries(puts), delete: Entries(deletes) } = text;
-        if conditions.len() + puts.len() + deletes.len() > ENTRIES_MAX {
-            return Err(Problem::invalid(too_many()));
+fn condition(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
+    let (key, Members { value, exists, version, by }) = entry.read()?;
+    match (value, exists, version, by) {
+        (Some(value), None, None, None) => Ok(atomic.if_value(key, value)),
+        (None, Some(true), None, None) => Ok(atomic.if_exists(key)),
+        (None, Some(false), None, None) => Ok(atomic.if_missing(key)),
+        (None, None, Some(version), None) => Ok(atomic.if_version(key, version)),
+        // An entry of a list has both.
+        (Some(value), None, Some(version), None) => {
+            Ok(atomic.if_version(&key, version).if_value(key, value))
         }
-        let condition = |entry: Entry| match entry.read()? {
-            (key, Some(value), None) => Ok((key, Expected::Value(value))),
-            (key, None, Some(exists)) => Ok((key, Expected::Exists(exists))),
-            (_, Some(_), Some(_)) | (_, None, None) => {
-                Err(Problem::invalid("a condition has a key, and either a value or exists"))
-            }
-        };
-        let put = |entry: Entry| match entry.read()? {
-            (key, Some(value), None) => Ok((key, Some(value))),
-            (_, _, _) => Err(Problem::invalid("a put has a key and a value")),
-        };
-        let delete = |entry: Entry| match entry.read()? {
-            (key, None, None) => Ok((key, None)),
-            (_, _, _) => Err(Problem::invalid("a delete has only a key")),
-        };
-        let conditions = conditions.into_iter().map(condition).collect::<Result<_, _>>()?;
-        let writes = puts.into_iter().map(put).chain(deletes.into_iter().map(delete));
-        let writes: Vec<_> = writes.collect::<Result<_, _>>()?;
-        let keys: BTreeSet<&Bytes> = writes.iter().map(|(key, _)| key).collect();
-        if keys.len() < writes.len() {
-            return Err(Problem::invalid("a transaction writes each key only once"));
-        }
-        Ok(Plan { conditions, writes })
-    }
-
-    /// Writes everything, or returns the first key whose condition does not hold.
-    async fn run(&self, txn: &mut Transaction) -> tinykv_client::Result<Option<Pair>> {
-        for (key, expected) in &self.conditions {
-            let value = txn.get(key).await?;
-            if !expected.holds(value.as_ref()) {
-                return Ok(Some(Pair { key: key.clone(), value }));
-            }
-        }
-        if self.writes.is_empty() {
-            // All reads are of the same snapshot, so there is nothing to lock.
-            return Ok(None);
-        }
-        for (key, _) in &self.conditions {
-            txn.lock(key)?;
-        }
-        for (key, value) in &self.writes {
-            match value {
-                Some(value) => txn.put(key, value)?,
-                None => txn.delete(key)?,
-            }
-        }
-        Ok(None)
+        _ => Err(Problem::invalid("a condition has a key, and a value, a version, or exists")),
     }
 }
 
-/// The result of the conditions.
-#[derive(Serialize, ToSchema)]
+fn put(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
+    let (key, mut members) = entry.read()?;
+    let value = members.value.take().filter(|_| members == Members::default());
+    Ok(atomic.put(key, value.ok_or_else(|| Problem::invalid("a put has a key and a value"))?))
+}
+
+fn delete(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
+    let (key, members) = entry.read()?;
+    if members != Members::default() {
+        return Err(Problem::invalid("a delete has only a key"));
+    }
+    Ok(atomic.delete(key))
+}
+
+fn add(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
+    let (key, mut members) = entry.read()?;
+    let by = members.by.take().filter(|_| members == Members::default());
+    Ok(atomic.add(key, by.ok_or_else(|| Problem::invalid("an add has a key and by"))?))
+}
+
+/// Reads a body. The client checks the rest.
+fn read(body: &[u8]) -> Result<Atomic, Problem> {
+    let Object(text) = serde_json::from_slice::<Object<Text>>(body)
+        .map_err(|error| Problem::invalid(format!("the body is not a transaction: {error}")))?;
+    let atomic = text.r#if.0.into_iter().try_fold(Atomic::new(), condition)?;
+    let atomic = text.put.0.into_iter().try_fold(atomic, put)?;
+    let atomic = text.delete.0.into_iter().try_fold(atomic, delete)?;
+    text.add.0.into_iter().try_fold(atomic, add)
+}
+
+/// The result of a transaction.
+#[derive(Default, Serialize, ToSchema)]
 pub(super) struct Done {
     /// Whether all conditions held. The transaction writes only if they did.
     held: bool,
     /// The actual state of the key of the first failed condition, in the form of a condition.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Entry>, nullable = false)]
-    found: Option<Pair>,
+    found: Option<Found>,
+    /// The commit timestamp, which is the new version of the written keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    version: Option<String>,
+    /// The new value of each add.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    sums: Vec<String>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Found {
+    Present(Listed),
+    Missing(Pair),
 }
 
 /// Runs a transaction.
 pub(crate) async fn post(api: Api, body: Body) -> Result<Response, Problem> {
     let (request, body) = api.receive(body, BODY_BYTES_MAX).await?;
-    let plan = Plan::read(&body)?;
-    let found = api.client.transact(async |txn: &mut Transaction| plan.run(txn).await).await?;
-    match found {
-        None => Ok(written_json(&Done { held: true, found: None })),
-        Some(_) => json(request, &Done { held: false, found }),
+    let Executed { failed, version, sums, .. } = api.client.atomic(read(&body)?).await?;
+    if let Some((key, entry)) = failed {
+        let missing = Found::Missing(Pair { key, value: None });
+        let found = entry.map_or(missing, |entry| Found::Present(entry.into()));
+        return json(request, &Done { found: Some(found), ..Done::default() });
     }
+    let version = (!version.is_zero()).then(|| version.to_string());
+    let sums = sums.iter().map(i64::to_string).collect();
+    Ok(written_json(&Done { held: true, found: None, version, sums }))
 }
 
 #[cfg(test)]
@@ -270,18 +270,12 @@ mod tests {
 
     #[test]
     fn a_transaction_is_read_in_both_forms() {
-        let plan = Plan::read(
+        let atomic = read(
             br#"{"if": [{"key": "a", "value": "1"}, {"key_base64": "_w", "exists": false}],
                  "put": [{"key": "b", "value_base64": "_g=="}], "delete": [{"key": "a"}]}"#,
         );
-        let expected = Plan {
-            conditions: vec![
-                ("a".into(), Expected::Value("1".into())),
-                (Bytes::from_static(b"\xff"), Expected::Exists(false)),
-            ],
-            writes: vec![("b".into(), Some(Bytes::from_static(b"\xfe"))), ("a".into(), None)],
-        };
-        assert_eq!(plan, Ok(expected));
+        let conditions = Atomic::new().if_value("a", "1").if_missing(Bytes::from_static(b"\xff"));
+        assert_eq!(atomic, Ok(conditions.put("b", Bytes::from_static(b"\xfe")).delete("a")));
     }
 
     #[test]
@@ -297,15 +291,16 @@ mod tests {
             (r#"{"put": [{"key": "a"}]}"#, "a put has a key and a value"),
             (r#"{"put": [{"key": "a", "key_base64": "YQ", "value": "1"}]}"#, "not both"),
             (r#"{"delete": [{"key": "a", "value": "1"}]}"#, "a delete has only a key"),
-            (r#"{"if": [{"key": "a"}]}"#, "either a value or exists"),
-            (r#"{"if": [{"key": "a", "value": "1", "exists": true}]}"#, "either a value or exists"),
-            (r#"{"put": [{"key": "a", "value": ""}], "delete": [{"key": "a"}]}"#, "only once"),
+            (r#"{"if": [{"key": "a"}]}"#, "a version, or exists"),
+            (r#"{"if": [{"key": "a", "value": "1", "exists": true}]}"#, "a version, or exists"),
+            (r#"{"if": [{"key": "a", "version": "x"}]}"#, "a number in a string"),
+            (r#"{"add": [{"key": "a", "by": 1, "value": "1"}]}"#, "an add has a key and by"),
         ];
         for (body, reason) in cases {
-            let problem = Plan::read(body.as_bytes()).unwrap_err();
+            let problem = read(body.as_bytes()).unwrap_err();
             assert!(problem.detail.contains(reason), "{body}: {}", problem.detail);
         }
         let many = format!(r#"{{"delete": [{}]}}"#, vec![r#"{"key": "a"}"#; 1001].join(","));
-        assert!(Plan::read(many.as_bytes()).unwrap_err().detail.contains("at most 1000"));
+        assert!(read(many.as_bytes()).unwrap_err().detail.contains("at most 1000"));
     }
 }

@@ -41,6 +41,7 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
     let mut parameters = Parameters::read(uri.query())?;
     let (start, end) = take_range(&mut parameters)?;
     let mut since = parameters.take_number("since")?;
+    let with_previous = parameters.take_flag("previous")?;
     parameters.finish()?;
     if let Some(id) = headers.get("last-event-id") {
         let id = id.to_str().ok().and_then(|id| id.parse().ok());
@@ -49,7 +50,8 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
     }
     let permit = api.caller.admit_request()?;
     let since = api.timestamp(since).await?;
-    let mut watch = api.client.watch(start..end, since);
+    let watch = api.client.watch(start..end, since);
+    let mut watch = if with_previous { watch.with_previous() } else { watch };
     let first = match timeout(FIRST_EVENT_TIMEOUT, watch.recv()).await {
         Ok(event) => event?,
         // A lock or an election delays the watch. After an error status, a browser would not reconnect.
@@ -160,10 +162,15 @@ fn pieces(Event { at, changes }: Event) -> Pieces {
     let name = if changes.is_empty() { "progress" } else { "commit" };
     // The timestamp is a string, because JavaScript would round the number.
     let head = format!("event: {name}\nid: {at}\ndata: {{\"at\":\"{at}\",\"changes\":[");
-    let list = (0..changes.len()).flat_map(move |index| {
-        let (key, value) = changes[index].clone();
-        let comma = (index > 0).then(|| b",".to_vec());
-        comma.into_iter().chain(Pair { key, value }.into_pieces(CHUNK_BYTES))
+    let count = changes.len();
+    let list = (0..count + changes.previous().len()).flat_map(move |index| {
+        let (key, value) = changes.get(index).cloned().unwrap_or_else(|| {
+            let entry = &changes.previous()[index - count];
+            (entry.key.clone(), Some(entry.value.clone()))
+        });
+        let separator: &[u8] = if index == count { b"],\"previous\":[" } else { b"," };
+        let separator = (index > 0).then(|| separator.to_vec());
+        separator.into_iter().chain(Pair { key, value }.into_pieces(CHUNK_BYTES))
     });
     Box::new(once(head.into_bytes()).chain(list).chain(once(b"]}\n\n".to_vec())))
 }

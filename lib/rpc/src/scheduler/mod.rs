@@ -101,13 +101,14 @@ impl SchedulerClient {
 
     /// Returns a timestamp that is greater than all timestamps that were issued before this call.
     pub async fn timestamp(&self) -> Result<Timestamp> {
-        Ok(self.timestamp_and_time().await?.0)
+        Ok(self.timestamps_and_time(1).await?.0)
     }
 
-    /// Like [`timestamp`](Self::timestamp), with the time by which raw keys expire, if the scheduler is sure of it.
-    pub async fn timestamp_and_time(&self) -> Result<(Timestamp, Option<ExpiryTime>)> {
+    /// Takes `count` consecutive timestamps. Returns the last one, and the time by which raw keys expire, if the scheduler
+    /// is sure of it.
+    pub async fn timestamps_and_time(&self, count: u16) -> Result<(Timestamp, Option<ExpiryTime>)> {
         let limit = self.members.config().scheduler_total;
-        let cause = match timeout(limit, self.timestamps.next()).await {
+        let cause = match timeout(limit, self.timestamps.next(count)).await {
             Ok(Ok(timestamp)) => return Ok(timestamp),
             Ok(Err(cause)) => cause,
             Err(_) => Cause::Exhausted,

@@ -32,13 +32,16 @@ use crate::backoff::{Backoff, Reason};
 use crate::error::Cause;
 use proto::Timestamp;
 
-/// Maximum number of timestamps in a request, and of callers in the queue.
-const BATCH_MAX: usize = 10_000;
+/// Maximum number of callers in the queue, and the number of timestamps at which a request is full.
+const BATCH_MAX: u32 = 10_000;
 
-/// A timestamp, and the expiry clock when it was issued.
+/// The last of some consecutive timestamps, and the expiry clock when it was issued.
 type Issued = (Timestamp, Option<ExpiryTime>);
 
-type Caller = oneshot::Sender<Result<Issued, Cause>>;
+struct Caller {
+    count: u32,
+    sender: oneshot::Sender<Result<Issued, Cause>>,
+}
 
 /// The queue of callers. The task ends when the last clone is dropped.
 #[derive(Clone)]
@@ -51,7 +54,7 @@ pub(crate) struct Timestamps {
 impl Timestamps {
     /// Starts the task that gets the timestamps.
     pub(crate) fn start(members: Arc<Members>, rng: Rng) -> Self {
-        let (callers, queue) = mpsc::channel(BATCH_MAX);
+        let (callers, queue) = mpsc::channel(BATCH_MAX as usize);
         let nothing = ("the scheduler".to_owned(), "no response".to_owned());
         let last_error = Arc::new(Mutex::new(nothing));
         let task = Task {
@@ -66,12 +69,15 @@ impl Timestamps {
         Timestamps { callers, last_error }
     }
 
-    /// Returns the next timestamp. The caller sets the timeout.
-    pub(crate) async fn next(&self) -> Result<Issued, Cause> {
+    /// Returns the last of `count` consecutive timestamps. The caller sets the timeout.
+    pub(crate) async fn next(&self, count: u16) -> Result<Issued, Cause> {
         let (sender, receiver) = oneshot::channel();
         let gone = || Cause::Rejected("the source of timestamps has ended".to_owned());
         // If the queue is full, the caller waits.
-        self.callers.send(sender).await.map_err(|_| gone())?;
+        self.callers
+            .send(Caller { count: count.max(1).into(), sender })
+            .await
+            .map_err(|_| gone())?;
         receiver.await.map_err(|_| gone())?
     }
 
@@ -103,37 +109,40 @@ impl Task {
         while let Some(caller) = self.queue.recv().await {
             let mut callers = vec![caller];
             while !callers.is_empty() {
-                while callers.len() < BATCH_MAX
+                let mut count = callers.iter().map(|caller| caller.count).sum();
+                while count < BATCH_MAX
                     && let Ok(caller) = self.queue.try_recv()
                 {
+                    count += caller.count;
                     callers.push(caller);
                 }
-                self.serve(&mut callers).await;
+                self.serve(&mut callers, count).await;
             }
         }
     }
 
     /// Makes one request for all callers, and removes those that got a result from `callers`.
-    async fn serve(&mut self, callers: &mut Vec<Caller>) {
-        let count = u32::try_from(callers.len()).expect("a batch is small");
+    async fn serve(&mut self, callers: &mut Vec<Caller>, count: u32) {
         match self.ask(count).await {
             Ok((last, time)) => {
                 self.backoff.reset();
-                let first = last.get() - u64::from(count - 1);
-                for (number, caller) in (first..).zip(callers.drain(..)) {
-                    // If the caller is gone, its timestamp remains unused.
-                    let _ = caller.send(Ok((Timestamp::new(number), time)));
+                let mut left = count;
+                for caller in callers.drain(..) {
+                    left -= caller.count;
+                    let own = Timestamp::new(last.get() - u64::from(left));
+                    // If the caller is gone, its timestamps remain unused.
+                    let _ = caller.sender.send(Ok((own, time)));
                 }
             }
             Err(AttemptError::Final(cause)) => {
                 for caller in callers.drain(..) {
-                    let _ = caller.send(Err(cause.clone()));
+                    let _ = caller.sender.send(Err(cause.clone()));
                 }
             }
             Err(AttemptError::Again(target, reason)) => {
                 *self.last_error.lock() = (target, reason);
                 sleep(self.backoff.pause(Reason::Scheduler)).await;
-                callers.retain(|caller| !caller.is_closed());
+                callers.retain(|caller| !caller.sender.is_closed());
             }
         }
     }

@@ -73,6 +73,8 @@ impl Application {
                 self.audit(self.some_version(&mut rng)).await;
             } else if rng.chance(1, 11) {
                 CourseClient::new(&self.environment).transfer(&transfer).await;
+            } else if rng.chance(1, 6) {
+                self.swap(transfer).await;
             } else if environment.fault(1, 10) {
                 let limit = environment.delay() * 20;
                 let ended = environment.time.within(limit, self.transfer(&transfer, mode)).await;
@@ -133,35 +135,41 @@ impl Application {
             txn.lock_keys(transfer.receipt(start_ts)).await?;
         }
         let mut reads = Vec::new();
-        let mut is_guarded = false;
+        let mut last_access = Access::Get;
         for (idx, key) in transfer.accounts.iter().enumerate() {
             let access = mode.access[idx.min(1)];
             let read = self.read(txn, key, access).await?;
-            is_guarded = match access {
-                Access::Get => mode.options.serializable,
-                Access::Scan => mode.options.serializable && read.value.is_some(),
-                Access::GetForUpdate | Access::LockAndGet => true,
-            };
+            last_access = access;
             reads.push(read);
         }
         self.environment.think().await;
-        let writes = transfer.writes(start_ts, &reads);
+        let mut writes = transfer.writes(start_ts, &reads);
+        let is_locked = matches!(last_access, Access::GetForUpdate | Access::LockAndGet);
+        if mode.options.serializable && !is_locked {
+            // The validation guards the last account.
+            writes.retain(|write| !matches!(write, Mutation::Lock(_)));
+        }
         for write in &writes {
             if let Mutation::Put(key, value) = write {
                 txn.put(key, value)?;
             } else if let Mutation::Delete(key) = write {
                 txn.delete(key)?;
-            } else if !is_guarded {
+            } else if !is_locked {
                 txn.lock(write.key())?;
             }
         }
         let asked_at = self.environment.last_ts();
-        let transaction = history::Transaction { asked_at, reads, writes, reported: None };
+        let transaction = history::Transaction { asked_at, reads, writes, ..Default::default() };
         self.environment.history.borrow_mut().transactions.insert(start_ts, transaction);
         Ok(())
     }
 
-    async fn read(&self, txn: &mut Transaction<Link>, key: &Bytes, access: Access) -> Result<Read> {
+    pub(super) async fn read(
+        &self,
+        txn: &mut Transaction<Link>,
+        key: &Bytes,
+        access: Access,
+    ) -> Result<Read> {
         let value = match access {
             Access::Get => txn.get(key).await?,
             Access::Scan => {
@@ -225,7 +233,7 @@ impl Application {
     }
 
     /// Checks that only the safe point rejects a transaction permanently.
-    fn check_error(&self, start_ts: u64, error: &Error) {
+    pub(super) fn check_error(&self, start_ts: u64, error: &Error) {
         let mut history = self.environment.history.borrow_mut();
         let is_too_old = start_ts <= self.environment.garbage.borrow().safe_point;
         if is_too_old && error.to_string().contains("safe point") {

@@ -31,6 +31,10 @@ counts! {
     committed, 2000, "commits";
     one_phase, 500, "one-phase commits";
     declined, 2, "declined one-phase commits";
+    atomic, 200, "commits of atomic operations in a store";
+    validations, 50, "validations";
+    invalidated, 5, "failed validations";
+    serializable, 0, "serializable commits in the search for cycles";
     async_locks, 200, "prewrites with async commit";
     recovered, 5, "recoveries that find locks";
     pushed, 5, "pushed transactions";
@@ -68,6 +72,15 @@ counts! {
 }
 
 impl Counts {
+    /// Returns the events that were too rare for the search for cycles.
+    pub fn missing_dependencies(&self) -> Vec<&'static str> {
+        let needed = ["atomic", "validations", "pushed", "splits", "crashed stores"];
+        self.missing()
+            .into_iter()
+            .filter(|name| needed.iter().any(|it| name.contains(it)))
+            .collect()
+    }
+
     /// Returns the events that were too rare.
     pub fn missing(&self) -> Vec<&'static str> {
         let rare = self.all().filter(|(count, wanted, _)| *count < self.seeds * wanted / 10);

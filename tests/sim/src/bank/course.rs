@@ -78,7 +78,8 @@ impl CourseClient {
         self.environment.think().await;
         let writes = transfer.writes(start_ts, &reads);
         let asked_at = self.environment.last_ts();
-        let transaction = Transaction { asked_at, reads, writes: writes.clone(), reported: None };
+        let transaction =
+            Transaction { asked_at, reads, writes: writes.clone(), ..Default::default() };
         history.borrow_mut().transactions.insert(start_ts, transaction);
         Some(writes)
     }

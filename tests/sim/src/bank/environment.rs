@@ -82,6 +82,8 @@ pub(super) struct Environment {
     pub(super) is_scheduler_down: Cell<bool>,
     /// The number of responses that arrive before one that a test wants to lose.
     pub(super) responses_until_loss: Cell<Option<u64>>,
+    /// The number of requests to stores and to the scheduler.
+    pub(super) requests: Cell<u64>,
     /// The stores whose tasks have run since the last event.
     pub(super) active: RefCell<BTreeSet<u64>>,
     waits: RefCell<WaitForGraph>,
@@ -112,6 +114,7 @@ impl Environment {
             stalls: Arc::default(),
             is_scheduler_down: Cell::new(false),
             responses_until_loss: Cell::new(None),
+            requests: Cell::new(0),
             active: RefCell::default(),
             waits: RefCell::default(),
             rng: RefCell::new(rng),

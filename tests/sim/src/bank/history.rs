@@ -35,6 +35,16 @@ pub(super) struct Transaction {
     pub(super) reads: Vec<Read>,
     pub(super) writes: Vec<Mutation>,
     pub(super) reported: Option<Outcome>,
+    /// What the search for cycles needs.
+    pub(super) observed: Option<Observed>,
+}
+
+/// All reads of an operation, and the timestamps before its call and after its successful return.
+#[derive(Clone, Debug)]
+pub(super) struct Observed {
+    pub(super) began: u64,
+    pub(super) ended: Option<u64>,
+    pub(super) reads: Vec<Read>,
 }
 
 /// The transactions that a watch of all accounts has delivered for the timestamps after `since`.
@@ -50,6 +60,10 @@ pub(super) struct Watched {
 pub(super) struct History {
     /// The transactions by their start timestamps.
     pub(super) transactions: BTreeMap<u64, Transaction>,
+    /// The atomic operations by their tags.
+    pub(super) atomics: BTreeMap<u64, Transaction>,
+    /// The operations that have succeeded without a write.
+    pub(super) read_only: Vec<Observed>,
     /// All reads, also those of transactions that have failed.
     pub(super) reads: Vec<Read>,
     pub(super) watched: Vec<Watched>,

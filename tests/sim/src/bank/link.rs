@@ -68,10 +68,14 @@ impl Timestamps for Link {
     }
 
     fn next(&self) -> Pending<'_, Timestamp> {
-        Box::pin(async {
-            let timestamp = self.ask_scheduler(Environment::next_ts).await;
+        Box::pin(async { Ok(self.next_many(1).await?[0]) })
+    }
+
+    fn next_many(&self, count: usize) -> Pending<'_, Vec<Timestamp>> {
+        Box::pin(async move {
+            let issue = move |it: &Environment| (0..count).map(|_| it.next_ts().into()).collect();
             let unavailable = RegionError::Busy("the scheduler is unavailable");
-            timestamp.map(Timestamp::new).map_err(|_| unavailable.into())
+            self.ask_scheduler(issue).await.map_err(|_| unavailable.into())
         })
     }
 }
@@ -166,6 +170,11 @@ fn count(counts: &mut Counts, is_one_phase: bool, response: &AnyResponse) {
         counts.declined += u64::from(is_one_phase && is_done && response.one_pc_commit_ts == 0);
         counts.async_locks += u64::from(response.min_commit_ts > 0);
         counts.rejections += u64::from(response.region_error.is_some());
+    } else if let AnyResponse::Atomic(response) = response {
+        counts.atomic += u64::from(response.result.as_ref().is_some_and(|it| it.version > 0));
+    } else if let AnyResponse::Validate(response) = response {
+        counts.validations += u64::from(response.region_error.is_none());
+        counts.invalidated += u64::from(response.changed_at > 0);
     } else if let AnyResponse::PessimisticLock(response) = response {
         counts.forced +=
             u64::from(response.results.iter().any(|it| it.locked_with_conflict_ts > 0));

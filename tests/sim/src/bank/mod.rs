@@ -25,19 +25,24 @@
 //!    client has received this result.
 //! 2. A read returns the newest version that was committed at or before the timestamp of its
 //!    snapshot. A read for update returns a version that was the newest during its transaction.
-//! 3. If a committed transaction has written or locked a key, or has read it in serializable mode, no other
-//!    transaction has committed this key between the read and the commit.
+//! 3. If a committed transaction has written or locked a key, no other transaction has committed this key between the
+//!    read and the commit. The reads of serializable transactions and atomic operations hold at their commits.
 //! 4. No lock remains, and every remaining value belongs to a put.
 //! 5. Every snapshot of all accounts has the same sum.
 //! 6. Garbage collection and range deletes remove no record that is newer than their timestamps.
 //!    After a last round, only the newest value of each account remains.
 //! 7. A watch delivers exactly the committed transactions, in order. In half of the runs, `watcher`s follow the accounts.
+//! 8. An atomic operation is applied at most once.
+//! 9. With the [`Workload`] `Dependencies`, the history has no cycle.
 //!
 //! The limits of the [`store`](crate::store) simulation apply here too.
 
 mod application;
+mod atomic;
 mod counts;
 mod course;
+mod cycles;
+mod dependencies;
 mod environment;
 mod garbage;
 mod history;
@@ -101,6 +106,18 @@ static COLLECTED: Property = Property {
 
 type Verdict<T = ()> = Result<T, Violation>;
 
+/// What the applications do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Workload {
+    /// They transfer money in all modes.
+    Transfers,
+    /// They read keys and ranges, and write others. The history must be strictly serializable.
+    Dependencies {
+        /// The mode of their transactions. Without it, the run is expected to fail.
+        serializable: bool,
+    },
+}
+
 /// The result of a successful run.
 pub type Run = outcome::Run<Counts>;
 
@@ -111,15 +128,22 @@ pub fn run(seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
 
 /// Runs a seed in this variant of the simulation. Random operators change the regions.
 pub fn run_in(scenario: Scenario, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
-    outcome::run_traced(lines, |lines| play(scenario, seed, lines))
+    outcome::run_traced(lines, |lines| play(Workload::Transfers, scenario, seed, lines))
 }
 
 /// Runs a seed once. Unless `lines` is zero, the run is recorded, and gets an HTML trace.
-pub fn play(scenario: Scenario, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
+pub fn play(
+    workload: Workload,
+    scenario: Scenario,
+    seed: u64,
+    lines: usize,
+) -> Result<Run, Box<Failure>> {
     let scenario = Scenario { has_real_scheduler: false, ..scenario };
-    let replay = format!("make simulate-bank {}SEED={seed}", scenario.settings());
+    let target = if workload == Workload::Transfers { "bank" } else { "serializable" };
+    let replay = format!("make simulate-{target} {}SEED={seed}", scenario.settings());
     let info = RunInfo { seed, replay, noun: "store", lines };
     let mut bank = Bank::new(scenario, seed, lines).map_err(|violation| info.failure(violation))?;
+    bank.workload = workload;
     let verdict = outcome::catch_panic(&STORES, || bank.run());
     bank.environment.end();
     let cluster = bank.simulation.cluster;
@@ -130,6 +154,7 @@ pub fn play(scenario: Scenario, seed: u64, lines: usize) -> Result<Run, Box<Fail
 struct Bank {
     simulation: Simulation,
     environment: Rc<Environment>,
+    workload: Workload,
     archive: Archive,
     rng: Rng,
     accounts: Vec<Bytes>,
@@ -167,6 +192,7 @@ impl Bank {
             environment: Environment::new(&simulation.cluster, rng.fork("environment"), speed),
             accounts: (0..simulation.params.rates.keys.min(ACCOUNTS_MAX)).map(name).collect(),
             simulation,
+            workload: Workload::Transfers,
             archive: Archive::default(),
             clients: rng.range(3..8),
             processes: 0,
@@ -277,8 +303,16 @@ impl Bank {
             holds_safe_point: self.rng.chance(1, 2),
             ..Config::default()
         };
-        let run = self.application(config).run(Rng::new(self.rng.next_u64()));
-        self.environment.executor.spawn(Owner::Process(self.processes), run);
+        let application = self.application(config);
+        let rng = Rng::new(self.rng.next_u64());
+        let owner = Owner::Process(self.processes);
+        match self.workload {
+            Workload::Transfers => self.environment.executor.spawn(owner, application.run(rng)),
+            Workload::Dependencies { serializable } => {
+                let run = application.run_dependencies(serializable, rng);
+                self.environment.executor.spawn(owner, run);
+            }
+        }
     }
 
     fn start_watchers(&mut self) {
@@ -298,8 +332,9 @@ impl Bank {
         let client = client.with_watch_memory(tinykv_client::MemoryQuota::new(memory, None));
         for _ in 0..rng.range(1..4) {
             let environment = Rc::clone(&environment);
-            let watcher =
-                Watcher { environment, client: client.clone(), accounts: self.accounts.clone() };
+            let with_previous = memory == usize::MAX && rng.chance(1, 2);
+            let accounts = self.accounts.clone();
+            let watcher = Watcher { environment, client: client.clone(), accounts, with_previous };
             self.environment.begin_request(watcher.run());
         }
     }
@@ -328,8 +363,9 @@ impl Bank {
     }
 
     fn verify(&mut self) -> Verdict<Counts> {
-        let history: History = self.environment.history.take();
-        let (committed, rolled_back) = std::mem::take(&mut self.archive).verify(&history)?;
+        let mut history: History = self.environment.history.take();
+        let (committed, rolled_back) =
+            std::mem::take(&mut self.archive).verify(&mut history, self.workload)?;
         let crate::store::Counts { crashes, splits, merges, .. } = self.simulation.cluster.counts;
         let deaths = self.environment.executor.crashes();
         Ok(Counts {

@@ -73,6 +73,7 @@ impl Environment {
 
     /// Runs `call` on the scheduler. The result is `None` if the scheduler does not respond.
     pub(super) async fn call_scheduler<T>(&self, call: impl FnOnce(&Self) -> T) -> Option<T> {
+        self.requests.update(|requests| requests + 1);
         if self.is_scheduler_down.get() || self.fault(1, 20) {
             self.time.sleep(self.some_time(500)).await;
             return None;
@@ -157,6 +158,7 @@ impl Environment {
         incarnation: u64,
         call: impl Future<Output = T> + 'static,
     ) -> Option<T> {
+        self.requests.update(|requests| requests + 1);
         let (reply, response) = Reply::new();
         let is_late = self.fault(1, 10);
         let there = if is_late { self.long_delay() } else { self.delay() };

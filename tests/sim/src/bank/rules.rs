@@ -10,6 +10,8 @@ use storage::mvcc::{Write, WriteKind, decode_user_key, split_key};
 use storage::txn::Mutation;
 use test_support::stores::SimulatedCluster;
 
+use super::Workload;
+use super::cycles::{self, Node};
 use super::garbage::{Garbage, RECEIPTS};
 use super::history::{History, Outcome, Read, Transaction, Watched};
 use super::hostile::is_hostile;
@@ -28,7 +30,7 @@ static REPORTED: Property = Property {
     source: "an acknowledged commit is final",
 };
 
-static SEEN: Property = Property {
+pub(super) static SEEN: Property = Property {
     name: "a read returns the newest version that was committed before its start",
     source: "snapshot isolation, first rule",
 };
@@ -37,6 +39,9 @@ static APART: Property = Property {
     name: "a key that a transaction writes or locks does not change between its read and its commit",
     source: "snapshot isolation, second rule: the first committer wins",
 };
+
+static ONCE: Property =
+    Property { name: "an atomic operation is applied at most once", source: "docs/atomic.md" };
 
 static LEFT: Property = Property {
     name: "every value belongs to a put, and no lock is left",
@@ -60,6 +65,8 @@ pub(super) struct Archive {
     commits: BTreeMap<u64, BTreeMap<Bytes, (u64, WriteKind)>>,
     /// The rollbacks, each with the [horizon](Garbage::horizon) at the time when it appeared.
     rollbacks: BTreeMap<(u64, Bytes), u64>,
+    /// The tag in each value, with the start timestamp of its writer.
+    tags: BTreeSet<(u64, u64)>,
 }
 
 /// The current records of all regions.
@@ -71,6 +78,11 @@ pub(super) struct Records {
     puts: BTreeSet<(Bytes, u64)>,
     values: BTreeSet<(Bytes, u64)>,
     locks: Vec<Bytes>,
+}
+
+/// Returns the number with which a value names its writer.
+fn tag(value: &[u8]) -> Option<u64> {
+    str::from_utf8(value).ok()?.split_once(" by ")?.1.parse().ok()
 }
 
 fn unreadable(error: impl std::fmt::Display) -> Violation {
@@ -160,8 +172,13 @@ impl Archive {
     /// Adds the new records of a batch that a store has applied.
     pub(super) fn observe(&mut self, batch: &WriteBatch, garbage: &Garbage) -> Verdict {
         for op in batch.ops() {
+            if let Op::Put { cf: Cf::Default, key, value } = op {
+                let start_ts = split_key(key).map_err(unreadable)?.1;
+                self.tags.extend(tag(value).map(|tag| (tag, start_ts.get())));
+            }
             let Op::Put { cf: Cf::Write, key, value } = op else { continue };
-            let write = Write::parse(value).map_err(unreadable)?;
+            let (write, short_value) = Write::parse_with_value(value).map_err(unreadable)?;
+            self.tags.extend(short_value.and_then(tag).map(|tag| (tag, write.start_ts.get())));
             if self.writes.insert((key.clone(), write.start_ts.get())) {
                 let ts = split_key(key).map_err(unreadable)?.1;
                 self.add(
@@ -194,8 +211,23 @@ impl Archive {
         WHOLE.require(before.is_none(), || format!("{key:?} of {write:?} at {ts} and {before:?}"))
     }
 
+    /// Returns the start timestamp under which an atomic operation is committed, or else its tag.
+    fn id_of(&self, tag: u64) -> Verdict<u64> {
+        let writers = self.tags.range((tag, 0)..=(tag, u64::MAX)).map(|(_, start_ts)| *start_ts);
+        let ids: Vec<u64> = writers.filter(|id| self.commits.contains_key(id)).collect();
+        ONCE.require(ids.len() <= 1, || format!("operation {tag} is committed as {ids:?}"))?;
+        Ok(ids.first().copied().unwrap_or(tag))
+    }
+
     /// Checks all rules. Returns the number of committed and of uncommitted transactions.
-    pub(super) fn verify(mut self, history: &History) -> Verdict<(u64, u64)> {
+    pub(super) fn verify(
+        mut self,
+        history: &mut History,
+        workload: Workload,
+    ) -> Verdict<(u64, u64)> {
+        for (tag, transaction) in std::mem::take(&mut history.atomics) {
+            history.transactions.insert(self.id_of(tag)?, transaction);
+        }
         let mut committed = Vec::new();
         let mut versions = Versions::default();
         for (start_ts, transaction) in &history.transactions {
@@ -210,7 +242,22 @@ impl Archive {
         history.reads.iter().try_for_each(|read| versions.check_read(read))?;
         history.watched.iter().try_for_each(|watched| versions.check_watch(watched))?;
         for (commit_ts, transaction) in &committed {
-            transaction.reads.iter().try_for_each(|read| versions.check_until(read, *commit_ts))?;
+            for read in &transaction.reads {
+                let is_locked = transaction.writes.iter().any(|write| *write.key() == read.key);
+                versions.check_until(read, *commit_ts, is_locked)?;
+            }
+        }
+        if workload != Workload::Transfers {
+            let readers = history.read_only.iter();
+            let readers = readers.map(|observed| Node { observed, commit_ts: 0, writes: &[] });
+            let writers = committed.iter().filter_map(|(commit_ts, it)| {
+                Some(Node {
+                    observed: it.observed.as_ref()?,
+                    commit_ts: *commit_ts,
+                    writes: &it.writes,
+                })
+            });
+            cycles::check(&writers.chain(readers).collect::<Vec<_>>())?;
         }
         Ok((committed.len() as u64, (history.transactions.len() - committed.len()) as u64))
     }
@@ -296,9 +343,10 @@ impl Versions {
         WATCHED.require(missing.is_none(), || format!("{missing:?} is missing"))
     }
 
-    fn check_until(&self, read: &Read, commit_ts: u64) -> Verdict {
+    /// Checks that a read holds at a commit. A key that the transaction locks or writes has no other commit in between.
+    fn check_until(&self, read: &Read, commit_ts: u64, is_locked: bool) -> Verdict {
         let before = self.up_to(&read.key, commit_ts - 1).next();
-        let is_unchanged = before.is_none_or(|(ts, _)| ts <= *read.at.end())
+        let is_unchanged = before.is_none_or(|(ts, _)| !is_locked || ts <= *read.at.end())
             && self.value(&read.key, commit_ts - 1) == read.value.as_ref();
         APART.require(is_unchanged, || {
             format!("{read:?}, {before:?}, and the commit at {commit_ts}")

@@ -7,7 +7,7 @@ use raftstore::{Admin, Command, CommandResult, Header, SchedulerClient as _};
 use storage::mvcc::encode_user_key;
 use test_support::stores::settings::Settings;
 use tinykv_client::error::Cause;
-use tinykv_client::{Options, Result, Transaction};
+use tinykv_client::{Atomic, Options, Result, Transaction};
 use util::reply::Reply;
 
 use super::application::{Access, Mode};
@@ -251,4 +251,39 @@ fn a_transfer_commits_once_whichever_response_is_lost() {
         }
     }
     assert!(bank.verify().unwrap().lost >= 21);
+}
+
+#[test]
+fn a_get_takes_one_round_trip_and_a_write_three() {
+    let mut bank = Bank::calm();
+    let client = bank.application(Config::default()).client;
+    let mut round_trips = |atomic: Option<Atomic>| {
+        let count = |bank: &Bank| {
+            let kv = bank.simulation.cluster.engines(bank.leader("k").unwrap()).kv;
+            let state = raftstore::state::apply_state(&*kv, bank.region("k").unwrap().region_id());
+            bank.environment.requests.get() + state.unwrap().unwrap().applied_index
+        };
+        let before = count(&bank);
+        let client = client.clone();
+        bank.wait(Box::pin(async move {
+            match atomic {
+                Some(atomic) => assert_eq!(client.atomic(atomic).await.unwrap().failed, None),
+                None => assert!(client.get("k").await.unwrap().is_some()),
+            }
+        }));
+        count(&bank) - before
+    };
+    // The first request looks the region up, and fetches an id.
+    round_trips(Some(Atomic::new().put("k", "0")));
+    let put = Atomic::new().put("k", "1");
+    let swap = Atomic::new().if_value("k", "1").put("k", "2");
+    let add = Atomic::new().add("k", 1);
+    assert_eq!([None, Some(put), Some(swap), Some(add)].map(round_trips), [1, 3, 3, 3]);
+}
+
+#[test]
+fn the_default_mode_has_write_skew() {
+    let workload = Workload::Dependencies { serializable: false };
+    let failure = play(workload, Scenario::default(), 1, 0).unwrap_err().to_string();
+    assert!(failure.contains(cycles::ACYCLIC.name), "{failure}");
 }

@@ -26,6 +26,7 @@ pub(super) struct Watcher {
     pub(super) environment: Rc<Environment>,
     pub(super) client: Client<Link>,
     pub(super) accounts: Vec<Bytes>,
+    pub(super) with_previous: bool,
 }
 
 impl Watcher {
@@ -53,7 +54,8 @@ impl Watcher {
     }
 
     fn watch(&self, since: u64) -> Watch<Link> {
-        self.client.watch(KeyRange::new(&self.accounts[0], self.end()), Timestamp::new(since))
+        let watch = self.client.watch(KeyRange::new(&self.accounts[0], self.end()), since.into());
+        if self.with_previous { watch.with_previous() } else { watch }
     }
 
     async fn follow(
@@ -96,6 +98,11 @@ impl Watcher {
             history.report_violation(&WATCHED, format!("{event:?} follows {}", watched.until));
         }
         watched.until = at;
+        let replaced = event.changes.iter().filter_map(|(key, _)| mirror.get_key_value(key));
+        let previous = event.changes.previous();
+        if self.with_previous && !replaced.eq(previous.iter().map(|it| (&it.key, &it.value))) {
+            history.report_violation(&WATCHED, format!("{event:?} has not replaced {previous:?}"));
+        }
         for (key, value) in event.changes.iter().cloned() {
             match value {
                 Some(value) => mirror.insert(key, value),

@@ -81,3 +81,9 @@ fn a_new_cluster_with_the_real_scheduler_violates_no_property() {
 fn new_banks_violate_no_property() {
     check(new_seeds(3), |seed| bank::run(seed, LINES));
 }
+
+#[test]
+fn a_new_serializable_history_has_no_cycle() {
+    let workload = bank::Workload::Dependencies { serializable: true };
+    check(new_seeds(1), |seed| bank::play(workload, Scenario::default(), seed, 0));
+}

@@ -87,7 +87,7 @@ impl TinyKv {
 
     async fn get(&self, number: u64, filled: u64) -> Result<Done, Failure> {
         let found = if self.transactions {
-            self.client.begin().await?.get(key(number)).await?
+            self.client.get(key(number)).await?.map(|entry| entry.value)
         } else {
             self.client.raw().get(key(number)).await?
         };
@@ -96,9 +96,10 @@ impl TinyKv {
 
     async fn put(&self, number: u64, value: Bytes) -> Result<Done, Failure> {
         if self.transactions {
-            return self.write(&[(key(number), value)]).await;
+            self.client.put(key(number), value).await?;
+        } else {
+            self.client.raw().put(key(number), value).await?;
         }
-        self.client.raw().put(key(number), value).await?;
         Ok(Done::rows(0))
     }
 

@@ -23,6 +23,7 @@
 //! Latches are only in memory, and are not part of the data. They do not protect against other
 //! stores; the [`TermEpoch`](crate::TermEpoch) of a write (the term and the epoch of its snapshot) does that.
 
+mod absorb;
 mod blind;
 mod published;
 
@@ -36,6 +37,7 @@ use bytes::Bytes;
 use engine::KeyRange;
 use parking_lot::{Mutex, MutexGuard};
 
+pub(crate) use self::absorb::CommandId;
 use self::blind::BlindWrites;
 pub use self::published::Keys;
 use self::published::Published;
@@ -237,7 +239,7 @@ impl LatchGuard {
     }
 
     /// Releases some of the latches. Keys without a latch of this command are ignored.
-    pub fn release(&mut self, keys: impl IntoIterator<Item = Bytes>) {
+    pub fn release(&self, keys: impl IntoIterator<Item = Bytes>) {
         let mut queues = self.latches.lock();
         let mut wakers = Vec::new();
         for key in keys {

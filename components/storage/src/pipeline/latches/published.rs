@@ -50,6 +50,8 @@ impl Keys<'_> {
 pub(super) struct Published {
     region: RegionId,
     start_ts: Timestamp,
+    /// The latched keys that the commit does not write.
+    unwritten: BTreeSet<Bytes>,
     readers: BTreeMap<u64, Waker>,
 }
 
@@ -62,8 +64,23 @@ impl Published {
 impl LatchGuard {
     /// Publishes the latches of a command.
     pub(crate) fn publish(&self, region: RegionId, start_ts: Timestamp) {
-        let published = Published { region, start_ts, readers: BTreeMap::new() };
-        self.latches.lock().published.insert(self.command, published);
+        self.publish_written(region, start_ts, |_| true);
+    }
+
+    /// Publishes the latches of the keys that a command writes, and returns its other keys.
+    pub(crate) fn publish_written(
+        &self,
+        region: RegionId,
+        start_ts: Timestamp,
+        is_written: impl Fn(&Bytes) -> bool,
+    ) -> BTreeSet<Bytes> {
+        let mut queues = self.latches.lock();
+        let keys = queues.commands[&self.command].keys.iter();
+        let others: BTreeSet<Bytes> = keys.filter(|key| !is_written(key)).cloned().collect();
+        let unwritten = others.clone();
+        let published = Published { region, start_ts, unwritten, readers: BTreeMap::new() };
+        queues.published.insert(self.command, published);
+        others
     }
 }
 
@@ -92,7 +109,8 @@ impl Latches {
         }
         let commit_of = |queues: &Queues, key: &[u8]| {
             let holder = queues.by_key.get(key)?[0];
-            matters(queues.published.get(&holder)?).then_some(holder)
+            let commit = queues.published.get(&holder)?;
+            (matters(commit) && !commit.unwritten.contains(key)).then_some(holder)
         };
         match keys {
             Keys::One(key) => commands.extend(commit_of(&queues, key)),
@@ -105,8 +123,9 @@ impl Latches {
             }
             Keys::Range(start, end) => {
                 let from_start = (Bound::Included(start), Bound::Unbounded);
-                for (command, _) in queues.published.iter().filter(|(_, commit)| matters(commit)) {
-                    let first = queues.commands[command].keys.range::<[u8], _>(from_start).next();
+                for (command, commit) in queues.published.iter().filter(|(_, it)| matters(it)) {
+                    let mut keys = queues.commands[command].keys.range::<[u8], _>(from_start);
+                    let first = keys.find(|key| !commit.unwritten.contains(*key));
                     if first.is_some_and(|key| end.is_empty() || **key < *end) {
                         commands.push(*command);
                     }

@@ -124,7 +124,7 @@ impl Locker<'_> {
 }
 
 /// Returns the key and the holder of the lock that has caused an error.
-fn blocking_lock(error: &Error) -> Option<(&Bytes, Timestamp)> {
+pub(crate) fn blocking_lock(error: &Error) -> Option<(&Bytes, Timestamp)> {
     match error.as_key_error() {
         Some(KeyError::Locked(locked)) => Some((&locked.key, locked.lock.ts)),
         Some(KeyError::PessimisticallyLocked(locked)) => Some((&locked.key, locked.lock.start_ts)),

@@ -25,6 +25,7 @@ use proto::Timestamp;
 
 pub use acquire::{AcquireLocks, Acquired};
 pub use locker::Locker;
+pub(crate) use locker::blocking_lock;
 pub use release::ReleaseLocks;
 pub(crate) use table::LockChange;
 pub use table::{LockTable, PessimisticLock, StagedLocks};

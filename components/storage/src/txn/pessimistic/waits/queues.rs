@@ -73,6 +73,15 @@ impl LockWaits {
         });
     }
 
+    /// Wakes all waiters of a key that was found free.
+    pub(crate) fn wake_all(&self, key: &Bytes) {
+        self.change(|state| {
+            for position in state.queues.get(key).into_iter().flat_map(|queue| &queue.positions) {
+                state.woken.extend(state.waiters.get_mut(position).expect(IN_QUEUE).wake());
+            }
+        });
+    }
+
     /// Cancels the waiters of a transaction that releases locks. Otherwise a request whose caller has gone
     /// would get a lock that nobody releases. A client that still waits retries its request.
     pub(crate) fn cancel(&self, start_ts: Timestamp) {

@@ -1,0 +1,277 @@
+//! Atomic operations, validations and counts.
+
+use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{self, Poll, Waker};
+
+use bytes::Bytes;
+use proto::Timestamp;
+use proto::kvrpcpb::Context;
+use proto::tinykvext::atomic_write::Change;
+use proto::tinykvext::condition::Expected;
+use proto::tinykvext::{AtomicOperation, AtomicResult, AtomicWrite, Condition};
+use util::mark;
+
+use super::fixture::{Builder, keys, put, wait};
+use super::one_phase::{PENDING, UNREACHABLE, prewrite, store};
+use crate::txn::scan_changes::CHANGES_PAGE_KEYS;
+use crate::txn::{
+    AcquireLocks, Atomic, Commit, Count, Evaluated, Get, GetVersioned, Mutation, Rollback,
+    Validate, Validated,
+};
+use crate::{Error, KeyError, Result};
+
+/// A request that a test polls.
+type Request<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + 'a>>;
+
+fn poll<T>(request: &mut Request<'_, T>) -> Poll<Result<T>> {
+    request.as_mut().poll(&mut task::Context::from_waker(Waker::noop()))
+}
+
+/// Polls a request, which must not end yet.
+#[track_caller]
+fn waiting<T>(mut request: Request<'_, T>) -> Request<'_, T> {
+    assert!((0..3).all(|_| poll(&mut request).is_pending()), "the request must wait");
+    request
+}
+
+fn writing(key: &'static str, change: Change) -> AtomicOperation {
+    let writes = vec![AtomicWrite { key: key.into(), change: Some(change) }];
+    AtomicOperation { writes, ..AtomicOperation::default() }
+}
+
+fn add(key: &'static str) -> AtomicOperation {
+    writing(key, Change::Add(1))
+}
+
+fn if_missing(key: &'static str, operation: AtomicOperation) -> AtomicOperation {
+    let condition = Condition { key: key.into(), expected: Some(Expected::Exists(false)) };
+    AtomicOperation { conditions: vec![condition], ..operation }
+}
+
+fn start(builder: &Builder, id: u64, operation: AtomicOperation) -> Request<'_, Evaluated> {
+    let atomic = Atomic { id: id.into(), operation };
+    Box::pin(async { builder.kv.atomic(&Context::default(), atomic).await })
+}
+
+#[track_caller]
+fn result(request: Request<'_, Evaluated>) -> AtomicResult {
+    let Evaluated::Done { result, .. } = wait(request).unwrap() else { panic!("it is declined") };
+    result
+}
+
+fn get<'a>(builder: &'a Builder, key: &'static str) -> Request<'a, Option<(Bytes, Timestamp)>> {
+    let get = GetVersioned(Get::new(key.into(), Timestamp::MAX));
+    Box::pin(async { builder.kv.read(&Context::default(), get).await })
+}
+
+fn commit(builder: &Builder, start_ts: u64, commit_ts: u64, mutations: &[Mutation]) {
+    assert_eq!(builder.conflicts(prewrite(start_ts, mutations)).unwrap(), []);
+    let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
+    builder.run(Commit { keys, start_ts: start_ts.into(), commit_ts: commit_ts.into() }).unwrap();
+}
+
+#[test]
+fn waiters_for_a_key_share_a_write_and_see_each_other() {
+    let (builder, fixture) = store();
+    let holder = fixture.abandon_commit(&builder);
+    let operations = [add("k"), if_missing("k", add("other")), add("k"), add("other")];
+    let requests = (1..).zip(operations).map(|(id, it)| waiting(start(&builder, id, it)));
+    let requests: Vec<_> = requests.collect();
+    drop(holder);
+    mark::reset();
+    let results: Vec<_> = requests.into_iter().map(result).collect();
+    assert_eq!(builder.storage.writes(), 1);
+    assert_eq!(mark::hits("an atomic operation joins a group"), 3);
+    let mut sums: Vec<_> = results.iter().map(|it| (it.sums.clone(), it.version > 0)).collect();
+    sums.sort();
+    assert_eq!(sums, [(vec![], false), (vec![1], true), (vec![1], true), (vec![2], true)]);
+    assert_eq!(results[1].failed.as_ref().unwrap().version, results[0].version);
+    assert_eq!(wait(get(&builder, "k")).unwrap(), Some(("2".into(), results[2].version.into())));
+    assert!(results[0].version < results[2].version);
+}
+
+#[test]
+fn a_failed_condition_waits_for_the_write_that_it_saw() {
+    let (builder, fixture) = store();
+    let holder = fixture.abandon_commit(&builder);
+    let leader = waiting(start(&builder, 1, add("k")));
+    let member = waiting(start(&builder, 0, if_missing("k", AtomicOperation::default())));
+    fixture.is_slow.store(true, Relaxed);
+    drop(holder);
+    let leader = waiting(leader);
+    let member = waiting(member);
+    drop(leader);
+    assert!(wait(member).unwrap_err().is_undetermined());
+}
+
+#[test]
+fn a_group_overtakes_no_other_command() {
+    let (builder, fixture) = store();
+    let holder = fixture.abandon_commit(&builder);
+    let first = waiting(start(&builder, 1, add("k")));
+    let rollback = Rollback { keys: keys(&[b"j"]), start_ts: 3.into() };
+    let blocker = builder.kv.pipeline.latches.try_acquire(keys(&[b"j"])).unwrap();
+    let rollback: Request<'_, ()> =
+        waiting(Box::pin(async { builder.kv.rollback(&Context::default(), rollback).await }));
+    let second = waiting(start(&builder, 3, if_missing("k", add("j"))));
+    drop(holder);
+    assert_eq!(result(first).sums, [1]);
+    drop(blocker);
+    wait(rollback).unwrap();
+    assert!(matches!(wait(second).unwrap_err().as_key_error(), Some(KeyError::Retryable(_))));
+    assert_eq!(builder.kv.pipeline.latches.commands(), 0);
+}
+
+#[test]
+fn members_try_again_if_their_leader_is_rejected() {
+    let (builder, fixture) = store();
+    let holder = fixture.abandon_commit(&builder);
+    let [leader, member] = [1, 2].map(|id| waiting(start(&builder, id, add("k"))));
+    fixture.is_deposed.store(true, Relaxed);
+    drop(holder);
+    assert!(!wait(leader).unwrap_err().is_undetermined());
+    fixture.is_deposed.store(false, Relaxed);
+    assert_eq!(result(member).sums, [1]);
+}
+
+#[test]
+fn a_compared_key_is_latched_until_the_timestamp_and_blocks_no_reader() {
+    let (builder, fixture) = store();
+    let is_free = |key| builder.kv.pipeline.latches.try_acquire(keys(&[key])).is_some();
+    fixture.now.store(PENDING, Relaxed);
+    let guarded = waiting(start(&builder, 1, if_missing("guard", add("k"))));
+    assert!(!is_free(b"guard"));
+    assert_eq!(wait(get(&builder, "guard")).unwrap(), None);
+    drop(waiting(get(&builder, "k")));
+    fixture.is_slow.store(true, Relaxed);
+    fixture.now.store(20, Relaxed);
+    let _guarded = waiting(guarded);
+    assert!(is_free(b"guard") && !is_free(b"k"));
+}
+
+#[test]
+fn an_operation_waits_for_the_locks_of_transactions() {
+    for operation in [add("k"), if_missing("k", add("other"))] {
+        let (builder, _fixture) = store();
+        builder.conflicts(prewrite(5, &[put(b"k", b"7")])).unwrap();
+        let requests = [1, 2].map(|id| waiting(start(&builder, id, operation.clone())));
+        builder
+            .run(Commit { keys: keys(&[b"k"]), start_ts: 5.into(), commit_ts: 6.into() })
+            .unwrap();
+        let [first, second] = requests.map(result);
+        let sums = [first.sums, second.sums].concat();
+        assert_eq!(sums, if first.failed.is_some() { vec![] } else { vec![8, 9] });
+    }
+}
+
+#[test]
+fn a_write_returns_a_pessimistic_lock_after_its_wait() {
+    let (builder, _fixture) = store();
+    let lock = AcquireLocks {
+        keys: keys(&[b"k"]),
+        primary: "k".into(),
+        start_ts: 5.into(),
+        for_update_ts: 5.into(),
+        ttl: 9,
+        ..AcquireLocks::default()
+    };
+    builder.run(lock).unwrap();
+    assert_eq!(result(start(&builder, 1, if_missing("k", add("other")))).sums, [1]);
+    let request = waiting(start(&builder, 2, add("k")));
+    for _ in 0..4 {
+        builder.kv.tick();
+    }
+    let error = wait(request).unwrap_err();
+    assert_ne!(mark::hits("an atomic operation waits for a lock"), 0);
+    assert!(matches!(error.as_key_error(), Some(KeyError::PessimisticallyLocked(_))), "{error}");
+}
+
+#[test]
+fn an_id_that_may_be_rolled_back_is_rejected() {
+    let (builder, _fixture) = store();
+    builder.run(Rollback { keys: keys(&[b"k"]), start_ts: 9.into() }).unwrap();
+    wait(builder.kv.raise_safe_point(5.into())).unwrap();
+    for id in [9, 5] {
+        let error = wait(start(&builder, id, add("k"))).unwrap_err();
+        assert!(matches!(error.as_key_error(), Some(KeyError::Retryable(_))), "{id}: {error}");
+    }
+    assert_ne!(mark::hits("an atomic operation came after its rollback"), 0);
+    let long = || writing("k", Change::Put(vec![0; 256].into()));
+    result(start(&builder, 10, long()));
+    assert!(matches!(wait(start(&builder, 10, long())), Err(Error::Invalid(_))));
+}
+
+#[test]
+fn an_operation_without_a_suitable_timestamp_is_declined() {
+    let (builder, fixture) = store();
+    commit(&builder, 5, 99, &[put(b"future", b"1")]);
+    for (id, operation) in
+        [(1, add("future")), (2, if_missing("future", add("k"))), (999, add("k"))]
+    {
+        assert_eq!(wait(start(&builder, id, operation)).unwrap(), Evaluated::Declined);
+    }
+    assert_ne!(mark::hits("an atomic operation is declined"), 0);
+    fixture.now.store(UNREACHABLE, Relaxed);
+    assert_eq!(wait(start(&builder, 3, add("k"))).unwrap(), Evaluated::Declined);
+    builder.check_lens((0, 0, 1));
+}
+
+#[test]
+fn an_impossible_add_writes_nothing() {
+    for (value, reason) in
+        [("x", "not a decimal"), ("", "not a decimal"), ("9223372036854775807", "overflows")]
+    {
+        let (builder, _fixture) = store();
+        commit(&builder, 5, 6, &[put(b"k", value.as_bytes())]);
+        let mut operation = add("other");
+        operation.writes.extend(add("k").writes);
+        let error = wait(start(&builder, 1, operation)).unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+        builder.check_lens((0, 0, 1));
+    }
+}
+
+#[test]
+fn a_get_of_the_newest_version_stops_at_a_primary_lock() {
+    let (builder, _fixture) = store();
+    builder.conflicts(prewrite(5, &[put(b"k", b"v")])).unwrap();
+    let error = wait(get(&builder, "k")).unwrap_err();
+    assert!(matches!(error.as_key_error(), Some(KeyError::Locked(_))));
+}
+
+fn validate(builder: &Builder, start: &str, since: u64, until: u64) -> Result<Validated> {
+    let ranges = vec![(Bytes::copy_from_slice(start.as_bytes()), "m".into())];
+    let resolved = vec![12.into()];
+    let validate = Validate { ranges, since: since.into(), until: until.into(), resolved };
+    wait(builder.kv.read(&Context::default(), validate))
+}
+
+#[test]
+fn a_validation_finds_changes_and_locks_up_to_its_timestamp() {
+    let (builder, _fixture) = store();
+    commit(&builder, 1, 2, &[put(b"a", b"1"), put(b"z", b"1")]);
+    commit(&builder, 3, 4, &[Mutation::Lock("a".into()), put(b"m", b"1")]);
+    commit(&builder, 5, 6, &[Mutation::Delete("b".into())]);
+    builder.conflicts(prewrite(12, &[put(b"own", b"1"), put(b"c", b"1")])).unwrap();
+    builder.conflicts(prewrite(15, &[put(b"d", b"1")])).unwrap();
+    let found = |since, until| validate(&builder, "a", since, until).unwrap();
+    assert_eq!([found(2, 5), found(6, 14)], [const { Validated::Unchanged(None) }; 2]);
+    assert_eq!(found(2, 6), Validated::Changed("b".into(), 6.into()));
+    assert!(matches!(found(6, 15), Validated::Locked(locks) if locks.len() == 1));
+    wait(builder.kv.raise_safe_point(7.into())).unwrap();
+    assert!(validate(&builder, "a", 6, 14).unwrap_err().to_string().contains("safe point"));
+}
+
+#[test]
+fn a_validation_and_a_count_continue_after_a_page() {
+    let (builder, _fixture) = store();
+    let puts: Vec<_> =
+        (0..CHANGES_PAGE_KEYS).map(|n| put(format!("a{n:05}").as_bytes(), b"")).collect();
+    commit(&builder, 1, 2, &puts);
+    commit(&builder, 3, 4, &[put(b"b", b"1")]);
+    assert_eq!(validate(&builder, "a", 2, 5).unwrap(), Validated::Unchanged(Some("b".into())));
+    let count = Count { version: 5.into(), ..Count::default() };
+    let counted = wait(builder.kv.read(&Context::default(), count)).unwrap();
+    assert_eq!(counted.next, Some(format!("a{:05}", counted.count).into()));
+}

@@ -1,0 +1,239 @@
+//! The command that executes a group of atomic operations, as one [one-phase commit](crate::txn::one_phase) for each.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use engine::{Cf, WriteBatch};
+use proto::Timestamp;
+use proto::atomic::{Evaluation, State};
+use proto::tinykvext::{AtomicWrite, Versioned};
+
+use super::{Atomic, Evaluated, Verdict};
+use crate::error::{Error, KeyError, Locked, PessimisticallyLocked, Result, Retryable};
+use crate::limits::{Limits, ResponseSize};
+use crate::mvcc::{MvccReader, Write, WriteKind, encode_key, encode_user_key};
+use crate::pipeline::{Command, Decision, Latched, Outcome, ReadPhase, View, Writer, YieldNow};
+use crate::txn::{KEYS_PER_YIELD, check_write_ts};
+
+/// Operations in the order of their commits.
+pub(super) struct Group(pub(super) Vec<Arc<Atomic>>);
+
+impl Command for Group {
+    const MAY_RELEASE_LOCKS: bool = false;
+
+    fn check(&self, limits: &Limits) -> Result<()> {
+        self.0.iter().try_for_each(|atomic| atomic.check(limits))
+    }
+
+    fn latches(&self) -> Latched {
+        Latched::Keys(self.0.iter().flat_map(|atomic| atomic.operation.keys()).cloned().collect())
+    }
+
+    fn newest_ts(&self) -> Timestamp {
+        self.0.iter().map(|atomic| atomic.id).max().unwrap_or_default()
+    }
+}
+
+/// What the read phase has found.
+pub(super) struct Loaded {
+    state: State,
+    /// For each member, the timestamp after which it must commit, or why it is not evaluated.
+    floors: Vec<std::result::Result<Timestamp, Verdict>>,
+}
+
+impl ReadPhase for Group {
+    type Output = Loaded;
+
+    async fn execute(&self, view: &View<'_>) -> Result<Loaded> {
+        let mut loader = Loader {
+            view,
+            reader: MvccReader::new(view.reader),
+            size: ResponseSize::new(&view.limits, view.budget),
+            state: State::new(),
+            keys: 0,
+        };
+        let mut floors = Vec::new();
+        for atomic in &self.0 {
+            floors.push(match loader.load(atomic).await {
+                Ok(floor) => Ok(floor),
+                // All members share the memory of the leader's response.
+                Err(Error::TooLarge { .. }) if !floors.is_empty() => Err(Verdict::Retry),
+                Err(error) => Err(Verdict::Ended(Err(error))),
+            });
+        }
+        Ok(Loaded { state: loader.state, floors })
+    }
+}
+
+/// Checks the keys of a group, and reads their values.
+struct Loader<'a> {
+    view: &'a View<'a>,
+    reader: MvccReader<'a>,
+    size: ResponseSize<'a>,
+    state: State,
+    /// The number of keys so far.
+    keys: usize,
+}
+
+impl Loader<'_> {
+    /// Loads the keys of an operation. Returns the timestamp after which it must commit.
+    async fn load(&mut self, atomic: &Atomic) -> Result<Timestamp> {
+        let mut floor = atomic.id;
+        for write in &atomic.operation.writes {
+            floor = floor.max(self.check_write(atomic.id, write)?);
+            self.count_key().await;
+        }
+        if let Some(primary) = atomic.operation.writes.first() {
+            self.check_id(atomic.id, &primary.key)?;
+        }
+        for key in atomic.operation.read_keys().collect::<BTreeSet<_>>() {
+            self.check_lock(key, |kind| kind != WriteKind::Lock)?;
+            floor = floor.max(self.newest_ts(key)?);
+            if let Some((value, version)) = self.reader.versioned(key, Timestamp::MAX)? {
+                self.size.add(key, &value)?;
+                let found = Versioned { key: key.clone(), value, version: version.get() };
+                self.state.insert(key.clone(), found);
+            }
+            self.count_key().await;
+        }
+        Ok(floor)
+    }
+
+    async fn count_key(&mut self) {
+        self.keys += 1;
+        if self.keys.is_multiple_of(KEYS_PER_YIELD) || self.size.should_yield() {
+            YieldNow::default().await;
+        }
+    }
+
+    /// Fails if a key has a lock whose kind `blocks`.
+    fn check_lock(&self, key: &Bytes, blocks: impl Fn(WriteKind) -> bool) -> Result<()> {
+        self.view.reader.check(&encode_user_key(key))?;
+        match self.reader.lock(key)?.filter(|lock| blocks(lock.kind)) {
+            Some(lock) => Err(KeyError::Locked(Locked { key: key.clone(), lock }).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a key can be written, and returns the timestamp of its newest record.
+    fn check_write(&mut self, id: Timestamp, write: &AtomicWrite) -> Result<Timestamp> {
+        let View { reader, locks, limits, .. } = self.view;
+        let key = &write.key;
+        self.check_lock(key, |_| true)?;
+        if let Some(lock) = locks.get(*reader, key) {
+            let locked = PessimisticallyLocked { key: key.clone(), lock };
+            return Err(KeyError::PessimisticallyLocked(locked).into());
+        }
+        // Two commit records must not share a long value, because GC would delete it with the first.
+        let is_short = write.value().is_none_or(|value| value.len() < limits.short_value_bytes);
+        if !is_short && reader.get(Cf::Default, &encode_key(key, id))?.is_some() {
+            return Err(Error::invalid(format!("the id {id} is already used")));
+        }
+        self.newest_ts(key)
+    }
+
+    /// Fails if a status check may have rolled the operation back.
+    fn check_id(&mut self, id: Timestamp, primary: &[u8]) -> Result<()> {
+        if self.view.may_be_collected(id) || self.reader.write_at(primary, id)?.is_some() {
+            util::mark!("an atomic operation came after its rollback");
+            return Err(KeyError::Retryable(Retryable::RolledBack { start_ts: id }).into());
+        }
+        Ok(())
+    }
+
+    fn newest_ts(&mut self, key: &[u8]) -> Result<Timestamp> {
+        Ok(self.reader.newest_write(key)?.map_or(Timestamp::ZERO, |(_, ts)| ts))
+    }
+}
+
+impl Decision<Group> for Loaded {
+    type Response = Vec<Verdict>;
+
+    async fn finish(self, group: &Group, writer: &mut Writer<'_>) -> Result<Outcome<Vec<Verdict>>> {
+        let Loaded { state, floors } = self;
+        let members: Vec<_> = group.0.iter().zip(floors).collect();
+        let loaded = members.iter().filter(|(_, floor)| floor.is_ok());
+        let loaded: Vec<&Atomic> = loaded.map(|(atomic, _)| &***atomic).collect();
+        let timestamps = fetch_timestamps(&loaded, writer).await.into_iter();
+        let short_value_bytes = writer.limits.short_value_bytes;
+        let mut commits =
+            Commits { state, timestamps, short_value_bytes, writes: WriteBatch::new() };
+        let verdict = |(atomic, floor): (&Arc<Atomic>, _)| match floor {
+            Ok(floor) => Verdict::Ended(commits.evaluate(atomic, floor)),
+            Err(verdict) => verdict,
+        };
+        let response = members.into_iter().map(verdict).collect();
+        Ok(Outcome { writes: commits.writes, response })
+    }
+}
+
+/// Returns two ascending timestamps for each operation with writes, or none if the scheduler does not respond.
+async fn fetch_timestamps(members: &[&Atomic], writer: &Writer<'_>) -> Vec<Timestamp> {
+    let writers = members.iter().filter(|atomic| !atomic.operation.writes.is_empty());
+    let Some(oldest_id) = writers.clone().map(|atomic| atomic.id).min() else { return Vec::new() };
+    let written: BTreeSet<_> = writers.clone().flat_map(|it| it.operation.written_keys()).collect();
+    let count = 2 * writers.count();
+    let fetched = writer.commit_timestamps(oldest_id, count, |key| written.contains(key));
+    fetched.await.unwrap_or_default()
+}
+
+/// The commits of a group so far.
+struct Commits {
+    state: State,
+    timestamps: std::vec::IntoIter<Timestamp>,
+    short_value_bytes: usize,
+    writes: WriteBatch,
+}
+
+impl Commits {
+    /// Evaluates the next operation, which must commit after `floor`.
+    fn evaluate(&mut self, atomic: &Atomic, floor: Timestamp) -> Result<Evaluated> {
+        let mut commit_ts = Timestamp::ZERO;
+        let mut next_id = Timestamp::ZERO;
+        if !atomic.operation.writes.is_empty() {
+            commit_ts = self.timestamps.next().unwrap_or_default();
+            next_id = self.timestamps.next().unwrap_or_default();
+            if commit_ts <= floor {
+                util::mark!("an atomic operation is declined");
+                return Ok(Evaluated::Declined);
+            }
+        }
+        let Evaluation { mut result, changes } =
+            atomic.operation.evaluate(&self.state).map_err(Error::Invalid)?;
+        for (key, value) in changes {
+            self.commit(atomic.id, commit_ts, key, value);
+            result.version = commit_ts.get();
+        }
+        Ok(Evaluated::Done { result, next_id })
+    }
+
+    fn commit(&mut self, id: Timestamp, commit_ts: Timestamp, key: Bytes, value: Option<Bytes>) {
+        let kind = if value.is_some() { WriteKind::Put } else { WriteKind::Delete };
+        let short_value = value.as_deref().filter(|value| value.len() < self.short_value_bytes);
+        if let (Some(value), None) = (&value, short_value) {
+            self.writes.put(Cf::Default, encode_key(&key, id), value.clone());
+        }
+        let record = Write { kind, start_ts: id }.to_bytes_with_value(short_value);
+        self.writes.put(Cf::Write, encode_key(&key, commit_ts), record);
+        let version = commit_ts.get();
+        match value {
+            Some(value) => self.state.insert(key.clone(), Versioned { key, value, version }),
+            None => self.state.remove(&key),
+        };
+    }
+}
+
+impl Atomic {
+    fn check(&self, limits: &Limits) -> Result<()> {
+        let operation = &self.operation;
+        operation.check().map_err(Error::Invalid)?;
+        operation.keys().try_for_each(|key| limits.check_key(key))?;
+        operation.values().try_for_each(|value| limits.check_value(value))?;
+        if self.id.is_zero() && !operation.writes.is_empty() {
+            return Err(Error::invalid("an atomic operation with writes needs an id"));
+        }
+        check_write_ts(self.id)?;
+        limits.check_prewrite(operation.values().map(Bytes::len).sum())
+    }
+}

@@ -1,0 +1,131 @@
+//! Atomic operations: conditions, reads and writes that the store evaluates. The course does not have this.
+//!
+//! ```text
+//!   queue (here)  ->  latch, and form a group (`groups`)  ->  load, timestamps, evaluate, write (`command`)
+//!        ^------------------------- a key is locked ------------------'
+//! ```
+//!
+//! `docs/atomic.md` explains each rule.
+
+mod command;
+mod groups;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::Timestamp;
+use proto::tinykvext::{AtomicOperation, AtomicResult};
+use util::reply::{Abandoned, Reply};
+
+use self::command::Group;
+pub(crate) use self::groups::Groups;
+use self::groups::Member;
+use super::pessimistic::blocking_lock;
+use crate::budget::RequestContext;
+use crate::error::{RegionError, Result};
+use crate::pipeline::Pipeline;
+
+/// How long an operation waits for locks. Only its client can detect that the holder of a lock has died.
+const LOCK_WAIT: Duration = Duration::from_millis(250);
+
+/// An atomic operation on keys of one region.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Atomic {
+    /// A timestamp that nothing else uses. The commit records have it as their start timestamp. Reads need none.
+    pub id: Timestamp,
+    /// The conditions, reads and writes.
+    pub operation: AtomicOperation,
+}
+
+/// The result of an atomic operation.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Evaluated {
+    /// The operation has written its keys, unless a condition has failed.
+    Done {
+        /// What it has found.
+        result: AtomicResult,
+        /// An id for the client's next operation. Zero if this one had no writes.
+        next_id: Timestamp,
+    },
+    /// The store has no suitable commit timestamp, and has written nothing. The client runs a transaction instead.
+    Declined,
+}
+
+/// What a group has made of one of its members.
+enum Verdict {
+    Ended(Result<Evaluated>),
+    /// Nothing was written, for a reason that may concern only another member.
+    Retry,
+}
+
+impl Abandoned for Verdict {
+    fn abandoned() -> Self {
+        Verdict::Ended(Err(RegionError::StaleCommand.into()))
+    }
+}
+
+impl Pipeline {
+    /// Executes an atomic operation, and waits for the locks of transactions.
+    pub(crate) async fn atomic(
+        &self,
+        context: RequestContext<'_>,
+        atomic: Atomic,
+    ) -> Result<Evaluated> {
+        let atomic = Arc::new(atomic);
+        self.admit(&mut Group(vec![Arc::clone(&atomic)])).await?;
+        let mut result = self.attempt(context, &atomic).await;
+        let mut ticket = None;
+        let mut queued_for: Option<Bytes> = None;
+        let mut may_wait = true;
+        while may_wait && let Some((key, holder)) = result.as_ref().err().and_then(blocking_lock) {
+            let ticket = ticket.get_or_insert_with(|| self.waits.ticket(atomic.id, LOCK_WAIT));
+            ticket.enter(key, Some(holder))?;
+            // The lock may have ended before the ticket was in its queue, so the first retry does not wait.
+            if queued_for.replace(key.clone()).as_ref() == Some(key) {
+                util::mark!("an atomic operation waits for a lock");
+                may_wait = ticket.woken().await?;
+            }
+            result = self.attempt(context, &atomic).await;
+        }
+        if let Some(key) = queued_for.filter(|_| result.is_ok()) {
+            // One by one, each waiter would need a log entry of its own.
+            self.waits.wake_all(&key);
+        }
+        result
+    }
+
+    /// Executes the operation once, in its own group or in that of another one.
+    async fn attempt(
+        &self,
+        context: RequestContext<'_>,
+        atomic: &Arc<Atomic>,
+    ) -> Result<Evaluated> {
+        loop {
+            let (reply, verdict) = Reply::new();
+            let member = Member { atomic: Arc::clone(atomic), reply };
+            if let Some((latches, members)) = self.groups.form(&self.latches, member).await? {
+                let (group, replies): (Vec<_>, Vec<_>) =
+                    members.into_iter().map(|member| (member.atomic, member.reply)).unzip();
+                match self.perform_latched(context, Group(group), latches).await {
+                    Ok(verdicts) => respond(replies, verdicts),
+                    // Dropping the replies tells the others that their outcome is unknown, too.
+                    Err(error) if error.is_undetermined() => return Err(error),
+                    Err(error) => {
+                        respond(replies, std::iter::repeat_with(|| Verdict::Retry));
+                        return Err(error);
+                    }
+                }
+            }
+            if let Verdict::Ended(result) = verdict.await {
+                return result;
+            }
+        }
+    }
+}
+
+fn respond(replies: Vec<Reply<Verdict>>, verdicts: impl IntoIterator<Item = Verdict>) {
+    for (reply, verdict) in replies.into_iter().zip(verdicts) {
+        reply.respond(verdict);
+    }
+}

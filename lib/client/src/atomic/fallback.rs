@@ -1,0 +1,74 @@
+//! Runs an atomic operation as a serializable transaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::atomic::{Evaluation, State};
+use proto::tinykvext::{AtomicOperation, AtomicResult};
+use rpc::Environment;
+use rpc::error::{Cause, Error, Result};
+
+use super::NAME;
+use crate::{Client, Entry, Options, Transaction};
+
+/// The number of keys in one read. Each may have a value of the maximum size.
+const KEYS_STEP: usize = 16;
+
+/// Maximum size of the values that an operation reads, as in a store.
+const STATE_BYTES_MAX: usize = 64 << 20;
+
+impl<E: Environment> Client<E> {
+    pub(super) async fn execute_as_transaction(
+        &self,
+        atomic: AtomicOperation,
+    ) -> Result<AtomicResult> {
+        let atomic = Arc::new(atomic);
+        let options = Options { serializable: true, ..Options::default() };
+        let work = async move |txn: &mut Transaction<E>| evaluate(txn, &atomic).await;
+        let (mut result, committed) = self.transact_committed(options, work).await?;
+        result.version = committed.at().unwrap_or_default().get();
+        Ok(result)
+    }
+}
+
+async fn evaluate<E: Environment>(
+    txn: &mut Transaction<E>,
+    atomic: &AtomicOperation,
+) -> Result<AtomicResult> {
+    let state = read_state(atomic, |keys| txn.batch_get_versioned(keys)).await?;
+    let Evaluation { result, changes } = atomic.evaluate(&state).map_err(rejected)?;
+    for (key, value) in changes {
+        match value {
+            Some(value) => txn.put(key, value)?,
+            None => txn.delete(key)?,
+        }
+    }
+    Ok(result)
+}
+
+/// Reads the keys on which an operation depends.
+pub(super) async fn read_state<F: Future<Output = Result<BTreeMap<Bytes, Entry>>>>(
+    atomic: &AtomicOperation,
+    batch_get: impl Fn(Vec<Bytes>) -> F,
+) -> Result<State> {
+    let keys = Vec::from_iter(atomic.read_keys().cloned().collect::<BTreeSet<_>>());
+    let mut state = State::new();
+    let mut bytes = 0;
+    for step in keys.chunks(KEYS_STEP) {
+        for (key, entry) in batch_get(step.to_vec()).await? {
+            bytes += entry.value.len();
+            state.insert(key, entry.into());
+        }
+        if bytes > STATE_BYTES_MAX {
+            let why =
+                format!("its values exceed {STATE_BYTES_MAX} bytes; read fewer keys at a time");
+            return Err(rejected(why));
+        }
+    }
+    Ok(state)
+}
+
+fn rejected(why: String) -> Error {
+    Error::without_attempts(NAME, Cause::Rejected(why))
+}
