@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use util::Rng;
 
+use crate::atomic;
 use crate::testbed::Testbed;
 use crate::workloads::{self, History, Queue};
 
@@ -84,6 +85,13 @@ impl Load {
                 workloads::registers(task, history)
             });
             load.spawn(source, format!("rows{number}"), |task| workloads::rows(task, number));
+        }
+        let counter = Arc::default();
+        for number in 0..3 {
+            let history = Arc::clone(&load.history);
+            load.spawn(source, format!("atomic{number}"), |task| atomic::registers(task, history));
+            let counter = Arc::clone(&counter);
+            load.spawn(source, format!("count{number}"), |task| atomic::count(task, counter));
         }
         for number in 0..2 {
             load.spawn(source, format!("bank{number}"), workloads::bank);

@@ -6,7 +6,7 @@
 //!
 //! | property | what must hold | where |
 //! |---|---|---|
-//! | safety | Reads return what was acknowledged. Replicas are equal. No region loses a voter. Timestamps and ids never repeat or go back. | `workloads`, `load`, `checks`, `schedulers` |
+//! | safety | Reads return what was acknowledged. Replicas are equal. No region loses a voter. Timestamps and ids never repeat or go back. | `workloads`, `atomic`, `load`, `checks`, `schedulers` |
 //! | liveness | Every region takes writes while a minority is faulty. Afterwards the cluster becomes healthy, the safe point advances, and a backup succeeds. | `checks` |
 //! | accuracy | Whenever `status` says that the cluster survives the loss of any store, it does. | `checks` |
 //! | bounds | No store exceeds its setting `memory`, hangs, or exits without a reason. | `testbed` |
@@ -18,6 +18,7 @@
 #![expect(clippy::print_stdout, reason = "a long run shows its progress")]
 
 mod abandoned;
+mod atomic;
 mod checks;
 mod faults;
 mod load;

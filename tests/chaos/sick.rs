@@ -205,7 +205,7 @@ impl Run {
         let wall_ms = || u64::try_from(SystemClock.wall().as_millis()).unwrap();
         let check = async |run: &mut Run| {
             let (timestamp, time) =
-                client.scheduler().timestamp_and_time().await.map_err(|it| it.to_string())?;
+                client.scheduler().timestamps_and_time(1).await.map_err(|it| it.to_string())?;
             let now_ms = wall_ms();
             assert!(
                 timestamp.physical_ms() < now_ms + 3_600_000,

@@ -19,7 +19,7 @@ use util::clock::{Clock as _, SystemClock};
 use crate::load::Task;
 
 /// The first letters of keys. The workloads share them, so that each has keys in many regions.
-const PREFIXES: [&str; 4] = ["b", "h", "n", "t"];
+pub(crate) const PREFIXES: [&str; 4] = ["b", "h", "n", "t"];
 
 const ACCOUNTS: usize = 8;
 const BALANCE: u64 = 100;
@@ -27,14 +27,14 @@ const ROWS_PER_WRITER: u64 = 500;
 const ROW_BYTES: usize = 1024;
 
 /// Returns a value that begins with its number. The rest follows from the number, and cannot be compressed.
-fn value(number: u64, bytes: usize) -> Bytes {
+pub(crate) fn value(number: u64, bytes: usize) -> Bytes {
     let mut rng = Rng::new(number);
     let words = std::iter::once(number).chain(std::iter::repeat_with(|| rng.next_u64()));
     words.take(bytes / 8).flat_map(u64::to_be_bytes).collect()
 }
 
 /// Returns the number of a [`value`], or zero if there is none.
-fn number_of(found: Option<&Bytes>) -> u64 {
+pub(crate) fn number_of(found: Option<&Bytes>) -> u64 {
     let Some(found) = found else { return 0 };
     let number = u64::from_be_bytes(*found.first_chunk().unwrap());
     assert!(*found == value(number, found.len()), "the value {number} is corrupt");
@@ -48,7 +48,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Moment {
         self.clock.fetch_add(1, SeqCst) + 1
     }
 }
@@ -219,7 +219,7 @@ pub(crate) async fn expiring(mut task: Task) {
     let client = task.client.clone();
     let raw = client.raw().with_ttl(Duration::from_millis(TTL_MS));
     let now = async || {
-        let time = client.scheduler().timestamp_and_time().await.ok()?.1?;
+        let time = client.scheduler().timestamps_and_time(1).await.ok()?.1?;
         let limit = SystemClock.wall() + Duration::from_secs(1);
         assert!(Duration::from_millis(time.earliest_ms) <= limit, "keys expire early: {time:?}");
         Some(time)
