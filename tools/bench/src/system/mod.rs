@@ -74,7 +74,6 @@ impl System {
         let scans = [Kind::Get, Kind::Put, Kind::Insert, Kind::Scan, Kind::ShortScan];
         match self {
             System::TinyKv(_) => None,
-            System::Etcd(_) if transactions => Some("its transactions are not comparable"),
             System::Etcd(_) => (!only(&scans)).then_some("it supports gets, puts and scans only"),
             System::Http(_) if transactions => Some("the benchmark has no transactions over HTTP"),
             System::Http(_) => (!only(&simple)).then_some("it supports gets and puts only"),
