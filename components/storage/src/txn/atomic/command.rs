@@ -52,6 +52,7 @@ impl ReadPhase for Group {
             size: ResponseSize::new(&view.limits, view.budget),
             state: State::new(),
             keys: 0,
+            last_newest: None,
         };
         let mut floors = Vec::new();
         for atomic in &self.0 {
@@ -74,6 +75,8 @@ struct Loader<'a> {
     state: State,
     /// The number of keys so far.
     keys: usize,
+    /// The last key whose newest record was looked up, with the timestamp of that record.
+    last_newest: Option<(Bytes, Timestamp)>,
 }
 
 impl Loader<'_> {
@@ -134,16 +137,24 @@ impl Loader<'_> {
     }
 
     /// Fails if a status check may have rolled the operation back.
-    fn check_id(&mut self, id: Timestamp, primary: &[u8]) -> Result<()> {
-        if self.view.may_be_collected(id) || self.reader.write_at(primary, id)?.is_some() {
+    fn check_id(&mut self, id: Timestamp, primary: &Bytes) -> Result<()> {
+        let has_record =
+            self.newest_ts(primary)? >= id && self.reader.write_at(primary, id)?.is_some();
+        if self.view.may_be_collected(id) || has_record {
             util::mark!("an atomic operation came after its rollback");
             return Err(KeyError::Retryable(Retryable::RolledBack { start_ts: id }).into());
         }
         Ok(())
     }
 
-    fn newest_ts(&mut self, key: &[u8]) -> Result<Timestamp> {
-        Ok(self.reader.newest_write(key)?.map_or(Timestamp::ZERO, |(_, ts)| ts))
+    /// Returns the timestamp of the newest record of a key. Most operations have one key, and ask several times.
+    fn newest_ts(&mut self, key: &Bytes) -> Result<Timestamp> {
+        if let Some((_, ts)) = self.last_newest.as_ref().filter(|(last, _)| last == key) {
+            return Ok(*ts);
+        }
+        let ts = self.reader.newest_write(key)?.map_or(Timestamp::ZERO, |(_, ts)| ts);
+        self.last_newest = Some((key.clone(), ts));
+        Ok(ts)
     }
 }
 
