@@ -50,11 +50,10 @@ impl<E: Environment> Transaction<E> {
         let range = range.into();
         let mut count = self.noting_failure(self.snapshot.count(range.clone()).await)?;
         let own: Vec<_> = self.buffer.range(&range.start, &range.end).collect();
-        for (key, write) in own {
-            let existed = self.noting_failure(self.snapshot.get(key).await)?.is_some();
-            count += u64::from(matches!(write, Write::Put(_)));
-            count = count.saturating_sub(u64::from(existed));
-        }
+        let keys = own.iter().map(|(key, _)| (*key).clone());
+        let existing = self.noting_failure(self.snapshot.entries(keys, Versions::Without).await)?;
+        count += own.iter().filter(|(_, write)| matches!(write, Write::Put(_))).count() as u64;
+        count = count.saturating_sub(existing.len() as u64);
         self.note_read(|reads| reads.add(&range.start, &range.end));
         Ok(count)
     }
