@@ -21,8 +21,9 @@
 //! | `tinykvpb` | yes | | the service of a store, which has no messages of its own |
 //! | [`tikvpb`] | yes | | a store and its clients: TiKV's RPCs, and batches of them |
 //! | [`tinykvext`] | yes | | our own client and tools, and a store |
-//! | [`etcdserverpb`] | yes | | the scheduler, TinySQL and etcdctl |
-//! | [`mvccpb`] | yes | | the scheduler, TinySQL and etcdctl: keys |
+//! | [`etcdserverpb`] | yes | | the etcd layer, the scheduler, and clients of etcd |
+//! | [`mvccpb`] | yes | | the same: keys and events |
+//! | [`v3lockpb`], [`v3electionpb`] | yes | | the etcd layer and its clients |
 //!
 //! Messages that Go TinyKV does not have are in a package of their own (`tinykvext`).
 //! Additional fields in other packages have numbers from 100 on, and are sent only if the option
@@ -169,10 +170,18 @@ package!(
     tipb
 );
 package!(
-    /// The supported part of etcd's API: keys, leases and members.
+    /// The supported part of etcd's API: keys, watches, leases and members.
     etcdserverpb
 );
 package!(
     /// The keys of etcd's API.
     mvccpb
+);
+package!(
+    /// The locks of etcd's API.
+    v3lockpb
+);
+package!(
+    /// The elections of etcd's API.
+    v3electionpb
 );

@@ -145,7 +145,10 @@ fn settings(method: &str) -> Option<Class> {
 fn etcd(service: &str, method: &str) -> Option<Class> {
     Some(match (service, method) {
         ("KV", "Range" | "Put" | "DeleteRange" | "Txn")
-        | ("Lease", "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive") => Class::Data,
+        | (
+            "Lease",
+            "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive" | "LeaseLeases",
+        ) => Class::Data,
         ("Cluster", "MemberList") | ("Maintenance", "Status") => Class::Status,
         ("KV", "Compact")
         | ("Maintenance", "Alarm" | "Defragment")
@@ -167,8 +170,10 @@ mod tests {
     fn every_rpc_has_a_class() {
         let described = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET).unwrap();
         let mut rpcs = 0;
+        // Only a gateway serves these, and has its own table.
+        let of_gateways = ["Watch", "Lock", "Election"];
         for file in &described.file {
-            for service in &file.service {
+            for service in file.service.iter().filter(|it| !of_gateways.contains(&it.name())) {
                 for method in &service.method {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     assert!(class(&path).is_some(), "{path} has no class in permissions.rs");
