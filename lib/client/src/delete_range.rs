@@ -4,8 +4,9 @@ use proto::region::ends_within;
 use proto::tikvpb::RawDeleteRangeRequest;
 use rpc::keys::check_order;
 use rpc::request::{Operation, check_write};
-use rpc::{Cluster as _, Result};
+use rpc::{Cluster as _, Error, Result};
 
+use crate::reserved::spare_reserved;
 use crate::{Client, KeyRange, Raw};
 
 impl Client {
@@ -13,11 +14,18 @@ impl Client {
     ///
     /// **This is not a transaction, and it also removes old versions**: older snapshots lose the keys, too. After any
     /// error, part of the range may be deleted. A running backup fails, and the next one is a full backup.
+    ///
+    /// The [keys of the etcd layer](crate::RESERVED_PREFIX) remain, unless the range is exactly theirs.
     pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<()> {
-        let KeyRange { start, end } = range.into();
+        let range = range.into();
+        let parts = spare_reserved(range.clone());
+        let parts = parts.map_err(|cause| Error::without_attempts("delete a range", cause))?;
         let admin = self.admin();
-        let version = admin.unlock_range(start.clone(), end.clone(), false).await?.version;
-        admin.delete_unlocked_range(start, end, version).await
+        let unlocked = admin.unlock_range(range.start, range.end, false).await?;
+        for KeyRange { start, end } in parts {
+            admin.delete_unlocked_range(start, end, unlocked.version).await?;
+        }
+        Ok(())
     }
 }
 

@@ -55,6 +55,7 @@ mod entry;
 mod into_bytes;
 mod key_range;
 mod raw;
+mod reserved;
 mod scan;
 pub mod txn;
 mod watch;
@@ -65,10 +66,10 @@ use std::time::Duration;
 pub use proto::Timestamp;
 pub use rpc::keys::check_pair;
 use rpc::request::Requests;
-use rpc::{Cluster, Environment, Network, SchedulerClient};
-pub use rpc::{Config, Error, Result, error};
+use rpc::{Cluster, SchedulerClient};
+pub use rpc::{Config, Environment, Error, Network, Result, error};
 use util_core::Rng;
-use util_core::clock::{Clock, SystemClock};
+use util_core::clock::{Clock, Instant, SystemClock};
 pub use util_core::memory::MemoryQuota;
 
 use crate::atomic::Ids;
@@ -77,16 +78,19 @@ pub use crate::entry::Entry;
 pub use crate::into_bytes::IntoBytes;
 pub use crate::key_range::KeyRange;
 pub use crate::raw::{Raw, Swap};
+use crate::reserved::Access;
+pub use crate::reserved::RESERVED_PREFIX;
 pub use crate::scan::{Direction, Page, Scan};
 pub use crate::txn::{ChangesPage, Committed, Options, Snapshot, Transaction, batch_len};
 use crate::watch::Watches;
-pub use crate::watch::{Changes, Event, Watch};
+pub use crate::watch::{Changes, Event, ProgressRequests, Watch};
 
 /// The client of a cluster. Clones share the connections, the caches and the reads of watches.
 pub struct Client<E = Network> {
     requests: Arc<Requests<E>>,
     watches: Arc<Watches>,
     ids: Arc<Ids>,
+    access: Access,
 }
 
 impl<E> Clone for Client<E> {
@@ -95,6 +99,7 @@ impl<E> Clone for Client<E> {
             requests: Arc::clone(&self.requests),
             watches: Arc::clone(&self.watches),
             ids: Arc::clone(&self.ids),
+            access: self.access,
         }
     }
 }
@@ -150,7 +155,23 @@ impl<E: Environment> Client<E> {
     ) -> Self {
         let requests = Arc::new(Requests::new(environment, config, clock, rng));
         let watches = Watches::new(MemoryQuota::new(usize::MAX, None));
-        Client { requests, watches, ids: Arc::default() }
+        Client { requests, watches, ids: Arc::default(), access: Access::Ordinary }
+    }
+
+    /// Returns the time on the monotonic clock of the client. With this and the next two methods, a layer on top of the
+    /// client runs in a simulation, too.
+    pub fn now(&self) -> Instant {
+        self.requests.clock.now()
+    }
+
+    /// Waits for this long.
+    pub async fn sleep(&self, duration: Duration) {
+        self.requests.environment.sleep(duration).await;
+    }
+
+    /// Runs a task in the background.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.requests.environment.spawn(task);
     }
 
     /// Returns a timestamp that is greater than that of every commit that has ended.
@@ -179,7 +200,7 @@ impl<E: Environment> Client<E> {
     /// Starts a transaction with custom options.
     pub async fn begin_with(&self, options: Options) -> Result<Transaction<E>> {
         let start = self.timestamp().await?;
-        Ok(Transaction::new(&self.requests, start, options))
+        Ok(Transaction::new(&self.requests, start, options, self.access))
     }
 
     /// Returns a snapshot at a timestamp of the scheduler, which must not be older than the safe point. Unlike a

@@ -26,6 +26,7 @@ use rpc::request::Operation;
 
 pub(crate) use self::ids::Ids;
 use crate::entry::Versions;
+use crate::reserved::Access;
 use crate::txn::{get_entry, timestamp_after};
 use crate::{Client, Entry, IntoBytes};
 
@@ -107,7 +108,8 @@ impl Atomic {
         self
     }
 
-    fn check(&self) -> Result<(), Cause> {
+    fn check(&self, access: Access) -> Result<(), Cause> {
+        self.0.written_keys().try_for_each(|key| access.check(key))?;
         self.0.check().map_err(Cause::Invalid)?;
         self.0.keys().try_for_each(|key| check_key(key))?;
         self.0.values().try_for_each(|value| check_value(value))
@@ -189,7 +191,7 @@ impl<E: Environment> Client<E> {
     }
 
     async fn execute(&self, name: &'static str, atomic: Atomic) -> Result<Executed> {
-        atomic.check().map_err(|cause| Error::without_attempts(name, cause))?;
+        atomic.check(self.access).map_err(|cause| Error::without_attempts(name, cause))?;
         let result = match self.execute_in_store(name, &atomic.0).await? {
             Some(result) => result,
             None => Box::pin(self.execute_as_transaction(atomic.0)).await?,

@@ -74,6 +74,7 @@ pub(crate) use self::validate::check_history;
 use crate::batch_get::by_key;
 use crate::entry::Versions;
 use crate::into_bytes::IntoBytes;
+use crate::reserved::Access;
 use crate::scan::{Pairs, Position, Scan, Source};
 use crate::{Entry, KeyRange};
 use proto::Timestamp;
@@ -96,6 +97,7 @@ pub struct Options {
 /// A transaction. Dropping it without a commit writes nothing, and releases its locks.
 pub struct Transaction<E: Environment = Network> {
     options: Options,
+    access: Access,
     snapshot: Snapshot<E>,
     buffer: Buffer,
     locks: Locks<E>,
@@ -109,9 +111,15 @@ pub struct Transaction<E: Environment = Network> {
 }
 
 impl<E: Environment> Transaction<E> {
-    pub(crate) fn new(requests: &Arc<Requests<E>>, start: Timestamp, options: Options) -> Self {
+    pub(crate) fn new(
+        requests: &Arc<Requests<E>>,
+        start: Timestamp,
+        options: Options,
+        access: Access,
+    ) -> Self {
         Transaction {
             options,
+            access,
             snapshot: Snapshot::new(Arc::clone(requests), start),
             buffer: Buffer::default(),
             locks: Locks::new(Arc::clone(requests), start),
@@ -248,6 +256,13 @@ impl<E: Environment> Transaction<E> {
         self.write("lock", key.into_bytes(), Write::Lock)
     }
 
+    /// Treats a range as read. With a [snapshot](crate::Client::snapshot) at the [version](Self::version) of a serializable
+    /// transaction, the application can so choose which of its reads must hold at the commit.
+    pub fn depend_on(&self, range: impl Into<KeyRange>) {
+        let KeyRange { start, end } = range.into();
+        self.note_read(|reads| reads.add(&start, &end));
+    }
+
     fn noting_failure<T>(&self, result: Result<T>) -> Result<T> {
         result.inspect_err(|error| *self.last_failure.lock() = Some(error.clone()))
     }
@@ -265,7 +280,8 @@ impl<E: Environment> Transaction<E> {
     }
 
     fn write(&mut self, operation: &'static str, key: Bytes, write: Write) -> Result<()> {
-        check_key(&key).map_err(|cause| Error::without_attempts(operation, cause))?;
+        let checked = check_key(&key).and_then(|()| self.access.check(&key));
+        checked.map_err(|cause| Error::without_attempts(operation, cause))?;
         self.buffer.write(key, write);
         Ok(())
     }

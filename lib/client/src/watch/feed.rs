@@ -45,7 +45,7 @@ impl Cursor {
     }
 
     pub(super) fn request_progress(&mut self, now: u64) {
-        self.progress_at = Some(now);
+        self.progress_at = self.progress_at.max(Some(now));
     }
 }
 

@@ -13,16 +13,19 @@ mod event;
 mod feed;
 mod part;
 mod previous;
+mod progress;
 mod reader;
 mod task;
 mod waits;
 mod window;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use futures_util::future::select;
 use futures_util::stream::{Stream, try_unfold};
 use parking_lot::Mutex;
 use proto::region::is_before_end;
@@ -31,6 +34,7 @@ use util_core::memory::MemoryQuota;
 pub use self::event::{Changes, Event};
 use self::feed::{Cursor, Feeds, Next};
 use self::previous::Backlog;
+pub use self::progress::ProgressRequests;
 use crate::{Client, KeyRange};
 use proto::Timestamp;
 use rpc::error::{Cause, Error, Result};
@@ -74,6 +78,9 @@ pub struct Watch<E = Network> {
     has_started: bool,
     /// Only a watch with previous values has one.
     backlog: Option<Backlog>,
+    /// The timestamp of the last event that the feeds have returned.
+    last_event: Timestamp,
+    progress_requests: ProgressRequests,
 }
 
 impl<E: Environment> Client<E> {
@@ -83,7 +90,15 @@ impl<E: Environment> Client<E> {
         let KeyRange { start, end } = range.into();
         let range = (start, end);
         let cursor = self.watches.ranges.lock().entry(range.clone()).or_default().open(since.get());
-        Watch { client: self.clone(), range, cursor, has_started: false, backlog: None }
+        Watch {
+            client: self.clone(),
+            range,
+            cursor,
+            has_started: false,
+            backlog: None,
+            last_event: since,
+            progress_requests: ProgressRequests::default(),
+        }
     }
 
     /// Returns a client whose watches together stay within a quota. An event counts until its last clone is dropped.
@@ -100,6 +115,13 @@ impl<E: Environment> Watch<E> {
     #[must_use]
     pub fn with_previous(mut self) -> Self {
         self.backlog.get_or_insert_default();
+        self
+    }
+
+    /// Lets the application ask for a progress notification, instead of waiting for the next regular one.
+    #[must_use]
+    pub fn with_progress_requests(mut self, requests: ProgressRequests) -> Self {
+        self.progress_requests = requests;
         self
     }
 
@@ -128,14 +150,20 @@ impl<E: Environment> Watch<E> {
             Box::pin(self.start()).await?;
         }
         loop {
+            let (requested, next_request) = self.progress_requests.newest();
+            if requested > self.last_event {
+                self.cursor.request_progress(requested.get());
+            }
             let next = {
                 let mut ranges = self.client.watches.ranges.lock();
                 ranges.get_mut(&self.range).expect("the range has a cursor").next(&mut self.cursor)
             };
             match next {
-                Next::Ready(result) => return result,
+                Next::Ready(result) => return result.inspect(|event| self.last_event = event.at),
                 Next::Start(feed) => task::spawn(&self.client, self.range.clone(), feed),
-                Next::Wait(changed) => changed.await,
+                Next::Wait(changed) => {
+                    select(pin!(changed), pin!(next_request)).await;
+                }
             }
         }
     }
