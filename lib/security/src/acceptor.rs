@@ -85,6 +85,8 @@ pub(crate) enum Port {
     Grpc,
     /// HTTP/1.1, such as the status port. A client without a certificate is anonymous.
     Http,
+    /// Both. A client without a certificate is anonymous.
+    Mixed,
 }
 
 /// Accepts connections for one port.
@@ -111,7 +113,7 @@ impl Acceptor {
     pub fn accept(&self, stream: TcpStream, address: SocketAddr) -> Accepted {
         let peer = Peer { address, presented: Arc::default() };
         let opening = Box::pin(open(self.clone(), stream, peer.clone()));
-        Accepted { peer, state: State::Opening(opening) }
+        Accepted { peer, state: State::Opening(opening), peeked: Vec::new() }
     }
 
     /// Performs the TLS handshake with a client that has sent its first bytes.
@@ -141,6 +143,7 @@ impl Acceptor {
             Port::Grpc if !self.security.expects_tokens() => &ports.grpc,
             Port::Grpc => &ports.grpc_with_tokens,
             Port::Http => &ports.http,
+            Port::Mixed => &ports.mixed,
         };
         let acceptor = TlsAcceptor::from(Arc::clone(config));
         let accepted = acceptor.accept(stream).into_fallible().await;
@@ -215,6 +218,8 @@ async fn send_and_close(stream: &mut TcpStream, response: &[u8]) -> io::Result<(
 pub struct Accepted {
     peer: Peer,
     state: State,
+    /// The bytes that the next read returns first.
+    peeked: Vec<u8>,
 }
 
 enum State {
@@ -227,6 +232,14 @@ impl Accepted {
     /// The remote end.
     pub fn peer(&self) -> &Peer {
         &self.peer
+    }
+
+    /// Returns the first bytes of the client, after decryption. The next read returns them again.
+    pub async fn peek<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let mut first = [0; N];
+        self.read_exact(&mut first).await?;
+        self.peeked = first.to_vec();
+        Ok(first)
     }
 
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
@@ -248,6 +261,11 @@ impl AsyncRead for Accepted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if !self.peeked.is_empty() {
+            let count = self.peeked.len().min(buffer.remaining());
+            buffer.put_slice(self.peeked.drain(..count).as_slice());
+            return Poll::Ready(Ok(()));
+        }
         ready!(self.poll_open(context))?.poll_read(context, buffer)
     }
 }

@@ -77,6 +77,8 @@ pub(crate) struct Ports {
     pub(crate) grpc_with_tokens: Arc<ServerConfig>,
     /// For ports that serve HTTP/1.1.
     pub(crate) http: Arc<ServerConfig>,
+    /// For ports that serve both. HTTP/2 is only for clients that offer nothing else, as those of gRPC do.
+    pub(crate) mixed: Arc<ServerConfig>,
     pub(crate) rules: Arc<Rules>,
 }
 
@@ -176,7 +178,7 @@ impl Credentials {
         };
         let time = || Arc::new(WallClock(Arc::clone(clock)));
         let resolver = Arc::new(SingleCertAndKey::from(files.own.clone()));
-        let server = |is_mandatory, protocol: &[u8]| {
+        let server = |is_mandatory, protocols: &[&[u8]]| {
             let trust = Arc::clone(&files.clients);
             let rules = Arc::clone(&rules);
             let steady = SteadyTime::new(Arc::clone(clock));
@@ -186,7 +188,7 @@ impl Credentials {
                 .expect("the provider supports both versions")
                 .with_client_cert_verifier(verifier)
                 .with_cert_resolver(Arc::clone(&resolver) as _);
-            server.alpn_protocols = vec![protocol.to_vec()];
+            server.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
             server.session_storage = Arc::new(DiscardSessions);
             server.send_tls13_tickets = 1;
             Arc::new(server)
@@ -198,9 +200,10 @@ impl Credentials {
         };
         Ok(Credentials {
             ports: Some(Ports {
-                grpc: server(true, HTTP2),
-                grpc_with_tokens: server(false, HTTP2),
-                http: server(false, HTTP1),
+                grpc: server(true, &[HTTP2]),
+                grpc_with_tokens: server(false, &[HTTP2]),
+                http: server(false, &[HTTP1]),
+                mixed: server(false, &[HTTP1, HTTP2]),
                 rules,
             }),
             cluster: client(cluster),

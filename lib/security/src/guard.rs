@@ -45,24 +45,35 @@ const NO_KEYSPACES: &str = "API V2 is not supported; connect without a keyspace"
 #[derive(Clone, Debug)]
 pub struct Guard {
     security: Security,
+    classes: Classes,
     log: Logger,
+}
+
+/// Returns the class of an RPC by its path, or why the port does not serve it.
+type Classes = fn(&str) -> Result<Class, &'static str>;
+
+fn class_in_cluster(path: &str) -> Result<Class, &'static str> {
+    let is_v2 = path.starts_with("/keyspacepb.");
+    class(path).ok_or(if is_v2 { NO_KEYSPACES } else { "there is no such RPC" })
 }
 
 impl Guard {
     /// A guard that logs rejected requests and administrative requests.
     pub fn new(security: &Security, log: Logger) -> Self {
-        Guard { security: security.clone(), log }
+        Guard { security: security.clone(), classes: class_in_cluster, log }
+    }
+
+    /// Replaces the table of [permissions](crate::permissions), for a port that is neither a store's nor a scheduler's.
+    #[must_use]
+    pub fn with_classes(self, classes: Classes) -> Self {
+        Guard { classes, ..self }
     }
 
     /// Checks a request. Returns the status code and the message for the client if the request is not permitted, and
     /// the permission if it depends on a token.
     fn check<B>(&self, call: &http::Request<B>) -> Result<Option<Permission>, (u8, String)> {
         let path = call.uri().path();
-        let Some(class) = class(path) else {
-            let is_v2 = path.starts_with("/keyspacepb.");
-            let text = if is_v2 { NO_KEYSPACES } else { "there is no such RPC" };
-            return Err((UNIMPLEMENTED, text.to_owned()));
-        };
+        let class = (self.classes)(path).map_err(|why| (UNIMPLEMENTED, why.to_owned()))?;
         let peer = call.extensions().get::<Peer>();
         let address = peer.map(Peer::address);
         let identity = peer.and_then(Peer::identity);

@@ -151,6 +151,11 @@ impl Security {
         Acceptor::new(self.clone(), Port::Http, log)
     }
 
+    /// Accepts connections for a port that serves both gRPC and HTTP/1.1. A client without a certificate is anonymous.
+    pub fn mixed_acceptor(&self, log: Logger) -> Acceptor {
+        Acceptor::new(self.clone(), Port::Mixed, log)
+    }
+
     /// Connects to stores and schedulers.
     pub fn connector(&self) -> Connector {
         Connector::new(self.clone(), Target::Cluster)

@@ -34,7 +34,12 @@ pub struct Incoming {
 impl Incoming {
     /// Accepts connections while `limiter` has room for them. Each one gets a quota of the other limits.
     pub fn new(listener: TcpListener, acceptor: Acceptor, limiter: &Arc<Limiter>) -> Self {
-        let listener = Listener::new(listener, acceptor, Arc::clone(limiter));
+        Listener::new(listener, acceptor, Arc::clone(limiter)).into()
+    }
+}
+
+impl From<Listener> for Incoming {
+    fn from(listener: Listener) -> Self {
         Incoming { listener, timeout: PREFACE_TIMEOUT }
     }
 }
