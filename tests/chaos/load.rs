@@ -95,6 +95,7 @@ impl Load {
         }
         for number in 0..2 {
             load.spawn(source, format!("bank{number}"), workloads::bank);
+            load.spawn(source, format!("etcd{number}"), crate::etcd::lock);
         }
         // The mirrors share feeds, and compete for so little memory that a late one needs several rounds.
         let watcher = client.clone().with_watch_memory(MemoryQuota::new(256 << 10, None));

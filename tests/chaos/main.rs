@@ -6,7 +6,7 @@
 //!
 //! | property | what must hold | where |
 //! |---|---|---|
-//! | safety | Reads return what was acknowledged. Replicas are equal. No region loses a voter. Timestamps and ids never repeat or go back. | `workloads`, `atomic`, `load`, `checks`, `schedulers` |
+//! | safety | Reads return what was acknowledged. Replicas are equal. No region loses a voter. Timestamps and ids never repeat or go back. | `workloads`, `atomic`, `etcd`, `load`, `checks`, `schedulers` |
 //! | liveness | Every region takes writes while a minority is faulty. Afterwards the cluster becomes healthy, the safe point advances, and a backup succeeds. | `checks` |
 //! | accuracy | Whenever `status` says that the cluster survives the loss of any store, it does. | `checks` |
 //! | bounds | No store exceeds its setting `memory`, hangs, or exits without a reason. | `testbed` |
@@ -20,6 +20,7 @@
 mod abandoned;
 mod atomic;
 mod checks;
+mod etcd;
 mod faults;
 mod load;
 mod schedulers;

@@ -16,6 +16,8 @@ pub struct Config {
     pub scheduler: String,
     /// Limits on connections and requests in progress.
     pub limits: Limits,
+    /// etcd's API.
+    pub etcd: Etcd,
     /// TLS, and the roles of clients.
     pub security: security::Config,
     /// Logging.
@@ -35,6 +37,25 @@ pub struct Limits {
     pub bytes: ByteSize,
 }
 
+/// The port of etcd's API. It may take `limits.bytes` once more.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Etcd {
+    /// IP address and port on which the gateway serves etcd's API. If it is empty, the gateway does not.
+    pub addr: String,
+    /// The URLs in the member list, separated by commas: that of this gateway, and then those of the others. The default
+    /// is the URL of `addr`.
+    pub advertise_urls: String,
+    /// Maximum number of requests in progress, and of streams. Further ones are rejected.
+    pub requests: u32,
+}
+
+impl Default for Etcd {
+    fn default() -> Self {
+        Etcd { addr: String::new(), advertise_urls: String::new(), requests: 8192 }
+    }
+}
+
 /// Lower bound of `limits.bytes`: the largest request and its response, with some headroom.
 const BYTES_MIN: ByteSize = ByteSize::mib(64);
 
@@ -50,6 +71,7 @@ impl Default for Config {
             addr: "127.0.0.1:2383".to_owned(),
             scheduler: "127.0.0.1:2379".to_owned(),
             limits: Limits::default(),
+            etcd: Etcd::default(),
             security: security::Config::default(),
             log: util::log::Config::default(),
         }
@@ -75,6 +97,7 @@ impl server_common::arguments::Config for Config {
                 self.addr
             ));
         }
+        problems.extend(self.etcd.validate());
         if self.scheduler.trim().is_empty() {
             problems.push("scheduler must name an address, such as 127.0.0.1:2379".to_owned());
         }
@@ -94,6 +117,29 @@ impl server_common::arguments::Config for Config {
     }
 }
 
+impl Etcd {
+    fn validate(&self) -> Option<String> {
+        let is_url =
+            |url: &str| url.trim().starts_with("http://") || url.trim().starts_with("https://");
+        if self.requests == 0 {
+            return Some("etcd.requests must not be zero".to_owned());
+        }
+        if !self.advertise_urls.is_empty() && !self.advertise_urls.split(',').all(is_url) {
+            return Some("etcd.advertise-urls must be URLs, such as https://host:2384".to_owned());
+        }
+        match listen_address(&self.addr) {
+            None if !self.addr.is_empty() => Some(format!(
+                "etcd.addr must be an IP address and a port, such as 127.0.0.1:2384, not {:?}",
+                self.addr
+            )),
+            Some(addr) if addr.ip().is_unspecified() && self.advertise_urls.is_empty() => {
+                Some(format!("etcd.advertise-urls must be set, because clients cannot use {addr}"))
+            }
+            Some(_) | None => None,
+        }
+    }
+}
+
 /// The flags of a gateway.
 #[derive(Debug, clap::Args)]
 pub struct Flags {
@@ -105,6 +151,10 @@ pub struct Flags {
     #[arg(long, value_name = "HOST:PORT,...", global = true)]
     scheduler: Option<String>,
 
+    /// IP address and port to serve etcd's API on, such as 127.0.0.1:2384 [default: none].
+    #[arg(long, value_name = "IP:PORT", global = true)]
+    etcd_addr: Option<String>,
+
     #[command(flatten)]
     security: SecurityFlags,
 }
@@ -114,6 +164,7 @@ impl server_common::arguments::Flags for Flags {
         let own = FlagValue::given(&[
             ("addr", "-addr", &self.addr),
             ("scheduler", "-scheduler", &self.scheduler),
+            ("etcd.addr", "-etcd-addr", &self.etcd_addr),
         ]);
         [own, self.security.values()].concat()
     }

@@ -42,8 +42,11 @@ pub(crate) struct Guard {
     logger: Logger,
 }
 
-/// The paths of server-sent events, which continue for as long as their client reads them.
-const EVENTS: [&str; 2] = ["/console/events", "/v1/watch"];
+/// The paths of streams of events, which continue for as long as their client reads them.
+const EVENTS: [&str; 4] = ["/console/events", "/v1/watch", "/v3/watch", "/v3/election/observe"];
+
+/// The paths of the etcd port for probes, which have no certificate.
+const PROBES: [&str; 4] = ["/livez", "/readyz", "/health", "/version"];
 
 impl Guard {
     /// Returns the guard of a port.
@@ -154,13 +157,14 @@ fn is_from_foreign_page(request: &Request) -> bool {
 }
 
 fn is_data(path: &str) -> bool {
-    path.starts_with("/v1/")
+    path.starts_with("/v1/") || path.starts_with("/v3/")
 }
 
-/// Returns which permission a path needs. Everything outside of `/v1` shows the state of the cluster, and no data.
+/// Returns which permission a path needs. Everything outside of `/v1` and etcd's `/v3` shows the state of the cluster, and no data.
 fn class(path: &str) -> Option<Class> {
     match path {
         "/v1/openapi.json" | login::PATH | "/console/style.css" | "/console/icon.svg" => None,
+        _ if PROBES.contains(&path) => None,
         _ if is_data(path) => Some(Class::Data),
         _ => Some(Class::Status),
     }

@@ -1,7 +1,8 @@
-//! An HTTP API for applications without gRPC, and a console for browsers.
+//! An HTTP API for applications without gRPC, etcd's API, and a console for browsers.
 //!
 //! ```text
 //!   curl, Python, JavaScript ──► data ─────┐
+//!   clients of etcd ───────────► etcd ─────┤
 //!   browsers ──────────────────► console ──┴─► client ──► scheduler and stores
 //! ```
 //!
@@ -11,6 +12,7 @@
 pub mod config;
 mod console;
 mod data;
+mod etcd;
 mod guard;
 mod login;
 mod problem;
@@ -23,6 +25,7 @@ use tinykv_client::Client;
 pub use config::Config;
 pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
 pub use console::serve_playground;
+pub use etcd::serve_etcd;
 pub use server::{GatewayError, run, serve_console};
 
 /// Returns all routes of a cluster's gateway.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
+use futures_util::future::{OptionFuture, try_join};
 use rpc::Cluster as _;
 use security::{CredentialsError, Security};
 use server_common::http::{self, Mode};
@@ -21,6 +22,7 @@ use util::clock::SystemClock;
 use util::shutdown::{Stop, Stopping};
 
 use crate::config::Config;
+use crate::etcd::serve_etcd;
 use crate::guard::{Guard, guard};
 use crate::login;
 use crate::tokens::Tokens;
@@ -58,9 +60,12 @@ pub enum GatewayError {
 /// Runs a gateway until a signal or an error stops it.
 pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), GatewayError> {
     let addr = listen_address(&config.addr).expect("the settings were validated");
-    config.security.check_exposure(addr).map_err(GatewayError::Exposed)?;
-    if !config.security.is_on() && !addr.ip().is_loopback() {
-        warn!(logger, "every process that reaches this port has full access"; "addr" => %addr);
+    let etcd_addr = listen_address(&config.etcd.addr);
+    for addr in std::iter::once(addr).chain(etcd_addr) {
+        config.security.check_exposure(addr).map_err(GatewayError::Exposed)?;
+        if !config.security.is_on() && !addr.ip().is_loopback() {
+            warn!(logger, "every process that reaches this port has full access"; "addr" => %addr);
+        }
     }
     // For stores the gateway is a client, so its certificate must not be that of a store.
     let security = Security::of_client(&config.security, Arc::new(SystemClock), logger.clone())?;
@@ -70,11 +75,17 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
     stop_on_panic(Arc::clone(&failure));
     let served = async_runtime()?.block_on(async {
         let (listener, addr) = listen(addr, "-addr").await?;
+        let etcd = OptionFuture::from(etcd_addr.map(|addr| listen(addr, "-etcd-addr")));
+        let (etcd, etcd_addr) = etcd.await.transpose()?.unzip();
         let routes = |client| {
+            if let Some(addr) = etcd_addr {
+                info!(logger, "etcd port open"; "addr" => %addr);
+            }
             info!(logger, "serving"; "addr" => %addr);
             crate::routes(client, config)
         };
-        serve_cluster(listener, config, &security, &stop.stopping(), logger, routes).await
+        let ports = Ports { http: listener, etcd };
+        serve_cluster(ports, config, &security, &stop.stopping(), logger, routes).await
     });
     if let Some(reason) = failure.reason() {
         return Err(GatewayError::Failed(reason.to_owned()));
@@ -95,12 +106,19 @@ pub async fn serve_console(
 ) -> Result<(), GatewayError> {
     let config = Config { scheduler: scheduler.to_owned(), ..Config::default() };
     let routes = |client| console::routes(client, None).merge(data::no_routes());
-    serve_cluster(listener, &config, security, stopping, logger, routes).await
+    serve_cluster(Ports { http: listener, etcd: None }, &config, security, stopping, logger, routes)
+        .await
+}
+
+/// The open ports of a gateway.
+struct Ports {
+    http: TcpListener,
+    etcd: Option<TcpListener>,
 }
 
 /// Connects to a cluster, and serves it until the process is asked to stop.
 async fn serve_cluster(
-    listener: TcpListener,
+    Ports { http, etcd }: Ports,
     config: &Config,
     security: &Security,
     stopping: &Stopping,
@@ -109,8 +127,13 @@ async fn serve_cluster(
 ) -> Result<(), GatewayError> {
     let Some(client) = connect(config, security, stopping, logger).await? else { return Ok(()) };
     let routes = routes(client.clone());
+    let http = serve(http, routes, config, security, stopping.clone(), logger);
+    let etcd = async {
+        let Some(etcd) = etcd else { return Ok(()) };
+        serve_etcd(etcd, client.clone(), config, security, stopping, logger).await
+    };
     tokio::select! {
-        served = serve(listener, routes, config, security, stopping.clone(), logger) => served,
+        served = try_join(http, etcd) => served.map(drop),
         never = client.scheduler().follow_tokens(security, logger) => match never {},
     }
 }

@@ -38,6 +38,8 @@ impl Terminal {
             "0",
             "--store-port",
             "0",
+            "--etcd-port",
+            "0",
             "--console-port",
             "0",
             "--stores",

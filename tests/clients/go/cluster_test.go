@@ -49,7 +49,7 @@ func program(name string, arguments ...string) *exec.Cmd {
 
 func startCluster(t *testing.T, options ...string) *cluster {
 	c := &cluster{t: t, dir: t.TempDir()}
-	options = append(options, "--dir", c.dir, "--scheduler-port=0", "--store-port=0", "--console-port=0")
+	options = append(options, "--dir", c.dir, "--scheduler-port=0", "--store-port=0", "--console-port=0", "--etcd-port=0")
 	playground := program("tinykv-playground", options...)
 	playground.Stderr = os.Stderr
 	// A test that exceeds its time limit runs no clean-up.

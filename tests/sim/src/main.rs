@@ -43,6 +43,8 @@ enum Command {
     Bank(Stores),
     /// Simulate whole stores, and search the history of serializable transactions for cycles.
     Serializable(Stores),
+    /// Simulate whole stores, with clients of the etcd layer.
+    Etcd(Stores),
     /// Try all runs of three or four Raft nodes within bounds.
     CheckRaft(Bounds),
     /// Let a large cluster with the real scheduler lose one of five zones, and grow to twice its size.
@@ -135,6 +137,7 @@ fn main() -> ExitCode {
             let workload = Workload::Dependencies { serializable: true };
             stores.run_banks(workload, bank::Counts::missing_dependencies)
         }
+        Command::Etcd(stores) => stores.run_banks(Workload::Etcd, bank::Counts::missing_etcd),
         Command::CheckRaft(bounds) => bounds.search(),
         Command::Growth { zone_stores, regions } => {
             drop(std::panic::take_hook());

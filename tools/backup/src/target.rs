@@ -2,7 +2,8 @@
 //!
 //! A batch of transactional keys is one transaction. Within a region it commits in one phase, so it writes no locks.
 
-use tinykv_client::{Client, batch_len};
+use etcd_layer::restore::{self, Restored};
+use tinykv_client::{Client, RESERVED_PREFIX, batch_len};
 use tokio::task::JoinSet;
 
 use crate::Result;
@@ -37,6 +38,20 @@ pub(crate) struct Target {
 impl Target {
     /// Writes pairs whose keys ascend.
     pub(crate) async fn write(&self, change: Change, pairs: Vec<Pair>) -> Result<()> {
+        let has_etcd_keys = change != Change::RawPut
+            && pairs.iter().any(|(key, _)| key.starts_with(RESERVED_PREFIX));
+        self.write_batches(change, pairs).await?;
+        let mut attempts = 1;
+        while has_etcd_keys && let Err(error) = restore::compact(&self.client).await {
+            if attempts == ATTEMPTS || !may_retry(&error) {
+                return Err(error.into());
+            }
+            attempts += 1;
+        }
+        Ok(())
+    }
+
+    async fn write_batches(&self, change: Change, pairs: Vec<Pair>) -> Result<()> {
         let mut pairs = pairs.into_iter();
         let mut running = JoinSet::new();
         loop {
@@ -62,15 +77,15 @@ impl Target {
     async fn write_transaction(&self, change: Change, pairs: &[Pair]) -> Result<()> {
         let mut attempts = 0;
         loop {
-            let mut txn = self.client.begin().await?;
+            let mut txn = self.client.clone().with_reserved_keys().begin().await?;
             if let Some(marker) = &self.marker {
                 marker.check(txn.get(marker::KEY).await?.as_ref())?;
             }
             for (key, value) in pairs {
-                if change == Change::Delete {
-                    txn.delete(key.clone())?;
-                } else {
-                    txn.put(key.clone(), value.clone())?;
+                match restore::classify(key, Some(value).filter(|_| change != Change::Delete)) {
+                    Restored::Written => txn.put(key.clone(), value.clone())?,
+                    Restored::Deleted => txn.delete(key.clone())?,
+                    Restored::Skipped => {}
                 }
             }
             attempts += 1;

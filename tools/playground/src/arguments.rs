@@ -42,6 +42,10 @@ pub(crate) struct CommandLine {
     #[arg(long, value_name = "PORT", default_value_t = 2382)]
     pub(crate) console_port: u16,
 
+    /// Port of etcd's API, for locks, leases and Kubernetes; 0 means any free port.
+    #[arg(long, value_name = "PORT", default_value_t = 2384)]
+    pub(crate) etcd_port: u16,
+
     /// Read no commands, and run until SIGINT or SIGTERM: a fixture for the tests of applications.
     #[arg(long)]
     pub(crate) no_prompt: bool,
@@ -50,8 +54,8 @@ pub(crate) struct CommandLine {
     #[arg(long)]
     pub(crate) raw: bool,
 
-    /// Encrypt the connections to stores and scheduler, with certificates that are issued for this cluster. The port of
-    /// the console stays open to all users of this machine.
+    /// Encrypt the connections to stores and scheduler, with certificates that are issued for this cluster. The ports of
+    /// the console and of etcd's API stay open to all users of this machine.
     #[arg(long)]
     pub(crate) tls: bool,
 }

@@ -11,11 +11,11 @@ const PROXY: &str = "127.0.0.1:2389";
 
 /// Prints the addresses of all servers, and how to use the cluster.
 ///
-/// `console` is the URL of the console, if there is one.
+/// `console` and `etcd` are URLs, if these ports are open.
 pub(crate) fn print_banner(
     cluster: &Cluster,
     line: &CommandLine,
-    console: Option<String>,
+    [console, etcd]: [Option<String>; 2],
     is_terminal: bool,
 ) {
     let scheduler = cluster.scheduler_address();
@@ -67,6 +67,16 @@ pub(crate) fn print_banner(
         print(&format!("  etcdctl --endpoints {scheduler} get --prefix /tidb/"));
         print(&format!("  tinysql-server --store=tikv --path={scheduler}"));
         print("  mysql -h 127.0.0.1 -P 4000 -u root");
+    }
+    if let Some(url) = etcd {
+        print("");
+        print("Use keys, leases and locks with any client of etcd:");
+        print("");
+        print(&format!("  etcdctl --endpoints {url} put apple red"));
+        if line.tls {
+            print("");
+            print("Warning: every user of this machine can use this port without a certificate.");
+        }
     }
     print("");
     if is_terminal {

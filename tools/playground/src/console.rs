@@ -1,8 +1,7 @@
 //! The console: pages for the browser, and their buttons.
 
 use std::collections::BTreeMap;
-use std::io::{Error, ErrorKind};
-use std::net::SocketAddr;
+use std::io::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,6 @@ use ctl::{Command, Session};
 use gateway::{Action, ActionError, ActionFuture, Actions, Config, Fault};
 use proto::{RegionId, StoreId};
 use rpc::Cluster as _;
-use server_common::port_owner::{PortOwner, by};
-use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -20,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::load::Load;
-use crate::output::print_error;
+use crate::port::Port;
 
 /// The timeout for the change of a region. It includes an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,46 +25,14 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for a store to respond at all.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An open port, which serves nothing yet.
-pub(crate) struct Console {
-    listener: TcpListener,
-    address: SocketAddr,
-}
-
-impl Console {
-    /// Opens the port. The cluster is usable without its console, so an error is only a warning.
-    pub(crate) async fn open(port: u16) -> Option<Self> {
-        let listen = async {
-            let listener = TcpListener::bind(("127.0.0.1", port)).await?;
-            let address = listener.local_addr()?;
-            Ok(Console { listener, address })
-        };
-        listen.await.inspect_err(|error: &Error| print_error(&warning(port, error))).ok()
-    }
-
-    /// Returns the URL of the first page.
-    pub(crate) fn url(&self) -> String {
-        format!("http://{}", self.address)
-    }
-}
-
-fn warning(port: u16, error: &Error) -> String {
-    let what = if error.kind() == ErrorKind::AddrInUse {
-        format!("port {port} is in use{}", by(PortOwner::on(port).as_ref()))
-    } else {
-        format!("port {port} cannot be opened: {error}")
-    };
-    format!("{what}; the cluster runs without its console; --console-port 0 uses a free port")
-}
-
 /// Serves the console until the future is dropped or an error occurs. Without a console, waits forever.
 pub(crate) async fn serve(
-    console: Option<Console>,
+    console: Option<Port>,
     session: &Session,
     cluster: &Arc<Mutex<Cluster>>,
     is_raw: bool,
 ) -> Error {
-    let Some(Console { listener, .. }) = console else { return std::future::pending().await };
+    let Some(Port { listener, .. }) = console else { return std::future::pending().await };
     let faults = cluster.lock().await.faults.clone();
     let buttons = Arc::new(Buttons {
         faults,

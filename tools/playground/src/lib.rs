@@ -19,6 +19,7 @@ mod console;
 mod faults;
 mod load;
 mod output;
+mod port;
 mod prompt;
 
 use std::process::ExitCode;
@@ -37,8 +38,8 @@ use crate::arguments::CommandLine;
 use crate::banner::print_banner;
 use crate::cluster::{Cluster, Ended, INTERVAL, PlaygroundError};
 use crate::command::{HELP, Input};
-use crate::console::Console;
 use crate::output::{print, print_error};
+use crate::port::{Port, serve_etcd};
 use crate::prompt::Lines;
 
 /// The number of replicas that the scheduler gives to a region, if there are enough stores.
@@ -115,13 +116,15 @@ async fn use_cluster(
     line: &CommandLine,
     signals: &mut Signals,
 ) -> Result<(), PlaygroundError> {
-    let console = Console::open(line.console_port).await;
+    let console = Port::open(line.console_port, "its console", "--console-port").await;
+    let etcd = Port::open(line.etcd_port, "etcd's API", "--etcd-port").await;
     let mut lines = Lines::open(session, line.no_prompt)?;
-    let url = console.as_ref().map(Console::url);
-    print_banner(&*cluster.lock().await, line, url, lines.is_terminal());
+    let urls = [&console, &etcd].map(|port| port.as_ref().map(Port::url));
+    print_banner(&*cluster.lock().await, line, urls, lines.is_terminal());
     let result = tokio::select! {
         result = run_commands(cluster, session, line.raw, &mut lines, signals) => result,
         error = console::serve(console, session, cluster, line.raw) => Err(error.into()),
+        error = Box::pin(serve_etcd(etcd, session)) => Err(error.into()),
     };
     lines.close().await;
     result

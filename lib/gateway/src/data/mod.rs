@@ -13,13 +13,13 @@
 //!                 └─────► client ──► the response, or a problem
 //! ```
 
-mod caller;
+pub(crate) mod caller;
 mod condition;
 mod keys;
 mod list;
 mod openapi;
 mod options;
-mod request;
+pub(crate) mod request;
 mod session;
 mod text;
 mod txn;

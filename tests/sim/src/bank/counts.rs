@@ -35,6 +35,11 @@ counts! {
     validations, 50, "validations";
     invalidated, 5, "failed validations";
     serializable, 0, "serializable commits in the search for cycles";
+    etcd_txns, 0, "Txns of the etcd layer";
+    etcd_events, 0, "events of the etcd layer";
+    etcd_barriers, 0, "progress responses of the etcd layer";
+    etcd_locks, 0, "locks of the etcd layer";
+    etcd_expiries, 0, "late keep-alives of the etcd layer";
     async_locks, 200, "prewrites with async commit";
     recovered, 5, "recoveries that find locks";
     pushed, 5, "pushed transactions";
@@ -77,6 +82,15 @@ impl Counts {
         let needed = ["atomic", "validations", "pushed", "splits", "crashed stores"];
         self.missing()
             .into_iter()
+            .filter(|name| needed.iter().any(|it| name.contains(it)))
+            .collect()
+    }
+
+    /// Returns the events that were too rare for the etcd layer: less than once in two seeds.
+    pub fn missing_etcd(&self) -> Vec<&'static str> {
+        let needed = ["etcd", "splits", "crashed", "safe points"];
+        let rare = self.all().filter(|(count, _, _)| *count < self.seeds / 2);
+        rare.map(|(_, _, name)| name)
             .filter(|name| needed.iter().any(|it| name.contains(it)))
             .collect()
     }

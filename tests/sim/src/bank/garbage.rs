@@ -22,6 +22,7 @@ use scheduler::gc::UnlockedReplicas;
 use storage::mvcc::encode_user_key;
 use storage::txn::{CheckStatus, DeleteRange, ResolveLock, ScanLocks, TxnStatus};
 use storage::{GcWorker, KeyError, Kv, Locked};
+use tinykv_client::KeyRange;
 use util::clock::Instant;
 
 use super::environment::Environment;
@@ -180,10 +181,10 @@ impl Environment {
         self.garbage.borrow_mut().deleted = version;
         self.record(version, || format!("receipts up to {version} are deleted"));
         self.update_counts(|counts| counts.range_deletes += u64::from(!self.is_healed.get()));
-        let mut start = Bytes::from(RECEIPTS);
-        while !start.is_empty() {
+        let KeyRange { mut start, end } = KeyRange::prefix(RECEIPTS);
+        while !start.is_empty() && start < end {
             let delete =
-                DeleteRange { start: start.clone(), end: Bytes::new(), version: version.into() };
+                DeleteRange { start: start.clone(), end: end.clone(), version: version.into() };
             let call = self.ask(start.clone(), delete, |kv, context, delete| async move {
                 kv.delete_range(&context, delete).await
             });

@@ -67,6 +67,8 @@ pub(super) struct History {
     /// All reads, also those of transactions that have failed.
     pub(super) reads: Vec<Read>,
     pub(super) watched: Vec<Watched>,
+    /// What the clients of the etcd layer have seen.
+    pub(super) claims: Vec<super::etcd::Claim>,
     pub(super) counts: Counts,
     /// The first violation that a client has observed.
     pub(super) violation: Option<Violation>,

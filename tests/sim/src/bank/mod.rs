@@ -34,6 +34,7 @@
 //! 7. A watch delivers exactly the committed transactions, in order. In half of the runs, `watcher`s follow the accounts.
 //! 8. An atomic operation is applied at most once.
 //! 9. With the [`Workload`] `Dependencies`, the history has no cycle.
+//! 10. With the workload `Etcd`, the guarantees of the etcd layer hold instead of those about accounts.
 //!
 //! The limits of the [`store`](crate::store) simulation apply here too.
 
@@ -44,6 +45,7 @@ mod course;
 mod cycles;
 mod dependencies;
 mod environment;
+mod etcd;
 mod garbage;
 mod history;
 mod hostile;
@@ -67,6 +69,7 @@ use util::units::ByteSize;
 
 use self::application::Application;
 use self::environment::{Environment, Owner};
+use self::etcd::Gateway;
 use self::history::History;
 use self::rules::{Archive, Records};
 use self::watcher::Watcher;
@@ -116,6 +119,8 @@ pub enum Workload {
         /// The mode of their transactions. Without it, the run is expected to fail.
         serializable: bool,
     },
+    /// They use keys, leases, locks and watches of the etcd layer.
+    Etcd,
 }
 
 /// The result of a successful run.
@@ -139,11 +144,18 @@ pub fn play(
     lines: usize,
 ) -> Result<Run, Box<Failure>> {
     let scenario = Scenario { has_real_scheduler: false, ..scenario };
-    let target = if workload == Workload::Transfers { "bank" } else { "serializable" };
+    let target = match workload {
+        Workload::Transfers => "bank",
+        Workload::Dependencies { .. } => "serializable",
+        Workload::Etcd => "etcd",
+    };
     let replay = format!("make simulate-{target} {}SEED={seed}", scenario.settings());
     let info = RunInfo { seed, replay, noun: "store", lines };
     let mut bank = Bank::new(scenario, seed, lines).map_err(|violation| info.failure(violation))?;
     bank.workload = workload;
+    if workload == Workload::Etcd {
+        bank.simulation.split_keys = etcd::split_keys();
+    }
     let verdict = outcome::catch_panic(&STORES, || bank.run());
     bank.environment.end();
     let cluster = bank.simulation.cluster;
@@ -204,13 +216,14 @@ impl Bank {
         if self.rng.chance(7, 8) {
             self.environment.begin_request(Rc::clone(&self.environment).remove_repeatedly());
         }
-        let is_attacked = self.rng.chance(1, 3);
+        let has_accounts = self.workload != Workload::Etcd;
+        let is_attacked = self.rng.chance(1, 3) && has_accounts;
         if is_attacked {
             let rng = Rng::new(self.rng.next_u64());
             let attack = hostile::attack(Rc::clone(&self.environment), self.accounts.clone(), rng);
             self.environment.begin_request(attack);
         }
-        if self.rng.fork("watcher").chance(1, 2) {
+        if self.rng.fork("watcher").chance(1, 2) && has_accounts {
             self.start_watchers();
         }
         let length = self.simulation.params.length / FAULT_PHASES;
@@ -229,6 +242,11 @@ impl Bank {
             let client = self.application(Config::default()).client;
             self.environment.begin_request(hostile::reclaim(client));
             self.wait_for("the keys of the hostile client are blocked")?;
+        }
+        if !has_accounts {
+            let gateway = Gateway::new(self.application(Config::default()));
+            self.environment.begin_request(gateway.outlive_leases());
+            self.wait_for("some leases have not expired")?;
         }
         self.environment.begin_request(Rc::clone(&self.environment).resolve_all_locks());
         self.wait_for("some locks are not resolved")?;
@@ -312,6 +330,9 @@ impl Bank {
                 let run = application.run_dependencies(serializable, rng);
                 self.environment.executor.spawn(owner, run);
             }
+            Workload::Etcd => {
+                self.environment.executor.spawn(owner, Gateway::new(application).run(rng));
+            }
         }
     }
 
@@ -364,8 +385,13 @@ impl Bank {
 
     fn verify(&mut self) -> Verdict<Counts> {
         let mut history: History = self.environment.history.take();
-        let (committed, rolled_back) =
-            std::mem::take(&mut self.archive).verify(&mut history, self.workload)?;
+        let archive = std::mem::take(&mut self.archive);
+        let (committed, rolled_back) = if self.workload == Workload::Etcd {
+            etcd::verify(&history.claims, archive.changes())?;
+            (archive.committed() as u64, 0)
+        } else {
+            archive.verify(&mut history, self.workload)?
+        };
         let crate::store::Counts { crashes, splits, merges, .. } = self.simulation.cluster.counts;
         let deaths = self.environment.executor.crashes();
         Ok(Counts {

@@ -197,6 +197,13 @@ impl Archive {
         self.commits.len()
     }
 
+    /// Returns each committed put and delete: its key, its timestamp, and whether it is a put.
+    pub(super) fn changes(&self) -> BTreeSet<(Bytes, u64, bool)> {
+        let records = self.commits.values().flatten();
+        let changes = records.filter(|(_, (_, kind))| *kind != WriteKind::Lock);
+        changes.map(|(key, (ts, kind))| (key.clone(), *ts, *kind == WriteKind::Put)).collect()
+    }
+
     fn add(&mut self, key: Bytes, ts: u64, write: Write, garbage: &Garbage) -> Verdict {
         if is_hostile(&key) {
             return Ok(());

@@ -98,7 +98,7 @@ impl Simulation {
             // A random key, which may be in another region.
             2 | 3 => name(number),
             _ => {
-                let inside = (0..self.params.rates.keys).map(name);
+                let inside = self.split_keys.iter().cloned();
                 let inside: Vec<Bytes> = inside.filter(|key| region.contains_inside(key)).collect();
                 self.rng.pick(&inside).cloned().unwrap_or_default()
             }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use proto::RegionId;
 use raftstore::ReadDelegate;
 use test_support::stores::settings::draw;
@@ -14,7 +15,7 @@ use super::degraded::StoreFault;
 use super::hard::Hard;
 use super::params::Params;
 use super::real_scheduler::RealScheduler;
-use super::workload::{APPENDS, Workload};
+use super::workload::{APPENDS, Workload, name};
 use super::{Counts, Scenario, Verdict};
 
 /// The ids of the alarms (timers). Higher ids belong to appends.
@@ -42,6 +43,8 @@ pub(crate) struct Simulation {
     pub(crate) is_healed: bool,
     /// Whether clients start no new operations.
     pub(crate) is_quiet: bool,
+    /// Where operators split regions. These are the keys of the clients, unless others replace them.
+    pub(crate) split_keys: Vec<Bytes>,
     /// Regions that may have lost a replica, because of a corrupted snapshot.
     pub(super) corrupted_regions: BTreeSet<u64>,
     /// The real scheduler, in the scenario with the real scheduler.
@@ -92,6 +95,7 @@ impl Simulation {
         let mut simulation = Simulation {
             workload: Workload::new(params.rates.clone(), rng.fork("clients")),
             rng: rng.fork("nemesis"),
+            split_keys: (0..params.rates.keys).map(name).collect(),
             cluster,
             params,
             checks: Checks::default(),

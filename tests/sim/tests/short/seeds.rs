@@ -87,3 +87,8 @@ fn a_new_serializable_history_has_no_cycle() {
     let workload = bank::Workload::Dependencies { serializable: true };
     check(new_seeds(1), |seed| bank::play(workload, Scenario::default(), seed, 0));
 }
+
+#[test]
+fn new_clients_of_the_etcd_layer_violate_no_property() {
+    check(new_seeds(2), |seed| bank::play(bank::Workload::Etcd, Scenario::default(), seed, 0));
+}

@@ -22,6 +22,7 @@ impl Playground {
     pub fn command(flags: &[&str]) -> Command {
         let mut command = Command::new(binary("tinykv-playground"));
         command.args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"]);
+        command.args(["--etcd-port", "0"]);
         command.args(flags).stdin(Stdio::piped()).stdout(Stdio::piped());
         command
     }

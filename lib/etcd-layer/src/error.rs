@@ -1,0 +1,86 @@
+//! The errors of the layer. Clients of etcd recognise an error by its text, so those that etcd has too must not change.
+
+use tinykv_client::error::Cause;
+
+/// The result of a request.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a request has failed. Nothing is written, except after [`Unavailable`](Error::Unavailable).
+#[derive(Clone, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the texts say it")]
+pub enum Error {
+    #[error("etcdserver: key is not provided")]
+    EmptyKey,
+    #[error("etcdserver: key not found")]
+    KeyNotFound,
+    #[error("etcdserver: value is provided")]
+    ValueProvided,
+    #[error("etcdserver: lease is provided")]
+    LeaseProvided,
+    #[error("etcdserver: too many operations in txn request")]
+    TooManyOperations,
+    #[error("etcdserver: duplicate key given in txn request")]
+    DuplicateKey,
+    #[error("etcdserver: invalid sort option")]
+    InvalidSort,
+    #[error("etcdserver: request is too large")]
+    RequestTooLarge,
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    Compacted,
+    #[error("etcdserver: mvcc: required revision is a future revision")]
+    FutureRevision,
+    #[error("etcdserver: requested lease not found")]
+    LeaseNotFound,
+    #[error("etcdserver: lease already exists")]
+    LeaseExists,
+    #[error("etcdserver: too large lease TTL")]
+    TtlTooLarge,
+    #[error("mutex: session is expired")]
+    SessionExpired,
+    #[error("election: not leader")]
+    NotLeader,
+    #[error("election: no leader")]
+    NoLeader,
+    #[error("\"leader\" field must be provided")]
+    LeaderMissing,
+    /// The cluster did not respond in time, or the response is lost. A write may have succeeded.
+    #[error("etcdserver: request timed out")]
+    Unavailable(#[source] Box<Error>),
+    /// Other requests have kept changing a range that this one compares or deletes.
+    #[error(
+        "tinykv: the keys of this request change too often; nothing was written, try a smaller range: {0}"
+    )]
+    Contended(tinykv_client::Error),
+    /// The request exceeds a limit that etcd does not have.
+    #[error("tinykv: {0}")]
+    Limit(String),
+    /// Something else has written a key of the layer.
+    #[error("tinykv: the record of the key \"{0}\" is malformed")]
+    Malformed(String),
+    /// An error of the cluster that a retry does not fix.
+    #[error("tinykv: {0}")]
+    Cluster(tinykv_client::Error),
+}
+
+impl From<tinykv_client::Error> for Error {
+    fn from(error: tinykv_client::Error) -> Self {
+        if matches!(error.cause(), Cause::Conflict(_)) {
+            return Error::Contended(error);
+        }
+        if error.is_retryable() || error.is_undetermined() {
+            return Error::Cluster(error).with_unknown_outcome();
+        }
+        Error::Cluster(error)
+    }
+}
+
+impl Error {
+    /// Returns the error for a request that may have written.
+    pub(crate) fn with_unknown_outcome(self) -> Self {
+        if matches!(self, Error::Unavailable(_)) { self } else { Error::Unavailable(self.into()) }
+    }
+
+    pub(crate) fn malformed(key: &[u8]) -> Self {
+        Error::Malformed(key.escape_ascii().to_string())
+    }
+}

@@ -1,0 +1,269 @@
+//! Executes a request on a view. This writes nothing to the cluster.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
+use proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, ResponseOp, TxnRequest, TxnResponse,
+};
+use proto::mvccpb::KeyValue;
+use tinykv_client::{Environment, Timestamp, Transaction};
+
+use super::view::View;
+use crate::keys::{self, Span};
+use crate::lease::ATTACHMENTS_MAX;
+use crate::memory::{Memory, size};
+use crate::revision::{revision, timestamp};
+use crate::{Error, Layer, Result};
+
+/// Maximum number of keys that a Txn deletes. They are one transaction, and one event for each watcher.
+const DELETES_MAX: usize = 100_000;
+
+/// Maximum size of these keys.
+const DELETED_BYTES_MAX: usize = 32 << 20;
+
+/// One execution of a request.
+pub(super) struct Execution<'a, E> {
+    layer: &'a Layer<E>,
+    view: View<E>,
+    /// The commit timestamp, if the request is committed already.
+    commit: Option<Timestamp>,
+    memory: &'a Memory<'a>,
+    /// The memory of the responses and writes so far.
+    bytes: usize,
+    deleted: usize,
+    deleted_bytes: usize,
+    /// The number of attachments of each lease that gets more.
+    attached: BTreeMap<i64, u64>,
+    /// Whether a Range was executed.
+    pub(super) has_range: bool,
+    /// The lease that was not open, if the execution has failed for this reason.
+    pub(super) missing_lease: Option<i64>,
+}
+
+impl<'a, E: Environment> Execution<'a, E> {
+    pub(super) fn new(layer: &'a Layer<E>, at: Timestamp, memory: &'a Memory<'a>) -> Self {
+        Execution {
+            layer,
+            view: View::new(layer.client.snapshot(at)),
+            commit: None,
+            memory,
+            bytes: 0,
+            deleted: 0,
+            deleted_bytes: 0,
+            attached: BTreeMap::new(),
+            has_range: false,
+            missing_lease: None,
+        }
+    }
+
+    /// Returns an execution that repeats a committed request, on the state before its commit.
+    pub(super) fn at_commit(layer: &'a Layer<E>, at: Timestamp, memory: &'a Memory<'a>) -> Self {
+        Execution { commit: Some(at), ..Execution::new(layer, at.prev(), memory) }
+    }
+
+    pub(super) fn version(&self) -> Timestamp {
+        self.view.snapshot.version()
+    }
+
+    /// Passes the writes to a transaction.
+    pub(super) fn prepare(&self, txn: &mut Transaction<E>) -> Result<()> {
+        Ok(self.view.prepare(txn)?)
+    }
+
+    pub(super) async fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse> {
+        // All compares see the state before the first write, also those of nested Txns.
+        let mut choices = Vec::new();
+        let mut operations = Vec::new();
+        let mut pending = self.choose(request, &mut choices).await?;
+        while let Some(operation) = pending.pop() {
+            if let Request::RequestTxn(nested) = operation {
+                pending.extend(self.choose(nested, &mut choices).await?);
+            } else {
+                operations.push(operation);
+            }
+        }
+        let mut responses = Vec::new();
+        for operation in operations {
+            responses.push(match operation {
+                Request::RequestRange(range) => Response::ResponseRange(self.range(range).await?),
+                Request::RequestPut(put) => Response::ResponsePut(self.put(put).await?),
+                Request::RequestDeleteRange(delete) => {
+                    Response::ResponseDeleteRange(self.delete_range(delete).await?)
+                }
+                Request::RequestTxn(_) => unreachable!("its operations have replaced it"),
+            });
+        }
+        Ok(nest(request, &mut choices.into_iter(), &mut responses.into_iter()))
+    }
+
+    /// Evaluates the compares, and returns the chosen operations, the last one first.
+    async fn choose<'r>(
+        &mut self,
+        request: &'r TxnRequest,
+        choices: &mut Vec<bool>,
+    ) -> Result<Vec<&'r Request>> {
+        let mut succeeded = true;
+        for compare in &request.compare {
+            succeeded = succeeded && self.view.holds(compare).await?;
+        }
+        choices.push(succeeded);
+        Ok(branch(request, succeeded).iter().rev().filter_map(|it| it.request.as_ref()).collect())
+    }
+
+    pub(super) async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse> {
+        self.has_range = true;
+        let memory = self.memory;
+        let before = self.bytes;
+        let hold = move |bytes| memory.hold(before + bytes);
+        let response = if request.revision > 0 {
+            Box::pin(self.old_range(request, &hold)).await?
+        } else {
+            self.view.range(request, &hold).await?
+        };
+        self.hold(response.kvs.iter().map(size).sum())?;
+        Ok(response)
+    }
+
+    async fn old_range(
+        &self,
+        request: &RangeRequest,
+        hold: &(dyn Fn(usize) -> Result<()> + Sync),
+    ) -> Result<RangeResponse> {
+        if self.commit.is_none() {
+            self.layer.check_revision(request.revision, self.version()).await?;
+        }
+        let at = timestamp(request.revision);
+        match View::new(self.layer.client.snapshot(at)).range(request, hold).await {
+            Err(error) => Err(self.layer.explain(error, at).await),
+            response => response,
+        }
+    }
+
+    async fn put(&mut self, request: &PutRequest) -> Result<PutResponse> {
+        let previous = self.view.get(&keys::record(&request.key)).await?;
+        let old = previous.clone().unwrap_or_default();
+        let lease = if request.ignore_lease { old.lease } else { request.lease };
+        if lease != 0 && self.commit.is_none() {
+            Box::pin(self.check_lease(lease, lease != old.lease)).await?;
+        }
+        if previous.is_none() && (request.ignore_value || request.ignore_lease) {
+            return Err(Error::KeyNotFound);
+        }
+        // Before the commit, the new revision only has to be after all others.
+        let mod_revision = self.commit.map_or(i64::MAX, revision);
+        let pair = KeyValue {
+            key: request.key.clone(),
+            create_revision: if previous.is_some() { old.create_revision } else { mod_revision },
+            mod_revision,
+            version: old.version + 1,
+            value: if request.ignore_value { old.value } else { request.value.clone() },
+            lease,
+        };
+        let prev_kv = previous.filter(|_| request.prev_kv);
+        self.hold(size(&pair) + prev_kv.as_ref().map_or(0, size))?;
+        self.view.put(pair, old.lease);
+        Ok(PutResponse { header: None, prev_kv })
+    }
+
+    /// Fails unless a lease is open, and has room for a key that `is_new` to it.
+    async fn check_lease(&mut self, lease: i64, is_new: bool) -> Result<()> {
+        let open = keys::open(lease);
+        self.view.depend_on((open.clone()..=open.clone()).into());
+        if self.view.snapshot.get(open).await?.is_none() {
+            self.missing_lease = Some(lease);
+            return Err(Error::LeaseNotFound);
+        }
+        if !is_new {
+            return Ok(());
+        }
+        // The count is no dependency, or all puts of a lease would conflict. So concurrent ones can exceed the limit.
+        let count = match self.attached.get(&lease) {
+            Some(count) => *count,
+            None => self.view.snapshot.count(keys::attachments(lease)).await?,
+        };
+        if count >= ATTACHMENTS_MAX {
+            return Err(Error::Limit(format!(
+                "a lease can have {ATTACHMENTS_MAX} keys, because they expire in one transaction; \
+                 grant another lease"
+            )));
+        }
+        self.attached.insert(lease, count + 1);
+        Ok(())
+    }
+
+    /// No earlier operation has put a key of the range, because such a request is rejected.
+    async fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse> {
+        let span = Span::new(&request.key, &request.range_end);
+        self.view.depend_on(span.range.clone());
+        let mut response = DeleteRangeResponse::default();
+        if span.is_single {
+            if let Some(pair) = self.view.get(&span.range.start).await? {
+                self.delete(pair, request, &mut response)?;
+            }
+            return Ok(response);
+        }
+        let mut entries = self.view.scan(&span).into_stream();
+        while let Some(entry) = entries.try_next().await? {
+            if !self.view.written.contains_key(&entry.key) {
+                self.delete(keys::decode_entry(entry)?, request, &mut response)?;
+            }
+        }
+        Ok(response)
+    }
+
+    fn delete(
+        &mut self,
+        pair: KeyValue,
+        request: &DeleteRangeRequest,
+        response: &mut DeleteRangeResponse,
+    ) -> Result<()> {
+        self.deleted += 1;
+        self.deleted_bytes += pair.key.len();
+        if self.deleted > DELETES_MAX || self.deleted_bytes > DELETED_BYTES_MAX {
+            return Err(Error::Limit(format!(
+                "a request can delete {DELETES_MAX} keys, with {DELETED_BYTES_MAX} bytes without \
+                 their values; delete the range in parts"
+            )));
+        }
+        self.view.delete(&pair);
+        response.deleted += 1;
+        let pair = if request.prev_kv { pair } else { KeyValue { value: Bytes::new(), ..pair } };
+        self.hold(size(&pair))?;
+        response.prev_kvs.extend(request.prev_kv.then_some(pair));
+        Ok(())
+    }
+
+    fn hold(&mut self, bytes: usize) -> Result<()> {
+        self.bytes += bytes;
+        self.memory.hold(self.bytes)
+    }
+}
+
+fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
+    if succeeded { &request.success } else { &request.failure }
+}
+
+/// Gives the responses of the operations the structure of their request.
+fn nest(
+    request: &TxnRequest,
+    choices: &mut impl Iterator<Item = bool>,
+    flat: &mut impl Iterator<Item = Response>,
+) -> TxnResponse {
+    let succeeded = choices.next().expect("each chosen Txn has made a choice");
+    let mut responses = Vec::new();
+    for operation in branch(request, succeeded) {
+        let response = match &operation.request {
+            Some(Request::RequestTxn(nested)) => {
+                Some(Response::ResponseTxn(nest(nested, choices, flat)))
+            }
+            Some(_) | None => flat.next(),
+        };
+        responses.push(ResponseOp { response });
+    }
+    TxnResponse { header: None, succeeded, responses }
+}

@@ -1,0 +1,137 @@
+//! The requests `Range`, `Put`, `DeleteRange` and `Txn`.
+//!
+//! ```text
+//!   check      the form of a request
+//!   compare    chooses the operations of a Txn
+//!   execute    runs them on a view, and collects their writes
+//!   range      selects, sorts and counts the keys of a view
+//!   view       a snapshot with the writes so far
+//! ```
+
+mod check;
+mod compare;
+mod execute;
+mod range;
+mod view;
+
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
+use proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, TxnRequest, TxnResponse,
+};
+use tinykv_client::{Environment, Options, Timestamp, Transaction};
+
+use self::execute::Execution;
+use crate::memory::{Budget, Memory};
+use crate::{Error, Layer, Result};
+
+impl<E: Environment> Layer<E> {
+    /// Reads a range. A serializable read is linearizable, too.
+    pub async fn range(&self, request: RangeRequest, budget: Budget<'_>) -> Result<RangeResponse> {
+        check::range(&request)?;
+        let memory = Memory::new(budget);
+        let now = self.client.timestamp().await?;
+        let mut response = Execution::new(self, now, &memory).range(&request).await?;
+        response.header = Some(self.header(now));
+        Ok(response)
+    }
+
+    /// Writes a key.
+    pub async fn put(&self, request: PutRequest, budget: Budget<'_>) -> Result<PutResponse> {
+        let Response::ResponsePut(response) =
+            self.single(Request::RequestPut(request), budget).await?
+        else {
+            unreachable!("a response has the kind of its request");
+        };
+        Ok(response)
+    }
+
+    /// Deletes the keys of a range, at one revision.
+    pub async fn delete_range(
+        &self,
+        request: DeleteRangeRequest,
+        budget: Budget<'_>,
+    ) -> Result<DeleteRangeResponse> {
+        let request = Request::RequestDeleteRange(request);
+        let Response::ResponseDeleteRange(response) = self.single(request, budget).await? else {
+            unreachable!("a response has the kind of its request");
+        };
+        Ok(response)
+    }
+
+    async fn single(&self, request: Request, budget: Budget<'_>) -> Result<Response> {
+        let success = vec![RequestOp { request: Some(request) }];
+        let mut response =
+            self.txn(TxnRequest { success, ..TxnRequest::default() }, budget).await?;
+        Ok(response.responses.pop().and_then(|it| it.response).expect("it has one operation"))
+    }
+
+    /// Executes the operations that the compares choose, at one revision.
+    pub async fn txn(&self, request: TxnRequest, budget: Budget<'_>) -> Result<TxnResponse> {
+        check::txn(&request)?;
+        let memory = &Memory::new(budget);
+        let request = &request;
+        let options = Options { serializable: true, ..Options::default() };
+        let attempt = async move |txn: &mut Transaction<E>| {
+            let mut execution = Execution::new(self, txn.version(), memory);
+            let result = execution.txn(request).await;
+            if result.is_ok() {
+                execution.prepare(txn)?;
+            }
+            Ok::<_, Error>((result, execution))
+        };
+        loop {
+            let ((result, execution), committed) =
+                self.client.transact_committed(options, attempt).await?;
+            if let Some(lease) = execution.missing_lease
+                && self.finish_revoke(lease).await?.is_some()
+            {
+                // The keys of that lease are gone now, which may change the result.
+                continue;
+            }
+            let mut response = result?;
+            let at = committed.at().unwrap_or(execution.version());
+            if committed.at().is_some() && execution.has_range {
+                drop((response, execution));
+                let again = Box::pin(self.execute_at_commit(request, at, memory)).await;
+                response = again.map_err(Error::with_unknown_outcome)?;
+            }
+            let mut before = committed.at().map_or(at, Timestamp::prev);
+            self.set_headers(&mut response, &mut before, at);
+            return Ok(response);
+        }
+    }
+
+    /// Returns the response of a committed Txn. Everything on which its writes depend is unchanged, so they are the same.
+    async fn execute_at_commit(
+        &self,
+        request: &TxnRequest,
+        commit: Timestamp,
+        memory: &Memory<'_>,
+    ) -> Result<TxnResponse> {
+        util_core::mark!("the ranges of a txn are read at its commit");
+        Execution::at_commit(self, commit, memory).txn(request).await
+    }
+
+    /// As in etcd, the responses before the first write have the revision before it. `current` follows the operations.
+    fn set_headers(&self, txn: &mut TxnResponse, current: &mut Timestamp, last: Timestamp) {
+        txn.header = Some(self.header(last));
+        for response in txn.responses.iter_mut().filter_map(|it| it.response.as_mut()) {
+            match response {
+                Response::ResponseRange(range) => range.header = Some(self.header(*current)),
+                Response::ResponsePut(put) => {
+                    *current = last;
+                    put.header = Some(self.header(last));
+                }
+                Response::ResponseDeleteRange(delete) => {
+                    if delete.deleted > 0 {
+                        *current = last;
+                    }
+                    delete.header = Some(self.header(*current));
+                }
+                Response::ResponseTxn(nested) => self.set_headers(nested, current, last),
+            }
+        }
+    }
+}

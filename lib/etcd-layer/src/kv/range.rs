@@ -1,0 +1,166 @@
+//! Selects, sorts and counts the keys of a Range.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::mvccpb::KeyValue;
+use tinykv_client::{Direction, Environment, KeyRange};
+
+use super::view::View;
+use crate::Result;
+use crate::keys::{self, Span};
+use crate::memory::size;
+
+/// Fails unless the response may have this many bytes.
+type Hold<'a> = &'a (dyn Fn(usize) -> Result<()> + Sync);
+
+impl<E: Environment> View<E> {
+    pub(super) async fn range(
+        &mut self,
+        request: &RangeRequest,
+        hold: Hold<'_>,
+    ) -> Result<RangeResponse> {
+        let span = Span::new(&request.key, &request.range_end);
+        let mut selection = Selection::new(request, hold);
+        if span.is_single {
+            self.get(&span.range.start).await?.map_or(Ok(()), |pair| selection.add(pair))?;
+        } else if selection.is_in_key_order() && self.written.range(span.bounds()).next().is_none()
+        {
+            Box::pin(self.select_first(&span, &mut selection)).await?;
+        } else {
+            Box::pin(self.select_from_all(&span, &mut selection)).await?;
+        }
+        Ok(selection.finish())
+    }
+
+    /// Reads the keys up to the limit, and lets the stores count the others.
+    async fn select_first(&self, span: &Span, selection: &mut Selection<'_>) -> Result<()> {
+        let is_reverse = selection.request.sort_order() == SortOrder::Descend;
+        let direction = if is_reverse { Direction::Reverse } else { Direction::Forward };
+        let mut entries =
+            self.scan(span).direction(direction).limit(selection.wanted).into_stream();
+        let mut rest = span.range.clone();
+        while let Some(entry) = entries.try_next().await? {
+            if is_reverse {
+                rest.end = entry.key.clone();
+            } else {
+                rest.start = KeyRange::from(entry.key.clone()..=entry.key.clone()).end;
+            }
+            selection.add(keys::decode_entry(entry)?)?;
+        }
+        if selection.count == selection.wanted as u64 {
+            selection.count += self.snapshot.count(rest).await?;
+        }
+        Ok(())
+    }
+
+    async fn select_from_all(&self, span: &Span, selection: &mut Selection<'_>) -> Result<()> {
+        let mut entries = self.scan(span).into_stream();
+        while let Some(entry) = entries.try_next().await? {
+            if !self.written.contains_key(&entry.key) {
+                selection.add(keys::decode_entry(entry)?)?;
+            }
+        }
+        let own = self.written.range(span.bounds()).filter_map(|(_, pair)| pair.clone());
+        own.into_iter().try_for_each(|pair| selection.add(pair))
+    }
+}
+
+/// The pairs that may be in a response. With a limit, it holds at most twice as many, however large the range is.
+struct Selection<'a> {
+    request: &'a RangeRequest,
+    hold: Hold<'a>,
+    /// The number of pairs that decide the response: one more than the limit shows whether there are more.
+    wanted: usize,
+    pairs: Vec<KeyValue>,
+    bytes: usize,
+    count: u64,
+}
+
+impl<'a> Selection<'a> {
+    fn new(request: &'a RangeRequest, hold: Hold<'a>) -> Self {
+        let wanted = match usize::try_from(request.limit) {
+            _ if request.count_only => 0,
+            Ok(0) | Err(_) => usize::MAX,
+            Ok(limit) => limit.saturating_add(1),
+        };
+        Selection { request, hold, wanted, pairs: Vec::new(), bytes: 0, count: 0 }
+    }
+
+    /// Returns whether the response has the first or the last keys of the range.
+    fn is_in_key_order(&self) -> bool {
+        let request = self.request;
+        let bounds = [
+            request.min_mod_revision,
+            request.max_mod_revision,
+            request.min_create_revision,
+            request.max_create_revision,
+        ];
+        request.count_only || (request.sort_target() == SortTarget::Key && bounds == [0; 4])
+    }
+
+    fn add(&mut self, mut pair: KeyValue) -> Result<()> {
+        let request = self.request;
+        self.count += 1;
+        if !is_within(pair.mod_revision, request.min_mod_revision, request.max_mod_revision)
+            || !is_within(
+                pair.create_revision,
+                request.min_create_revision,
+                request.max_create_revision,
+            )
+        {
+            return Ok(());
+        }
+        if request.keys_only && request.sort_target() != SortTarget::Value {
+            pair.value.clear();
+        }
+        if request.keys_only || !self.is_in_key_order() {
+            // A slice would keep the whole response of a store in memory, with all that is not selected.
+            pair.key = Bytes::copy_from_slice(&pair.key);
+            pair.value = Bytes::copy_from_slice(&pair.value);
+        }
+        self.bytes += size(&pair);
+        self.pairs.push(pair);
+        if self.pairs.len() > self.wanted.saturating_mul(2) {
+            self.keep_first();
+        }
+        (self.hold)(self.bytes)
+    }
+
+    fn keep_first(&mut self) {
+        self.pairs.sort_by(|one, other| order(self.request, one, other));
+        self.pairs.truncate(self.wanted);
+        self.bytes = self.pairs.iter().map(size).sum();
+    }
+
+    fn finish(mut self) -> RangeResponse {
+        self.keep_first();
+        let more = self.pairs.len() == self.wanted && self.pairs.pop().is_some();
+        if self.request.keys_only {
+            self.pairs.iter_mut().for_each(|pair| pair.value = Bytes::new());
+        }
+        let count = i64::try_from(self.count).unwrap_or(i64::MAX);
+        RangeResponse { header: None, kvs: self.pairs, more, count }
+    }
+}
+
+/// A bound of zero is none.
+fn is_within(revision: i64, min: i64, max: i64) -> bool {
+    revision >= min && (max == 0 || revision <= max)
+}
+
+fn order(request: &RangeRequest, one: &KeyValue, other: &KeyValue) -> Ordering {
+    let ascending = match request.sort_target() {
+        SortTarget::Key => one.key.cmp(&other.key),
+        SortTarget::Version => one.version.cmp(&other.version),
+        SortTarget::Create => one.create_revision.cmp(&other.create_revision),
+        SortTarget::Mod => one.mod_revision.cmp(&other.mod_revision),
+        SortTarget::Value => one.value.cmp(&other.value),
+    };
+    let is_descending = request.sort_order() == SortOrder::Descend;
+    let order = if is_descending { ascending.reverse() } else { ascending };
+    order.then_with(|| one.key.cmp(&other.key))
+}

@@ -1,0 +1,137 @@
+//! Grants, renews and describes leases. `revoke` ends one, and `expiry` decides when.
+
+mod deadlines;
+mod expiry;
+mod revoke;
+
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+use proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use tinykv_client::{Atomic, Environment};
+use util_core::clock::Instant;
+
+use self::revoke::CLOSED;
+use crate::memory::{Budget, Memory};
+use crate::revision::revision;
+use crate::{Error, Layer, Result, keys};
+
+/// Maximum number of keys of a lease.
+pub(crate) const ATTACHMENTS_MAX: u64 = 10_000;
+
+/// The shortest and the longest TTL in seconds, as in etcd by default.
+const TTL_MIN: i64 = 2;
+const TTL_MAX: i64 = 9_000_000_000;
+
+impl<E: Environment> Layer<E> {
+    /// Creates a lease.
+    pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse> {
+        if request.ttl > TTL_MAX {
+            return Err(Error::TtlTooLarge);
+        }
+        let ttl = request.ttl.max(TTL_MIN);
+        loop {
+            let id = match request.id {
+                0 => revision(self.client.timestamp().await?),
+                id => id,
+            };
+            let start = self.client.now();
+            let grant = Atomic::new()
+                .if_missing(keys::renewal(id))
+                .put(keys::open(id), "")
+                .put(keys::renewal(id), ttl.to_string());
+            let executed = self.client.atomic(grant).await?;
+            if executed.failed.is_none() {
+                let ttl = match self.left(ttl, start) {
+                    Some(ttl) => ttl,
+                    None => self.lease_keep_alive(LeaseKeepAliveRequest { id }).await?.ttl,
+                };
+                let header = Some(self.header(executed.version));
+                return Ok(LeaseGrantResponse { header, id, ttl, error: String::new() });
+            }
+            if request.id != 0 && self.finish_revoke(id).await?.is_none() {
+                return Err(Error::LeaseExists);
+            }
+        }
+    }
+
+    /// Renews a lease. The TTL of the response is zero if the lease is gone.
+    pub async fn lease_keep_alive(
+        &self,
+        LeaseKeepAliveRequest { id }: LeaseKeepAliveRequest,
+    ) -> Result<LeaseKeepAliveResponse> {
+        loop {
+            let start = self.client.now();
+            // Adding zero gives the renewal a new version, and returns its TTL.
+            let renew = Atomic::new().if_exists(keys::open(id)).add(keys::renewal(id), 0);
+            let executed = self.client.atomic(renew).await?;
+            let Some(&ttl) = executed.sums.first() else {
+                self.finish_revoke(id).await?;
+                let header = Some(self.header(self.client.timestamp().await?));
+                return Ok(LeaseKeepAliveResponse { header, id, ttl: 0 });
+            };
+            if let Some(ttl) = self.left(ttl, start) {
+                let header = Some(self.header(executed.version));
+                return Ok(LeaseKeepAliveResponse { header, id, ttl });
+            }
+        }
+    }
+
+    /// Returns what is left of a TTL that may have begun at `start`, rounded. Clients count it from the arrival of the response.
+    fn left(&self, ttl: i64, start: Instant) -> Option<i64> {
+        let spent = self.client.now().since(start) + Duration::from_millis(500);
+        let spent = i64::try_from(spent.as_secs()).ok()?;
+        (spent < ttl).then(|| ttl - spent)
+    }
+
+    /// Describes a lease. After an outage it may outlive the TTL of the response, which is then zero.
+    pub async fn lease_time_to_live(
+        &self,
+        request: LeaseTimeToLiveRequest,
+        budget: Budget<'_>,
+    ) -> Result<LeaseTimeToLiveResponse> {
+        let id = request.id;
+        let now = self.client.timestamp().await?;
+        let snapshot = self.client.snapshot(now);
+        let header = Some(self.header(now));
+        let mut response = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
+        let Some(renewal) = snapshot.get_versioned(keys::renewal(id)).await? else {
+            return Ok(response);
+        };
+        if renewal.value == CLOSED {
+            self.finish_revoke(id).await?;
+            response.header = Some(self.header(self.client.timestamp().await?));
+            return Ok(response);
+        }
+        response.granted_ttl = keys::number(&renewal.key, &renewal.value)?;
+        let spent = now.physical_ms().saturating_sub(renewal.version.physical_ms()) / 1000 + 1;
+        response.ttl = response.granted_ttl.saturating_sub_unsigned(spent).max(0);
+        if request.keys {
+            let memory = Memory::new(budget);
+            let mut bytes = 0;
+            let mut attachments = snapshot.scan(keys::attachments(id)).into_stream();
+            while let Some((stored, _)) = attachments.try_next().await? {
+                bytes += stored.len();
+                memory.hold(bytes)?;
+                response.keys.push(keys::key_of_attachment(&stored));
+            }
+        }
+        Ok(response)
+    }
+
+    /// Lists all leases.
+    pub async fn lease_leases(&self, budget: Budget<'_>) -> Result<LeaseLeasesResponse> {
+        let memory = Memory::new(budget);
+        let now = self.client.timestamp().await?;
+        let mut stored = self.client.snapshot(now).scan(keys::leases()).keys_only().into_stream();
+        let mut leases = Vec::new();
+        while let Some((key, _)) = stored.try_next().await? {
+            leases.extend(keys::lease_of_renewal(&key).map(|id| LeaseStatus { id }));
+            memory.hold(size_of_val(leases.as_slice()))?;
+        }
+        Ok(LeaseLeasesResponse { header: Some(self.header(now)), leases })
+    }
+}

@@ -1,0 +1,80 @@
+//! Ends a lease in two steps: close it for attachments and renewals, and then delete its keys at one revision.
+
+use bytes::Bytes;
+use proto::etcdserverpb::{LeaseRevokeRequest, LeaseRevokeResponse};
+use tinykv_client::{Atomic, Environment, Options, Timestamp, Transaction};
+
+use crate::{Error, Layer, Result, keys};
+
+/// The value of the renewal of a closed lease.
+pub(super) const CLOSED: &str = "0";
+
+/// The number of records in one read. Each may have a value of the maximum size.
+const RECORDS_STEP: usize = 32;
+
+impl<E: Environment> Layer<E> {
+    /// Deletes a lease with its keys.
+    pub async fn lease_revoke(
+        &self,
+        LeaseRevokeRequest { id }: LeaseRevokeRequest,
+    ) -> Result<LeaseRevokeResponse> {
+        if !self.close(id, Atomic::new()).await? {
+            self.finish_revoke(id).await?;
+            return Err(Error::LeaseNotFound);
+        }
+        let finished = async {
+            match self.finish_revoke(id).await? {
+                Some(at) => Ok(at),
+                // Another request has finished it.
+                None => Ok(self.client.timestamp().await?),
+            }
+        };
+        let at = finished.await.map_err(Error::with_unknown_outcome)?;
+        Ok(LeaseRevokeResponse { header: Some(self.header(at)) })
+    }
+
+    /// Closes a lease if it is open, and the conditions hold. Returns whether it did.
+    pub(super) async fn close(&self, lease: i64, conditions: Atomic) -> Result<bool> {
+        let open = keys::open(lease);
+        let close =
+            conditions.if_exists(open.clone()).delete(open).put(keys::renewal(lease), CLOSED);
+        Ok(self.client.atomic(close).await?.failed.is_none())
+    }
+
+    /// Deletes a closed lease with its keys. Returns the commit timestamp, or `None` if the lease is open or gone.
+    ///
+    /// No key can join the lease any more, and one that leaves it is a write conflict. So this needs no validation.
+    pub(crate) async fn finish_revoke(&self, lease: i64) -> Result<Option<Timestamp>> {
+        let finish = async move |txn: &mut Transaction<E>| -> Result<()> {
+            if txn.get(keys::renewal(lease)).await?.is_none_or(|ttl| ttl != CLOSED) {
+                return Ok(());
+            }
+            let attachments = txn.scan(keys::attachments(lease)).await?;
+            for step in attachments.chunks(RECORDS_STEP) {
+                delete_keys(txn, lease, step).await?;
+            }
+            Ok(txn.delete(keys::renewal(lease))?)
+        };
+        let finished = Box::pin(self.client.transact_committed(Options::default(), finish)).await;
+        Ok(finished?.1.at())
+    }
+}
+
+async fn delete_keys<E: Environment>(
+    txn: &mut Transaction<E>,
+    lease: i64,
+    attachments: &[(Bytes, Bytes)],
+) -> Result<()> {
+    let mut records = Vec::new();
+    for (attachment, _) in attachments {
+        records.push(keys::record(&keys::key_of_attachment(attachment)));
+        txn.delete(attachment.clone())?;
+    }
+    for (stored, record) in txn.batch_get(records).await? {
+        // A restore may have replaced the key, and has left its attachment.
+        if keys::decode(&stored, record, Timestamp::ZERO).is_ok_and(|pair| pair.lease == lease) {
+            txn.delete(stored)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,133 @@
+//! etcd's keys, watches, leases, locks and elections, on transactional keys.
+//!
+//! ```text
+//!   lock ──► kv ─────► keys: where the layer stores what
+//!     └────► watch ──►   │
+//!            lease ──►   └─► client ──► scheduler and stores
+//! ```
+//!
+//! A [`Layer`] takes etcd's requests and returns its responses. It has no state of its own, so any number of them can
+//! serve one cluster. It has no sockets either: the gateway serves it, and the simulator runs it too.
+//! `docs/etcd-layer.md` explains each rule.
+
+mod error;
+mod keys;
+mod kv;
+mod lease;
+mod lock;
+mod memory;
+pub mod restore;
+mod revision;
+mod watch;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use proto::etcdserverpb::ResponseHeader;
+use tinykv_client::{Client, Environment, Network, Timestamp};
+use tokio::sync::Semaphore;
+
+pub use crate::error::{Error, Result};
+pub use crate::memory::Budget;
+use crate::revision::revision;
+
+/// Maximum size of a request, as in etcd by default.
+pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
+
+/// Maximum number of watchers of a layer.
+const WATCHERS_MAX: usize = 1 << 16;
+
+/// How often a request that waits checks that the cluster can be reached.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The ids in the headers of the responses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Member {
+    /// The id of the cluster.
+    pub cluster_id: u64,
+    /// The id of this process in the member list.
+    pub member_id: u64,
+}
+
+/// What a layer is doing, for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// The number of open watchers.
+    pub watchers: u64,
+    /// The number of leases in the cluster.
+    pub leases: u64,
+    /// The number of leases that this layer has expired.
+    pub expired: u64,
+}
+
+/// Serves etcd's requests. Leases expire only while some layer runs [`expire_leases`](Self::expire_leases).
+pub struct Layer<E = Network> {
+    client: Client<E>,
+    member: Member,
+    watchers: Arc<Semaphore>,
+    leases: Arc<LeaseCounts>,
+}
+
+#[derive(Default)]
+struct LeaseCounts {
+    known: AtomicU64,
+    expired: AtomicU64,
+}
+
+impl<E> Clone for Layer<E> {
+    fn clone(&self) -> Self {
+        Layer {
+            client: self.client.clone(),
+            member: self.member,
+            watchers: Arc::clone(&self.watchers),
+            leases: Arc::clone(&self.leases),
+        }
+    }
+}
+
+impl<E: Environment> Layer<E> {
+    /// Returns a layer on the cluster of a client. It writes nothing before the first request that does.
+    pub fn new(client: Client<E>, member: Member) -> Self {
+        Layer {
+            client: client.with_reserved_keys(),
+            member,
+            watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
+            leases: Arc::default(),
+        }
+    }
+
+    /// Returns a header with the current revision. It fails unless the keys of the layer can be read.
+    pub async fn status(&self) -> Result<ResponseHeader> {
+        let now = self.client.timestamp().await?;
+        self.floor().await?;
+        Ok(self.header(now))
+    }
+
+    /// Ends when the scheduler cannot be reached. A client that waits for changes must then try another gateway, which it
+    /// does only after an error.
+    async fn cut_off(&self) -> Error {
+        loop {
+            self.client.sleep(PROBE_INTERVAL).await;
+            if let Err(error) = self.client.timestamp().await {
+                return error.into();
+            }
+        }
+    }
+
+    /// Returns the header of a response at a timestamp.
+    pub fn header(&self, at: Timestamp) -> ResponseHeader {
+        let Member { cluster_id, member_id } = self.member;
+        // Each region has its own term. Clients only check that this one does not decrease.
+        ResponseHeader { cluster_id, member_id, revision: revision(at), raft_term: 1 }
+    }
+
+    /// Returns the current figures.
+    pub fn stats(&self) -> Stats {
+        Stats {
+            watchers: (WATCHERS_MAX - self.watchers.available_permits()) as u64,
+            leases: self.leases.known.load(Ordering::Relaxed),
+            expired: self.leases.expired.load(Ordering::Relaxed),
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Locks and elections. The *candidates* are the keys under a name, and the one that was created first wins.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::{BoxStream, try_unfold};
+use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
+    ResponseHeader, TxnRequest, TxnResponse,
+};
+use proto::mvccpb::KeyValue;
+use proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
+use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use tinykv_client::error::Cause;
+use tinykv_client::{Environment, KeyRange, Timestamp, Watch};
+use tokio::sync::oneshot;
+
+use crate::keys::{self, Span};
+use crate::memory::UNLIMITED;
+use crate::revision::timestamp;
+use crate::{Error, Layer, Result};
+
+/// The TTL of the lease that a request without one gets, as in etcd.
+const DEFAULT_TTL: i64 = 60;
+
+impl<E: Environment> Layer<E> {
+    /// Responds when the lease holds a lock.
+    pub async fn lock(&self, LockRequest { name, lease }: LockRequest) -> Result<LockResponse> {
+        let won = self.campaign(CampaignRequest { name, lease, value: Bytes::new() }).await?;
+        Ok(LockResponse { header: won.header, key: won.leader.unwrap_or_default().key })
+    }
+
+    /// Releases a lock.
+    pub async fn unlock(&self, UnlockRequest { key }: UnlockRequest) -> Result<UnlockResponse> {
+        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+        Ok(UnlockResponse { header: self.delete_range(delete, UNLIMITED).await?.header })
+    }
+
+    /// Responds when the lease leads. If the caller drops the future before, the candidate withdraws.
+    pub async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse> {
+        let (mut sender, receiver) = oneshot::channel();
+        let layer = self.clone();
+        // A task of its own, because it must learn the outcome of its put in order to withdraw.
+        self.client.spawn(async move {
+            let (candidate, withdrawal) = match layer.enter(request).await {
+                Ok(entered) => entered,
+                Err(error) => return drop(sender.send(Err(error))),
+            };
+            let result = tokio::select! {
+                biased;
+                () = sender.closed() => Err(Error::SessionExpired),
+                result = layer.await_turn(&candidate) => result,
+            };
+            let has_won = result.is_ok();
+            let result = result.map(|header| CampaignResponse { header, leader: Some(candidate) });
+            let is_delivered = sender.send(result).is_ok();
+            if let Some(withdrawal) = withdrawal.filter(|_| !(has_won && is_delivered)) {
+                util_core::mark!("a candidate withdraws");
+                // After an error, the key ends with its lease.
+                let _ = layer.txn(withdrawal, UNLIMITED).await;
+            }
+        });
+        receiver.await.unwrap_or(Err(Error::SessionExpired))
+    }
+
+    /// Puts the key of a candidate. If that is new, also returns the request that takes it back.
+    async fn enter(&self, request: CampaignRequest) -> Result<(LeaderKey, Option<TxnRequest>)> {
+        let CampaignRequest { name, mut lease, value } = request;
+        if lease == 0 {
+            lease = self.lease_grant(LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id;
+        }
+        let sign = if lease < 0 { "-" } else { "" };
+        let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
+        let key = Bytes::from([&name, suffix.as_bytes()].concat());
+        let put =
+            PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };
+        let response = self.put(put, UNLIMITED).await?;
+        let written = response.header.unwrap_or_default().revision;
+        let withdrawal = response.prev_kv.is_none().then(|| {
+            let unchanged = (CompareTarget::Mod, TargetUnion::ModRevision(written));
+            guarded(&key, unchanged, delete(&key))
+        });
+        let rev = response.prev_kv.map_or(written, |previous| previous.create_revision);
+        Ok((LeaderKey { name, key, rev, lease }, withdrawal))
+    }
+
+    /// Waits until all earlier candidates are gone.
+    async fn await_turn(&self, candidate: &LeaderKey) -> Result<Option<ResponseHeader>> {
+        loop {
+            // The candidate itself, and the last one before it.
+            let request = RangeRequest {
+                limit: 2,
+                sort_order: SortOrder::Descend.into(),
+                max_create_revision: candidate.rev,
+                keys_only: true,
+                ..candidates(&candidate.name)
+            };
+            let mut response = self.range(request, UNLIMITED).await?;
+            // A key that was deleted and put again is a later candidate, which this read does not return.
+            let count = response.kvs.len();
+            response.kvs.retain(|pair| pair.key != candidate.key);
+            if response.kvs.len() == count {
+                return Err(Error::SessionExpired);
+            }
+            let Some(earlier) = response.kvs.first() else { return Ok(response.header) };
+            let since = timestamp(response.header.unwrap_or_default().revision);
+            let range = Span::new(&earlier.key, b"").range;
+            self.await_change(&mut self.client.watch(range, since)).await?;
+        }
+    }
+
+    /// Changes the value of a leader.
+    pub async fn proclaim(&self, request: ProclaimRequest) -> Result<ProclaimResponse> {
+        let leader = request.leader.ok_or(Error::LeaderMissing)?;
+        let put = PutRequest {
+            key: leader.key.clone(),
+            value: request.value,
+            lease: leader.lease,
+            ..PutRequest::default()
+        };
+        let response = self.as_candidate(&leader, Request::RequestPut(put)).await?;
+        if !response.succeeded {
+            return Err(Error::NotLeader);
+        }
+        Ok(ProclaimResponse { header: response.header })
+    }
+
+    /// Ends a leadership.
+    pub async fn resign(&self, request: ResignRequest) -> Result<ResignResponse> {
+        let leader = request.leader.ok_or(Error::LeaderMissing)?;
+        Ok(ResignResponse { header: self.as_candidate(&leader, delete(&leader.key)).await?.header })
+    }
+
+    async fn as_candidate(&self, candidate: &LeaderKey, request: Request) -> Result<TxnResponse> {
+        let is_same = (CompareTarget::Create, TargetUnion::CreateRevision(candidate.rev));
+        self.txn(guarded(&candidate.key, is_same, request), UNLIMITED).await
+    }
+
+    /// Returns the leader of an election.
+    pub async fn leader(&self, LeaderRequest { name }: LeaderRequest) -> Result<LeaderResponse> {
+        let response = self.leader_at(&name, 0).await?;
+        if response.kv.is_some() { Ok(response) } else { Err(Error::NoLeader) }
+    }
+
+    async fn leader_at(&self, name: &[u8], revision: i64) -> Result<LeaderResponse> {
+        let request = RangeRequest { limit: 1, revision, ..candidates(name) };
+        let mut response = self.range(request, UNLIMITED).await?;
+        Ok(LeaderResponse { header: response.header, kv: response.kvs.pop() })
+    }
+
+    /// Returns the current leader, each later one, and each value that they proclaim.
+    pub fn observe(&self, request: LeaderRequest) -> BoxStream<'static, Result<LeaderResponse>> {
+        let observer =
+            Observer { layer: self.clone(), name: request.name, watch: None, last: None };
+        try_unfold(observer, Observer::next).boxed()
+    }
+
+    /// Returns the timestamp of the next change, or `None` if changes are lost.
+    async fn await_change(&self, watch: &mut Watch<E>) -> Result<Option<Timestamp>> {
+        let mut cut_off = pin!(self.cut_off());
+        loop {
+            let next = tokio::select! {
+                biased;
+                next = watch.recv() => next,
+                error = &mut cut_off => return Err(error),
+            };
+            match next {
+                Ok(event) if event.changes.is_empty() => {}
+                Ok(event) => return Ok(Some(event.at)),
+                Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+struct Observer<E> {
+    layer: Layer<E>,
+    name: Bytes,
+    watch: Option<Watch<E>>,
+    last: Option<KeyValue>,
+}
+
+impl<E: Environment> Observer<E> {
+    async fn next(mut self) -> Result<Option<(LeaderResponse, Self)>> {
+        loop {
+            let changed_at = match &mut self.watch {
+                Some(watch) => self.layer.await_change(watch).await?,
+                None => None,
+            };
+            let revision = changed_at.map_or(0, crate::revision::revision);
+            let response = match self.layer.leader_at(&self.name, revision).await {
+                Err(Error::Compacted) => {
+                    self.watch = None;
+                    continue;
+                }
+                response => response?,
+            };
+            if changed_at.is_none() {
+                let since = timestamp(response.header.unwrap_or_default().revision);
+                let prefix = keys::record(&[&self.name[..], b"/"].concat());
+                self.watch = Some(self.layer.client.watch(KeyRange::prefix(prefix), since));
+            }
+            if response.kv.is_some() && response.kv != self.last {
+                self.last.clone_from(&response.kv);
+                return Ok(Some((response, self)));
+            }
+        }
+    }
+}
+
+/// Returns a request for the candidates of a name, in the order of their creation.
+fn candidates(name: &[u8]) -> RangeRequest {
+    let KeyRange { start, end } = KeyRange::prefix([name, b"/"].concat());
+    RangeRequest {
+        key: start,
+        range_end: end,
+        sort_target: SortTarget::Create.into(),
+        sort_order: SortOrder::Ascend.into(),
+        ..RangeRequest::default()
+    }
+}
+
+fn delete(key: &Bytes) -> Request {
+    Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() })
+}
+
+/// Returns a Txn that executes a request if a field of a key is equal to an operand.
+fn guarded(
+    key: &Bytes,
+    (target, operand): (CompareTarget, TargetUnion),
+    request: Request,
+) -> TxnRequest {
+    let compare = Compare {
+        key: key.clone(),
+        target: target.into(),
+        target_union: Some(operand),
+        ..Compare::default()
+    };
+    let success = vec![RequestOp { request: Some(request) }];
+    TxnRequest { compare: vec![compare], success, failure: Vec::new() }
+}

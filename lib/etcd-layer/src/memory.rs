@@ -1,0 +1,43 @@
+//! The memory that a request takes for its response.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use proto::mvccpb::KeyValue;
+
+use crate::{Error, Result};
+
+/// Acquires more bytes for a request, until it ends. Returns false at the limit.
+pub type Budget<'a> = &'a (dyn Fn(usize) -> bool + Sync);
+
+/// For the layer's own requests, whose responses have a few keys.
+pub(crate) const UNLIMITED: Budget<'static> = &|_| true;
+
+/// A request may execute several times, and may drop keys that it has read. It acquires only its peak.
+pub(crate) struct Memory<'a> {
+    budget: Budget<'a>,
+    acquired: AtomicUsize,
+}
+
+impl<'a> Memory<'a> {
+    pub(crate) fn new(budget: Budget<'a>) -> Self {
+        Memory { budget, acquired: AtomicUsize::new(0) }
+    }
+
+    /// Fails unless the request may hold this many bytes.
+    pub(crate) fn hold(&self, bytes: usize) -> Result<()> {
+        let missing = bytes.saturating_sub(self.acquired.load(Relaxed));
+        if missing > 0 && !(self.budget)(missing) {
+            return Err(Error::Limit(format!(
+                "a response of {bytes} bytes exceeds the free memory; \
+                 use a limit or a smaller range, or raise limits.bytes"
+            )));
+        }
+        self.acquired.fetch_add(missing, Relaxed);
+        Ok(())
+    }
+}
+
+/// Returns the memory of a pair.
+pub(crate) fn size(pair: &KeyValue) -> usize {
+    size_of::<KeyValue>() + pair.key.len() + pair.value.len()
+}

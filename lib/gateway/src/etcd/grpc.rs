@@ -1,0 +1,346 @@
+//! The gRPC services. Each handler passes its request to the layer.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_layer::{Layer, REQUEST_BYTES_MAX};
+use futures_util::FutureExt as _;
+use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, select};
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::cluster_server::{Cluster, ClusterServer};
+use proto::etcdserverpb::kv_server::{Kv, KvServer};
+use proto::etcdserverpb::lease_server::{Lease, LeaseServer};
+use proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
+use proto::etcdserverpb::watch_server::{Watch, WatchServer};
+use proto::v3electionpb::election_server::{Election, ElectionServer};
+use proto::v3lockpb::lock_server::{Lock, LockServer};
+use proto::{Timestamp, etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use server_common::limiter::{Admission, Bounded, Limiter, Permit, RpcPolicy};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+use tonic::service::Routes;
+use tonic::{Request, Response, Status, Streaming};
+use util::metrics::{Counter, Labelled, Latency, Registry, Unit};
+
+use super::rpcs::{LONG, NO_DEFRAGMENT, NO_MEMBERS};
+use super::status::{of_candidate, of_error, stalled, timed_out, too_many_requests, too_much};
+use super::{VERSION, member_id};
+
+/// The transport accepts a little more than the layer, which has etcd's error for it.
+const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
+
+/// The number of concurrent renewals of a stream. A client sends those of all its leases on one.
+const RENEWALS_MAX: usize = 128;
+
+/// A slower renewal ends its stream, so that the client tries another gateway in time.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+const POLICY: RpcPolicy = RpcPolicy { too_much, stalled, no_slot: Some(too_many_requests) };
+
+type Reply<T> = Result<Response<T>, Status>;
+type Responses<T> = BoxStream<'static, Result<T, Status>>;
+
+/// The state of the handlers.
+#[derive(Clone)]
+pub(super) struct Service {
+    layer: Layer,
+    urls: Vec<String>,
+    durations: Labelled<Latency>,
+    failures: Labelled<Counter>,
+}
+
+impl Service {
+    pub(super) fn new(layer: Layer, urls: Vec<String>, registry: &Registry) -> Self {
+        let durations = registry.latency_by("etcd_request", "Duration of etcd's requests", "rpc");
+        let failures = registry.family("etcd_failures", Unit::Count, "Requests that failed", "rpc");
+        Service { layer, urls, durations, failures }
+    }
+
+    /// Returns all services, with their limits.
+    pub(super) fn routes(self, limiter: &Arc<Limiter>) -> Routes {
+        let max = MESSAGE_BYTES_MAX;
+        let it = Arc::new(self);
+        let it = || Arc::clone(&it);
+        Routes::default()
+            .add_service(limited(KvServer::from_arc(it()).max_decoding_message_size(max), limiter))
+            .add_service(limited(WatchServer::from_arc(it()), limiter))
+            .add_service(limited(LeaseServer::from_arc(it()), limiter))
+            .add_service(limited(LockServer::from_arc(it()), limiter))
+            .add_service(limited(ElectionServer::from_arc(it()), limiter))
+            .add_service(limited(ClusterServer::from_arc(it()), limiter))
+            .add_service(limited(MaintenanceServer::from_arc(it()), limiter))
+            .prepare()
+    }
+
+    async fn respond<T>(
+        &self,
+        rpc: &'static str,
+        work: impl Future<Output = etcd_layer::Result<T>>,
+    ) -> Reply<T> {
+        let start = Instant::now();
+        let result = work.await;
+        self.durations.of(rpc).observe(start.elapsed());
+        if result.is_err() {
+            self.failures.of(rpc).inc();
+        }
+        result.map(Response::new).map_err(of_error)
+    }
+}
+
+fn limited<S>(service: S, limiter: &Arc<Limiter>) -> Bounded<S> {
+    let limiter = Arc::clone(limiter);
+    Bounded::new(service, move |path, quota| {
+        let admitted = if LONG.contains(&path) {
+            limiter.acquire_stream(quota).map(|permit| Admission::Stream(permit, POLICY))
+        } else {
+            limiter.admit_rpc(quota).map(|permit| Admission::Unary(permit, POLICY))
+        };
+        admitted.unwrap_or_else(|| Admission::Rejected(too_many_requests()))
+    })
+}
+
+fn permit<T>(request: &Request<T>) -> Arc<Permit> {
+    Arc::clone(request.extensions().get().expect("each service has limits"))
+}
+
+/// Returns the budget for the response to a request.
+fn budget<T>(request: &Request<T>) -> impl Fn(usize) -> bool + Sync + use<T> {
+    let permit = permit(request);
+    move |bytes| permit.acquire_bytes(bytes)
+}
+
+#[tonic::async_trait]
+impl Kv for Service {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Reply<pb::RangeResponse> {
+        let budget = budget(&request);
+        let permit = permit(&request);
+        let is_scan = !request.get_ref().range_end.is_empty();
+        let _scan = if is_scan { permit.begin_scan().await } else { None };
+        self.respond("Range", self.layer.range(request.into_inner(), &budget)).await
+    }
+
+    async fn put(&self, request: Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
+        let budget = budget(&request);
+        self.respond("Put", self.layer.put(request.into_inner(), &budget)).await
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+    ) -> Reply<pb::DeleteRangeResponse> {
+        let budget = budget(&request);
+        self.respond("DeleteRange", self.layer.delete_range(request.into_inner(), &budget)).await
+    }
+
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
+        let budget = budget(&request);
+        self.respond("Txn", self.layer.txn(request.into_inner(), &budget)).await
+    }
+
+    async fn compact(
+        &self,
+        request: Request<pb::CompactionRequest>,
+    ) -> Reply<pb::CompactionResponse> {
+        self.respond("Compact", self.layer.compact(request.into_inner())).await
+    }
+}
+
+#[tonic::async_trait]
+impl Watch for Service {
+    type WatchStream = Responses<pb::WatchResponse>;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<pb::WatchRequest>>,
+    ) -> Reply<Self::WatchStream> {
+        // A request that cannot be read ends the stream. The client would otherwise wait for its response.
+        let (sender, failed) = oneshot::channel();
+        let requests = request.into_inner().scan(Some(sender), |sender, request| {
+            ready(request.map_err(|status| sender.take().map(|it| it.send(status))).ok())
+        });
+        let failure = failed.into_stream().filter_map(|status| ready(status.ok().map(Err)));
+        let responses = self.layer.watch(requests).map_err(of_error);
+        Ok(Response::new(select(responses, failure).boxed()))
+    }
+}
+
+#[tonic::async_trait]
+impl Lease for Service {
+    type LeaseKeepAliveStream = Responses<pb::LeaseKeepAliveResponse>;
+
+    async fn lease_grant(
+        &self,
+        request: Request<pb::LeaseGrantRequest>,
+    ) -> Reply<pb::LeaseGrantResponse> {
+        self.respond("LeaseGrant", self.layer.lease_grant(request.into_inner())).await
+    }
+
+    async fn lease_revoke(
+        &self,
+        request: Request<pb::LeaseRevokeRequest>,
+    ) -> Reply<pb::LeaseRevokeResponse> {
+        self.respond("LeaseRevoke", self.layer.lease_revoke(request.into_inner())).await
+    }
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+    ) -> Reply<Self::LeaseKeepAliveStream> {
+        let service = Arc::new(self.clone());
+        let renew = move |request| {
+            let service = Arc::clone(&service);
+            async move {
+                let renewal = service.layer.lease_keep_alive(request);
+                let response = timeout(RENEWAL_TIMEOUT, service.respond("LeaseKeepAlive", renewal));
+                Ok(response.await.map_err(|_| timed_out())??.into_inner())
+            }
+        };
+        let responses = request.into_inner().map_ok(renew).try_buffer_unordered(RENEWALS_MAX);
+        Ok(Response::new(responses.boxed()))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Reply<pb::LeaseTimeToLiveResponse> {
+        let budget = budget(&request);
+        let described = self.layer.lease_time_to_live(request.into_inner(), &budget);
+        self.respond("LeaseTimeToLive", described).await
+    }
+
+    async fn lease_leases(
+        &self,
+        request: Request<pb::LeaseLeasesRequest>,
+    ) -> Reply<pb::LeaseLeasesResponse> {
+        self.respond("LeaseLeases", self.layer.lease_leases(&budget(&request))).await
+    }
+}
+
+#[tonic::async_trait]
+impl Lock for Service {
+    async fn lock(&self, request: Request<lock::LockRequest>) -> Reply<lock::LockResponse> {
+        self.respond("Lock", self.layer.lock(request.into_inner())).await.map_err(of_candidate)
+    }
+
+    async fn unlock(&self, request: Request<lock::UnlockRequest>) -> Reply<lock::UnlockResponse> {
+        self.respond("Unlock", self.layer.unlock(request.into_inner())).await
+    }
+}
+
+#[tonic::async_trait]
+impl Election for Service {
+    type ObserveStream = Responses<election::LeaderResponse>;
+
+    async fn campaign(
+        &self,
+        request: Request<election::CampaignRequest>,
+    ) -> Reply<election::CampaignResponse> {
+        self.respond("Campaign", self.layer.campaign(request.into_inner()))
+            .await
+            .map_err(of_candidate)
+    }
+
+    async fn proclaim(
+        &self,
+        request: Request<election::ProclaimRequest>,
+    ) -> Reply<election::ProclaimResponse> {
+        self.respond("Proclaim", self.layer.proclaim(request.into_inner()))
+            .await
+            .map_err(of_candidate)
+    }
+
+    async fn leader(
+        &self,
+        request: Request<election::LeaderRequest>,
+    ) -> Reply<election::LeaderResponse> {
+        self.respond("Leader", self.layer.leader(request.into_inner())).await
+    }
+
+    async fn observe(
+        &self,
+        request: Request<election::LeaderRequest>,
+    ) -> Reply<Self::ObserveStream> {
+        Ok(Response::new(self.layer.observe(request.into_inner()).map_err(of_error).boxed()))
+    }
+
+    async fn resign(
+        &self,
+        request: Request<election::ResignRequest>,
+    ) -> Reply<election::ResignResponse> {
+        self.respond("Resign", self.layer.resign(request.into_inner())).await
+    }
+}
+
+#[tonic::async_trait]
+impl Cluster for Service {
+    async fn member_list(
+        &self,
+        _: Request<pb::MemberListRequest>,
+    ) -> Reply<pb::MemberListResponse> {
+        let member = |url: &String| pb::Member {
+            id: member_id(url),
+            name: url.clone(),
+            client_urls: vec![url.clone()],
+            ..pb::Member::default()
+        };
+        let header = Some(self.layer.header(Timestamp::ZERO));
+        let members = self.urls.iter().map(member).collect();
+        Ok(Response::new(pb::MemberListResponse { header, members }))
+    }
+
+    async fn member_add(&self, _: Request<pb::MemberAddRequest>) -> Reply<pb::MemberAddResponse> {
+        Err(Status::unimplemented(NO_MEMBERS))
+    }
+
+    async fn member_remove(
+        &self,
+        _: Request<pb::MemberRemoveRequest>,
+    ) -> Reply<pb::MemberRemoveResponse> {
+        Err(Status::unimplemented(NO_MEMBERS))
+    }
+
+    async fn member_update(
+        &self,
+        _: Request<pb::MemberUpdateRequest>,
+    ) -> Reply<pb::MemberUpdateResponse> {
+        Err(Status::unimplemented(NO_MEMBERS))
+    }
+
+    async fn member_promote(
+        &self,
+        _: Request<pb::MemberPromoteRequest>,
+    ) -> Reply<pb::MemberPromoteResponse> {
+        Err(Status::unimplemented(NO_MEMBERS))
+    }
+}
+
+#[tonic::async_trait]
+impl Maintenance for Service {
+    /// Each gateway calls itself the leader, because it needs no other one.
+    async fn status(&self, _: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
+        let header = self.respond("Status", self.layer.status()).await?.into_inner();
+        Ok(Response::new(pb::StatusResponse {
+            header: Some(header),
+            version: VERSION.to_owned(),
+            leader: header.member_id,
+            raft_term: header.raft_term,
+            ..pb::StatusResponse::default()
+        }))
+    }
+
+    /// `etcdctl endpoint health` lists the alarms.
+    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Reply<pb::AlarmResponse> {
+        if request.get_ref().action() == AlarmAction::Activate {
+            return Err(Status::unimplemented(
+                "tinykv: there are no alarms; see tinykv-ctl status",
+            ));
+        }
+        let header = self.respond("Alarm", self.layer.status()).await?.into_inner();
+        Ok(Response::new(pb::AlarmResponse { header: Some(header), alarms: Vec::new() }))
+    }
+
+    async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Reply<pb::DefragmentResponse> {
+        Err(Status::unimplemented(NO_DEFRAGMENT))
+    }
+}

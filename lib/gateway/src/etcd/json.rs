@@ -1,0 +1,224 @@
+//! The JSON form of etcd's API. It is derived from the descriptors of the messages, and calls the gRPC services in this process.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::uri::PathAndQuery;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::post;
+use bytes::Bytes;
+use etcd_layer::REQUEST_BYTES_MAX;
+use futures_util::stream::{self, StreamExt as _};
+use prost::Message as _;
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
+    SerializeOptions,
+};
+use serde_json::json;
+use server_common::limiter::Limiter;
+use tokio::time::timeout;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::service::Routes;
+use tonic::{Code, Status, Streaming};
+
+use super::rpcs::{SERVED, rejection};
+use super::status::too_many_requests;
+use crate::data::caller::Caller;
+use crate::data::request::{ActiveRequest, keep};
+
+/// Maximum size of a body. Base64 makes keys and values a third larger.
+const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
+
+/// An idle stream gets an empty line this often, or its connection would be closed.
+const HEARTBEAT: Duration = Duration::from_secs(30);
+
+/// What the handler of one RPC needs.
+#[derive(Clone)]
+struct Rpc {
+    path: &'static str,
+    method: MethodDescriptor,
+    services: Routes,
+    caller: Caller,
+}
+
+pub(super) fn routes(services: &Routes, limiter: Arc<Limiter>) -> Router {
+    let pool = DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).expect("our build wrote it");
+    let caller = Caller::new(limiter);
+    let mut router = Router::new();
+    for (path, json_paths) in SERVED {
+        let (service, name) = path[1..].split_once('/').expect("a path has two parts");
+        let service = pool.get_service_by_name(service).expect("the table has only our services");
+        let method = service.methods().find(|it| it.name() == name).expect("and only their RPCs");
+        let rpc = Rpc { path, method, services: services.clone(), caller: caller.clone() };
+        for json_path in json_paths {
+            router =
+                router.route(&format!("/v3/{json_path}"), post(handle).with_state(rpc.clone()));
+        }
+    }
+    router.fallback(async |request: Request| {
+        failure(&Status::unimplemented(rejection(request.uri().path())))
+    })
+}
+
+async fn handle(State(rpc): State<Rpc>, body: Body) -> Response {
+    let requests = match ActiveRequest::receive(&rpc.caller, body, BODY_BYTES_MAX).await {
+        Ok((_, body)) => rpc.parse(&body),
+        Err(problem) => return problem.into_response(),
+    };
+    let body = async { rpc.respond(requests?).await };
+    match body.await {
+        Ok(body) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
+        Err(status) => failure(&status),
+    }
+}
+
+impl Rpc {
+    /// Returns the messages of a body. An empty one stands for an empty message.
+    fn parse(&self, body: &[u8]) -> Result<Vec<Bytes>, Status> {
+        let invalid = |error: serde_json::Error| Status::invalid_argument(error.to_string());
+        let options = DeserializeOptions::new().deny_unknown_fields(false);
+        let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
+        let mut parser = serde_json::Deserializer::from_slice(body);
+        let mut messages = Vec::new();
+        while parser.end().is_err() {
+            let message = DynamicMessage::deserialize_with_options(
+                self.method.input(),
+                &mut parser,
+                &options,
+            );
+            messages.push(message.map_err(invalid)?.encode_to_vec().into());
+        }
+        if messages.len() > 1 && !self.method.is_client_streaming() {
+            return Err(Status::invalid_argument("the body has more than one message"));
+        }
+        Ok(messages)
+    }
+
+    async fn respond(self, requests: Vec<Bytes>) -> Result<Body, Status> {
+        let mut client =
+            tonic::client::Grpc::new(self.services.clone()).max_decoding_message_size(usize::MAX);
+        let requests = tonic::Request::new(stream::iter(requests));
+        let path = PathAndQuery::from_static(self.path);
+        let codec = DynamicCodec(self.method.output());
+        let mut responses = client.streaming(requests, path, codec).await?.into_inner();
+        if self.method.is_server_streaming() {
+            let lines = stream::unfold(Some((self, responses)), Rpc::next_line);
+            return Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)));
+        }
+        let response = responses.message().await?;
+        let response = response.ok_or_else(|| Status::internal("the RPC has no response"))?;
+        Ok(self.encode(b"", &response, b"")?.into())
+    }
+
+    /// Returns the next line of a stream, and the state unless that line is the last.
+    async fn next_line(state: Option<Lines>) -> Option<(Bytes, Option<Lines>)> {
+        let (rpc, mut responses) = state?;
+        let Ok(next) = timeout(HEARTBEAT, responses.message()).await else {
+            return Some(("\n".into(), Some((rpc, responses))));
+        };
+        let line = next.transpose()?.and_then(|response| {
+            // Patroni ignores that its watcher is canceled, and would never see a new leader.
+            let canceled = response.get_field_by_name("canceled").and_then(|it| it.as_bool());
+            Ok((rpc.encode(b"{\"result\":", &response, b"}\n")?, canceled == Some(true)))
+        });
+        Some(match line {
+            Ok((line, is_last)) => (line, (!is_last).then_some((rpc, responses))),
+            Err(status) => (format!("{}\n", json!({ "error": describe(&status) })).into(), None),
+        })
+    }
+
+    fn encode(
+        &self,
+        before: &[u8],
+        message: &DynamicMessage,
+        after: &[u8],
+    ) -> Result<Bytes, Status> {
+        let mut text = before.to_vec();
+        let options = SerializeOptions::new().use_proto_field_name(true);
+        let written =
+            message.serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options);
+        written.map_err(|error| Status::internal(error.to_string()))?;
+        text.extend(after);
+        // The request has been executed, so this is no rejection.
+        keep(&self.caller, text.into())
+            .map_err(|_| Status::unavailable(too_many_requests().message()))
+    }
+}
+
+type Lines = (Rpc, Streaming<DynamicMessage>);
+
+fn failure(status: &Status) -> Response {
+    (http_status(status.code()), axum::Json(describe(status))).into_response()
+}
+
+/// Has the fields of both the older and the newer versions of etcd.
+fn describe(status: &Status) -> serde_json::Value {
+    let code = i32::from(status.code());
+    let message = status.message();
+    let http_code = http_status(status.code()).as_u16();
+    json!({ "code": code, "message": message, "error": message, "grpc_code": code, "http_code": http_code })
+}
+
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::Aborted | Code::AlreadyExists => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::Ok | Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
+    }
+}
+
+/// Sends requests that are encoded already, and decodes responses of this type.
+#[derive(Clone)]
+struct DynamicCodec(MessageDescriptor);
+
+impl Codec for DynamicCodec {
+    type Encode = Bytes;
+    type Decode = DynamicMessage;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        self.clone()
+    }
+
+    fn decoder(&mut self) -> Self {
+        self.clone()
+    }
+}
+
+impl Encoder for DynamicCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, request: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        bytes::BufMut::put(buffer, request);
+        Ok(())
+    }
+}
+
+impl Decoder for DynamicCodec {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
+        let message = DynamicMessage::decode(self.0.clone(), buffer);
+        message.map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+}

@@ -1,0 +1,123 @@
+//! The port of etcd's API, with gRPC and its JSON form.
+//!
+//! ```text
+//!   HTTP/2 ────► roles ─────────────┐
+//!   HTTP/1.1 ──► guard ──► json ────┴─► limits ──► grpc ──► etcd_layer
+//!                      └─► pages: version, health and metrics
+//! ```
+
+mod grpc;
+mod json;
+mod pages;
+mod rpcs;
+mod status;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::middleware::from_fn_with_state;
+use etcd_layer::{Layer, Member};
+use rpc::Cluster as _;
+use security::Security;
+use server_common::Listener;
+use server_common::http::{self, Mode};
+use server_common::incoming::Incoming;
+use server_common::limiter::{Limiter, peer_layer};
+use slog::Logger;
+use tinykv_client::Client;
+use tokio::net::TcpListener;
+use tonic::transport::Server;
+use util::metrics::Registry;
+use util::shutdown::Stopping;
+
+use self::grpc::Service;
+use crate::config::Config;
+use crate::guard::{Guard, guard};
+use crate::server::GatewayError;
+use crate::tokens::Tokens;
+
+/// The version of etcd that the port reports. Kubernetes sends progress requests only to recent ones.
+const VERSION: &str = "3.6.0";
+
+/// Maximum number of requests in progress on one connection.
+const STREAMS_PER_CONNECTION: u32 = 4096;
+
+/// The HTTP/2 flow-control windows. Unread bytes count against no limit.
+const STREAM_WINDOW: u32 = 256 << 10;
+const CONNECTION_WINDOW: u32 = 2 << 20;
+
+/// Maximum size of the headers of a request.
+const HEADERS_BYTES_MAX: u32 = 8 << 10;
+
+/// Interval and timeout of keepalive pings. A candidate for a lock withdraws when its connection ends.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// How long the requests in progress may take after a signal. Watches and keep-alives do not end by themselves.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves etcd's API, and expires leases, until the process is asked to stop.
+pub async fn serve_etcd(
+    listener: TcpListener,
+    client: Client,
+    config: &Config,
+    security: &Security,
+    stopping: &Stopping,
+    logger: &Logger,
+) -> Result<(), GatewayError> {
+    let address = listener.local_addr()?;
+    let requests = config.etcd.requests as usize;
+    let limiter = Limiter::with_streams(requests, config.limits.bytes.as_usize(), requests);
+    let urls = advertised_urls(config, address, security);
+    let member =
+        Member { cluster_id: client.scheduler().cluster_id(), member_id: member_id(&urls[0]) };
+    let layer = Layer::new(client.with_watch_memory(limiter.watch_quota()), member);
+    let registry = Registry::new("tinygateway");
+    let services = Service::new(layer.clone(), urls, &registry).routes(&limiter);
+
+    let tokens = Tokens::new(security.clone());
+    let guarding = Guard::new(address, tokens, stopping.clone(), logger.clone());
+    let routes = json::routes(&services, Arc::clone(&limiter))
+        .merge(pages::routes(layer.clone(), registry, Arc::clone(&limiter)))
+        .layer(from_fn_with_state(guarding, guard));
+    let listener = Listener::new(listener, security.mixed_acceptor(logger.clone()), limiter);
+    let (for_grpc, for_http, accepting) = listener.split();
+    let grpc = Server::builder()
+        .max_concurrent_streams(STREAMS_PER_CONNECTION)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .http2_max_header_list_size(HEADERS_BYTES_MAX)
+        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(KEEPALIVE))
+        .layer(peer_layer())
+        .layer(security::Guard::new(security, logger.clone()).with_classes(rpcs::class))
+        .add_routes(services)
+        .serve_with_incoming_shutdown(Incoming::from(for_grpc), stopping.asked());
+    let http = http::serve(for_http, routes, Mode::KeepAlive, stopping.clone());
+    let late = async {
+        tokio::select! {
+            never = accepting => match never {},
+            () = stopping.asked() => tokio::time::sleep(DRAIN_TIMEOUT).await,
+        }
+    };
+    tokio::select! {
+        (served, ()) = async { tokio::join!(grpc, http) } => {
+            served.map_err(|error| GatewayError::Failed(error.to_string()))
+        }
+        () = late => Ok(()),
+        never = layer.expire_leases() => match never {},
+    }
+}
+
+/// Returns the URLs of the member list, this gateway's own first.
+fn advertised_urls(config: &Config, address: SocketAddr, security: &Security) -> Vec<String> {
+    let scheme = if security.is_on() { "https" } else { "http" };
+    let urls = config.etcd.advertise_urls.split(',').map(str::trim).filter(|url| !url.is_empty());
+    let urls: Vec<String> = urls.map(str::to_owned).collect();
+    if urls.is_empty() { vec![format!("{scheme}://{address}")] } else { urls }
+}
+
+/// Returns the same id for a URL at every gateway.
+fn member_id(url: &str) -> u64 {
+    util::Rng::new(0).fork(url).next_u64().max(1)
+}
