@@ -79,7 +79,7 @@ skeleton: compiler
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-binaries test-all test-long test-docs test-course test-clients test-etcd e2e chaos model browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-binaries test-all test-long test-docs test-course test-clients test-etcd test-etcd-layer e2e chaos model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
@@ -116,11 +116,11 @@ test-binaries: packages etcd ## the binaries, as real clusters with crashes; ONL
 TEST_IN_PROFILE = $(TEST) $(if $(RELEASE),--release)
 E2E = $(TEST_IN_PROFILE) --features e2e --test e2e
 test-all abuse: RELEASE := 1
-test-all: test test-binaries test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd ## test, test-binaries, and those of the next seven lines
+test-all: test test-binaries test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd test-etcd-layer ## test, test-binaries, and those of the next eight lines
 test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
 test-long:
 	$(TEST) --release --test long
-	for simulation in raft stores "stores --hard" "stores --real-scheduler" bank serializable; do \
+	for simulation in raft stores "stores --hard" "stores --real-scheduler" bank serializable etcd; do \
 		$(CARGO) run --release --bin simulate -- $$simulation --seconds $(or $(SECONDS),60) || exit 1; done
 test-docs:
 	$(TEST) --test docs
@@ -147,6 +147,8 @@ test-clients: $(if $(BIN),,build) ## TiKV's clients; ONLY=part BIN=directory QUI
 test-etcd: packages ## the schedulers with the current etcd; needs Go
 	scripts/current-etcd "$(abspath $(TARGET_DIR))/current/etcd"
 	ETCD="$(abspath $(TARGET_DIR))/current/etcd" $(TEST) --test binaries --test served -- supervised:: failover:: forward::
+test-etcd-layer: $(if $(BIN),,build) ## etcd, Kubernetes, Patroni; ONLY=part BIN=directory QUICK=1
+	BIN="$(BIN)" QUICK="$(QUICK)" tests/etcd-layer/run $(ONLY)
 e2e-hosts: ## docs/operations, in namespaces; needs root
 	@tests/e2e/hosts/run
 	@$(MAKE) --no-print-directory deb
@@ -168,8 +170,8 @@ option = $(if $($(2)),--$(1) $($(2)))
 seeds = $(call option,seed,SEED) $(call option,from,FROM) $(call option,count,COUNT) $(call option,lines,LINES)
 scenario = $(if $(filter hard,$(SCENARIO)),--hard) $(if $(filter real,$(SCHEDULER)),--real-scheduler)
 
-.PHONY: simulate simulate-bank simulate-serializable soak simulate-raft check-raft
-simulate simulate-bank simulate-serializable: packages ## stores; transactions; SEED=n SECONDS=n SCENARIO=hard
+.PHONY: simulate simulate-bank simulate-serializable simulate-etcd soak simulate-raft check-raft
+simulate simulate-bank simulate-serializable simulate-etcd: packages ## SEED=n SECONDS=n SCENARIO=hard
 	$(SIMULATE) $(if $(filter simulate,$@),stores,$(@:simulate-%=%)) $(scenario) $(seeds) $(call option,seconds,SECONDS)
 soak: packages
 	$(SIMULATE) stores $(scenario) --seconds $(or $(SECONDS),3600) --keep-going

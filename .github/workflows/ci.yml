@@ -18,6 +18,10 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+      - uses: mamba-org/setup-micromamba@v2
       - run: |
           git config --global --add safe.directory '*'
           rustup component add clippy rustfmt

@@ -21,6 +21,7 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: tests/clients/go/go.mod
+      - uses: mamba-org/setup-micromamba@v2
       - run: |
           git config --global --add safe.directory '*'
           rustup component add clippy rustfmt
