@@ -8,7 +8,7 @@ use crate::revision::revision;
 use crate::{Error, Result};
 
 /// Maximum size of a key. Its attachment must fit into a key of the store.
-pub(crate) const KEY_BYTES_MAX: usize = 8000;
+const KEY_BYTES_MAX: usize = 8000;
 
 /// The first byte after the prefix.
 const ATTACHMENT: &[u8] = b"a";
@@ -27,6 +27,14 @@ fn join(parts: &[&[u8]]) -> Bytes {
     let mut key = RESERVED_PREFIX.to_vec();
     key.extend(parts.iter().copied().flatten());
     key.into()
+}
+
+pub(crate) fn check_len(key: &[u8]) -> Result<()> {
+    let len = key.len();
+    if len > KEY_BYTES_MAX {
+        return Err(Error::Limit(format!("the key has {len} bytes, the limit is {KEY_BYTES_MAX}")));
+    }
+    Ok(())
 }
 
 pub(crate) fn floor() -> Bytes {

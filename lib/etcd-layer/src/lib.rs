@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use proto::etcdserverpb::ResponseHeader;
 use tinykv_client::{Client, Environment, Network, Timestamp};
-use tokio::sync::Semaphore;
 
 pub use crate::error::{Error, Result};
 pub use crate::memory::Budget;
@@ -34,9 +33,6 @@ use crate::revision::revision;
 
 /// Maximum size of a request, as in etcd by default.
 pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
-
-/// Maximum number of watchers of a layer.
-const WATCHERS_MAX: usize = 1 << 16;
 
 /// How often a request that waits checks that the cluster can be reached.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -53,8 +49,6 @@ pub struct Member {
 /// What a layer is doing, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// The number of open watchers.
-    pub watchers: u64,
     /// The number of leases in the cluster.
     pub leases: u64,
     /// The number of leases that this layer has expired.
@@ -65,7 +59,6 @@ pub struct Stats {
 pub struct Layer<E = Network> {
     client: Client<E>,
     member: Member,
-    watchers: Arc<Semaphore>,
     leases: Arc<LeaseCounts>,
 }
 
@@ -77,24 +70,14 @@ struct LeaseCounts {
 
 impl<E> Clone for Layer<E> {
     fn clone(&self) -> Self {
-        Layer {
-            client: self.client.clone(),
-            member: self.member,
-            watchers: Arc::clone(&self.watchers),
-            leases: Arc::clone(&self.leases),
-        }
+        Layer { client: self.client.clone(), member: self.member, leases: Arc::clone(&self.leases) }
     }
 }
 
 impl<E: Environment> Layer<E> {
     /// Returns a layer on the cluster of a client. It writes nothing before the first request that does.
     pub fn new(client: Client<E>, member: Member) -> Self {
-        Layer {
-            client: client.with_reserved_keys(),
-            member,
-            watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
-            leases: Arc::default(),
-        }
+        Layer { client: client.with_reserved_keys(), member, leases: Arc::default() }
     }
 
     /// Returns a header with the current revision. It fails unless the keys of the layer can be read.
@@ -125,7 +108,6 @@ impl<E: Environment> Layer<E> {
     /// Returns the current figures.
     pub fn stats(&self) -> Stats {
         Stats {
-            watchers: (WATCHERS_MAX - self.watchers.available_permits()) as u64,
             leases: self.leases.known.load(Ordering::Relaxed),
             expired: self.leases.expired.load(Ordering::Relaxed),
         }

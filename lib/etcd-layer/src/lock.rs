@@ -62,7 +62,6 @@ impl<E: Environment> Layer<E> {
             let result = result.map(|header| CampaignResponse { header, leader: Some(candidate) });
             let is_delivered = sender.send(result).is_ok();
             if let Some(withdrawal) = withdrawal.filter(|_| !(has_won && is_delivered)) {
-                util_core::mark!("a candidate withdraws");
                 // After an error, the key ends with its lease.
                 let _ = layer.txn(withdrawal, UNLIMITED).await;
             }
@@ -73,6 +72,7 @@ impl<E: Environment> Layer<E> {
     /// Puts the key of a candidate. If that is new, also returns the request that takes it back.
     async fn enter(&self, request: CampaignRequest) -> Result<(LeaderKey, Option<TxnRequest>)> {
         let CampaignRequest { name, mut lease, value } = request;
+        let name = checked(&name)?;
         if lease == 0 {
             lease = self.lease_grant(LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id;
         }
@@ -156,10 +156,13 @@ impl<E: Environment> Layer<E> {
     }
 
     /// Returns the current leader, each later one, and each value that they proclaim.
-    pub fn observe(&self, request: LeaderRequest) -> BoxStream<'static, Result<LeaderResponse>> {
+    pub fn observe(
+        &self,
+        LeaderRequest { name }: LeaderRequest,
+    ) -> Result<BoxStream<'static, Result<LeaderResponse>>> {
         let observer =
-            Observer { layer: self.clone(), name: request.name, watch: None, last: None };
-        try_unfold(observer, Observer::next).boxed()
+            Observer { layer: self.clone(), name: checked(&name)?, watch: None, last: None };
+        Ok(try_unfold(observer, Observer::next).boxed())
     }
 
     /// Returns the timestamp of the next change, or `None` if changes are lost.
@@ -214,6 +217,12 @@ impl<E: Environment> Observer<E> {
             }
         }
     }
+}
+
+/// Returns a copy of a name for a request that waits. A slice would keep its whole message in memory.
+fn checked(name: &[u8]) -> Result<Bytes> {
+    keys::check_len(name)?;
+    Ok(Bytes::copy_from_slice(name))
 }
 
 /// Returns a request for the candidates of a name, in the order of their creation.

@@ -1,36 +1,53 @@
 //! What a restore or an import does with the keys of the layer. They all get new revisions.
 
 use bytes::Bytes;
-use tinykv_client::{Client, RESERVED_PREFIX, Timestamp};
+use tinykv_client::{Client, RESERVED_PREFIX, Result, Timestamp, Transaction};
 
 use crate::keys;
 use crate::revision::{raise_floor, revision};
 
 /// What becomes of a pair of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restored {
-    /// It is written as it is.
+enum Restored {
     Written,
-    /// The key has a lease. It is deleted, because an earlier backup of the chain may have it without one.
-    Deleted,
+    /// The key has a lease.
+    Dropped,
     /// It belongs to a lease, or is the floor. Those of the target cluster stay as they are.
     Skipped,
 }
 
-/// Returns what becomes of a pair, or of a deleted key.
-pub fn classify(key: &Bytes, value: Option<&Bytes>) -> Restored {
+fn classify(key: &Bytes, value: Option<&Bytes>) -> Restored {
     if key.starts_with(RESERVED_PREFIX) && !keys::is_record(key) {
         return Restored::Skipped;
     }
-    let has_lease = |record: &Bytes| {
-        keys::is_record(key)
-            && keys::decode(key, record.clone(), Timestamp::ZERO).is_ok_and(|pair| pair.lease != 0)
-    };
-    if value.is_none_or(has_lease) { Restored::Deleted } else { Restored::Written }
+    if value.is_some_and(|record| has_lease(key, record)) {
+        Restored::Dropped
+    } else {
+        Restored::Written
+    }
+}
+
+fn has_lease(key: &Bytes, record: &Bytes) -> bool {
+    keys::is_record(key)
+        && keys::decode(key, record.clone(), Timestamp::ZERO).is_ok_and(|pair| pair.lease != 0)
+}
+
+/// Writes any key of a backup, or deletes it if it has no value. The transaction must be able to write reserved keys.
+pub async fn write(txn: &mut Transaction, key: &Bytes, value: Option<&Bytes>) -> Result<()> {
+    match (classify(key, value), value) {
+        (Restored::Written, Some(value)) => txn.put(key.clone(), value.clone()),
+        (Restored::Written, None) => txn.delete(key.clone()),
+        // An earlier backup of the chain may have the key without a lease. With one, it may be a lock that is held now.
+        (Restored::Dropped, _) => match txn.get(key.clone()).await? {
+            Some(record) if !has_lease(key, &record) => txn.delete(key.clone()),
+            Some(_) | None => Ok(()),
+        },
+        (Restored::Skipped, _) => Ok(()),
+    }
 }
 
 /// Compacts all revisions so far. A client that knows one from before the restore would otherwise miss deletes.
-pub async fn compact(client: &Client) -> tinykv_client::Result<()> {
+pub async fn compact(client: &Client) -> Result<()> {
     let now = client.timestamp().await?;
     raise_floor(&client.clone().with_reserved_keys(), revision(now)).await.map(drop)
 }
@@ -46,8 +63,8 @@ mod tests {
         let record = |lease| keys::encode(&KeyValue { lease, ..KeyValue::default() });
         let cases = [
             (keys::record(b"a"), Some(record(0)), Restored::Written),
-            (keys::record(b"a"), Some(record(7)), Restored::Deleted),
-            (keys::record(b"a"), None, Restored::Deleted),
+            (keys::record(b"a"), Some(record(7)), Restored::Dropped),
+            (keys::record(b"a"), None, Restored::Written),
             ("other".into(), Some(record(7)), Restored::Written),
             (keys::renewal(7), Some("10".into()), Restored::Skipped),
             (keys::attachment(7, b"a"), None, Restored::Skipped),

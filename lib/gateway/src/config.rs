@@ -46,13 +46,15 @@ pub struct Etcd {
     /// The URLs in the member list, separated by commas: that of this gateway, and then those of the others. The default
     /// is the URL of `addr`.
     pub advertise_urls: String,
-    /// Maximum number of requests in progress, and of streams. Further ones are rejected.
+    /// Maximum number of requests in progress. Further ones are rejected.
     pub requests: u32,
+    /// Maximum number of streams, watchers, and requests that wait for a lock. A watcher takes up to 15 KiB.
+    pub streams: u32,
 }
 
 impl Default for Etcd {
     fn default() -> Self {
-        Etcd { addr: String::new(), advertise_urls: String::new(), requests: 8192 }
+        Etcd { addr: String::new(), advertise_urls: String::new(), requests: 8192, streams: 16_384 }
     }
 }
 
@@ -121,8 +123,8 @@ impl Etcd {
     fn validate(&self) -> Option<String> {
         let is_url =
             |url: &str| url.trim().starts_with("http://") || url.trim().starts_with("https://");
-        if self.requests == 0 {
-            return Some("etcd.requests must not be zero".to_owned());
+        if self.requests == 0 || self.streams == 0 {
+            return Some("etcd.requests and etcd.streams must not be zero".to_owned());
         }
         if !self.advertise_urls.is_empty() && !self.advertise_urls.split(',').all(is_url) {
             return Some("etcd.advertise-urls must be URLs, such as https://host:2384".to_owned());

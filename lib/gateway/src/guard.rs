@@ -165,6 +165,7 @@ fn class(path: &str) -> Option<Class> {
     match path {
         "/v1/openapi.json" | login::PATH | "/console/style.css" | "/console/icon.svg" => None,
         _ if PROBES.contains(&path) => None,
+        "/v3/cluster/member/list" | "/v3/maintenance/status" => Some(Class::Status),
         _ if is_data(path) => Some(Class::Data),
         _ => Some(Class::Status),
     }

@@ -295,6 +295,11 @@ impl Permit {
         self.limiter.acquire(Resource::Requests, self.quota.as_ref())
     }
 
+    /// Returns a permit for one more stream of the same connection.
+    pub fn acquire_stream(&self) -> Option<Permit> {
+        self.limiter.acquire_stream(self.quota.as_ref())
+    }
+
     /// Returns a permit that has only memory. It can outlive this one.
     #[must_use]
     pub fn for_memory(&self) -> Permit {

@@ -146,8 +146,8 @@ type Cluster struct {
 
 // Options has the number of gateways, and settings as NAME=VALUE.
 type Options struct {
-	Gateways         int
-	Scheduler, Store []string
+	Gateways                  int
+	Scheduler, Store, Gateway []string
 }
 
 // Start returns a cluster whose regions have three replicas.
@@ -172,8 +172,8 @@ func Start(t testing.TB, options Options) *Cluster {
 	}
 	for i := range c.Endpoints {
 		urls := strings.Join(append(c.Endpoints[i:len(c.Endpoints):len(c.Endpoints)], c.Endpoints[:i]...), ",")
-		c.Gateways = append(c.Gateways, Run(t, fmt.Sprint("gateway", i), Program("tinykv-gateway", "--scheduler", c.address,
-			"--addr", port(12040+i), "--etcd-addr", port(12030+i), "--set", "etcd.advertise-urls="+urls)))
+		c.Gateways = append(c.Gateways, Run(t, fmt.Sprint("gateway", i), Program("tinykv-gateway", set(options.Gateway, "--scheduler", c.address,
+			"--addr", port(12040+i), "--etcd-addr", port(12030+i), "--set", "etcd.advertise-urls="+urls)...)))
 	}
 	c.AwaitHealth()
 	return c

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -33,7 +34,7 @@ type fixture struct {
 // start returns a cluster on which a bystander writes. The test fails if it is held up, or a gateway takes too much memory.
 func start(t *testing.T, options cluster.Options) fixture {
 	c := cluster.Start(t, options)
-	bystander := cluster.Connect(t, c.Endpoints...)
+	bystander := cluster.Connect(t, c.Endpoints[0])
 	var done sync.WaitGroup
 	var slowest time.Duration
 	done.Go(func() {
@@ -107,6 +108,17 @@ func TestBadRequests(t *testing.T) {
 	f.rejects(err, "tinykv-ctl backup")
 	_, err = f.MemberRemove(ctx, 1)
 	f.rejects(err, "start more gateways")
+
+	for path, body := range map[string]string{
+		"kv/put":           strings.Repeat("{}", 1_000_000),
+		"watch":            strings.Repeat("{}", 1_000_000),
+		"election/observe": `{"name": "` + strings.Repeat("eHh4", 10_000) + `"}`,
+	} {
+		response, err := http.Post(f.cluster.Endpoints[0]+"/v3/"+path, "", strings.NewReader(body))
+		if cluster.Must(t, err); response.StatusCode == http.StatusOK {
+			t.Errorf("%s accepts a huge body", path)
+		}
+	}
 
 	// A page in a browser may send this without asking.
 	request, _ := http.NewRequest("POST", f.cluster.Endpoints[0]+"/v3/kv/put", strings.NewReader(`{"key": "a2V5"}`))
@@ -244,6 +256,21 @@ func TestWatchersThatDoNotRead(t *testing.T) {
 	}
 }
 
+func TestOneConnectionCannotTakeAllWatchers(t *testing.T) {
+	f := start(t, cluster.Options{Gateway: []string{"etcd.streams=1000"}})
+	stream, err := pb.NewWatchClient(cluster.Connect(t, f.cluster.Endpoints...).ActiveConnection()).Watch(t.Context())
+	cluster.Must(t, err)
+	create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("key")}}
+	for response := new(pb.WatchResponse); !response.Canceled; {
+		cluster.Must(t, stream.Send(&pb.WatchRequest{RequestUnion: create}))
+		response, err = stream.Recv()
+		cluster.Must(t, err)
+	}
+	if response := <-f.Watch(t.Context(), "key", clientv3.WithCreatedNotify()); !response.Created || response.Canceled {
+		t.Errorf("another connection: %v", response.Err())
+	}
+}
+
 func TestGarbageCollectionCompacts(t *testing.T) {
 	f := start(t, cluster.Options{Scheduler: []string{"gc.life-time=2s", "gc.period=1s"}})
 	ctx := t.Context()
@@ -313,23 +340,33 @@ func TestARestoreDropsLeasesAndCompacts(t *testing.T) {
 	if response := <-restored.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(old.Header.Revision)); response.Err() != rpctypes.ErrCompacted {
 		t.Errorf("a watcher from before the restore: %v", response)
 	}
+
+	f.cluster.MustCtl("restore", incremental, "--into-existing")
+	if f.count("mutex") != 1 {
+		t.Error("a restore has taken a lock from its holder")
+	}
 }
 
-func TestACanceledCandidateWithdraws(t *testing.T) {
-	f := start(t, cluster.Options{})
+func TestCandidatesWithdraw(t *testing.T) {
+	f := start(t, cluster.Options{Gateways: 2})
 	lock := func(ctx context.Context) error {
-		request, _ := http.NewRequestWithContext(ctx, "POST", f.cluster.Endpoints[0]+"/v3/lock/lock", strings.NewReader(`{"name": "bG9jaw=="}`))
+		request, _ := http.NewRequestWithContext(ctx, "POST", f.cluster.Endpoints[1]+"/v3/lock/lock", strings.NewReader(`{"name": "bG9jaw=="}`))
 		_, err := http.DefaultClient.Do(request)
 		return err
 	}
 	cluster.Must(t, lock(t.Context()))
-	ctx, cancel := context.WithCancel(t.Context())
-	go lock(ctx)
-	cluster.WaitUntil(t, "the second candidate waits", func() bool { return f.count("lock/") == 2 })
-	cancel()
-	canceled := time.Now()
-	cluster.WaitUntil(t, "it has withdrawn", func() bool { return f.count("lock/") < 2 })
-	if time.Since(canceled) > 30*time.Second {
-		t.Error("its key has only expired")
+	for _, stopsGateway := range []bool{false, true} {
+		ctx, cancel := context.WithCancel(t.Context())
+		go lock(ctx)
+		cluster.WaitUntil(t, "the second candidate waits", func() bool { return f.count("lock/") == 2 })
+		if stopsGateway {
+			f.cluster.Gateways[1].End(syscall.SIGTERM)
+		}
+		cancel()
+		canceled := time.Now()
+		cluster.WaitUntil(t, "it has withdrawn", func() bool { return f.count("lock/") < 2 })
+		if time.Since(canceled) > 30*time.Second {
+			t.Error("its key has only expired")
+		}
 	}
 }

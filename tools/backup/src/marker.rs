@@ -217,7 +217,7 @@ fn decide(
             "finish that restore, or overwrite its data with --into-existing",
         )),
         None if has_data && !into_existing => Err(Error::rejected(
-            "the cluster contains data",
+            "the cluster contains data, possibly only that of etcd's API",
             "restore into a new cluster, or overwrite keys with --into-existing",
         )),
         Some(_) | None => Ok(0),

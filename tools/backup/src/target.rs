@@ -2,7 +2,7 @@
 //!
 //! A batch of transactional keys is one transaction. Within a region it commits in one phase, so it writes no locks.
 
-use etcd_layer::restore::{self, Restored};
+use etcd_layer::restore;
 use tinykv_client::{Client, RESERVED_PREFIX, batch_len};
 use tokio::task::JoinSet;
 
@@ -82,11 +82,8 @@ impl Target {
                 marker.check(txn.get(marker::KEY).await?.as_ref())?;
             }
             for (key, value) in pairs {
-                match restore::classify(key, Some(value).filter(|_| change != Change::Delete)) {
-                    Restored::Written => txn.put(key.clone(), value.clone())?,
-                    Restored::Deleted => txn.delete(key.clone())?,
-                    Restored::Skipped => {}
-                }
+                let value = Some(value).filter(|_| change != Change::Delete);
+                restore::write(&mut txn, key, value).await?;
             }
             attempts += 1;
             match txn.commit().await {

@@ -8,7 +8,7 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 
-use crate::keys::{self, KEY_BYTES_MAX, Span};
+use crate::keys::{self, Span};
 use crate::{Error, REQUEST_BYTES_MAX, Result};
 
 /// The limit of etcd on each list of a Txn. A nested Txn gets what the longest list of its parent leaves.
@@ -46,11 +46,7 @@ fn put(request: &PutRequest) -> Result<()> {
     if request.ignore_lease && request.lease != 0 {
         return Err(Error::LeaseProvided);
     }
-    let len = request.key.len();
-    if len > KEY_BYTES_MAX {
-        return Err(Error::Limit(format!("the key has {len} bytes, the limit is {KEY_BYTES_MAX}")));
-    }
-    Ok(())
+    keys::check_len(&request.key)
 }
 
 /// Checks each compare and each operation by itself, and returns their number.

@@ -110,7 +110,6 @@ impl<E: Environment> Layer<E> {
         commit: Timestamp,
         memory: &Memory<'_>,
     ) -> Result<TxnResponse> {
-        util_core::mark!("the ranges of a txn are read at its commit");
         Execution::at_commit(self, commit, memory).txn(request).await
     }
 

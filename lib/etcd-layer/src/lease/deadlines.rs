@@ -77,7 +77,6 @@ impl Deadlines {
             if missing.is_zero() {
                 return Some(renewal);
             }
-            util_core::mark!("the clock of a gateway is faster than the timestamps");
             self.schedule(renewal, missing);
         }
     }

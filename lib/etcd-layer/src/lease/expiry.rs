@@ -126,7 +126,6 @@ impl<E: Environment> Expiry<'_, E> {
                 self.deadlines.lock().correct(expired, found);
                 return Ok(());
             }
-            util_core::mark!("a lease expires");
             self.layer.leases.expired.fetch_add(1, Ordering::Relaxed);
         }
         self.layer.finish_revoke(lease).await.map(drop)

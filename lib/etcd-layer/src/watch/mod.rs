@@ -15,7 +15,6 @@ use prost::Message as _;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use tinykv_client::{Environment, ProgressRequests, Timestamp};
-use tokio::sync::OwnedSemaphorePermit;
 use util_core::clock::Instant;
 
 use self::watcher::Update;
@@ -35,6 +34,9 @@ const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 /// The updates of a watcher, each with the id of the watcher.
 type Updates = Abortable<BoxStream<'static, (i64, Update)>>;
 
+/// What a watcher holds of a limit.
+type Slot = Box<dyn Send>;
+
 /// A watcher, as its stream knows it.
 struct Watcher {
     /// It wants the events after this timestamp, which may be in the future.
@@ -43,7 +45,7 @@ struct Watcher {
     fragment: bool,
     last_response: Instant,
     abort: AbortHandle,
-    _slot: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 /// A progress request that waits for the watchers.
@@ -60,6 +62,7 @@ struct WatchStream<E> {
     /// It continues after the end of the requests.
     requests: Option<BoxStream<'static, WatchRequest>>,
     watchers: BTreeMap<i64, Watcher>,
+    acquire_slot: Box<dyn Fn() -> Option<Slot> + Send>,
     next_id: i64,
     updates: FuturesUnordered<StreamFuture<Updates>>,
     progress: ProgressRequests,
@@ -71,9 +74,12 @@ struct WatchStream<E> {
 
 impl<E: Environment> Layer<E> {
     /// Returns the responses of a Watch stream. It reads from the cluster only as fast as they are taken.
-    pub fn watch(
+    ///
+    /// Each watcher holds a result of `acquire_slot`, and is rejected without one.
+    pub fn watch<S: Send + 'static>(
         &self,
         requests: impl Stream<Item = WatchRequest> + Send + 'static,
+        acquire_slot: impl Fn() -> Option<S> + Send + 'static,
     ) -> BoxStream<'static, Result<WatchResponse>> {
         let layer = self.clone();
         let stream = WatchStream {
@@ -81,6 +87,7 @@ impl<E: Environment> Layer<E> {
             layer: self.clone(),
             requests: Some(requests.boxed()),
             watchers: BTreeMap::new(),
+            acquire_slot: Box::new(move || Some(Box::new(acquire_slot()?))),
             next_id: 0,
             updates: FuturesUnordered::new(),
             progress: ProgressRequests::default(),
@@ -171,8 +178,10 @@ impl<E: Environment> WatchStream<E> {
         if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
-        let Ok(slot) = self.layer.watchers.clone().try_acquire_owned() else {
-            return Err("tinykv: this gateway has too many watchers; use another one".to_owned());
+        let Some(slot) = (self.acquire_slot)() else {
+            return Err(
+                "tinykv: too many watchers; use more gateways, or raise etcd.streams".to_owned()
+            );
         };
         let id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
         let since = match request.start_revision {

@@ -108,7 +108,6 @@ impl<E: Environment> Watcher<E> {
     }
 
     async fn compacted(&self) -> Result<Update> {
-        util_core::mark!("a watcher is compacted");
         let after_gc = revision(self.layer.safe_point().await?.next());
         let floor = self.layer.floor().await?.max(after_gc);
         let now = self.layer.client.timestamp().await?;

@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 use util::metrics::{Counter, Labelled, Latency, Registry, Unit};
+use util::shutdown::Stopping;
 
 use super::rpcs::{LONG, NO_DEFRAGMENT, NO_MEMBERS};
 use super::status::{of_candidate, of_error, stalled, timed_out, too_many_requests, too_much};
@@ -29,6 +30,9 @@ use super::{VERSION, member_id};
 
 /// The transport accepts a little more than the layer, which has etcd's error for it.
 const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
+
+/// Maximum size of a message in a stream of requests. The stream keeps a buffer of that size.
+const STREAMED_BYTES_MAX: usize = 20 << 10;
 
 /// The number of concurrent renewals of a stream. A client sends those of all its leases on one.
 const RENEWALS_MAX: usize = 128;
@@ -46,26 +50,34 @@ type Responses<T> = BoxStream<'static, Result<T, Status>>;
 pub(super) struct Service {
     layer: Layer,
     urls: Vec<String>,
+    stopping: Stopping,
     durations: Labelled<Latency>,
     failures: Labelled<Counter>,
 }
 
 impl Service {
-    pub(super) fn new(layer: Layer, urls: Vec<String>, registry: &Registry) -> Self {
+    pub(super) fn new(
+        layer: Layer,
+        urls: Vec<String>,
+        stopping: Stopping,
+        registry: &Registry,
+    ) -> Self {
         let durations = registry.latency_by("etcd_request", "Duration of etcd's requests", "rpc");
         let failures = registry.family("etcd_failures", Unit::Count, "Requests that failed", "rpc");
-        Service { layer, urls, durations, failures }
+        Service { layer, urls, stopping, durations, failures }
     }
 
     /// Returns all services, with their limits.
     pub(super) fn routes(self, limiter: &Arc<Limiter>) -> Routes {
-        let max = MESSAGE_BYTES_MAX;
         let it = Arc::new(self);
         let it = || Arc::clone(&it);
+        let kv = KvServer::from_arc(it()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let watch = WatchServer::from_arc(it()).max_decoding_message_size(STREAMED_BYTES_MAX);
+        let lease = LeaseServer::from_arc(it()).max_decoding_message_size(STREAMED_BYTES_MAX);
         Routes::default()
-            .add_service(limited(KvServer::from_arc(it()).max_decoding_message_size(max), limiter))
-            .add_service(limited(WatchServer::from_arc(it()), limiter))
-            .add_service(limited(LeaseServer::from_arc(it()), limiter))
+            .add_service(limited(kv, limiter))
+            .add_service(limited(watch, limiter))
+            .add_service(limited(lease, limiter))
             .add_service(limited(LockServer::from_arc(it()), limiter))
             .add_service(limited(ElectionServer::from_arc(it()), limiter))
             .add_service(limited(ClusterServer::from_arc(it()), limiter))
@@ -85,6 +97,18 @@ impl Service {
             self.failures.of(rpc).inc();
         }
         result.map(Response::new).map_err(of_error)
+    }
+
+    /// Waits for a lock or a leadership. If the gateway stops before, the candidate withdraws.
+    async fn await_turn<T>(
+        &self,
+        rpc: &'static str,
+        work: impl Future<Output = etcd_layer::Result<T>>,
+    ) -> Reply<T> {
+        tokio::select! {
+            reply = self.respond(rpc, work) => reply.map_err(of_candidate),
+            () = self.stopping.asked() => Err(Status::unavailable("etcdserver: server stopped")),
+        }
     }
 }
 
@@ -156,11 +180,13 @@ impl Watch for Service {
     ) -> Reply<Self::WatchStream> {
         // A request that cannot be read ends the stream. The client would otherwise wait for its response.
         let (sender, failed) = oneshot::channel();
+        let permit = permit(&request);
         let requests = request.into_inner().scan(Some(sender), |sender, request| {
             ready(request.map_err(|status| sender.take().map(|it| it.send(status))).ok())
         });
         let failure = failed.into_stream().filter_map(|status| ready(status.ok().map(Err)));
-        let responses = self.layer.watch(requests).map_err(of_error);
+        let responses =
+            self.layer.watch(requests, move || permit.acquire_stream()).map_err(of_error);
         Ok(Response::new(select(responses, failure).boxed()))
     }
 }
@@ -220,7 +246,7 @@ impl Lease for Service {
 #[tonic::async_trait]
 impl Lock for Service {
     async fn lock(&self, request: Request<lock::LockRequest>) -> Reply<lock::LockResponse> {
-        self.respond("Lock", self.layer.lock(request.into_inner())).await.map_err(of_candidate)
+        self.await_turn("Lock", self.layer.lock(request.into_inner())).await
     }
 
     async fn unlock(&self, request: Request<lock::UnlockRequest>) -> Reply<lock::UnlockResponse> {
@@ -236,9 +262,7 @@ impl Election for Service {
         &self,
         request: Request<election::CampaignRequest>,
     ) -> Reply<election::CampaignResponse> {
-        self.respond("Campaign", self.layer.campaign(request.into_inner()))
-            .await
-            .map_err(of_candidate)
+        self.await_turn("Campaign", self.layer.campaign(request.into_inner())).await
     }
 
     async fn proclaim(
@@ -261,7 +285,8 @@ impl Election for Service {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Reply<Self::ObserveStream> {
-        Ok(Response::new(self.layer.observe(request.into_inner()).map_err(of_error).boxed()))
+        let leaders = self.layer.observe(request.into_inner()).map_err(of_error)?;
+        Ok(Response::new(leaders.map_err(of_error).boxed()))
     }
 
     async fn resign(

@@ -20,7 +20,8 @@ use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
     SerializeOptions,
 };
-use serde_json::json;
+use serde_json::value::RawValue;
+use serde_json::{Deserializer, json};
 use server_common::limiter::Limiter;
 use tokio::time::timeout;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -34,6 +35,9 @@ use crate::data::request::{ActiveRequest, keep};
 
 /// Maximum size of a body. Base64 makes keys and values a third larger.
 const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
+
+/// Maximum number of messages in the body of a streaming RPC.
+const MESSAGES_MAX: usize = 128;
 
 /// An idle stream gets an empty line this often, or its connection would be closed.
 const HEARTBEAT: Duration = Duration::from_secs(30);
@@ -84,18 +88,19 @@ impl Rpc {
         let invalid = |error: serde_json::Error| Status::invalid_argument(error.to_string());
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
-        let mut parser = serde_json::Deserializer::from_slice(body);
+        let max = if self.method.is_client_streaming() { MESSAGES_MAX } else { 1 };
         let mut messages = Vec::new();
-        while parser.end().is_err() {
+        for text in Deserializer::from_slice(body).into_iter::<&RawValue>() {
+            if messages.len() == max {
+                return Err(Status::invalid_argument(format!("a body has at most {max} messages")));
+            }
+            let mut parser = Deserializer::from_str(text.map_err(invalid)?.get());
             let message = DynamicMessage::deserialize_with_options(
                 self.method.input(),
                 &mut parser,
                 &options,
             );
             messages.push(message.map_err(invalid)?.encode_to_vec().into());
-        }
-        if messages.len() > 1 && !self.method.is_client_streaming() {
-            return Err(Status::invalid_argument("the body has more than one message"));
         }
         Ok(messages)
     }

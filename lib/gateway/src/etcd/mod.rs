@@ -32,7 +32,7 @@ use util::metrics::Registry;
 use util::shutdown::Stopping;
 
 use self::grpc::Service;
-use crate::config::Config;
+use crate::config::{Config, Etcd};
 use crate::guard::{Guard, guard};
 use crate::server::GatewayError;
 use crate::tokens::Tokens;
@@ -66,14 +66,15 @@ pub async fn serve_etcd(
     logger: &Logger,
 ) -> Result<(), GatewayError> {
     let address = listener.local_addr()?;
-    let requests = config.etcd.requests as usize;
-    let limiter = Limiter::with_streams(requests, config.limits.bytes.as_usize(), requests);
+    let Etcd { requests, streams, .. } = config.etcd;
+    let bytes = config.limits.bytes.as_usize();
+    let limiter = Limiter::with_streams(requests as usize, bytes, streams as usize);
     let urls = advertised_urls(config, address, security);
     let member =
         Member { cluster_id: client.scheduler().cluster_id(), member_id: member_id(&urls[0]) };
     let layer = Layer::new(client.with_watch_memory(limiter.watch_quota()), member);
     let registry = Registry::new("tinygateway");
-    let services = Service::new(layer.clone(), urls, &registry).routes(&limiter);
+    let services = Service::new(layer.clone(), urls, stopping.clone(), &registry).routes(&limiter);
 
     let tokens = Tokens::new(security.clone());
     let guarding = Guard::new(address, tokens, stopping.clone(), logger.clone());
@@ -94,6 +95,7 @@ pub async fn serve_etcd(
         .add_routes(services)
         .serve_with_incoming_shutdown(Incoming::from(for_grpc), stopping.asked());
     let http = http::serve(for_http, routes, Mode::KeepAlive, stopping.clone());
+    // This always waits, because candidates for locks withdraw in tasks of their own.
     let late = async {
         tokio::select! {
             never = accepting => match never {},
@@ -101,9 +103,7 @@ pub async fn serve_etcd(
         }
     };
     tokio::select! {
-        (served, ()) = async { tokio::join!(grpc, http) } => {
-            served.map_err(|error| GatewayError::Failed(error.to_string()))
-        }
+        (Err(error), ()) = async { tokio::join!(grpc, http) } => Err(GatewayError::Failed(error.to_string())),
         () = late => Ok(()),
         never = layer.expire_leases() => match never {},
     }

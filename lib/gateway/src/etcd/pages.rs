@@ -25,7 +25,6 @@ struct Pages {
     registry: Registry,
     limiter: Arc<Limiter>,
     limits: LimitMetrics,
-    watchers: Gauge,
     leases: Gauge,
     expired: Counter,
 }
@@ -36,7 +35,6 @@ pub(super) fn routes(layer: Layer, registry: Registry, limiter: Arc<Limiter>) ->
         layer,
         limiter,
         limits: LimitMetrics::new(&registry),
-        watchers: registry.gauge("etcd_watchers", Unit::Count, "Watchers of this gateway"),
         leases: registry.gauge("etcd_leases", Unit::Count, "Leases in the cluster"),
         expired: registry.counter("etcd_expired_leases", Unit::Count, expired),
         registry,
@@ -65,7 +63,6 @@ async fn health(State(pages): State<Arc<Pages>>) -> Response {
 async fn text(State(pages): State<Arc<Pages>>) -> Response {
     let number = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
     let stats = pages.layer.stats();
-    pages.watchers.set(number(stats.watchers));
     pages.leases.set(number(stats.leases));
     pages.expired.inc_by(stats.expired.saturating_sub(pages.expired.get()));
     pages.limits.measure(&pages.limiter);

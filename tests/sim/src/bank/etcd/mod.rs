@@ -238,7 +238,7 @@ impl Gateway {
         let progress = stream::repeat(()).then(move |()| time.sleep(pause));
         let progress =
             progress.map(move |()| request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
-        let mut responses = self.layer.watch(stream::iter(create).chain(progress));
+        let mut responses = self.layer.watch(stream::iter(create).chain(progress), || Some(()));
         let mut positions = [since; 2];
         let end = self.environment.time.now() + self.environment.some_time(4000);
         loop {
