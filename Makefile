@@ -171,7 +171,10 @@ seeds = $(call option,seed,SEED) $(call option,from,FROM) $(call option,count,CO
 scenario = $(if $(filter hard,$(SCENARIO)),--hard) $(if $(filter real,$(SCHEDULER)),--real-scheduler)
 
 .PHONY: simulate simulate-bank simulate-serializable simulate-etcd soak simulate-raft check-raft
-simulate simulate-bank simulate-serializable simulate-etcd: packages ## SEED=n SECONDS=n SCENARIO=hard
+simulate simulate-bank: ## stores; transactions; SEED=n SECONDS=n SCENARIO=hard
+simulate-serializable: ## a search for dependency cycles; the same options
+simulate-etcd: ## the etcd layer; the same options
+simulate simulate-bank simulate-serializable simulate-etcd: packages
 	$(SIMULATE) $(if $(filter simulate,$@),stores,$(@:simulate-%=%)) $(scenario) $(seeds) $(call option,seconds,SECONDS)
 soak: packages
 	$(SIMULATE) stores $(scenario) --seconds $(or $(SECONDS),3600) --keep-going
