@@ -29,6 +29,10 @@ const BUFFER_FILTER_RATIO: f64 = 0.02;
 /// compacted within seconds.
 const LEVELS: usize = 7;
 
+/// Maximum size of the level below L0 in the column family `default`. Its files have mostly references to blobs, so all of L0
+/// has about 2 MiB. With RocksDB's 256 MiB, each compaction of L0 would rewrite the references of up to 20 GiB of values.
+const REFERENCES_LEVEL_BASE: u64 = 32 << 20;
+
 /// RocksDB's `bytes_per_sync`: a large file is written back incrementally, so that no single sync has to write all
 /// of it.
 const BYTES_PER_SYNC: u64 = 1 << 20;
@@ -160,6 +164,9 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
             );
         }
         Cf::Write | Cf::Expiry | Cf::Local => {}
+    }
+    if cf == Cf::Default {
+        options.set_max_bytes_for_level_base(REFERENCES_LEVEL_BASE);
     }
     let mut tables = tables(has_point_reads(cf));
     tables.set_block_cache(cache);
