@@ -23,6 +23,8 @@ pub(crate) enum StoreEffect {
         campaigns: bool,
         /// Number of bytes written into the whole region, of which some may be in the right part.
         written: u64,
+        /// Whether the region was split for its size.
+        was_too_large: bool,
     },
     /// The region has applied a step of a merge, which may have absorbed the source.
     Merge { region: Region, absorbed: Option<RegionId> },
@@ -62,6 +64,7 @@ impl Peer {
                     self.node.storage_mut().set_region(left.clone());
                     self.node.storage_mut().forget_snapshot();
                     self.pending_split = None;
+                    let was_too_large = self.periodic.is_too_large();
                     self.periodic.was_split();
                     store_effects.push(StoreEffect::RegionChanged(left));
                     if is_right_here {
@@ -71,6 +74,7 @@ impl Peer {
                             right,
                             campaigns,
                             written,
+                            was_too_large,
                         });
                     }
                 }

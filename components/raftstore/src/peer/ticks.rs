@@ -47,6 +47,10 @@ pub(crate) struct PeerTicks {
     quiet_periods: u64,
     /// A check of the size is in progress, or the scheduler is asked for the ids of a split.
     is_checking: bool,
+    /// The last check has found a split key.
+    is_too_large: bool,
+    /// The next check does not wait for its period.
+    is_check_urgent: bool,
 }
 
 impl PeerTicks {
@@ -66,6 +70,8 @@ impl PeerTicks {
             deleted_since: 0,
             quiet_periods: 0,
             is_checking: false,
+            is_too_large: false,
+            is_check_urgent: false,
         }
     }
 
@@ -123,10 +129,16 @@ impl PeerTicks {
         self.forget_size();
     }
 
+    /// Whether the last check has found the region too large.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.is_too_large
+    }
+
     /// Forgets the size, because the region has only a part of its keys now.
     pub(crate) fn was_split(&mut self) {
         self.forget_size();
         self.is_checking = false;
+        self.is_too_large = false;
     }
 
     /// Forgets size and counters, because a snapshot has replaced all data.
@@ -158,6 +170,16 @@ impl Peer {
         for task in self.periodic.due.tick() {
             self.on_periodic_task(task, context, out);
         }
+        if self.periodic.is_check_urgent && self.is_leader() {
+            self.periodic.is_check_urgent = false;
+            self.check_size(context, out);
+        }
+    }
+
+    /// Checks the size as soon as this peer leads. A split takes only one part off a region that is too large. With one
+    /// split per period, a fast load would grow the rest without a limit.
+    pub(crate) fn check_size_soon(&mut self) {
+        self.periodic.is_check_urgent = true;
     }
 
     /// Does one periodic task, if this peer is the leader.
@@ -269,6 +291,7 @@ impl Peer {
         }
         let should_report = self.periodic.size.is_none_or(|before| size < before / 2);
         self.periodic.size_known(size);
+        self.periodic.is_too_large = split_key.is_some();
         if should_report {
             // A merge may be waiting for the size.
             self.send_heartbeat(context, out);

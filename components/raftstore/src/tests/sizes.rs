@@ -37,3 +37,22 @@ fn a_region_shrinks_after_overwrites_deletes_and_splits() {
     cluster.split(FIRST, "m", 2);
     expect_size(&mut cluster, 10_000);
 }
+
+#[test]
+fn a_region_that_is_much_too_large_is_split_within_one_period() {
+    let config = Config {
+        split_check_period: Period::secs(20),
+        region_size_max: ByteSize::kib(30),
+        region_size_split: ByteSize::kib(20),
+        ..quiet()
+    };
+    let period = config.ticks().split_check;
+    let mut cluster = Cluster::new(1, &[1], config);
+    cluster.lead(FIRST, 1);
+    for number in 0..40 {
+        cluster.put(&format!("key{number:02}"), &"v".repeat(9999));
+    }
+    cluster.tick(u32::try_from(period * 3 / 2).unwrap());
+    let [middle, last] = ["key35", "key39"].map(|key| cluster.holder(key).unwrap().1);
+    assert_ne!(middle, last);
+}

@@ -92,8 +92,11 @@ impl RaftWorker {
         for store_effect in store_effects {
             match store_effect {
                 StoreEffect::RegionChanged(region) => self.index.put(&region),
-                StoreEffect::NewSplitRegion { right, campaigns, written } => {
+                StoreEffect::NewSplitRegion { right, campaigns, written, was_too_large } => {
                     self.create_split_peer(&right, campaigns, written)?;
+                    if was_too_large && let Some(peer) = self.peers.get_mut(right.region_id()) {
+                        peer.check_size_soon();
+                    }
                 }
                 StoreEffect::Merge { region, absorbed } => self.on_merge_step(&region, absorbed),
                 StoreEffect::Destroyed => drop(self.remove_peer(id)),
