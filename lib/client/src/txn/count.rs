@@ -54,7 +54,7 @@ impl<E: Environment> Transaction<E> {
         let existing = self.noting_failure(self.snapshot.entries(keys, Versions::Without).await)?;
         count += own.iter().filter(|(_, write)| matches!(write, Write::Put(_))).count() as u64;
         count = count.saturating_sub(existing.len() as u64);
-        self.note_read(|reads| reads.add(&range.start, &range.end));
+        self.depend_on(range);
         Ok(count)
     }
 }

@@ -232,8 +232,7 @@ impl<E: Environment> Transaction<E> {
             pairs.truncate(wanted as usize);
             scan.resume_after(&pairs[pairs.len() - 1].key);
         }
-        let KeyRange { start, end } = scan.passed_since(&before);
-        self.note_read(|reads| reads.add(&start, &end));
+        self.depend_on(scan.passed_since(&before));
         Ok(pairs)
     }
 
