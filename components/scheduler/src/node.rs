@@ -11,11 +11,10 @@ use server_common::ExpiryGauge;
 use server_common::incoming::Incoming;
 use server_common::limiter::{LimitMetrics, Limiter, peer_layer};
 use server_common::pages::Pages;
-use server_common::{Diagnostics, LiveSettings, Starting, listen, listen_address};
+use server_common::{Diagnostics, LiveSettings, Starting, Transport, listen, listen_address};
 use slog::{Logger, info};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use tonic::transport::Server;
 use util::Rng;
 use util::metrics::Registry;
 use util::shutdown::Stopping;
@@ -38,30 +37,14 @@ use crate::metrics::SchedulerMetrics;
 use crate::monitor;
 use crate::service::Service;
 use crate::service::etcd::{Etcd, KeyStore, Local};
-use crate::service::limits::{self, limited};
+use crate::service::limits::{self, LIMITS};
 use crate::service::status::SchedulerStatus;
 use crate::state::State;
 use crate::tick_worker::{NoTask, TickWorker};
 use crate::tso::Tso;
 
-/// Maximum number of requests in progress on one connection.
-const STREAMS_PER_CONNECTION: u32 = 4096;
-
-/// HTTP/2 flow-control window of a stream. Unread bytes count against no limit. The scheduler stops reading while the
-/// client does not read its responses, so the limit on streams also bounds them.
-const STREAM_WINDOW: u32 = 32 << 10;
-
-/// HTTP/2 flow-control window of a connection. Half of it must have room for one small frame per stream: the transport
-/// charges 256 bytes for such a frame, and closes a connection that exceeds this budget.
-const CONNECTION_WINDOW: u32 = 2 << 20;
-const _: () = assert!(CONNECTION_WINDOW / 2 >= 256 * STREAMS_PER_CONNECTION);
-
-/// Maximum size of the headers of a request.
-const HEADERS_BYTES_MAX: u32 = 8 << 10;
-
-/// Interval and timeout of keepalive pings on an idle connection.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+const TRANSPORT: Transport =
+    Transport { streams: 4096, stream_window: 32 << 10, keepalive_timeout: Duration::from_secs(3) };
 
 /// How long requests in progress may take after the process was asked to stop. Streams do not end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -203,9 +186,9 @@ impl Running {
             Diagnostics::new(Arc::clone(&environment.clock), &monitor::PROBLEMS, &registry);
 
         let logger = &environment.logger;
-        let service = limits::limited(diagnostics.server(), &limiter);
+        let service = LIMITS.apply(diagnostics.server(), &limiter);
         let starting =
-            Starting::serve(transport(), &listener, service, &security, &limiter, logger)?;
+            Starting::serve(TRANSPORT.server(), &listener, service, &security, &limiter, logger)?;
         let (metadata, supervisor) =
             open_metadata(config, &environment, &security, &diagnostics, &url).await?;
         starting.finish().await;
@@ -305,18 +288,19 @@ impl Running {
         background.spawn(gc.run(stopping.clone()));
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
-        let routes = transport()
+        let routes = TRANSPORT
+            .server()
             .layer(peer_layer())
             .layer(Guard::new(&security, logger.clone()))
-            .add_service(limited(self.diagnostics.server(), &limiter))
-            .add_service(limited(service.extension(), &limiter))
-            .add_service(limited(settings.into_server(logger.clone()), &limiter))
-            .add_service(limited(service.scheduler(), &limiter))
-            .add_service(limited(service.pd(), &limiter))
-            .add_service(limited(etcd.kv(), &limiter))
-            .add_service(limited(etcd.members(), &limiter))
-            .add_service(limited(etcd.maintenance(), &limiter))
-            .add_service(limited(health_service, &limiter));
+            .add_service(LIMITS.apply(self.diagnostics.server(), &limiter))
+            .add_service(LIMITS.apply(service.extension(), &limiter))
+            .add_service(LIMITS.apply(settings.into_server(logger.clone()), &limiter))
+            .add_service(LIMITS.apply(service.scheduler(), &limiter))
+            .add_service(LIMITS.apply(service.pd(), &limiter))
+            .add_service(LIMITS.apply(etcd.kv(), &limiter))
+            .add_service(LIMITS.apply(etcd.members(), &limiter))
+            .add_service(LIMITS.apply(etcd.maintenance(), &limiter))
+            .add_service(LIMITS.apply(health_service, &limiter));
         drop(etcd);
         let acceptor = security.acceptor(logger.clone());
         let incoming = Incoming::new(listener, acceptor, &limiter);
@@ -425,15 +409,4 @@ fn new_state(
     let membership = Membership::new(me);
     let metrics = SchedulerMetrics::new(registry);
     Arc::new(State::new(cluster_id, clock, membership, (core, tso), metrics, security.clone()))
-}
-
-/// Returns the transport without services.
-pub fn transport() -> Server {
-    Server::builder()
-        .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .http2_max_header_list_size(HEADERS_BYTES_MAX)
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
 }

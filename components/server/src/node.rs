@@ -11,15 +11,14 @@ use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
 use server_common::{
-    About, Diagnostics, Failure, LiveSettings, Starting, async_runtime, listen, listen_address,
-    listen_to_signals, stop_on_panic,
+    About, Diagnostics, Failure, LiveSettings, Starting, Transport, async_runtime, listen,
+    listen_address, listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
 use storage::{Kv, Replicated, Standalone};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tonic::transport::Server;
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 use util::clock::SystemClock;
 use util::metrics::Registry;
@@ -41,24 +40,12 @@ use crate::status::{self, NodeStatus};
 use crate::waits;
 use crate::watchdog::Watchdog;
 
-/// Maximum number of concurrent requests on a connection. Further requests wait in the client.
-const STREAMS_PER_CONNECTION: u32 = 1024;
-
-/// HTTP/2 flow-control window of a stream. Unread bytes count against no limit. Unary requests are always read. A batch
-/// stream stops reading while the client does not read its responses, so the limit on these streams also bounds them.
-const STREAM_WINDOW: u32 = 512 << 10;
-
-/// HTTP/2 flow-control window of a connection. Half of it must have room for one small frame per stream: the transport
-/// charges 256 bytes for such a frame, and closes a connection that exceeds this budget.
-const CONNECTION_WINDOW: u32 = 1 << 20;
-const _: () = assert!(CONNECTION_WINDOW / 2 >= 256 * STREAMS_PER_CONNECTION);
-
-/// Maximum size of the headers of a request.
-const HEADERS_BYTES_MAX: u32 = 8 << 10;
-
-/// The node sends a ping on an idle connection, and closes the connection if the client does not respond.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The HTTP/2 settings of a node.
+pub const TRANSPORT: Transport = Transport {
+    streams: 1024,
+    stream_window: 512 << 10,
+    keepalive_timeout: Duration::from_secs(3),
+};
 
 /// How long the requests in progress may take after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -288,7 +275,7 @@ impl Environment<'_> {
             let service = bounded(self.diagnostics.server(), Arc::clone(limiter));
             // The node's runtime may have no thread but this one, which the repair blocks.
             let serve = async {
-                Starting::serve(transport(), listener, service, security, limiter, logger)
+                Starting::serve(TRANSPORT.server(), listener, service, security, limiter, logger)
             };
             let Some(starting) = scheduler.run_until_closed(serve).transpose()? else {
                 return Ok(());
@@ -396,17 +383,6 @@ impl Backend {
     }
 }
 
-/// Returns a gRPC server with the limits of a node and without services.
-pub fn transport() -> Server {
-    Server::builder()
-        .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .http2_max_header_list_size(HEADERS_BYTES_MAX)
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-}
-
 /// The parts of the gRPC server.
 struct Frontend {
     listener: TcpListener,
@@ -432,7 +408,8 @@ async fn serve(
     let diagnostics = status.diagnostics.server();
     background.spawn(status.report(reporter));
     let reflection = if reflection { Some(reflection_service()?) } else { None };
-    let server = transport()
+    let server = TRANSPORT
+        .server()
         .layer(peer_layer())
         .layer(Guard::new(&security, logger.clone()))
         .add_service(service.clone().into_server())

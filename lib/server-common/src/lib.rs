@@ -33,6 +33,7 @@ mod process;
 mod serving;
 mod signals;
 mod starting;
+mod transport;
 
 pub use diagnostics::{Diagnostics, problem};
 pub use entry::{About, entry};
@@ -44,3 +45,4 @@ pub use manual::write_man_pages;
 pub use serving::{ListenError, async_runtime, listen, listen_address};
 pub use signals::{Signals, listen_to_signals, stop_on_panic};
 pub use starting::Starting;
+pub use transport::Transport;

@@ -47,7 +47,7 @@ pub use connection::{ConnectionQuota, Origin, peer_layer};
 pub use message::PART_BYTES;
 pub use metrics::LimitMetrics;
 use pool::Pool;
-pub use service::{Admission, Bounded, RpcPolicy};
+pub use service::{Admission, Bounded, RpcLimits, RpcPolicy};
 
 /// Maximum number of connections, even if the system allows more descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;

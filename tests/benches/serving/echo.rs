@@ -32,7 +32,7 @@ pub(super) fn serve() {
         let limiter = Limiter::new(4096, 256 << 20);
         let incoming = Incoming::new(listener, plain, &limiter);
         let echo = TinyKvServer::new(echo);
-        let mut transport = server::node::transport();
+        let mut transport = server::node::TRANSPORT.server();
         let served = if std::env::var(VARIABLE).as_deref() == Ok(LIMITED) {
             let log = Logger::root(Discard, o!());
             let guarded =

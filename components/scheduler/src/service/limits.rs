@@ -9,12 +9,14 @@
 
 use std::sync::Arc;
 
-use server_common::limiter::{Admission, Bounded, Limiter, RpcPolicy};
+use server_common::limiter::{Limiter, RpcLimits};
 
 use super::respond::{stalled, too_many_rpcs, too_many_streams, too_much};
 use crate::config;
 
-const POLICY: RpcPolicy = RpcPolicy { too_much, stalled, no_slot: Some(too_many_rpcs) };
+/// The admission of all services.
+pub const LIMITS: RpcLimits =
+    RpcLimits { streams: &STREAMS, too_many_streams, too_many_rpcs, too_much, stalled };
 
 /// The streaming RPCs.
 const STREAMS: [&str; 5] = [
@@ -29,19 +31,4 @@ const STREAMS: [&str; 5] = [
 pub fn limiter(limits: &config::Limits) -> Arc<Limiter> {
     let config::Limits { requests, bytes, streams } = *limits;
     Limiter::with_streams(requests as usize, bytes.as_usize(), streams as usize)
-}
-
-/// Returns a service that applies the limits to its requests.
-pub fn limited<S>(service: S, limiter: &Arc<Limiter>) -> Bounded<S> {
-    let limiter = Arc::clone(limiter);
-    Bounded::new(service, move |path, quota| {
-        let admitted = if STREAMS.contains(&path) {
-            let permit = limiter.acquire_stream(quota).ok_or_else(too_many_streams);
-            permit.map(|permit| Admission::Stream(permit, POLICY))
-        } else {
-            let permit = limiter.admit_rpc(quota).ok_or_else(too_many_rpcs);
-            permit.map(|permit| Admission::Unary(permit, POLICY))
-        };
-        admitted.unwrap_or_else(Admission::Rejected)
-    })
 }

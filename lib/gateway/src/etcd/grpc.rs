@@ -16,7 +16,7 @@ use proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use proto::v3electionpb::election_server::{Election, ElectionServer};
 use proto::v3lockpb::lock_server::{Lock, LockServer};
 use proto::{Timestamp, etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
-use server_common::limiter::{Admission, Bounded, Limiter, Permit, RpcPolicy};
+use server_common::limiter::{Limiter, Permit, RpcLimits};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tonic::service::Routes;
@@ -40,7 +40,13 @@ const RENEWALS_MAX: usize = 128;
 /// A slower renewal ends its stream, so that the client tries another gateway in time.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-const POLICY: RpcPolicy = RpcPolicy { too_much, stalled, no_slot: Some(too_many_requests) };
+const LIMITS: RpcLimits = RpcLimits {
+    streams: &LONG,
+    too_many_streams: too_many_requests,
+    too_many_rpcs: too_many_requests,
+    too_much,
+    stalled,
+};
 
 type Reply<T> = Result<Response<T>, Status>;
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
@@ -75,13 +81,13 @@ impl Service {
         let watch = WatchServer::from_arc(it()).max_decoding_message_size(STREAMED_BYTES_MAX);
         let lease = LeaseServer::from_arc(it()).max_decoding_message_size(STREAMED_BYTES_MAX);
         Routes::default()
-            .add_service(limited(kv, limiter))
-            .add_service(limited(watch, limiter))
-            .add_service(limited(lease, limiter))
-            .add_service(limited(LockServer::from_arc(it()), limiter))
-            .add_service(limited(ElectionServer::from_arc(it()), limiter))
-            .add_service(limited(ClusterServer::from_arc(it()), limiter))
-            .add_service(limited(MaintenanceServer::from_arc(it()), limiter))
+            .add_service(LIMITS.apply(kv, limiter))
+            .add_service(LIMITS.apply(watch, limiter))
+            .add_service(LIMITS.apply(lease, limiter))
+            .add_service(LIMITS.apply(LockServer::from_arc(it()), limiter))
+            .add_service(LIMITS.apply(ElectionServer::from_arc(it()), limiter))
+            .add_service(LIMITS.apply(ClusterServer::from_arc(it()), limiter))
+            .add_service(LIMITS.apply(MaintenanceServer::from_arc(it()), limiter))
             .prepare()
     }
 
@@ -106,22 +112,11 @@ impl Service {
         work: impl Future<Output = etcd_layer::Result<T>>,
     ) -> Reply<T> {
         tokio::select! {
+            biased;
             reply = self.respond(rpc, work) => reply.map_err(of_candidate),
             () = self.stopping.asked() => Err(Status::unavailable("etcdserver: server stopped")),
         }
     }
-}
-
-fn limited<S>(service: S, limiter: &Arc<Limiter>) -> Bounded<S> {
-    let limiter = Arc::clone(limiter);
-    Bounded::new(service, move |path, quota| {
-        let admitted = if LONG.contains(&path) {
-            limiter.acquire_stream(quota).map(|permit| Admission::Stream(permit, POLICY))
-        } else {
-            limiter.admit_rpc(quota).map(|permit| Admission::Unary(permit, POLICY))
-        };
-        admitted.unwrap_or_else(|| Admission::Rejected(too_many_requests()))
-    })
 }
 
 fn permit<T>(request: &Request<T>) -> Arc<Permit> {

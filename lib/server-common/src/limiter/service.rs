@@ -12,7 +12,7 @@ use tonic::server::NamedService;
 
 use super::arriving::{Arriving, PrefixFirst, receive};
 use super::sending::Sending;
-use super::{ConnectionQuota, Origin, Permit};
+use super::{ConnectionQuota, Limiter, Origin, Permit};
 
 /// The errors for a request that exceeds the limits.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +39,40 @@ pub enum Admission {
     Busy,
     /// The RPC fails with this status.
     Rejected(Status),
+}
+
+/// The admission of a server that rejects each RPC beyond its limits with a status.
+#[derive(Clone, Copy, Debug)]
+pub struct RpcLimits {
+    /// The paths of the RPCs that count as streams.
+    pub streams: &'static [&'static str],
+    /// The error for a stream beyond the limit.
+    pub too_many_streams: fn() -> Status,
+    /// The error for a unary RPC beyond the limit.
+    pub too_many_rpcs: fn() -> Status,
+    /// See [`RpcPolicy::too_much`].
+    pub too_much: fn() -> Status,
+    /// See [`RpcPolicy::stalled`].
+    pub stalled: fn() -> Status,
+}
+
+impl RpcLimits {
+    /// Returns a service that applies the limits to its requests.
+    pub fn apply<S>(self, service: S, limiter: &Arc<Limiter>) -> Bounded<S> {
+        let RpcLimits { streams, too_many_streams, too_many_rpcs, too_much, stalled } = self;
+        let policy = RpcPolicy { too_much, stalled, no_slot: Some(too_many_rpcs) };
+        let limiter = Arc::clone(limiter);
+        Bounded::new(service, move |path, quota| {
+            let admitted = if streams.contains(&path) {
+                let permit = limiter.acquire_stream(quota).ok_or_else(too_many_streams);
+                permit.map(|permit| Admission::Stream(permit, policy))
+            } else {
+                let permit = limiter.admit_rpc(quota).ok_or_else(too_many_rpcs);
+                permit.map(|permit| Admission::Unary(permit, policy))
+            };
+            admitted.unwrap_or_else(Admission::Rejected)
+        })
+    }
 }
 
 type Admit = dyn Fn(&str, Option<&Arc<ConnectionQuota>>) -> Admission + Send + Sync;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::node::transport;
+use crate::node::TRANSPORT;
 use crate::service::Service;
 use bytes::Bytes;
 use engine::{Engine, Layout, Memory};
@@ -68,7 +68,8 @@ impl Node {
         let registry = Registry::new("tinykv");
         let log = Logger::root(Discard, o!());
         let service = Service::new(kv, failure, None, Arc::clone(&limiter), &registry, log.clone());
-        let server = transport()
+        let server = TRANSPORT
+            .server()
             .add_service(service.clone().into_server())
             .add_service(service.into_tikv_server());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
