@@ -21,9 +21,9 @@ crate_directory() {
         --manifest-path "$ROOT/tests/clients/faults/rust/Cargo.toml" | grep -o '[^"]*/tikv-client-[0-9.]*/Cargo.toml' | sed 's,/Cargo.toml$,,'
 }
 
-# Creates the virtual environment $CACHE/python.
+# install_python_packages REQUIREMENTS: installs them into the virtual environment $CACHE/python.
 install_python_packages() {
     need "${PYTHON:-python3}" "Python 3.11 with venv"
     [ -x "$CACHE/python/bin/pip" ] || "${PYTHON:-python3}" -m venv "$CACHE/python"
-    "$CACHE/python/bin/pip" install --quiet --disable-pip-version-check --requirement "$ROOT/tests/clients/protocol/requirements.txt"
+    "$CACHE/python/bin/pip" install --quiet --disable-pip-version-check --requirement "$1"
 }
