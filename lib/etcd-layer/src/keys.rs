@@ -12,7 +12,10 @@ const KEY_BYTES_MAX: usize = 8000;
 
 /// The first byte after the prefix.
 const ATTACHMENT: &[u8] = b"a";
+const CHECKPOINT: &[u8] = b"c";
 const FLOOR: &[u8] = b"f";
+const GENERATION: &[u8] = b"g";
+const INTENT: &[u8] = b"i";
 const RECORD: &[u8] = b"k";
 const LEASE: &[u8] = b"l";
 
@@ -37,14 +40,30 @@ pub(crate) fn check_len(key: &[u8]) -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn checkpoint() -> Bytes {
+    join(&[CHECKPOINT])
+}
+
 pub(crate) fn floor() -> Bytes {
     join(&[FLOOR])
+}
+
+pub(crate) fn generation() -> Bytes {
+    join(&[GENERATION])
+}
+
+pub(crate) fn intent() -> Bytes {
+    join(&[INTENT])
 }
 
 /// Returns the key of the record of one of etcd's keys. A key that is too long to exist is cut, which keeps its order
 /// among those that do.
 pub(crate) fn record(key: &[u8]) -> Bytes {
     join(&[RECORD, &key[..key.len().min(KEY_BYTES_MAX + 1)]])
+}
+
+pub(crate) fn records() -> KeyRange {
+    KeyRange::prefix(record(b""))
 }
 
 pub(crate) fn is_record(stored: &[u8]) -> bool {
@@ -68,10 +87,15 @@ pub(crate) fn leases() -> KeyRange {
     KeyRange::prefix(join(&[LEASE]))
 }
 
+/// Returns the lease of a key of [`leases`].
+pub(crate) fn lease_of(stored: &[u8]) -> Option<i64> {
+    let id = stored.get(RESERVED_PREFIX.len() + LEASE.len()..)?.first_chunk()?;
+    Some(i64::from_be_bytes(*id))
+}
+
 /// Returns the lease if this key of [`leases`] is a renewal.
 pub(crate) fn lease_of_renewal(stored: &[u8]) -> Option<i64> {
-    let id = stored.get(RESERVED_PREFIX.len() + LEASE.len()..)?.strip_suffix(RENEWAL)?;
-    Some(i64::from_be_bytes(id.try_into().ok()?))
+    lease_of(stored.strip_suffix(RENEWAL)?)
 }
 
 pub(crate) fn attachment(lease: i64, key: &[u8]) -> Bytes {
@@ -100,7 +124,7 @@ impl Span {
         let start = record(key);
         let range = match range_end {
             [] => KeyRange::from(start.clone()..=start),
-            [0] => KeyRange::new(start, KeyRange::prefix(record(b"")).end),
+            [0] => KeyRange::new(start, records().end),
             // An end before the start means no keys.
             end => KeyRange::new(start.clone(), record(end).max(start)),
         };
@@ -147,7 +171,7 @@ pub(crate) fn decode_entry(entry: Entry) -> Result<KeyValue> {
     decode(&entry.key, entry.value, entry.version)
 }
 
-/// Parses the value of a renewal or of the floor.
+/// Parses the value of a renewal, the floor or the generation.
 pub(crate) fn number(stored: &[u8], value: &[u8]) -> Result<i64> {
     let parsed = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     parsed.ok_or_else(|| Error::malformed(stored))

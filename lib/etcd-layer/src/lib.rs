@@ -20,14 +20,18 @@ pub mod restore;
 mod revision;
 mod watch;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join;
 use proto::etcdserverpb::ResponseHeader;
 use tinykv_client::{Client, Environment, Network, Timestamp};
+use tokio::sync::RwLock;
 
 pub use crate::error::{Error, Result};
+use crate::kv::Intents;
 pub use crate::memory::Budget;
 use crate::revision::revision;
 
@@ -55,11 +59,14 @@ pub struct Stats {
     pub expired: u64,
 }
 
-/// Serves etcd's requests. Leases expire only while some layer runs [`expire_leases`](Self::expire_leases).
+/// Serves etcd's requests. Leases expire only while some layer executes [`run`](Self::run).
 pub struct Layer<E = Network> {
     client: Client<E>,
     member: Member,
     leases: Arc<LeaseCounts>,
+    intents: Arc<Intents>,
+    /// The task of each candidate for a lock shares this until it has won or withdrawn.
+    candidates: Arc<RwLock<()>>,
 }
 
 #[derive(Default)]
@@ -70,14 +77,31 @@ struct LeaseCounts {
 
 impl<E> Clone for Layer<E> {
     fn clone(&self) -> Self {
-        Layer { client: self.client.clone(), member: self.member, leases: Arc::clone(&self.leases) }
+        Layer {
+            client: self.client.clone(),
+            member: self.member,
+            leases: Arc::clone(&self.leases),
+            intents: Arc::clone(&self.intents),
+            candidates: Arc::clone(&self.candidates),
+        }
     }
 }
 
 impl<E: Environment> Layer<E> {
     /// Returns a layer on the cluster of a client. It writes nothing before the first request that does.
     pub fn new(client: Client<E>, member: Member) -> Self {
-        Layer { client: client.with_reserved_keys(), member, leases: Arc::default() }
+        Layer {
+            client: client.with_reserved_keys(),
+            member,
+            leases: Arc::default(),
+            intents: Arc::default(),
+            candidates: Arc::default(),
+        }
+    }
+
+    /// Does the background work, until the future is dropped.
+    pub async fn run(&self) -> Infallible {
+        join(self.expire_leases(), self.follow_intents()).await.0
     }
 
     /// Returns a header with the current revision. It fails unless the keys of the layer can be read.

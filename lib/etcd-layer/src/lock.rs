@@ -1,6 +1,7 @@
 //! Locks and elections. The *candidates* are the keys under a name, and the one that was created first wins.
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -47,8 +48,10 @@ impl<E: Environment> Layer<E> {
     pub async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse> {
         let (mut sender, receiver) = oneshot::channel();
         let layer = self.clone();
+        let running = Arc::clone(&self.candidates).read_owned().await;
         // A task of its own, because it must learn the outcome of its put in order to withdraw.
         self.client.spawn(async move {
+            let _running = running;
             let (candidate, withdrawal) = match layer.enter(request).await {
                 Ok(entered) => entered,
                 Err(error) => return drop(sender.send(Err(error))),
@@ -63,10 +66,15 @@ impl<E: Environment> Layer<E> {
             let is_delivered = sender.send(result).is_ok();
             if let Some(withdrawal) = withdrawal.filter(|_| !(has_won && is_delivered)) {
                 // After an error, the key ends with its lease.
-                let _ = layer.txn(withdrawal, UNLIMITED).await;
+                let _ = layer.commit(&withdrawal, UNLIMITED).await;
             }
         });
         receiver.await.unwrap_or(Err(Error::SessionExpired))
+    }
+
+    /// Waits until each candidate has won or withdrawn. A process that stops must first drop their requests.
+    pub async fn await_withdrawals(&self) {
+        drop(self.candidates.write().await);
     }
 
     /// Puts the key of a candidate. If that is new, also returns the request that takes it back.

@@ -12,7 +12,7 @@ enum Restored {
     Written,
     /// The key has a lease.
     Dropped,
-    /// It belongs to a lease, or is the floor. Those of the target cluster stay as they are.
+    /// It is no record, such as a lease or the floor. Those of the target cluster stay as they are.
     Skipped,
 }
 

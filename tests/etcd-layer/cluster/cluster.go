@@ -2,6 +2,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -135,44 +136,51 @@ func (p *Process) PeakMiB() (mib int) {
 
 // A Cluster has a scheduler, three stores and some gateways.
 type Cluster struct {
-	t         testing.TB
-	address   string
+	t testing.TB
+	// Address is that of the scheduler.
+	Address   string
 	Scheduler *Process
 	Stores    []*Process
 	Gateways  []*Process
+	// Directories are those of the stores.
+	Directories []string
 	// Endpoints are the URLs of etcd's API.
 	Endpoints []string
 }
 
-// Options has the number of gateways, and settings as NAME=VALUE.
+// Options has the loopback address, the number of gateways, and settings as NAME=VALUE.
 type Options struct {
+	Host                      string
 	Gateways                  int
 	Scheduler, Store, Gateway []string
 }
 
-// Start returns a cluster whose regions have three replicas.
-func Start(t testing.TB, options Options) *Cluster {
-	host := Loopback()
-	port := func(number int) string { return fmt.Sprintf("%s:%d", host, number) }
-	set := func(settings []string, arguments ...string) []string {
-		for _, setting := range settings {
-			arguments = append(arguments, "--set", setting)
-		}
-		return arguments
+// Set returns the arguments of a server, followed by the flags for its settings.
+func Set(settings []string, arguments ...string) []string {
+	for _, setting := range settings {
+		arguments = append(arguments, "--set", setting)
 	}
-	c := &Cluster{t: t, address: port(12000)}
-	c.Scheduler = Run(t, "scheduler", Program("tinyscheduler-server", set(options.Scheduler,
-		"--data-dir", t.TempDir(), "--client-urls", "http://"+c.address, "--status-addr", port(12001), "--http-addr", port(12002))...))
+	return arguments
+}
+
+// Start returns a cluster with three stores.
+func Start(t testing.TB, options Options) *Cluster {
+	host := cmp.Or(options.Host, Loopback())
+	port := func(number int) string { return fmt.Sprintf("%s:%d", host, number) }
+	c := &Cluster{t: t, Address: port(12000)}
+	c.Scheduler = Run(t, "scheduler", Program("tinyscheduler-server", Set(options.Scheduler,
+		"--data-dir", t.TempDir(), "--client-urls", "http://"+c.Address, "--status-addr", port(12001), "--http-addr", port(12002))...))
 	for i := range 3 {
-		c.Stores = append(c.Stores, Run(t, fmt.Sprint("store", i), Program("tinykv-server", set(options.Store,
-			"--path", t.TempDir(), "--scheduler", c.address, "--addr", port(12010+i), "--status-addr", port(12020+i))...)))
+		c.Directories = append(c.Directories, t.TempDir())
+		c.Stores = append(c.Stores, Run(t, fmt.Sprint("store", i), Program("tinykv-server", Set(options.Store,
+			"--path", c.Directories[i], "--scheduler", c.Address, "--addr", port(12010+i), "--status-addr", port(12020+i))...)))
 	}
 	for i := range max(1, options.Gateways) {
 		c.Endpoints = append(c.Endpoints, "http://"+port(12030+i))
 	}
 	for i := range c.Endpoints {
 		urls := strings.Join(append(c.Endpoints[i:len(c.Endpoints):len(c.Endpoints)], c.Endpoints[:i]...), ",")
-		c.Gateways = append(c.Gateways, Run(t, fmt.Sprint("gateway", i), Program("tinykv-gateway", set(options.Gateway, "--scheduler", c.address,
+		c.Gateways = append(c.Gateways, Run(t, fmt.Sprint("gateway", i), Program("tinykv-gateway", Set(options.Gateway, "--scheduler", c.Address,
 			"--addr", port(12040+i), "--etcd-addr", port(12030+i), "--set", "etcd.advertise-urls="+urls)...)))
 	}
 	c.AwaitHealth()
@@ -199,7 +207,7 @@ func awaitEndpoints(t testing.TB, endpoints []string) {
 
 // Ctl runs tinykv-ctl.
 func (c *Cluster) Ctl(arguments ...string) (string, error) {
-	output, err := Program("tinykv-ctl", append([]string{"--scheduler", c.address}, arguments...)...)().CombinedOutput()
+	output, err := Program("tinykv-ctl", append([]string{"--scheduler", c.Address}, arguments...)...)().CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%v: %w: %s", arguments, err, output)
 	}

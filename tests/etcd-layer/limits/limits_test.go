@@ -156,6 +156,42 @@ func TestLargeRanges(t *testing.T) {
 	}
 }
 
+func TestADeleteDoesNotStarve(t *testing.T) {
+	f := start(t, cluster.Options{Gateways: 2})
+	f.fill("busy/", 2000, "")
+	ctx, cancel := context.WithCancel(t.Context())
+	var writers sync.WaitGroup
+	var puts atomic.Int64
+	for writer := range 16 {
+		writers.Go(func() {
+			for i := 0; ctx.Err() == nil; i++ {
+				if _, err := f.Put(t.Context(), fmt.Sprint("busy/", writer, "/", i), ""); err != nil {
+					t.Error(err)
+				}
+				puts.Add(1)
+			}
+		})
+	}
+	var deleted int64
+	for range 3 {
+		before := puts.Load()
+		cluster.WaitUntil(t, "the writers go on", func() bool { return puts.Load() > before+100 })
+		sent := time.Now()
+		response, err := f.Delete(t.Context(), "busy/", clientv3.WithPrefix())
+		if err != nil {
+			t.Error(err)
+			break
+		}
+		t.Logf("%d keys are deleted after %v", response.Deleted, time.Since(sent).Round(time.Millisecond))
+		deleted += response.Deleted
+	}
+	cancel()
+	writers.Wait()
+	if left := int64(f.count("busy/")); deleted+left != 2000+puts.Load() {
+		t.Errorf("%d puts, %d deleted, %d left", puts.Load(), deleted, left)
+	}
+}
+
 func TestAFullLeaseEndsAtOneRevision(t *testing.T) {
 	f := start(t, cluster.Options{})
 	lease, err := f.Grant(t.Context(), 3600)

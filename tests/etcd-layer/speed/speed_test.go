@@ -7,6 +7,7 @@ import (
 	"fmt"
 	mathrand "math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -166,7 +167,8 @@ func TestBesideEtcd(t *testing.T) {
 // The values are as large as those of Kubernetes, and do not compress. This needs about 45 GB of disk.
 func TestWithMuchData(t *testing.T) {
 	const bytes = 4 << 10
-	client := cluster.Connect(t, cluster.Start(t, cluster.Options{Store: []string{"memory=1GiB"}}).Endpoints...)
+	c := cluster.Start(t, cluster.Options{Store: []string{"memory=1GiB"}})
+	client := cluster.Connect(t, c.Endpoints...)
 	written := 0
 	var medians []float64
 	for _, mib := range []int{100, cluster.Size(10<<10, 500)} {
@@ -174,7 +176,9 @@ func TestWithMuchData(t *testing.T) {
 		start := time.Now()
 		fill(t, client, written, count, bytes)
 		written = count
-		t.Logf("filled to %d MiB in %v", mib, time.Since(start).Round(time.Second))
+		regions, err := c.Ctl("regions")
+		cluster.Must(t, err)
+		t.Logf("filled to %d MiB in %v; %d regions", mib, time.Since(start).Round(time.Second), strings.Count(regions, "\n")-1)
 		var figures []float64
 		for range rounds {
 			figures = append(figures, rate(t, 8*time.Second, func(int) func() error {

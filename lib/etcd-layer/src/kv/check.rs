@@ -7,6 +7,7 @@ use prost::Message as _;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use tinykv_client::KeyRange;
 
 use crate::keys::{self, Span};
 use crate::{Error, REQUEST_BYTES_MAX, Result};
@@ -24,14 +25,15 @@ pub(super) fn range(request: &RangeRequest) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn txn(request: &TxnRequest) -> Result<()> {
+/// Returns what a valid Txn may write.
+pub(super) fn txn(request: &TxnRequest) -> Result<Writes> {
     if request.encoded_len() > REQUEST_BYTES_MAX {
         return Err(Error::RequestTooLarge);
     }
     if count(request, LIST_MAX)? > TOTAL_MAX {
         return Err(Error::TooManyOperations);
     }
-    Writes::of_txn(request).map(drop)
+    Writes::of_txn(request)
 }
 
 fn key(key: &[u8]) -> Result<()> {
@@ -71,7 +73,7 @@ fn count(request: &TxnRequest, list_max: usize) -> Result<usize> {
 
 /// What some operations may write. A key has one change in a revision, so no put may overlap another write.
 #[derive(Default)]
-struct Writes {
+pub(super) struct Writes {
     puts: BTreeSet<Bytes>,
     deletes: Vec<Span>,
 }
@@ -105,6 +107,11 @@ impl Writes {
             writes.extend(next);
         }
         Ok(writes)
+    }
+
+    pub(super) fn overlap(&self, KeyRange { start, end }: &KeyRange) -> bool {
+        let has_put = self.puts.range::<Bytes, _>(start..end).next().is_some();
+        has_put || self.deletes.iter().any(|it| it.range.start < end && *start < it.range.end)
     }
 
     fn deletes_a_put_of(&self, other: &Writes) -> bool {

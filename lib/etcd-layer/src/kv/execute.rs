@@ -11,7 +11,7 @@ use proto::etcdserverpb::{
     RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 use proto::mvccpb::KeyValue;
-use tinykv_client::{Environment, Timestamp, Transaction};
+use tinykv_client::{Environment, Timestamp};
 
 use super::view::View;
 use crate::keys::{self, Span};
@@ -29,7 +29,7 @@ const DELETED_BYTES_MAX: usize = 32 << 20;
 /// One execution of a request.
 pub(super) struct Execution<'a, E> {
     layer: &'a Layer<E>,
-    view: View<E>,
+    pub(super) view: View<E>,
     /// The commit timestamp, if the request is committed already.
     commit: Option<Timestamp>,
     memory: &'a Memory<'a>,
@@ -68,11 +68,6 @@ impl<'a, E: Environment> Execution<'a, E> {
 
     pub(super) fn version(&self) -> Timestamp {
         self.view.snapshot.version()
-    }
-
-    /// Passes the writes to a transaction.
-    pub(super) fn prepare(&self, txn: &mut Transaction<E>) -> Result<()> {
-        Ok(self.view.prepare(txn)?)
     }
 
     pub(super) async fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse> {

@@ -4,6 +4,7 @@
 //!   check      the form of a request
 //!   compare    chooses the operations of a Txn
 //!   execute    runs them on a view, and collects their writes
+//!   intent     holds back other writers for a Txn that starves
 //!   range      selects, sorts and counts the keys of a view
 //!   view       a snapshot with the writes so far
 //! ```
@@ -11,6 +12,7 @@
 mod check;
 mod compare;
 mod execute;
+mod intent;
 mod range;
 mod view;
 
@@ -23,6 +25,8 @@ use proto::etcdserverpb::{
 use tinykv_client::{Environment, Options, Timestamp, Transaction};
 
 use self::execute::Execution;
+use self::intent::Attempts;
+pub(crate) use self::intent::Intents;
 use crate::memory::{Budget, Memory};
 use crate::{Error, Layer, Result};
 
@@ -69,15 +73,27 @@ impl<E: Environment> Layer<E> {
 
     /// Executes the operations that the compares choose, at one revision.
     pub async fn txn(&self, request: TxnRequest, budget: Budget<'_>) -> Result<TxnResponse> {
-        check::txn(&request)?;
+        self.yield_to_intents(&check::txn(&request)?).await;
+        self.commit(&request, budget).await
+    }
+
+    /// Executes a valid Txn, regardless of the intents of others.
+    pub(crate) async fn commit(
+        &self,
+        request: &TxnRequest,
+        budget: Budget<'_>,
+    ) -> Result<TxnResponse> {
         let memory = &Memory::new(budget);
-        let request = &request;
+        let attempts = &Attempts::new(self);
         let options = Options { serializable: true, ..Options::default() };
         let attempt = async move |txn: &mut Transaction<E>| {
             let mut execution = Execution::new(self, txn.version(), memory);
             let result = execution.txn(request).await;
             if result.is_ok() {
-                execution.prepare(txn)?;
+                execution.view.prepare(txn)?;
+                if let Some(range) = execution.view.contested_range() {
+                    attempts.count(txn.start().get(), range);
+                }
             }
             Ok::<_, Error>((result, execution))
         };

@@ -53,6 +53,15 @@ impl<E: Environment> View<E> {
         self.dependencies.push(range);
     }
 
+    /// Returns the smallest range that covers the dependencies on several keys, if there are writes.
+    pub(super) fn contested_range(&self) -> Option<KeyRange> {
+        let is_single = |it: &&KeyRange| it.end.strip_suffix(b"\0") == Some(&it.start);
+        let ranges = self.dependencies.iter().filter(|range| !is_single(range));
+        let start = ranges.clone().map(|range| &range.start).min()?;
+        let end = ranges.map(|range| &range.end).max()?;
+        (!self.written.is_empty()).then(|| KeyRange::new(start.clone(), end.clone()))
+    }
+
     /// Writes a pair in place of one with the lease `old_lease`.
     pub(super) fn put(&mut self, pair: KeyValue, old_lease: i64) {
         if pair.lease != old_lease {

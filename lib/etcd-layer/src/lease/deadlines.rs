@@ -6,7 +6,7 @@ use std::time::Duration;
 use tinykv_client::Timestamp;
 
 /// The most that one step adds to the time. The rest was an outage, a pause of this process, or a jump of its clock.
-const STEP_MAX: Duration = Duration::from_millis(500);
+pub(super) const STEP_MAX: Duration = Duration::from_millis(500);
 
 /// Covers the rounding of the TTL in the response to a keep-alive.
 const GRACE: Duration = Duration::from_millis(500);
@@ -39,11 +39,25 @@ impl Deadlines {
         self.leases.len()
     }
 
+    /// Returns the available time so far, and a timestamp that is before all further available time.
+    pub(super) fn now(&self) -> (Duration, Timestamp) {
+        (self.available, self.known_until)
+    }
+
+    pub(super) fn oldest_renewal(&self) -> Option<Timestamp> {
+        self.leases.values().map(|(renewal, _)| renewal.version).min()
+    }
+
     /// Starts the wait for a lease, unless this renewal is known.
     pub(super) fn renew(&mut self, renewal: Renewal) {
+        self.resume(renewal, Duration::ZERO);
+    }
+
+    /// The same for a renewal for which other processes have `waited` already.
+    pub(super) fn resume(&mut self, renewal: Renewal, waited: Duration) {
         if !self.is_known(renewal) {
             // The current step may have begun before the renewal.
-            self.schedule(renewal, STEP_MAX + renewal.ttl + GRACE);
+            self.schedule(renewal, STEP_MAX + (renewal.ttl + GRACE).saturating_sub(waited));
         }
     }
 
@@ -161,6 +175,13 @@ mod tests {
             deadlines.renew(Renewal { version: Timestamp::new(version), ..RENEWAL });
             assert_eq!(steps(&mut deadlines, 250, 3_600_000), left);
         }
+    }
+
+    #[test]
+    fn a_resumed_wait_is_shorter() {
+        let mut deadlines = Deadlines::default();
+        deadlines.resume(RENEWAL, Duration::from_secs(6));
+        assert_eq!(steps(&mut deadlines, 250, 3_600_000), 20);
     }
 
     #[test]

@@ -6,19 +6,30 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use parking_lot::Mutex;
 use tinykv_client::{Atomic, Environment, Event, ProgressRequests, Timestamp};
 use tokio::sync::Notify;
 
-use super::deadlines::{Deadlines, Renewal};
+use super::checkpoint::Checkpoint;
+use super::deadlines::{Deadlines, Renewal, STEP_MAX};
 use crate::{Layer, Result, keys};
 
 /// The pause between two steps, and after an error.
 const STEP: Duration = Duration::from_millis(250);
 
+/// The pause between two writes of the checkpoint.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The number of concurrent revokes. A backlog must leave room for the requests of clients.
 const REVOKERS: usize = 32;
+
+/// A version of the checkpoint, and the available time of this process that it may include.
+#[derive(Clone, Copy)]
+struct Counted {
+    version: Timestamp,
+    until: Duration,
+}
 
 struct Expiry<'a, E> {
     layer: &'a Layer<E>,
@@ -28,11 +39,11 @@ struct Expiry<'a, E> {
 
 impl<E: Environment> Layer<E> {
     /// Expires leases until the future is dropped. Any number of layers may do this at the same time.
-    pub async fn expire_leases(&self) -> Infallible {
+    pub(crate) async fn expire_leases(&self) -> Infallible {
         let expiry =
             Expiry { layer: self, deadlines: Mutex::default(), has_stepped: Notify::new() };
         let revokers = join_all((0..REVOKERS).map(|_| expiry.revoke_expired()));
-        join(expiry.observe(), revokers).await.0
+        join3(expiry.observe(), expiry.keep_checkpoint(), revokers).await.0
     }
 }
 
@@ -76,12 +87,15 @@ impl<E: Environment> Expiry<'_, E> {
 
     async fn scan(&self, at: Timestamp) -> Result<()> {
         let snapshot = self.layer.client.snapshot(at);
+        let checkpoint = snapshot.get(keys::checkpoint()).await?;
+        let checkpoint = Checkpoint::decode(checkpoint.unwrap_or_default());
         let mut entries = snapshot.scan(keys::leases()).versioned().into_stream();
         let mut found = BTreeSet::new();
         while let Some(entry) = entries.try_next().await? {
             if let Some(renewal) = renewal(&entry.key, &entry.value, entry.version) {
                 found.insert(renewal.lease);
-                self.deadlines.lock().renew(renewal);
+                let waited = checkpoint.waited_since(renewal.version);
+                self.deadlines.lock().resume(renewal, waited);
             }
         }
         self.deadlines.lock().retain(&found);
@@ -99,6 +113,38 @@ impl<E: Environment> Expiry<'_, E> {
             }
         }
         event.at
+    }
+
+    async fn keep_checkpoint(&self) {
+        let mut counted = None;
+        loop {
+            self.layer.client.sleep(CHECKPOINT_INTERVAL).await;
+            counted = Box::pin(self.advance_checkpoint(counted)).await.unwrap_or(None);
+        }
+    }
+
+    /// Adds the available time since the last call, unless another process has written the checkpoint in between. So no
+    /// time counts twice.
+    async fn advance_checkpoint(&self, last: Option<Counted>) -> Result<Option<Counted>> {
+        let client = &self.layer.client;
+        let Some(oldest) = self.deadlines.lock().oldest_renewal() else { return Ok(None) };
+        let stored = client.get(keys::checkpoint()).await?;
+        let (version, value) = stored.map(|it| (it.version, it.value)).unwrap_or_default();
+        let (available, now) = self.deadlines.lock().now();
+        let Some(last) = last.filter(|last| last.version == version) else {
+            // The current step may have begun before that write.
+            return Ok(Some(Counted { version, until: available + STEP_MAX }));
+        };
+        if available <= last.until {
+            return Ok(Some(last));
+        }
+        let mut checkpoint = Checkpoint::decode(value);
+        checkpoint.advance(available.saturating_sub(last.until), now, oldest);
+        let unchanged = Atomic::new().if_version(keys::checkpoint(), version);
+        let executed =
+            client.atomic(unchanged.put(keys::checkpoint(), checkpoint.encode())).await?;
+        let counted = Counted { version: executed.version, until: available };
+        Ok(executed.failed.is_none().then_some(counted))
     }
 
     async fn revoke_expired(&self) {

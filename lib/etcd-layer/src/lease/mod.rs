@@ -1,7 +1,9 @@
 //! Grants, renews and describes leases. `revoke` ends one, and `expiry` decides when.
 
+mod checkpoint;
 mod deadlines;
 mod expiry;
+mod repair;
 mod revoke;
 
 use std::time::Duration;

@@ -9,6 +9,7 @@
 mod grpc;
 mod json;
 mod pages;
+mod recovery;
 mod rpcs;
 mod status;
 
@@ -20,14 +21,14 @@ use axum::middleware::from_fn_with_state;
 use etcd_layer::{Layer, Member};
 use rpc::Cluster as _;
 use security::Security;
-use server_common::Listener;
 use server_common::http::{self, Mode};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
+use server_common::{Listener, Transport};
 use slog::Logger;
 use tinykv_client::Client;
 use tokio::net::TcpListener;
-use tonic::transport::Server;
+use tokio::time::{sleep, timeout};
 use util::metrics::Registry;
 use util::shutdown::Stopping;
 
@@ -40,21 +41,18 @@ use crate::tokens::Tokens;
 /// The version of etcd that the port reports. Kubernetes sends progress requests only to recent ones.
 const VERSION: &str = "3.6.0";
 
-/// Maximum number of requests in progress on one connection.
-const STREAMS_PER_CONNECTION: u32 = 4096;
-
-/// The HTTP/2 flow-control windows. Unread bytes count against no limit.
-const STREAM_WINDOW: u32 = 256 << 10;
-const CONNECTION_WINDOW: u32 = 2 << 20;
-
-/// Maximum size of the headers of a request.
-const HEADERS_BYTES_MAX: u32 = 8 << 10;
-
-/// Interval and timeout of keepalive pings. A candidate for a lock withdraws when its connection ends.
-const KEEPALIVE: Duration = Duration::from_secs(10);
+/// A candidate for a lock withdraws when its connection ends, so a slow client gets more time than at a store.
+const TRANSPORT: Transport = Transport {
+    streams: 4096,
+    stream_window: 256 << 10,
+    keepalive_timeout: Duration::from_secs(10),
+};
 
 /// How long the requests in progress may take after a signal. Watches and keep-alives do not end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the candidates for locks may take to withdraw after that. Their keys otherwise end with their leases.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves etcd's API, and expires leases, until the process is asked to stop.
 pub async fn serve_etcd(
@@ -72,7 +70,7 @@ pub async fn serve_etcd(
     let urls = advertised_urls(config, address, security);
     let member =
         Member { cluster_id: client.scheduler().cluster_id(), member_id: member_id(&urls[0]) };
-    let layer = Layer::new(client.with_watch_memory(limiter.watch_quota()), member);
+    let layer = Layer::new(client.clone().with_watch_memory(limiter.watch_quota()), member);
     let registry = Registry::new("tinygateway");
     let services = Service::new(layer.clone(), urls, stopping.clone(), &registry).routes(&limiter);
 
@@ -83,30 +81,27 @@ pub async fn serve_etcd(
         .layer(from_fn_with_state(guarding, guard));
     let listener = Listener::new(listener, security.mixed_acceptor(logger.clone()), limiter);
     let (for_grpc, for_http, accepting) = listener.split();
-    let grpc = Server::builder()
-        .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .http2_max_header_list_size(HEADERS_BYTES_MAX)
-        .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
+    let grpc = TRANSPORT
+        .server()
         .layer(peer_layer())
         .layer(security::Guard::new(security, logger.clone()).with_classes(rpcs::class))
         .add_routes(services)
         .serve_with_incoming_shutdown(Incoming::from(for_grpc), stopping.asked());
     let http = http::serve(for_http, routes, Mode::KeepAlive, stopping.clone());
-    // This always waits, because candidates for locks withdraw in tasks of their own.
     let late = async {
         tokio::select! {
             never = accepting => match never {},
-            () = stopping.asked() => tokio::time::sleep(DRAIN_TIMEOUT).await,
+            () = stopping.asked() => sleep(DRAIN_TIMEOUT).await,
         }
     };
-    tokio::select! {
-        (Err(error), ()) = async { tokio::join!(grpc, http) } => Err(GatewayError::Failed(error.to_string())),
+    let served = tokio::select! {
+        (served, ()) = async { tokio::join!(grpc, http) } => served,
         () = late => Ok(()),
-        never = layer.expire_leases() => match never {},
-    }
+        never = Box::pin(layer.run()) => match never {},
+        never = Box::pin(recovery::repair(&layer, &client, logger)) => match never {},
+    };
+    let _ = timeout(WITHDRAWAL_TIMEOUT, layer.await_withdrawals()).await;
+    served.map_err(|error| GatewayError::Failed(error.to_string()))
 }
 
 /// Returns the URLs of the member list, this gateway's own first.

@@ -84,6 +84,12 @@ impl Gateway {
                 self.environment.think().await;
             }
         };
+        let mut for_restarts = rng.fork("restarts");
+        let restarts = async {
+            loop {
+                self.run_until_restart(&mut for_restarts).await;
+            }
+        };
         let mut rng = rng.fork("sessions");
         let sessions = async {
             while !self.environment.is_healed.get() {
@@ -95,7 +101,15 @@ impl Gateway {
                 self.environment.think().await;
             }
         };
-        select(Box::pin(join(keys, sessions)), Box::pin(self.layer.expire_leases())).await;
+        select(Box::pin(join(keys, sessions)), Box::pin(restarts)).await;
+    }
+
+    /// Does the background work for a while. No commit is lost here, so its repair must delete nothing.
+    async fn run_until_restart(&self, rng: &mut Rng) {
+        let generation = if rng.chance(1, 4) { self.environment.next_ts() } else { 0 };
+        let repair = async { self.check(self.layer.repair(generation).await) };
+        let uptime = Duration::from_millis(rng.range(2000..20_000));
+        self.environment.time.within(uptime, Box::pin(join(repair, self.layer.run()))).await;
     }
 
     /// Ends when all leases have expired.
@@ -105,7 +119,7 @@ impl Gateway {
                 self.environment.time.sleep(Duration::from_millis(500)).await;
             }
         };
-        select(Box::pin(gone), Box::pin(self.layer.expire_leases())).await;
+        select(Box::pin(gone), Box::pin(self.layer.run())).await;
     }
 
     fn claim(&self, claim: Claim) {
@@ -175,7 +189,9 @@ impl Gateway {
 
     /// Renews a lease for a while, and writes its keys or takes the lock. Then revokes it, or lets it expire.
     async fn use_lease(&self, rng: &mut Rng) -> Result<()> {
-        let id = self.layer.lease_grant(LeaseGrantRequest { ttl: 2, id: 0 }).await?.id;
+        // A long lease outlives gateways, so its expiry depends on the checkpoint.
+        let ttl = if rng.chance(1, 4) { 10 } else { 2 };
+        let id = self.layer.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?.id;
         let is_revoked = rng.chance(1, 4);
         for step in 0..rng.range(1..5) {
             let keys = [format!("a/{id}/{step}"), format!("z/{id}/{step}")];
