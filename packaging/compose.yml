@@ -5,7 +5,7 @@
 #
 # Clients connect to each store themselves, so the servers have fixed addresses, and no port is published.
 x-server: &server
-  image: tinykv:0.3.0
+  image: tinykv:0.4.0
   restart: on-failure
 
 services:
