@@ -5,6 +5,7 @@
 mod backup;
 mod bench;
 mod ctl;
+mod etcd;
 mod expiry;
 mod gateway;
 mod gc;

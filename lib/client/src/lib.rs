@@ -63,8 +63,10 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 pub use proto::Timestamp;
 pub use rpc::keys::check_pair;
+use rpc::keys::encode;
 use rpc::request::Requests;
 use rpc::{Cluster, SchedulerClient};
 pub use rpc::{Config, Environment, Error, Network, Result, error};
@@ -190,6 +192,25 @@ impl<E: Environment> Client<E> {
         period: Duration,
     ) -> Result<Timestamp> {
         self.requests.environment.set_service_safe_point(name, at, period).await
+    }
+
+    /// Returns the highest generation among the regions of a range of transactional keys. It is zero until
+    /// `tinykv-ctl recover` may have lost commits there, and rises with each recovery.
+    pub async fn generation(&self, range: &KeyRange) -> Result<u64> {
+        let mut key = encode(&range.start);
+        let end = if range.end.is_empty() { Bytes::new() } else { encode(&range.end) };
+        let mut highest = 0;
+        loop {
+            let found = self.requests.environment.region(&key).await?;
+            let Some((region, _)) = found.filter(|(region, _)| region.contains(&key)) else {
+                return Err(Error::without_attempts("find a region", error::Cause::Exhausted));
+            };
+            highest = highest.max(region.epoch().generation());
+            if proto::region::ends_within(&end, &region.end_key) {
+                return Ok(highest);
+            }
+            key = region.end_key;
+        }
     }
 
     /// Starts a transaction. [`transact`](Client::transact) also runs it again after a conflict.

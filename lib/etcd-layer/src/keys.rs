@@ -14,10 +14,10 @@ const KEY_BYTES_MAX: usize = 8000;
 const ATTACHMENT: &[u8] = b"a";
 const CHECKPOINT: &[u8] = b"c";
 const FLOOR: &[u8] = b"f";
-const GENERATION: &[u8] = b"g";
 const INTENT: &[u8] = b"i";
 const RECORD: &[u8] = b"k";
 const LEASE: &[u8] = b"l";
+const REPAIR: &[u8] = b"r";
 
 /// The last byte of the two keys of a lease. They are neighbours, so that one store can usually change both.
 const OPEN: &[u8] = b"o";
@@ -48,8 +48,8 @@ pub(crate) fn floor() -> Bytes {
     join(&[FLOOR])
 }
 
-pub(crate) fn generation() -> Bytes {
-    join(&[GENERATION])
+pub(crate) fn repair() -> Bytes {
+    join(&[REPAIR])
 }
 
 pub(crate) fn intent() -> Bytes {
@@ -171,7 +171,7 @@ pub(crate) fn decode_entry(entry: Entry) -> Result<KeyValue> {
     decode(&entry.key, entry.value, entry.version)
 }
 
-/// Parses the value of a renewal, the floor or the generation.
+/// Parses the value of a renewal or the floor.
 pub(crate) fn number(stored: &[u8], value: &[u8]) -> Result<i64> {
     let parsed = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     parsed.ok_or_else(|| Error::malformed(stored))

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use proto::etcdserverpb::ResponseHeader;
 use tinykv_client::{Client, Environment, Network, Timestamp};
 use tokio::sync::RwLock;
@@ -101,7 +101,7 @@ impl<E: Environment> Layer<E> {
 
     /// Does the background work, until the future is dropped.
     pub async fn run(&self) -> Infallible {
-        join(self.expire_leases(), self.follow_intents()).await.0
+        join3(self.expire_leases(), self.repair_recoveries(), self.follow_intents()).await.0
     }
 
     /// Returns a header with the current revision. It fails unless the keys of the layer can be read.

@@ -47,6 +47,8 @@ impl<E: Environment> Layer<E> {
     /// Responds when the lease leads. If the caller drops the future before, the candidate withdraws.
     pub async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse> {
         let (mut sender, receiver) = oneshot::channel();
+        // A response may be sent, and then dropped with the receiver.
+        let (acknowledgement, acknowledged) = oneshot::channel();
         let layer = self.clone();
         let running = Arc::clone(&self.candidates).read_owned().await;
         // A task of its own, because it must learn the outcome of its put in order to withdraw.
@@ -63,13 +65,15 @@ impl<E: Environment> Layer<E> {
             };
             let has_won = result.is_ok();
             let result = result.map(|header| CampaignResponse { header, leader: Some(candidate) });
-            let is_delivered = sender.send(result).is_ok();
+            let is_delivered = sender.send(result).is_ok() && acknowledged.await.is_ok();
             if let Some(withdrawal) = withdrawal.filter(|_| !(has_won && is_delivered)) {
                 // After an error, the key ends with its lease.
                 let _ = layer.commit(&withdrawal, UNLIMITED).await;
             }
         });
-        receiver.await.unwrap_or(Err(Error::SessionExpired))
+        let result = receiver.await.unwrap_or(Err(Error::SessionExpired));
+        let _ = acknowledgement.send(());
+        result
     }
 
     /// Waits until each candidate has won or withdrawn. A process that stops must first drop their requests.

@@ -98,8 +98,9 @@ func TestNoKeyOutlivesItsLeaseAfterARecovery(t *testing.T) {
 			f.fill("kept/", 3, "")
 			lose(t, c, letters[0], letters[1])
 			cluster.WaitUntil(t, "the leases are repaired", func() bool {
-				_, err := c.Ctl("get", `\xfftinykv-etcd/g`)
-				return err == nil
+				// It names its next key until it has finished.
+				progress, err := c.Ctl("get", `\xfftinykv-etcd/r`)
+				return err == nil && !strings.Contains(progress, "tinykv-etcd/k") && !strings.Contains(progress, "tinykv-etcd/l")
 			})
 			if name == "attachments" {
 				if f.count("leased/") != 200 {

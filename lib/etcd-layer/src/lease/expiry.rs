@@ -78,6 +78,9 @@ impl<E: Environment> Expiry<'_, E> {
             while known_until < now {
                 known_until = self.apply(&changes.recv().await?);
             }
+            if self.layer.may_lack_renewals().await.unwrap_or(true) {
+                continue;
+            }
             let step_end = client.now();
             self.deadlines.lock().step(step_end.since(step_start), known_until);
             step_start = step_end;

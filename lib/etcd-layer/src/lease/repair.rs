@@ -2,52 +2,127 @@
 //!
 //! Each region may have lost other commits. A key whose lease or attachment is lost would stay for ever, and may be a lock.
 
-use tinykv_client::{Atomic, Entry, Environment, KeyRange, Options, Timestamp, Transaction};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use futures_util::future::try_join_all;
+use tinykv_client::{
+    Atomic, Entry, Environment, KeyRange, Options, RESERVED_PREFIX, Timestamp, Transaction,
+};
 
 use super::revoke::CLOSED;
 use crate::{Layer, Result, keys};
 
+/// The pause between two checks. A layer may outlive a recovery.
+const INTERVAL: Duration = Duration::from_secs(10);
+
 /// The number of keys in one read.
 const PAGE: usize = 64;
 
-impl<E: Environment> Layer<E> {
-    /// Repairs the leases, unless that was done for this generation of the layer's regions. It reads all keys, and
-    /// deletes only those that a lost commit has left without a lease. So clients and other layers may go on.
-    pub async fn repair(&self, generation: u64) -> Result<()> {
-        let generation = generation.cast_signed();
-        let stored = self.client.get(keys::generation()).await?;
-        let repaired = stored.map_or(Ok(0), |it| keys::number(&it.key, &it.value))?;
-        if repaired >= generation {
-            return Ok(());
-        }
-        let mut rest = Some(keys::leases());
-        while let Some(range) = rest.take() {
-            for entry in self.page(range, &mut rest).await? {
-                if let Some(lease) = keys::lease_of(&entry.key) {
-                    self.repair_lease(lease).await?;
-                }
-            }
-        }
-        let mut rest = Some(keys::records());
-        while let Some(range) = rest.take() {
-            for entry in self.page(range, &mut rest).await? {
-                if let Ok(pair) = keys::decode_entry(entry)
-                    && pair.lease != 0
-                {
-                    self.repair_key(&pair.key).await?;
-                }
-            }
-        }
-        self.client.atomic(Atomic::new().put(keys::generation(), generation.to_string())).await?;
-        Ok(())
+/// How far the repair of a generation has come. It begins with the leases, and goes on with the records.
+///
+/// A repair that began again after each error or restart would renew the leases each time, and none would expire.
+#[derive(Debug, Default)]
+struct Progress {
+    generation: u64,
+    /// The next key, or nothing at the end.
+    next: Bytes,
+}
+
+impl Progress {
+    fn decode(mut value: Bytes) -> Self {
+        let generation = value.try_get_u64();
+        generation.map(|generation| Progress { generation, next: value }).unwrap_or_default()
     }
 
-    /// Returns the first entries of a range, and sets the rest. GC would overtake one snapshot for all of them.
-    async fn page(&self, range: KeyRange, rest: &mut Option<KeyRange>) -> Result<Vec<Entry>> {
+    fn encode(&self) -> Bytes {
+        [&self.generation.to_be_bytes()[..], &self.next].concat().into()
+    }
+
+    /// Starts again if this generation is a later one.
+    fn for_generation(self, generation: u64) -> Self {
+        if self.generation >= generation {
+            return self;
+        }
+        Progress { generation, next: keys::leases().start }
+    }
+
+    fn is_at_leases(&self) -> bool {
+        self.next.starts_with(&keys::leases().start)
+    }
+}
+
+impl<E: Environment> Layer<E> {
+    /// Repairs the leases after each recovery, until the future is dropped.
+    pub(crate) async fn repair_recoveries(&self) -> Infallible {
+        let all = KeyRange::prefix(RESERVED_PREFIX);
+        loop {
+            if let Ok(generation @ 1..) = self.client.generation(&all).await {
+                // Requests of clients report the same errors.
+                let _ = Box::pin(self.repair(generation)).await;
+            }
+            self.client.sleep(INTERVAL).await;
+        }
+    }
+
+    /// Finishes the repair for a generation of the layer's regions. It reads all keys, and deletes only those that a
+    /// lost commit has left without a lease. So clients and other layers may go on.
+    pub async fn repair(&self, generation: u64) -> Result<()> {
+        loop {
+            let (version, mut progress) = self.progress(generation).await?;
+            if progress.next.is_empty() {
+                return Ok(());
+            }
+            progress.next = if progress.is_at_leases() {
+                self.repair_leases(progress.next).await?.unwrap_or(keys::records().start)
+            } else {
+                self.repair_keys(progress.next).await?.unwrap_or_default()
+            };
+            let unchanged = Atomic::new().if_version(keys::repair(), version);
+            self.client.atomic(unchanged.put(keys::repair(), progress.encode())).await?;
+        }
+    }
+
+    /// Returns whether a recovery may have lost a renewal that the repair has not made up for.
+    pub(super) async fn may_lack_renewals(&self) -> Result<bool> {
+        let generation = self.client.generation(&keys::leases()).await?;
+        Ok(generation > 0 && self.progress(generation).await?.1.is_at_leases())
+    }
+
+    async fn progress(&self, generation: u64) -> Result<(Timestamp, Progress)> {
+        let stored = self.client.get(keys::repair()).await?;
+        let (version, value) = stored.map(|it| (it.version, it.value)).unwrap_or_default();
+        Ok((version, Progress::decode(value).for_generation(generation)))
+    }
+
+    /// Repairs a page of leases, and returns the start of the next one.
+    async fn repair_leases(&self, start: Bytes) -> Result<Option<Bytes>> {
+        let (entries, next) = self.page(KeyRange::new(start, keys::leases().end)).await?;
+        let leases: BTreeSet<_> = entries.iter().filter_map(|it| keys::lease_of(&it.key)).collect();
+        try_join_all(leases.into_iter().map(|lease| self.repair_lease(lease))).await?;
+        Ok(next)
+    }
+
+    /// Repairs a page of records, and returns the start of the next one.
+    async fn repair_keys(&self, start: Bytes) -> Result<Option<Bytes>> {
+        let (entries, next) = self.page(KeyRange::new(start, keys::records().end)).await?;
+        for entry in entries {
+            if let Ok(pair) = keys::decode_entry(entry)
+                && pair.lease != 0
+            {
+                self.repair_key(&pair.key).await?;
+            }
+        }
+        Ok(next)
+    }
+
+    /// Returns the first entries of a range, and the start of the rest. GC would overtake one snapshot for all of them.
+    async fn page(&self, range: KeyRange) -> Result<(Vec<Entry>, Option<Bytes>)> {
         let snapshot = self.client.snapshot(self.client.timestamp().await?);
-        let page = snapshot.scan(range.clone()).versioned().limit(PAGE).page().await?;
-        *rest = page.next.map(|next| KeyRange::new(next, range.end));
-        Ok(page.pairs)
+        let page = snapshot.scan(range).versioned().limit(PAGE).page().await?;
+        Ok((page.pairs, page.next))
     }
 
     /// Closes a lease whose two keys disagree, and renews any other. Its last renewal may be lost, or its revoke, after

@@ -9,7 +9,6 @@
 mod grpc;
 mod json;
 mod pages;
-mod recovery;
 mod rpcs;
 mod status;
 
@@ -98,7 +97,6 @@ pub async fn serve_etcd(
         (served, ()) = async { tokio::join!(grpc, http) } => served,
         () = late => Ok(()),
         never = Box::pin(layer.run()) => match never {},
-        never = Box::pin(recovery::repair(&layer, &client, logger)) => match never {},
     };
     let _ = timeout(WITHDRAWAL_TIMEOUT, layer.await_withdrawals()).await;
     served.map_err(|error| GatewayError::Failed(error.to_string()))

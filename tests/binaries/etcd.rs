@@ -1,0 +1,133 @@
+//! The etcd layer on a real cluster, stopped at points that its clients cannot choose. Those are in `tests/etcd-layer`.
+
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+use etcd_layer::{Budget, Layer, Member};
+use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
+use proto::v3lockpb::LockRequest;
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings, ctl};
+use test_support::wait::{eventually, until};
+use tinykv_client::{Atomic, Client, Config, RESERVED_PREFIX, Transaction};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+const UNLIMITED: Budget<'static> = &|_| true;
+
+/// Returns a layer, and a client that can write its keys.
+async fn connect(cluster: &Cluster) -> (Layer, Client) {
+    let patience = Duration::from_secs(5);
+    let config =
+        Config { operation_total: patience, transact_total: patience, ..Config::default() };
+    let client = Client::connect_with(cluster.address(), config).await.unwrap();
+    (Layer::new(client.clone(), Member::default()), client.with_reserved_keys())
+}
+
+/// Returns a stored key of a lease. `docs/etcd-layer.md` lists them.
+fn stored(kind: &str, lease: i64, suffix: &str) -> Vec<u8> {
+    [RESERVED_PREFIX, kind.as_bytes(), &lease.to_be_bytes(), suffix.as_bytes()].concat()
+}
+
+/// Blocks the writers of a key until the transaction ends.
+async fn block(client: &Client, key: Vec<u8>) -> Transaction {
+    let mut holder = client.begin().await.unwrap();
+    holder.lock_keys([key]).await.unwrap();
+    holder
+}
+
+async fn grant_with_key(layer: &Layer, id: i64, ttl: i64) {
+    layer.lease_grant(LeaseGrantRequest { ttl, id }).await.unwrap();
+    let put = PutRequest { key: id.to_string().into(), lease: id, ..PutRequest::default() };
+    layer.put(put, UNLIMITED).await.unwrap();
+}
+
+async fn exists(layer: &Layer, key: &'static str) -> bool {
+    let read = RangeRequest { key: key.into(), ..RangeRequest::default() };
+    layer.range(read, UNLIMITED).await.unwrap().count == 1
+}
+
+/// Recovers a cluster of three stores from the first one.
+async fn recover(cluster: &mut Cluster, client: &Client) {
+    until("three replicas", async || {
+        let found = client.scheduler().scan_regions(b"", b"", 0).await.unwrap();
+        found.first().is_some_and(|it| it.region.voters().count() == 3)
+    })
+    .await;
+    eventually("equal replicas", async || cluster.ctl("check").result().ok()).await;
+    let mut lost = client.scheduler().stores(false).await.unwrap();
+    lost.retain(|store| store.address != cluster.store_address(0));
+    let lost = format!("--lost={},{}", lost[0].id, lost[1].id);
+    (0..3).for_each(|store| cluster.kill_store(store));
+    ctl(["recover", cluster.data_of(0).to_str().unwrap(), "--yes", &lost]).success();
+    cluster.start_store(0);
+    until("a leader", async || client.get("any").await.is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn no_lease_expires_between_a_recovery_and_its_renewal() {
+    let mut cluster = Cluster::start(3, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    grant_with_key(&layer, 1, 3600).await;
+    grant_with_key(&layer, 2, 2).await;
+    recover(&mut cluster, &client).await;
+
+    let holder = block(&client, stored("l", 1, "r")).await;
+    let expiry = || async {
+        tokio::select! {
+            never = Box::pin(layer.run()) => match never {},
+            () = until("the expiry", async || !exists(&layer, "2").await) => {}
+        }
+    };
+    timeout(Duration::from_secs(8), expiry()).await.expect_err("the repair cannot finish");
+    drop(holder);
+    expiry().await;
+    assert!(exists(&layer, "1").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_repair_that_fails_at_a_key_does_not_renew_the_leases_again() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    grant_with_key(&layer, 1, 3600).await;
+    let renewal = async || client.get(stored("l", 1, "r")).await.unwrap().unwrap().version;
+    let granted = renewal().await;
+    let attachment = stored("a", 1, "1");
+    client.atomic(Atomic::new().delete(attachment.clone())).await.unwrap();
+
+    let holder = block(&client, attachment.clone()).await;
+    layer.repair(1).await.unwrap_err();
+    let renewed = renewal().await;
+    assert!(renewed > granted);
+    drop(holder);
+    layer.repair(1).await.unwrap();
+    assert_eq!(renewal().await, renewed);
+    assert!(client.get(attachment).await.unwrap().is_some());
+}
+
+/// Tells that a future is ready, without polling it.
+#[derive(Default)]
+struct Wakeup(Notify);
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_candidate_withdraws_if_its_victory_is_not_received() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, _) = connect(&cluster).await;
+    grant_with_key(&layer, 1, 3600).await;
+    let wakeup = Arc::new(Wakeup::default());
+    let waker = Waker::from(Arc::clone(&wakeup));
+    let mut lock = Box::pin(layer.lock(LockRequest { name: "mutex".into(), lease: 1 }));
+    assert!(lock.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+    wakeup.0.notified().await;
+    assert!(exists(&layer, "mutex/1").await);
+    drop(lock);
+    layer.await_withdrawals().await;
+    assert!(!exists(&layer, "mutex/1").await);
+}
