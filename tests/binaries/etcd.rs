@@ -5,7 +5,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use etcd_layer::{Budget, Layer, Member};
-use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest};
 use proto::v3lockpb::LockRequest;
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings, ctl};
@@ -104,6 +104,19 @@ async fn a_repair_that_fails_at_a_key_does_not_renew_the_leases_again() {
     layer.repair(1).await.unwrap();
     assert_eq!(renewal().await, renewed);
     assert!(client.get(attachment).await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_repair_attaches_no_key_to_a_later_lease_with_the_same_id() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    grant_with_key(&layer, 1, 3600).await;
+    client.atomic(Atomic::new().delete(stored("a", 1, "1"))).await.unwrap();
+    layer.lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
+    layer.lease_grant(LeaseGrantRequest { ttl: 3600, id: 1 }).await.unwrap();
+    assert!(exists(&layer, "1").await);
+    layer.repair(1).await.unwrap();
+    assert!(!exists(&layer, "1").await);
 }
 
 /// Tells that a future is ready, without polling it.

@@ -108,13 +108,9 @@ impl<E: Environment> Layer<E> {
     /// Repairs a page of records, and returns the start of the next one.
     async fn repair_keys(&self, start: Bytes) -> Result<Option<Bytes>> {
         let (entries, next) = self.page(KeyRange::new(start, keys::records().end)).await?;
-        for entry in entries {
-            if let Ok(pair) = keys::decode_entry(entry)
-                && pair.lease != 0
-            {
-                self.repair_key(&pair.key).await?;
-            }
-        }
+        let pairs = entries.into_iter().filter_map(|entry| keys::decode_entry(entry).ok());
+        let leased: Vec<_> = pairs.filter(|pair| pair.lease != 0).map(|pair| pair.key).collect();
+        try_join_all(leased.iter().map(|key| self.repair_key(key))).await?;
         Ok(next)
     }
 
@@ -144,15 +140,18 @@ impl<E: Environment> Layer<E> {
     async fn repair_key(&self, key: &[u8]) -> Result<()> {
         let stored = &keys::record(key);
         let repair = async move |txn: &mut Transaction<E>| -> Result<()> {
-            let Some(record) = txn.get(stored.clone()).await? else { return Ok(()) };
-            let lease = keys::decode(stored, record, Timestamp::ZERO)?.lease;
+            let Some(record) = txn.get_versioned(stored.clone()).await? else { return Ok(()) };
+            let written = record.version;
+            let lease = keys::decode_entry(record)?.lease;
             let attachment = keys::attachment(lease, key);
             let is_attached = txn.get(attachment.clone()).await?.is_some();
             let exists = txn.get(keys::renewal(lease)).await?.is_some();
             if lease == 0 || (is_attached && exists) {
                 return Ok(());
             }
-            if txn.get(keys::open(lease)).await?.is_some() {
+            // A later grant may have reused the id of a lease that was revoked without this key.
+            let grant = txn.get_versioned(keys::open(lease)).await?;
+            if grant.is_some_and(|grant| grant.version <= written) {
                 return Ok(txn.put(attachment, "")?);
             }
             txn.delete(attachment)?;
