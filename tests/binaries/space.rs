@@ -30,6 +30,9 @@ const LIVE_KEYS: usize = 30_000;
 /// Too long for a commit record, and tiny when compressed.
 const LIVE_VALUE: &[u8] = &[0; 260];
 
+/// Without optimisation, a store on a busy machine needs longer for all keys than a request may take.
+const KEYS_PER_COMMIT: usize = 500;
+
 type Pairs = Vec<(Bytes, Bytes)>;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -96,7 +99,7 @@ async fn delete(client: &Client, how: Delete, pairs: &Pairs) {
     let emptied: Pairs = pairs.iter().map(|(key, _)| (key.clone(), Bytes::new())).collect();
     match how {
         Delete::Keys => {
-            for pairs in pairs.chunks(500) {
+            for pairs in pairs.chunks(KEYS_PER_COMMIT) {
                 let mut txn = client.begin().await.unwrap();
                 pairs.iter().try_for_each(|(key, _)| txn.delete(key)).unwrap();
                 txn.commit().await.unwrap().settled().await;
@@ -108,7 +111,9 @@ async fn delete(client: &Client, how: Delete, pairs: &Pairs) {
             raw.delete_range("dead/".."dead0").await.unwrap();
         }
         Delete::Overwrite => {
-            commit(client, &emptied, false).await;
+            for pairs in emptied.chunks(KEYS_PER_COMMIT) {
+                commit(client, pairs, false).await;
+            }
             raw.batch_put(&emptied).await.unwrap();
         }
         Delete::ExpiryAndCrash => {
