@@ -241,17 +241,20 @@ impl Attempts {
 
 impl fmt::Display for Attempts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(last) = self.latest.back() else { return Ok(()) };
         let plural = if self.count == 1 { "" } else { "s" };
-        match self.latest.back() {
-            None => Ok(()),
-            Some(Attempt { target, outcome }) => {
-                write!(
-                    f,
-                    " ({} failed attempt{plural}, the last at {target}: {outcome})",
-                    self.count
-                )
-            }
+        write!(f, " ({} failed attempt{plural}, the last at {last}", self.count)?;
+        // After each timeout at a slow leader the client tries a follower, whose response would hide the cause.
+        if let Some(other) = self.latest.iter().rfind(|it| it.outcome != last.outcome) {
+            write!(f, "; an earlier one at {other}")?;
         }
+        f.write_str(")")
+    }
+}
+
+impl fmt::Display for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.target, self.outcome)
     }
 }
 
@@ -311,6 +314,19 @@ mod tests {
             error.to_string(),
             "cannot get: no attempt succeeded in time (10 failed attempts, the last at store 10: \
              not the leader)"
+        );
+    }
+
+    #[test]
+    fn the_response_of_a_follower_does_not_hide_a_slow_leader() {
+        let mut attempts = Attempts::default();
+        attempts.add("store 1", "no response within 5s");
+        attempts.add("store 2", "not the leader");
+        attempts.add("store 3", "not the leader");
+        assert_eq!(
+            attempts.to_string(),
+            " (3 failed attempts, the last at store 3: not the leader; \
+             an earlier one at store 1: no response within 5s)"
         );
     }
 }
