@@ -63,10 +63,9 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 pub use proto::Timestamp;
 pub use rpc::keys::check_pair;
-use rpc::keys::encode;
+use rpc::keys::{encode, encode_end};
 use rpc::request::Requests;
 use rpc::{Cluster, SchedulerClient};
 pub use rpc::{Config, Environment, Error, Network, Result, error};
@@ -198,7 +197,7 @@ impl<E: Environment> Client<E> {
     /// `tinykv-ctl recover` may have lost commits there, and rises with each recovery.
     pub async fn generation(&self, range: &KeyRange) -> Result<u64> {
         let mut key = encode(&range.start);
-        let end = if range.end.is_empty() { Bytes::new() } else { encode(&range.end) };
+        let end = encode_end(&range.end);
         let mut highest = 0;
         loop {
             let found = self.requests.environment.region(&key).await?;

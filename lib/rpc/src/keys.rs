@@ -10,6 +10,11 @@ pub fn encode(key: &[u8]) -> Bytes {
     codec::boundary::at(key).into()
 }
 
+/// Encodes the end of a range. An empty one stands for the end of the key space, and stays empty.
+pub fn encode_end(end: &[u8]) -> Bytes {
+    if end.is_empty() { Bytes::new() } else { encode(end) }
+}
+
 /// Returns the first user key at or after the boundary of a region. The end of a region that contains an encoded key
 /// gives an empty key only if it is the end of the key space.
 pub fn first_key(boundary: &[u8]) -> Bytes {

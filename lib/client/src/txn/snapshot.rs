@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::kvrpcpb::{GetRequest, KvPair, ScanRequest};
 use proto::region::{ends_within, is_before_end};
-use rpc::keys::{check_key, encode, first_key};
+use rpc::keys::{check_key, encode, encode_end, first_key};
 
 use crate::entry::Versions;
 use crate::into_bytes::IntoBytes;
@@ -139,7 +139,7 @@ impl<E: Environment> Snapshot<E> {
         if !scan.is_reverse {
             return self.requests.locate(operation, &encode(&scan.start)).await;
         }
-        let mut end = if scan.end.is_empty() { Bytes::new() } else { encode(&scan.end) };
+        let mut end = encode_end(&scan.end);
         loop {
             let route = self.requests.locate_before(operation, &end).await?;
             // A region with a raw boundary may start before the end of the range, and have no key before it.
