@@ -1,18 +1,26 @@
-//! The etcd layer on a real cluster, stopped at points that its clients cannot choose. Those are in `tests/etcd-layer`.
+//! The etcd layer on a real cluster, stopped at points that a client cannot choose. `tests/etcd-layer` has the tests with clients.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use etcd_layer::{Budget, Layer, Member};
+use etcd_layer::{Budget, Error, Layer, Member};
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest};
+use proto::kvrpcpb;
+use proto::metapb::{Peer, Region};
 use proto::v3lockpb::LockRequest;
-use rpc::Cluster as _;
+use proto::{StoreId, Timestamp};
+use rpc::failure::Failure;
+use rpc::keys::encode;
+use rpc::{Cluster as _, Environment, Network, Rpc};
 use test_support::cluster::{Cluster, Settings, ctl};
 use test_support::wait::{eventually, until};
 use tinykv_client::{Atomic, Client, Config, RESERVED_PREFIX, Transaction};
 use tokio::sync::Notify;
 use tokio::time::timeout;
+use util::Rng;
+use util::clock::SystemClock;
 
 const UNLIMITED: Budget<'static> = &|_| true;
 
@@ -43,9 +51,21 @@ async fn grant_with_key(layer: &Layer, id: i64, ttl: i64) {
     layer.put(put, UNLIMITED).await.unwrap();
 }
 
-async fn exists(layer: &Layer, key: &'static str) -> bool {
+async fn exists(layer: &Layer<impl Environment>, key: &'static str) -> bool {
     let read = RangeRequest { key: key.into(), ..RangeRequest::default() };
     layer.range(read, UNLIMITED).await.unwrap().count == 1
+}
+
+/// Does the background work until a key has expired.
+async fn await_expiry(
+    layer: &Layer<impl Environment>,
+    key: &'static str,
+    on_repair_error: impl Fn(Error),
+) {
+    tokio::select! {
+        never = Box::pin(layer.run(on_repair_error)) => match never {},
+        () = until("the expiry", async || !exists(layer, key).await) => {}
+    }
 }
 
 /// Recovers a cluster of three stores from the first one.
@@ -74,16 +94,71 @@ async fn no_lease_expires_between_a_recovery_and_its_renewal() {
     recover(&mut cluster, &client).await;
 
     let holder = block(&client, stored("l", 1, "r")).await;
-    let expiry = || async {
-        tokio::select! {
-            never = Box::pin(layer.run()) => match never {},
-            () = until("the expiry", async || !exists(&layer, "2").await) => {}
-        }
-    };
-    timeout(Duration::from_secs(8), expiry()).await.expect_err("the repair cannot finish");
+    let has_failed = Cell::new(false);
+    let mut expiry = Box::pin(await_expiry(&layer, "2", |_| has_failed.set(true)));
+    timeout(Duration::from_secs(8), &mut expiry).await.expect_err("the repair cannot finish");
+    tokio::select! {
+        () = &mut expiry => panic!("the lease has expired before the repair"),
+        () = until("the error of the repair", async || has_failed.get()) => {}
+    }
     drop(holder);
-    expiry().await;
+    expiry.await;
     assert!(exists(&layer, "1").await);
+}
+
+/// A cluster whose scheduler knows no region at the first key of the layer.
+struct WithGap(Network);
+
+impl Environment for WithGap {
+    async fn region(&self, key: &[u8]) -> rpc::Result<Option<(Region, Option<Peer>)>> {
+        if key == encode(RESERVED_PREFIX) { Ok(None) } else { self.0.region(key).await }
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.0.sleep(duration).await;
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.spawn(task);
+    }
+
+    async fn timestamp(&self) -> rpc::Result<Timestamp> {
+        self.0.timestamp().await
+    }
+
+    async fn set_service_safe_point(
+        &self,
+        name: &str,
+        at: Timestamp,
+        period: Duration,
+    ) -> rpc::Result<Timestamp> {
+        self.0.set_service_safe_point(name, at, period).await
+    }
+
+    async fn call<R: Rpc>(
+        &self,
+        request: &R,
+        context: kvrpcpb::Context,
+    ) -> Result<R::Response, Failure> {
+        self.0.call(request, context).await
+    }
+
+    fn forget_store(&self, store: StoreId) {
+        self.0.forget_store(store);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn leases_expire_after_a_recovery_while_another_region_is_unknown() {
+    let mut cluster = Cluster::start(3, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    grant_with_key(&layer, 1, 2).await;
+    recover(&mut cluster, &client).await;
+
+    let config = Config::default();
+    let network = WithGap(Network::new(client.scheduler().clone(), &config));
+    let client = Client::with_environment(network, config, Arc::new(SystemClock), Rng::new(1));
+    await_expiry(&Layer::new(client, Member::default()), "1", drop).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

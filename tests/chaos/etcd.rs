@@ -34,7 +34,7 @@ pub(crate) async fn lock(mut task: Task) {
     };
     tokio::select! {
         () = turns => {}
-        never = layer.run() => match never {},
+        never = layer.run(drop) => match never {},
     }
 }
 

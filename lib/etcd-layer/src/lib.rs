@@ -99,9 +99,11 @@ impl<E: Environment> Layer<E> {
         }
     }
 
-    /// Does the background work, until the future is dropped.
-    pub async fn run(&self) -> Infallible {
-        join3(self.expire_leases(), self.repair_recoveries(), self.follow_intents()).await.0
+    /// Does the background work, until the future is dropped. It reports each failed attempt of the
+    /// [repair](Self::repair) after a recovery, which no request would show.
+    pub async fn run(&self, on_repair_error: impl Fn(Error)) -> Infallible {
+        let repair = self.repair_recoveries(on_repair_error);
+        join3(self.expire_leases(), repair, self.follow_intents()).await.0
     }
 
     /// Returns a header with the current revision. It fails unless the keys of the layer can be read.

@@ -144,7 +144,7 @@ pub async fn connect(
 }
 
 /// Returns an error message that includes the sources of the error.
-pub(crate) fn with_sources(error: &dyn std::error::Error) -> String {
+pub fn with_sources(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {

@@ -13,7 +13,7 @@ use tinykv_client::{
 };
 
 use super::revoke::CLOSED;
-use crate::{Layer, Result, keys};
+use crate::{Error, Layer, Result, keys};
 
 /// The pause between two checks. A layer may outlive a recovery.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -56,14 +56,21 @@ impl Progress {
 
 impl<E: Environment> Layer<E> {
     /// Repairs the leases after each recovery, until the future is dropped.
-    pub(crate) async fn repair_recoveries(&self) -> Infallible {
-        let all = KeyRange::prefix(RESERVED_PREFIX);
+    pub(crate) async fn repair_recoveries(&self, on_error: impl Fn(Error)) -> Infallible {
         loop {
-            if let Ok(generation @ 1..) = self.client.generation(&all).await {
-                // Requests of clients report the same errors.
-                let _ = Box::pin(self.repair(generation)).await;
+            if let Some(generation @ 1..) = self.known_generation().await {
+                Box::pin(self.repair(generation)).await.unwrap_or_else(&on_error);
             }
             self.client.sleep(INTERVAL).await;
+        }
+    }
+
+    /// Returns the generation of the layer's regions, or at least of those with leases. Expiry waits for their repair,
+    /// so a region of other keys that the scheduler does not know must not delay it.
+    async fn known_generation(&self) -> Option<u64> {
+        match self.client.generation(&KeyRange::prefix(RESERVED_PREFIX)).await {
+            Ok(generation) => Some(generation),
+            Err(_) => self.client.generation(&keys::leases()).await.ok(),
         }
     }
 

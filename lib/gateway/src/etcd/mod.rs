@@ -19,12 +19,13 @@ use std::time::Duration;
 use axum::middleware::from_fn_with_state;
 use etcd_layer::{Layer, Member};
 use rpc::Cluster as _;
+use rpc::dial::with_sources;
 use security::Security;
 use server_common::http::{self, Mode};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::{Listener, Transport};
-use slog::Logger;
+use slog::{Logger, warn};
 use tinykv_client::Client;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -93,10 +94,14 @@ pub async fn serve_etcd(
             () = stopping.asked() => sleep(DRAIN_TIMEOUT).await,
         }
     };
+    let on_repair_error = |error| {
+        warn!(logger, "cannot repair etcd's leases after a recovery, so they may not expire; trying again";
+            "error" => with_sources(&error));
+    };
     let served = tokio::select! {
         (served, ()) = async { tokio::join!(grpc, http) } => served,
         () = late => Ok(()),
-        never = Box::pin(layer.run()) => match never {},
+        never = Box::pin(layer.run(on_repair_error)) => match never {},
     };
     let _ = timeout(WITHDRAWAL_TIMEOUT, layer.await_withdrawals()).await;
     served.map_err(|error| GatewayError::Failed(error.to_string()))

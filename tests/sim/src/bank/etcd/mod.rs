@@ -109,7 +109,7 @@ impl Gateway {
         let generation = if rng.chance(1, 4) { self.environment.next_ts() } else { 0 };
         let repair = async { self.check(self.layer.repair(generation).await) };
         let uptime = Duration::from_millis(rng.range(2000..20_000));
-        self.environment.time.within(uptime, Box::pin(join(repair, self.layer.run()))).await;
+        self.environment.time.within(uptime, Box::pin(join(repair, self.layer.run(drop)))).await;
     }
 
     /// Ends when all leases have expired.
@@ -119,7 +119,7 @@ impl Gateway {
                 self.environment.time.sleep(Duration::from_millis(500)).await;
             }
         };
-        select(Box::pin(gone), Box::pin(self.layer.run())).await;
+        select(Box::pin(gone), Box::pin(self.layer.run(drop))).await;
     }
 
     fn claim(&self, claim: Claim) {
