@@ -26,7 +26,10 @@ const UNLIMITED: Budget<'static> = &|_| true;
 
 /// Returns a layer, and a client that can write its keys.
 async fn connect(cluster: &Cluster) -> (Layer, Client) {
-    let patience = Duration::from_secs(5);
+    connect_with_timeout(cluster, Duration::from_secs(5)).await
+}
+
+async fn connect_with_timeout(cluster: &Cluster, patience: Duration) -> (Layer, Client) {
     let config =
         Config { operation_total: patience, transact_total: patience, ..Config::default() };
     let client = Client::connect_with(cluster.address(), config).await.unwrap();
@@ -65,6 +68,31 @@ async fn await_expiry(
     tokio::select! {
         never = Box::pin(layer.run(on_repair_error)) => match never {},
         () = until("the expiry", async || !exists(layer, key).await) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn blocked_revokes_do_not_stop_the_expiry_of_other_leases() {
+    let cluster = Cluster::start(1, &Settings::default());
+    // No timeout frees a revoker.
+    let (layer, client) = connect_with_timeout(&cluster, Duration::from_hours(1)).await;
+    let mut holder = client.begin().await.unwrap();
+    for id in 100..150 {
+        grant_with_key(&layer, id, 2).await;
+        holder.lock_keys([stored("a", id, &id.to_string())]).await.unwrap();
+    }
+    grant_with_key(&layer, 1, 4).await;
+    let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
+
+    let check = async {
+        until("the expiry", async || !exists(&layer, "1").await).await;
+        assert_eq!(leases().await, 50);
+        drop(holder);
+        until("the blocked revokes", async || leases().await == 0).await;
+    };
+    tokio::select! {
+        never = Box::pin(layer.run(drop)) => match never {},
+        () = Box::pin(check) => {}
     }
 }
 

@@ -30,8 +30,10 @@ pub(super) struct Deadlines {
     /// The renewals are known up to this timestamp.
     known_until: Timestamp,
     leases: BTreeMap<i64, (Renewal, Duration)>,
-    /// The leases by their deadline, except those that are being revoked.
+    /// The leases by their deadline, until the first attempt to revoke them.
     queue: BTreeSet<(Duration, i64)>,
+    /// The same for closed leases, and for those whose revoke has failed.
+    retries: BTreeSet<(Duration, i64)>,
 }
 
 impl Deadlines {
@@ -64,6 +66,7 @@ impl Deadlines {
     pub(super) fn remove(&mut self, lease: i64) {
         if let Some((_, deadline)) = self.leases.remove(&lease) {
             self.queue.remove(&(deadline, lease));
+            self.retries.remove(&(deadline, lease));
         }
     }
 
@@ -71,6 +74,7 @@ impl Deadlines {
     pub(super) fn retain(&mut self, found: &BTreeSet<i64>) {
         self.leases.retain(|lease, _| found.contains(lease));
         self.queue.retain(|(_, lease)| found.contains(lease));
+        self.retries.retain(|(_, lease)| found.contains(lease));
     }
 
     /// Ends a step that has taken this long, and has read the renewals up to a timestamp.
@@ -82,8 +86,7 @@ impl Deadlines {
     /// Returns an expired lease. It is not returned again before [`retry`](Self::retry).
     pub(super) fn pop_expired(&mut self) -> Option<Renewal> {
         loop {
-            let (_, lease) = *self.queue.first().filter(|(due, _)| *due <= self.available)?;
-            self.queue.pop_first();
+            let lease = self.pop_due()?;
             let (renewal, _) = self.leases[&lease];
             let age_ms =
                 self.known_until.physical_ms().saturating_sub(renewal.version.physical_ms());
@@ -95,10 +98,21 @@ impl Deadlines {
         }
     }
 
-    /// Returns a lease to the queue after a failed revoke, unless it has changed since.
+    /// Takes the latest first attempt that is due, so that it waits for no backlog. Otherwise takes the oldest retry.
+    fn pop_due(&mut self) -> Option<i64> {
+        let due = ..=(self.available, i64::MAX);
+        let first_attempt = self.queue.range(due).next_back();
+        let next = *first_attempt.or_else(|| self.retries.range(due).next())?;
+        self.queue.remove(&next);
+        self.retries.remove(&next);
+        Some(next.1)
+    }
+
+    /// Schedules another attempt after a failed revoke, unless the lease has changed since.
     pub(super) fn retry(&mut self, renewal: Renewal) {
         if self.is_known(renewal) {
-            self.schedule(renewal, STEP_MAX + renewal.ttl.min(RETRY_MAX));
+            let entry = self.set_deadline(renewal, STEP_MAX + renewal.ttl.min(RETRY_MAX));
+            self.retries.insert(entry);
         }
     }
 
@@ -117,10 +131,18 @@ impl Deadlines {
     }
 
     fn schedule(&mut self, renewal: Renewal, wait: Duration) {
+        let entry = self.set_deadline(renewal, wait);
+        let is_closed = renewal.ttl.is_zero();
+        let queue = if is_closed { &mut self.retries } else { &mut self.queue };
+        queue.insert(entry);
+    }
+
+    /// Returns the entry for one of the queues.
+    fn set_deadline(&mut self, renewal: Renewal, wait: Duration) -> (Duration, i64) {
         self.remove(renewal.lease);
         let deadline = self.available + wait;
         self.leases.insert(renewal.lease, (renewal, deadline));
-        self.queue.insert((deadline, renewal.lease));
+        (deadline, renewal.lease)
     }
 }
 
@@ -182,6 +204,22 @@ mod tests {
         let mut deadlines = Deadlines::default();
         deadlines.resume(RENEWAL, Duration::from_secs(6));
         assert_eq!(steps(&mut deadlines, 250, 3_600_000), 20);
+    }
+
+    #[test]
+    fn the_latest_first_attempt_comes_first_and_the_retries_take_turns() {
+        let lease = |lease, ttl| Renewal { lease, ttl: Duration::from_secs(ttl), ..RENEWAL };
+        let mut deadlines = Deadlines::default();
+        deadlines.renew(lease(1, 2));
+        steps(&mut deadlines, 250, 250);
+        deadlines.retry(lease(1, 2));
+        deadlines.renew(lease(2, 0));
+        deadlines.renew(lease(3, 3));
+        deadlines.renew(lease(4, 4));
+        deadlines.renew(lease(5, 60));
+        (0..20).for_each(|_| deadlines.step(STEP_MAX, Timestamp::from_physical_ms(3_600_000)));
+        let order = std::iter::from_fn(|| deadlines.pop_expired()).map(|it| it.lease);
+        assert_eq!(order.collect::<Vec<_>>(), [4, 3, 2, 1]);
     }
 
     #[test]

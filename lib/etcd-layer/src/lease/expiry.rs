@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use futures_util::TryStreamExt as _;
 use futures_util::future::{join_all, join3};
 use parking_lot::Mutex;
 use tinykv_client::{Atomic, Environment, Event, ProgressRequests, Timestamp};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::checkpoint::Checkpoint;
 use super::deadlines::{Deadlines, Renewal, STEP_MAX};
@@ -24,6 +25,12 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of concurrent revokes. A backlog must leave room for the requests of clients.
 const REVOKERS: usize = 32;
 
+/// A revoke that takes longer than this is slow. Its keys may be in an unavailable region.
+const SLOW: Duration = Duration::from_secs(1);
+
+/// The number of slow revokes that may continue. The other revokers must stay free for the leases of other regions.
+const SLOW_REVOKES_MAX: usize = REVOKERS / 2;
+
 /// A version of the checkpoint, and the available time of this process that it may include.
 #[derive(Clone, Copy)]
 struct Counted {
@@ -35,13 +42,18 @@ struct Expiry<'a, E> {
     layer: &'a Layer<E>,
     deadlines: Mutex<Deadlines>,
     has_stepped: Notify,
+    slow_revokes: Semaphore,
 }
 
 impl<E: Environment> Layer<E> {
     /// Expires leases until the future is dropped. Any number of layers may do this at the same time.
     pub(crate) async fn expire_leases(&self) -> Infallible {
-        let expiry =
-            Expiry { layer: self, deadlines: Mutex::default(), has_stepped: Notify::new() };
+        let expiry = Expiry {
+            layer: self,
+            deadlines: Mutex::default(),
+            has_stepped: Notify::new(),
+            slow_revokes: Semaphore::new(SLOW_REVOKES_MAX),
+        };
         let revokers = join_all((0..REVOKERS).map(|_| expiry.revoke_expired()));
         join3(expiry.observe(), expiry.keep_checkpoint(), revokers).await.0
     }
@@ -157,9 +169,22 @@ impl<E: Environment> Expiry<'_, E> {
                 self.has_stepped.notified().await;
                 continue;
             };
-            if Box::pin(self.revoke(renewal)).await.is_err() {
+            let is_done = tokio::select! {
+                biased;
+                result = Box::pin(self.revoke(renewal)) => result.is_ok(),
+                () = self.too_slow() => false,
+            };
+            if !is_done {
                 self.deadlines.lock().retry(renewal);
             }
+        }
+    }
+
+    /// Ends if the revoke that starts now becomes slow while too many others are.
+    async fn too_slow(&self) {
+        self.layer.client.sleep(SLOW).await;
+        if let Ok(_permit) = self.slow_revokes.try_acquire() {
+            pending::<()>().await;
         }
     }
 
