@@ -26,10 +26,7 @@ const UNLIMITED: Budget<'static> = &|_| true;
 
 /// Returns a layer, and a client that can write its keys.
 async fn connect(cluster: &Cluster) -> (Layer, Client) {
-    connect_with_timeout(cluster, Duration::from_secs(5)).await
-}
-
-async fn connect_with_timeout(cluster: &Cluster, patience: Duration) -> (Layer, Client) {
+    let patience = Duration::from_secs(5);
     let config =
         Config { operation_total: patience, transact_total: patience, ..Config::default() };
     let client = Client::connect_with(cluster.address(), config).await.unwrap();
@@ -71,31 +68,6 @@ async fn await_expiry(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn blocked_revokes_do_not_stop_the_expiry_of_other_leases() {
-    let cluster = Cluster::start(1, &Settings::default());
-    // No timeout frees a revoker.
-    let (layer, client) = connect_with_timeout(&cluster, Duration::from_hours(1)).await;
-    let mut holder = client.begin().await.unwrap();
-    for id in 100..150 {
-        grant_with_key(&layer, id, 2).await;
-        holder.lock_keys([stored("a", id, &id.to_string())]).await.unwrap();
-    }
-    grant_with_key(&layer, 1, 4).await;
-    let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
-
-    let check = async {
-        until("the expiry", async || !exists(&layer, "1").await).await;
-        assert_eq!(leases().await, 50);
-        drop(holder);
-        until("the blocked revokes", async || leases().await == 0).await;
-    };
-    tokio::select! {
-        never = Box::pin(layer.run(drop)) => match never {},
-        () = Box::pin(check) => {}
-    }
-}
-
 /// Recovers a cluster of three stores from the first one.
 async fn recover(cluster: &mut Cluster, client: &Client) {
     until("three replicas", async || {
@@ -134,12 +106,26 @@ async fn no_lease_expires_between_a_recovery_and_its_renewal() {
     assert!(exists(&layer, "1").await);
 }
 
-/// A cluster whose scheduler knows no region at the first key of the layer.
-struct WithGap(Network);
+enum Fault {
+    /// The scheduler knows no region at the first key of the layer.
+    Gap,
+    /// Each request to a store takes this much longer.
+    Latency(Duration),
+}
 
-impl Environment for WithGap {
+struct Faulty(Network, Fault);
+
+/// Returns another layer on the cluster of a client.
+fn faulty_layer(client: &Client, config: Config, fault: Fault) -> Layer<Faulty> {
+    let network = Faulty(Network::new(client.scheduler().clone(), &config), fault);
+    let client = Client::with_environment(network, config, Arc::new(SystemClock), Rng::new(1));
+    Layer::new(client, Member::default())
+}
+
+impl Environment for Faulty {
     async fn region(&self, key: &[u8]) -> rpc::Result<Option<(Region, Option<Peer>)>> {
-        if key == encode(RESERVED_PREFIX) { Ok(None) } else { self.0.region(key).await }
+        let is_unknown = matches!(self.1, Fault::Gap) && key == encode(RESERVED_PREFIX);
+        if is_unknown { Ok(None) } else { self.0.region(key).await }
     }
 
     async fn sleep(&self, duration: Duration) {
@@ -168,6 +154,9 @@ impl Environment for WithGap {
         request: &R,
         context: kvrpcpb::Context,
     ) -> Result<R::Response, Failure> {
+        if let Fault::Latency(latency) = self.1 {
+            self.sleep(latency).await;
+        }
         self.0.call(request, context).await
     }
 
@@ -183,10 +172,39 @@ async fn leases_expire_after_a_recovery_while_another_region_is_unknown() {
     grant_with_key(&layer, 1, 2).await;
     recover(&mut cluster, &client).await;
 
-    let config = Config::default();
-    let network = WithGap(Network::new(client.scheduler().clone(), &config));
-    let client = Client::with_environment(network, config, Arc::new(SystemClock), Rng::new(1));
-    await_expiry(&Layer::new(client, Member::default()), "1", drop).await;
+    await_expiry(&faulty_layer(&client, Config::default(), Fault::Gap), "1", drop).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn blocked_revokes_do_not_stop_the_expiry_of_a_large_lease() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    let mut holder = client.begin().await.unwrap();
+    for id in 100..150 {
+        grant_with_key(&layer, id, 2).await;
+        holder.lock_keys([stored("a", id, &id.to_string())]).await.unwrap();
+    }
+    grant_with_key(&layer, 1, 4).await;
+    for number in 0..320 {
+        let key = format!("large/{number}").into();
+        layer.put(PutRequest { key, lease: 1, ..PutRequest::default() }, UNLIMITED).await.unwrap();
+    }
+
+    // No timeout frees a revoker, and the reads of the large lease take more than a second.
+    let hour = Duration::from_hours(1);
+    let config = Config { operation_total: hour, transact_total: hour, ..Config::default() };
+    let expiring = faulty_layer(&client, config, Fault::Latency(Duration::from_millis(100)));
+    let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
+    let check = async {
+        until("the expiry", async || !exists(&layer, "1").await).await;
+        assert_eq!(leases().await, 50);
+        drop(holder);
+        until("the blocked revokes", async || leases().await == 0).await;
+    };
+    tokio::select! {
+        never = Box::pin(expiring.run(drop)) => match never {},
+        () = Box::pin(check) => {}
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

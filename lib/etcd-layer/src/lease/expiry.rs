@@ -25,11 +25,11 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of concurrent revokes. A backlog must leave room for the requests of clients.
 const REVOKERS: usize = 32;
 
-/// A revoke that takes longer than this is slow. Its keys may be in an unavailable region.
-const SLOW: Duration = Duration::from_secs(1);
+/// A revoke that makes no progress for this long has stalled. Its keys may be in an unavailable region.
+const STALL: Duration = Duration::from_millis(500);
 
-/// The number of slow revokes that may continue. The other revokers must stay free for the leases of other regions.
-const SLOW_REVOKES_MAX: usize = REVOKERS / 2;
+/// The number of stalled revokes that may continue. The other revokers must stay free for the leases of other regions.
+const STALLED_MAX: usize = REVOKERS / 2;
 
 /// A version of the checkpoint, and the available time of this process that it may include.
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ struct Expiry<'a, E> {
     layer: &'a Layer<E>,
     deadlines: Mutex<Deadlines>,
     has_stepped: Notify,
-    slow_revokes: Semaphore,
+    stalled: Semaphore,
 }
 
 impl<E: Environment> Layer<E> {
@@ -52,7 +52,7 @@ impl<E: Environment> Layer<E> {
             layer: self,
             deadlines: Mutex::default(),
             has_stepped: Notify::new(),
-            slow_revokes: Semaphore::new(SLOW_REVOKES_MAX),
+            stalled: Semaphore::new(STALLED_MAX),
         };
         let revokers = join_all((0..REVOKERS).map(|_| expiry.revoke_expired()));
         join3(expiry.observe(), expiry.keep_checkpoint(), revokers).await.0
@@ -169,10 +169,11 @@ impl<E: Environment> Expiry<'_, E> {
                 self.has_stepped.notified().await;
                 continue;
             };
+            let progress = Notify::new();
             let is_done = tokio::select! {
                 biased;
-                result = Box::pin(self.revoke(renewal)) => result.is_ok(),
-                () = self.too_slow() => false,
+                result = Box::pin(self.revoke(renewal, &progress)) => result.is_ok(),
+                () = self.give_up(&progress) => false,
             };
             if !is_done {
                 self.deadlines.lock().retry(renewal);
@@ -180,16 +181,22 @@ impl<E: Environment> Expiry<'_, E> {
         }
     }
 
-    /// Ends if the revoke that starts now becomes slow while too many others are.
-    async fn too_slow(&self) {
-        self.layer.client.sleep(SLOW).await;
-        if let Ok(_permit) = self.slow_revokes.try_acquire() {
+    /// Ends if a revoke stalls while too many others have.
+    async fn give_up(&self, progress: &Notify) {
+        loop {
+            tokio::select! {
+                biased;
+                () = progress.notified() => {}
+                () = self.layer.client.sleep(STALL) => break,
+            }
+        }
+        if let Ok(_permit) = self.stalled.try_acquire() {
             pending::<()>().await;
         }
     }
 
     /// Revokes a lease unless it has another renewal.
-    async fn revoke(&self, expired: Renewal) -> Result<()> {
+    async fn revoke(&self, expired: Renewal, progress: &Notify) -> Result<()> {
         let Renewal { lease, version, ttl } = expired;
         if !ttl.is_zero() {
             let unchanged = Atomic::new().if_version(keys::renewal(lease), version);
@@ -202,7 +209,7 @@ impl<E: Environment> Expiry<'_, E> {
             }
             self.layer.leases.expired.fetch_add(1, Ordering::Relaxed);
         }
-        self.layer.finish_revoke(lease).await.map(drop)
+        self.layer.finish_revoke_with(lease, || progress.notify_one()).await.map(drop)
     }
 }
 

@@ -45,12 +45,22 @@ impl<E: Environment> Layer<E> {
     ///
     /// No key can join the lease any more, and one that leaves it is a write conflict. So this needs no validation.
     pub(crate) async fn finish_revoke(&self, lease: i64) -> Result<Option<Timestamp>> {
+        self.finish_revoke_with(lease, || {}).await
+    }
+
+    /// The same, and calls `on_progress` before each read of records.
+    pub(super) async fn finish_revoke_with(
+        &self,
+        lease: i64,
+        on_progress: impl Fn() + Clone,
+    ) -> Result<Option<Timestamp>> {
         let finish = async move |txn: &mut Transaction<E>| -> Result<()> {
             if txn.get(keys::renewal(lease)).await?.is_none_or(|ttl| ttl != CLOSED) {
                 return Ok(());
             }
             let attachments = txn.scan(keys::attachments(lease)).await?;
             for step in attachments.chunks(RECORDS_STEP) {
+                on_progress();
                 delete_keys(txn, lease, step).await?;
             }
             Ok(txn.delete(keys::renewal(lease))?)
