@@ -98,7 +98,7 @@ impl Deadlines {
         }
     }
 
-    /// Takes the latest first attempt that is due, so that it waits for no backlog. Otherwise takes the oldest retry.
+    /// Takes the latest first attempt that is due, so that it overtakes an older backlog. Otherwise takes the oldest retry.
     fn pop_due(&mut self) -> Option<i64> {
         let due = ..=(self.available, i64::MAX);
         let first_attempt = self.queue.range(due).next_back();
