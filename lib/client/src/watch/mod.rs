@@ -11,6 +11,7 @@
 
 mod event;
 mod feed;
+mod pace;
 mod part;
 mod previous;
 mod progress;

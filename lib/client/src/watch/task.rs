@@ -7,6 +7,7 @@ use futures_util::future::select;
 use util_core::clock::Instant;
 
 use super::feed::{Feeds, Handle};
+use super::pace::Pace;
 use super::part::parts;
 use super::reader::{Batch, RETRY_PAUSE, ReadError, Reader};
 use super::waits::Waits;
@@ -15,12 +16,6 @@ use crate::Client;
 use proto::Timestamp;
 use rpc::Environment;
 use rpc::error::{Cause, Error, Result};
-
-/// The pause after a round with several transactions. The next round then gets more for the same cost.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
-
-/// The pause after a round without changes, so that wrong hints cannot cause a busy loop.
-const EMPTY_PAUSE: Duration = Duration::from_millis(10);
 
 /// How often a task looks for room in its feed.
 const POLL_PERIOD: Duration = Duration::from_millis(10);
@@ -32,6 +27,7 @@ struct Task<E> {
     reader: Reader<E>,
     waits: Waits,
     head: u64,
+    pace: Pace,
     /// The pause before the next wait.
     pause: Duration,
     progress_due: Instant,
@@ -47,6 +43,7 @@ pub(super) fn spawn<E: Environment>(client: &Client<E>, range: Range, feed: Hand
         waits: Waits::default(),
         head: feed.since,
         feed,
+        pace: Pace::new(client.now()),
         pause: Duration::ZERO,
         progress_due: client.requests.clock.now() + client.requests.config.watch_progress,
     };
@@ -143,11 +140,7 @@ impl<E: Environment> Task<E> {
     /// Notes a batch, and adds a progress notification if one is due.
     fn advance(&mut self, mut batch: Batch) -> Batch {
         let requests = &self.client.requests;
-        self.pause = match batch.events.len() {
-            0 => EMPTY_PAUSE,
-            1 => Duration::ZERO,
-            2.. => BUSY_PAUSE,
-        };
+        self.pause = self.pace.pause(batch.events.len(), requests.clock.now());
         if batch.events.is_empty()
             && batch.until > self.head
             && requests.clock.now() >= self.progress_due
