@@ -235,29 +235,41 @@ func TestLeasesExpireInTimeDespitePuts(t *testing.T) {
 	}
 }
 
-func TestManyLeasesExpireAtOnce(t *testing.T) {
-	f := start(t, cluster.Options{Gateways: 2})
-	total := int64(cluster.Size(100_000, 2000))
-	end := time.Now().Add(time.Duration(cluster.Size(150, 10)) * time.Second)
+// fillLeased writes keys that each have a lease of their own until the same time.
+func (f fixture) fillLeased(prefix string, total int64, end time.Time) {
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range 64 {
 		workers.Go(func() {
 			for i := next.Add(1); i <= total; i = next.Add(1) {
-				lease, err := f.Grant(t.Context(), int64(time.Until(end).Seconds()))
+				lease, err := f.Grant(f.Context(), int64(time.Until(end).Seconds()))
 				if err == nil {
-					_, err = f.Put(t.Context(), fmt.Sprint("leased/", i), "", clientv3.WithLease(lease.ID))
+					_, err = f.Put(f.Context(), fmt.Sprint(prefix, i), "", clientv3.WithLease(lease.ID))
 				}
-				if err != nil && err != rpctypes.ErrLeaseNotFound {
-					t.Error(err)
+				if err != nil {
+					f.Error(err)
 					return
 				}
 			}
 		})
 	}
 	workers.Wait()
+}
+
+func TestManyLeasesExpireAtOnce(t *testing.T) {
+	f := start(t, cluster.Options{Gateways: 2})
+	total := int64(cluster.Size(100_000, 2000))
+	// All grants must come before the common end, however fast this machine is.
+	const samples, margin = 20, 3
+	began := time.Now()
+	f.fillLeased("sample/", total/samples, began.Add(time.Hour))
+	end := time.Now().Add(5*time.Second + time.Since(began)*samples*margin)
+	f.fillLeased("leased/", total, end)
 	left := f.count("leased/")
 	t.Logf("%d leases, %v before their end", left, time.Until(end).Round(time.Second))
+	if int64(left) != total {
+		t.Fatal("some leases have expired before the last grant")
+	}
 	for time.Sleep(time.Until(end)); left > 0; {
 		before := left
 		cluster.WaitUntil(t, "more leases expire", func() bool {
