@@ -2,22 +2,23 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use etcd_layer::{Budget, Error, Layer, Member};
+use etcd_layer::{Budget, Layer, Member, Warning};
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest};
 use proto::kvrpcpb;
 use proto::metapb::{Peer, Region};
 use proto::v3lockpb::LockRequest;
-use proto::{StoreId, Timestamp};
+use proto::{RegionId, StoreId, Timestamp};
 use rpc::failure::Failure;
 use rpc::keys::encode;
 use rpc::{Cluster as _, Environment, Network, Rpc};
 use test_support::cluster::{Cluster, Settings, ctl};
 use test_support::wait::{eventually, until};
 use tinykv_client::{Atomic, Client, Config, RESERVED_PREFIX, Transaction};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 use tokio::time::timeout;
 use util::Rng;
 use util::clock::SystemClock;
@@ -57,13 +58,9 @@ async fn exists(layer: &Layer<impl Environment>, key: &'static str) -> bool {
 }
 
 /// Does the background work until a key has expired.
-async fn await_expiry(
-    layer: &Layer<impl Environment>,
-    key: &'static str,
-    on_repair_error: impl Fn(Error),
-) {
+async fn await_expiry(layer: &Layer<impl Environment>, key: &'static str, warn: impl Fn(Warning)) {
     tokio::select! {
-        never = Box::pin(layer.run(on_repair_error)) => match never {},
+        never = Box::pin(layer.run(warn)) => match never {},
         () = until("the expiry", async || !exists(layer, key).await) => {}
     }
 }
@@ -95,7 +92,8 @@ async fn no_lease_expires_between_a_recovery_and_its_renewal() {
 
     let holder = block(&client, stored("l", 1, "r")).await;
     let has_failed = Cell::new(false);
-    let mut expiry = Box::pin(await_expiry(&layer, "2", |_| has_failed.set(true)));
+    let on_warning = |warning| has_failed.set(matches!(warning, Warning::RepairFailed(_)));
+    let mut expiry = Box::pin(await_expiry(&layer, "2", on_warning));
     timeout(Duration::from_secs(8), &mut expiry).await.expect_err("the repair cannot finish");
     tokio::select! {
         () = &mut expiry => panic!("the lease has expired before the repair"),
@@ -111,6 +109,25 @@ enum Fault {
     Gap,
     /// Each request to a store takes this much longer.
     Latency(Duration),
+    Outage(Arc<Outage>),
+}
+
+/// A region that does not respond.
+struct Outage {
+    region: RegionId,
+    /// The requests wait for this.
+    end: SetOnce<()>,
+    /// The number of requests that were not canceled at once.
+    long_waits: AtomicUsize,
+}
+
+impl Outage {
+    async fn wait(&self) {
+        if timeout(Duration::from_millis(250), self.end.wait()).await.is_err() {
+            self.long_waits.fetch_add(1, Ordering::Relaxed);
+            self.end.wait().await;
+        }
+    }
 }
 
 struct Faulty(Network, Fault);
@@ -154,8 +171,12 @@ impl Environment for Faulty {
         request: &R,
         context: kvrpcpb::Context,
     ) -> Result<R::Response, Failure> {
-        if let Fault::Latency(latency) = self.1 {
-            self.sleep(latency).await;
+        match &self.1 {
+            Fault::Latency(latency) => self.sleep(*latency).await,
+            Fault::Outage(outage) if outage.region.get() == context.region_id => {
+                outage.wait().await;
+            }
+            Fault::Outage(_) | Fault::Gap => {}
         }
         self.0.call(request, context).await
     }
@@ -203,6 +224,46 @@ async fn blocked_revokes_do_not_stop_the_expiry_of_a_large_lease() {
     };
     tokio::select! {
         never = Box::pin(expiring.run(drop)) => match never {},
+        () = Box::pin(check) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn leases_wait_for_their_unavailable_region_without_a_revoker() {
+    const BLOCKED: usize = 300;
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    let record = |key: &str| [RESERVED_PREFIX, b"k", key.as_bytes()].concat();
+    for boundary in ["2", "3"] {
+        client.admin().split(codec::boundary::at(&record(boundary))).await.unwrap();
+    }
+    for id in (2000..).take(BLOCKED) {
+        grant_with_key(&layer, id, 2).await;
+    }
+    grant_with_key(&layer, 1, 3).await;
+    let region = client.region_id(&record("2")).await.unwrap();
+    let outage = Arc::new(Outage { region, end: SetOnce::new(), long_waits: AtomicUsize::new(0) });
+    let expiring = faulty_layer(&client, Config::default(), Fault::Outage(Arc::clone(&outage)));
+
+    let has_warned = Cell::new(false);
+    let on_warning = |warning| {
+        if matches!(warning, Warning::RegionUnavailable(it) if it == region) {
+            has_warned.set(true);
+        }
+    };
+    let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
+    let check = async {
+        until("the expiry", async || !exists(&layer, "1").await).await;
+        until("the warning", async || has_warned.get()).await;
+        assert_eq!(leases().await, BLOCKED);
+        // Each blocked lease had its turn, but only those before the probe have stalled.
+        let waits = outage.long_waits.load(Ordering::Relaxed);
+        assert!(waits < BLOCKED / 2, "{waits} requests have waited for the region");
+        outage.end.set(()).unwrap();
+        until("the deferred revokes", async || leases().await == 0).await;
+    };
+    tokio::select! {
+        never = Box::pin(expiring.run(on_warning)) => match never {},
         () = Box::pin(check) => {}
     }
 }

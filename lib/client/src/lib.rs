@@ -63,10 +63,11 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::RegionId;
 pub use proto::Timestamp;
 pub use rpc::keys::check_pair;
 use rpc::keys::{encode, encode_end};
-use rpc::request::Requests;
+use rpc::request::{Operation, Requests};
 use rpc::{Cluster, SchedulerClient};
 pub use rpc::{Config, Environment, Error, Network, Result, error};
 use util_core::Rng;
@@ -191,6 +192,13 @@ impl<E: Environment> Client<E> {
         period: Duration,
     ) -> Result<Timestamp> {
         self.requests.environment.set_service_safe_point(name, at, period).await
+    }
+
+    /// Returns the region of a transactional key. It comes from the cache, so it may be out of date.
+    pub async fn region_id(&self, key: &[u8]) -> Result<RegionId> {
+        let key = encode(key);
+        let locate = async |operation: &mut Operation| self.requests.locate(operation, &key).await;
+        Ok(self.requests.run("find a region", locate).await?.region.id.into())
     }
 
     /// Returns the highest generation among the regions of a range of transactional keys. It is zero until

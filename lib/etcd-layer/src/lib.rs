@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join3;
+use proto::RegionId;
 use proto::etcdserverpb::ResponseHeader;
 use tinykv_client::{Client, Environment, Network, Timestamp};
 use tokio::sync::RwLock;
@@ -57,6 +58,15 @@ pub struct Stats {
     pub leases: u64,
     /// The number of leases that this layer has expired.
     pub expired: u64,
+}
+
+/// A problem of the background work, which no request would show.
+#[derive(Debug)]
+pub enum Warning {
+    /// An attempt of the [repair](Layer::repair) after a recovery has failed.
+    RepairFailed(Error),
+    /// Expired leases wait for this region.
+    RegionUnavailable(RegionId),
 }
 
 /// Serves etcd's requests. Leases expire only while some layer executes [`run`](Self::run).
@@ -99,11 +109,10 @@ impl<E: Environment> Layer<E> {
         }
     }
 
-    /// Does the background work, until the future is dropped. It reports each failed attempt of the
-    /// [repair](Self::repair) after a recovery, which no request would show.
-    pub async fn run(&self, on_repair_error: impl Fn(Error)) -> Infallible {
-        let repair = self.repair_recoveries(on_repair_error);
-        join3(self.expire_leases(), repair, self.follow_intents()).await.0
+    /// Does the background work, until the future is dropped.
+    pub async fn run(&self, warn: impl Fn(Warning)) -> Infallible {
+        let repair = self.repair_recoveries(|error| warn(Warning::RepairFailed(error)));
+        join3(self.expire_leases(&warn), repair, self.follow_intents()).await.0
     }
 
     /// Returns a header with the current revision. It fails unless the keys of the layer can be read.

@@ -34,6 +34,7 @@ pub(super) struct Deadlines {
     queue: BTreeSet<(Duration, i64)>,
     /// The same for closed leases, and for those whose revoke has failed.
     retries: BTreeSet<(Duration, i64)>,
+    is_turn_of_retries: bool,
 }
 
 impl Deadlines {
@@ -98,13 +99,18 @@ impl Deadlines {
         }
     }
 
-    /// Takes the latest first attempt that is due, so that it overtakes an older backlog. Otherwise takes the oldest retry.
+    /// Takes the oldest due lease from each queue in turn. So retries that keep failing cannot starve first attempts, nor
+    /// the other way round.
     fn pop_due(&mut self) -> Option<i64> {
+        let mut queues = [&self.queue, &self.retries];
+        if self.is_turn_of_retries {
+            queues.reverse();
+        }
         let due = ..=(self.available, i64::MAX);
-        let first_attempt = self.queue.range(due).next_back();
-        let next = *first_attempt.or_else(|| self.retries.range(due).next())?;
-        self.queue.remove(&next);
+        let next = *queues.into_iter().find_map(|queue| queue.range(due).next())?;
+        let is_first_attempt = self.queue.remove(&next);
         self.retries.remove(&next);
+        self.is_turn_of_retries = is_first_attempt;
         Some(next.1)
     }
 
@@ -207,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_first_attempt_comes_first_and_the_retries_take_turns() {
+    fn first_attempts_and_retries_take_turns() {
         let lease = |lease, ttl| Renewal { lease, ttl: Duration::from_secs(ttl), ..RENEWAL };
         let mut deadlines = Deadlines::default();
         deadlines.renew(lease(1, 2));
@@ -217,9 +223,10 @@ mod tests {
         deadlines.renew(lease(3, 3));
         deadlines.renew(lease(4, 4));
         deadlines.renew(lease(5, 60));
+        deadlines.renew(lease(6, 0));
         (0..20).for_each(|_| deadlines.step(STEP_MAX, Timestamp::from_physical_ms(3_600_000)));
         let order = std::iter::from_fn(|| deadlines.pop_expired()).map(|it| it.lease);
-        assert_eq!(order.collect::<Vec<_>>(), [4, 3, 2, 1]);
+        assert_eq!(order.collect::<Vec<_>>(), [2, 3, 6, 4, 1]);
     }
 
     #[test]

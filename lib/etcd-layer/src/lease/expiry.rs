@@ -1,20 +1,24 @@
 //! Watches the renewals, and revokes the leases whose [deadline](super::deadlines) has passed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::TryStreamExt as _;
-use futures_util::future::{join_all, join3};
+use bytes::Bytes;
+use futures_util::future::{join_all, join4};
+use futures_util::stream::poll_fn;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
+use proto::RegionId;
 use tinykv_client::{Atomic, Environment, Event, ProgressRequests, Timestamp};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
 use super::checkpoint::Checkpoint;
 use super::deadlines::{Deadlines, Renewal, STEP_MAX};
-use crate::{Layer, Result, keys};
+use super::outages::Outages;
+use crate::{Layer, Result, Warning, keys};
 
 /// The pause between two steps, and after an error.
 const STEP: Duration = Duration::from_millis(250);
@@ -25,11 +29,14 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of concurrent revokes. A backlog must leave room for the requests of clients.
 const REVOKERS: usize = 32;
 
-/// A revoke that makes no progress for this long has stalled. Its keys may be in an unavailable region.
+/// A revoke that makes no progress for this long has stalled. Its keys may be locked, or in an unavailable region.
 const STALL: Duration = Duration::from_millis(500);
 
-/// The number of stalled revokes that may continue. The other revokers must stay free for the leases of other regions.
+/// The number of stalled revokes that may continue. The other revokers must stay free for the other leases.
 const STALLED_MAX: usize = REVOKERS / 2;
+
+/// The number of regions that may wait for the start of their probes. The next stall reports any other one again.
+const SUSPECTS_MAX: usize = 256;
 
 /// A version of the checkpoint, and the available time of this process that it may include.
 #[derive(Clone, Copy)]
@@ -38,24 +45,40 @@ struct Counted {
     until: Duration,
 }
 
+/// Why a revoke is canceled.
+#[derive(PartialEq, Eq)]
+enum Canceled {
+    /// It needs an unavailable region. The probe of that region will retry it.
+    Deferred,
+    /// It has stalled while too many others have.
+    Stalled,
+}
+
 struct Expiry<'a, E> {
     layer: &'a Layer<E>,
     deadlines: Mutex<Deadlines>,
     has_stepped: Notify,
     stalled: Semaphore,
+    outages: Outages,
+    /// The regions to probe, each with one of its keys.
+    suspects: mpsc::Sender<(RegionId, Bytes)>,
 }
 
 impl<E: Environment> Layer<E> {
     /// Expires leases until the future is dropped. Any number of layers may do this at the same time.
-    pub(crate) async fn expire_leases(&self) -> Infallible {
+    pub(crate) async fn expire_leases(&self, warn: impl Fn(Warning)) -> Infallible {
+        let (suspects, to_probe) = mpsc::channel(SUSPECTS_MAX);
         let expiry = Expiry {
             layer: self,
             deadlines: Mutex::default(),
             has_stepped: Notify::new(),
             stalled: Semaphore::new(STALLED_MAX),
+            outages: Outages::default(),
+            suspects,
         };
         let revokers = join_all((0..REVOKERS).map(|_| expiry.revoke_expired()));
-        join3(expiry.observe(), expiry.keep_checkpoint(), revokers).await.0
+        let probes = expiry.probe_suspects(to_probe, warn);
+        join4(expiry.observe(), expiry.keep_checkpoint(), revokers, probes).await.0
     }
 }
 
@@ -169,34 +192,78 @@ impl<E: Environment> Expiry<'_, E> {
                 self.has_stepped.notified().await;
                 continue;
             };
-            let progress = Notify::new();
-            let is_done = tokio::select! {
+            let (on_read, reads) = watch::channel(Vec::new());
+            let needs_retry = tokio::select! {
                 biased;
-                result = Box::pin(self.revoke(renewal, &progress)) => result.is_ok(),
-                () = self.give_up(&progress) => false,
+                result = Box::pin(self.revoke(renewal, &on_read)) => result.is_err(),
+                why = Box::pin(self.supervise(renewal, reads)) => why == Canceled::Stalled,
             };
-            if !is_done {
+            if needs_retry {
                 self.deadlines.lock().retry(renewal);
             }
         }
     }
 
-    /// Ends if a revoke stalls while too many others have.
-    async fn give_up(&self, progress: &Notify) {
+    /// Follows the reads of a revoke, and ends if that must be canceled.
+    async fn supervise(
+        &self,
+        renewal: Renewal,
+        mut reads: watch::Receiver<Vec<Bytes>>,
+    ) -> Canceled {
+        let mut regions = BTreeMap::new();
         loop {
+            let keys = reads.borrow_and_update().clone();
+            regions.clear();
             tokio::select! {
                 biased;
-                () = progress.notified() => {}
+                Ok(()) = reads.changed() => {}
+                () = self.defer(renewal, keys, &mut regions) => return Canceled::Deferred,
                 () = self.layer.client.sleep(STALL) => break,
             }
         }
-        if let Ok(_permit) = self.stalled.try_acquire() {
-            pending::<()>().await;
+        for suspect in regions {
+            let _ = self.suspects.try_send(suspect);
+        }
+        match self.stalled.try_acquire() {
+            Ok(_permit) => pending().await,
+            Err(_) => Canceled::Stalled,
         }
     }
 
+    /// Notes the regions of some keys, and ends if the lease now waits for one of them.
+    async fn defer(
+        &self,
+        renewal: Renewal,
+        keys: Vec<Bytes>,
+        regions: &mut BTreeMap<RegionId, Bytes>,
+    ) {
+        for key in keys {
+            let Ok(region) = self.layer.client.region_id(&key).await else { continue };
+            if self.outages.defer(renewal, region) {
+                return;
+            }
+            regions.insert(region, key);
+        }
+        pending::<()>().await;
+    }
+
+    async fn probe_suspects(
+        &self,
+        mut suspects: mpsc::Receiver<(RegionId, Bytes)>,
+        warn: impl Fn(Warning),
+    ) {
+        let warn = &warn;
+        let probe = |(region, key)| async move {
+            let on_outage = || warn(Warning::RegionUnavailable(region));
+            for renewal in self.outages.probe(&self.layer.client, (region, key), on_outage).await {
+                self.deadlines.lock().retry(renewal);
+            }
+        };
+        poll_fn(|context| suspects.poll_recv(context)).for_each_concurrent(None, probe).await;
+    }
+
     /// Revokes a lease unless it has another renewal.
-    async fn revoke(&self, expired: Renewal, progress: &Notify) -> Result<()> {
+    async fn revoke(&self, expired: Renewal, on_read: &watch::Sender<Vec<Bytes>>) -> Result<()> {
         let Renewal { lease, version, ttl } = expired;
         if !ttl.is_zero() {
             let unchanged = Atomic::new().if_version(keys::renewal(lease), version);
@@ -209,7 +276,8 @@ impl<E: Environment> Expiry<'_, E> {
             }
             self.layer.leases.expired.fetch_add(1, Ordering::Relaxed);
         }
-        self.layer.finish_revoke_with(lease, || progress.notify_one()).await.map(drop)
+        let on_read = |keys| drop(on_read.send_replace(keys));
+        self.layer.finish_revoke_with(lease, on_read).await.map(drop)
     }
 }
 

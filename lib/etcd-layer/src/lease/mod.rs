@@ -3,6 +3,7 @@
 mod checkpoint;
 mod deadlines;
 mod expiry;
+mod outages;
 mod repair;
 mod revoke;
 

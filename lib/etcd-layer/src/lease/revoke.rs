@@ -45,23 +45,25 @@ impl<E: Environment> Layer<E> {
     ///
     /// No key can join the lease any more, and one that leaves it is a write conflict. So this needs no validation.
     pub(crate) async fn finish_revoke(&self, lease: i64) -> Result<Option<Timestamp>> {
-        self.finish_revoke_with(lease, || {}).await
+        self.finish_revoke_with(lease, drop).await
     }
 
-    /// The same, and calls `on_progress` before each read of records.
+    /// The same, and passes the keys of each read of attachments or records to `on_read` first.
     pub(super) async fn finish_revoke_with(
         &self,
         lease: i64,
-        on_progress: impl Fn() + Clone,
+        on_read: impl Fn(Vec<Bytes>) + Clone,
     ) -> Result<Option<Timestamp>> {
         let finish = async move |txn: &mut Transaction<E>| -> Result<()> {
             if txn.get(keys::renewal(lease)).await?.is_none_or(|ttl| ttl != CLOSED) {
                 return Ok(());
             }
+            on_read(vec![keys::attachments(lease).start]);
             let attachments = txn.scan(keys::attachments(lease)).await?;
             for step in attachments.chunks(RECORDS_STEP) {
-                on_progress();
-                delete_keys(txn, lease, step).await?;
+                let records = delete_attachments(txn, step)?;
+                on_read(records.clone());
+                delete_records(txn, lease, records).await?;
             }
             Ok(txn.delete(keys::renewal(lease))?)
         };
@@ -70,16 +72,24 @@ impl<E: Environment> Layer<E> {
     }
 }
 
-async fn delete_keys<E: Environment>(
+/// Returns the keys of their records.
+fn delete_attachments<E: Environment>(
     txn: &mut Transaction<E>,
-    lease: i64,
     attachments: &[(Bytes, Bytes)],
-) -> Result<()> {
+) -> Result<Vec<Bytes>> {
     let mut records = Vec::new();
     for (attachment, _) in attachments {
         records.push(keys::record(&keys::key_of_attachment(attachment)));
         txn.delete(attachment.clone())?;
     }
+    Ok(records)
+}
+
+async fn delete_records<E: Environment>(
+    txn: &mut Transaction<E>,
+    lease: i64,
+    records: Vec<Bytes>,
+) -> Result<()> {
     for (stored, record) in txn.batch_get(records).await? {
         // A restore may have replaced the key, and has left its attachment.
         if keys::decode(&stored, record, Timestamp::ZERO).is_ok_and(|pair| pair.lease == lease) {

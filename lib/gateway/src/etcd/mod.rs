@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::middleware::from_fn_with_state;
-use etcd_layer::{Layer, Member};
+use etcd_layer::{Layer, Member, Warning};
 use rpc::Cluster as _;
 use rpc::dial::with_sources;
 use security::Security;
@@ -94,14 +94,20 @@ pub async fn serve_etcd(
             () = stopping.asked() => sleep(DRAIN_TIMEOUT).await,
         }
     };
-    let on_repair_error = |error| {
-        warn!(logger, "cannot repair etcd's leases after a recovery, so they may not expire; trying again";
-            "error" => with_sources(&error));
+    let on_warning = |warning| match warning {
+        Warning::RepairFailed(error) => {
+            warn!(logger, "cannot repair etcd's leases after a recovery, so they may not expire; trying again";
+                "error" => with_sources(&error));
+        }
+        Warning::RegionUnavailable(region) => {
+            warn!(logger, "a region does not respond, so etcd's leases with keys in it expire late";
+                "region" => region.get());
+        }
     };
     let served = tokio::select! {
         (served, ()) = async { tokio::join!(grpc, http) } => served,
         () = late => Ok(()),
-        never = Box::pin(layer.run(on_repair_error)) => match never {},
+        never = Box::pin(layer.run(on_warning)) => match never {},
     };
     let _ = timeout(WITHDRAWAL_TIMEOUT, layer.await_withdrawals()).await;
     served.map_err(|error| GatewayError::Failed(error.to_string()))
