@@ -422,13 +422,14 @@ mod tests {
 
     #[tokio::test]
     async fn slow_requests_continue_while_they_make_progress() {
-        let mut deadline = Deadline::new(SHORT);
-        for _ in 0..3 {
-            deadline.note(PROGRESS_BYTES);
-            let over = poll_fn(|context| deadline.poll(context));
-            assert!(tokio::time::timeout(SHORT / 2, over).await.is_err());
+        // Only the test ends a period, so a late wakeup cannot end two.
+        let mut deadline = Deadline::new(Duration::from_hours(1));
+        for (bytes, is_over) in [(PROGRESS_BYTES, false), (PROGRESS_BYTES, false), (1, true)] {
+            deadline.note(bytes);
+            deadline.timer.insert(Box::pin(sleep(Duration::ZERO))).await;
+            let polled = poll_fn(|context| Poll::Ready(deadline.poll(context))).await;
+            assert_eq!(polled.is_ready(), is_over);
         }
-        poll_fn(|context| deadline.poll(context)).await;
     }
 
     #[tokio::test]
