@@ -229,6 +229,35 @@ async fn blocked_revokes_do_not_stop_the_expiry_of_a_large_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn leases_overtake_a_backlog_of_locked_ones() {
+    const BLOCKED: usize = 400;
+    const HEALTHY: usize = 30;
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    let mut holder = client.begin().await.unwrap();
+    let mut attachments = Vec::new();
+    for id in (1000..).take(BLOCKED) {
+        grant_with_key(&layer, id, 2).await;
+        attachments.push(stored("a", id, &id.to_string()));
+    }
+    holder.lock_keys(attachments).await.unwrap();
+    for id in (1..).take(HEALTHY) {
+        grant_with_key(&layer, id, 4).await;
+    }
+
+    let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
+    let check = async {
+        until("the expiry", async || leases().await == BLOCKED).await;
+        let attempted = usize::try_from(layer.stats().expired).unwrap() - HEALTHY;
+        assert!(attempted < BLOCKED, "all blocked leases came first");
+    };
+    tokio::select! {
+        never = Box::pin(layer.run(drop)) => match never {},
+        () = Box::pin(check) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn leases_wait_for_their_unavailable_region_without_a_revoker() {
     const BLOCKED: usize = 300;
     let cluster = Cluster::start(1, &Settings::default());

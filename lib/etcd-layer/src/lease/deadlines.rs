@@ -23,6 +23,17 @@ pub(super) struct Renewal {
     pub(super) ttl: Duration,
 }
 
+/// Which of the due leases a revoker prefers. Without a lease of that kind, it takes another.
+#[derive(Clone, Copy)]
+pub(super) enum Priority {
+    /// The first attempt with the oldest deadline, so that each lease gets one.
+    Oldest,
+    /// The first attempt with the latest deadline, so that a backlog does not delay the leases that expire after it.
+    Latest,
+    /// The oldest retry.
+    Retry,
+}
+
 /// The deadlines of all leases, in *available time*: the time during which this process could read the renewals.
 #[derive(Default)]
 pub(super) struct Deadlines {
@@ -34,7 +45,6 @@ pub(super) struct Deadlines {
     queue: BTreeSet<(Duration, i64)>,
     /// The same for closed leases, and for those whose revoke has failed.
     retries: BTreeSet<(Duration, i64)>,
-    is_turn_of_retries: bool,
 }
 
 impl Deadlines {
@@ -85,9 +95,9 @@ impl Deadlines {
     }
 
     /// Returns an expired lease. It is not returned again before [`retry`](Self::retry).
-    pub(super) fn pop_expired(&mut self) -> Option<Renewal> {
+    pub(super) fn pop_expired(&mut self, priority: Priority) -> Option<Renewal> {
         loop {
-            let lease = self.pop_due()?;
+            let lease = self.pop_due(priority)?;
             let (renewal, _) = self.leases[&lease];
             let age_ms =
                 self.known_until.physical_ms().saturating_sub(renewal.version.physical_ms());
@@ -99,18 +109,17 @@ impl Deadlines {
         }
     }
 
-    /// Takes the oldest due lease from each queue in turn. So retries that keep failing cannot starve first attempts, nor
-    /// the other way round.
-    fn pop_due(&mut self) -> Option<i64> {
-        let mut queues = [&self.queue, &self.retries];
-        if self.is_turn_of_retries {
-            queues.reverse();
-        }
+    fn pop_due(&mut self, priority: Priority) -> Option<i64> {
         let due = ..=(self.available, i64::MAX);
-        let next = *queues.into_iter().find_map(|queue| queue.range(due).next())?;
-        let is_first_attempt = self.queue.remove(&next);
+        let mut first_attempts = self.queue.range(due);
+        let retry = self.retries.range(due).next();
+        let next = *match priority {
+            Priority::Oldest => first_attempts.next().or(retry),
+            Priority::Latest => first_attempts.next_back().or(retry),
+            Priority::Retry => retry.or(first_attempts.next()),
+        }?;
+        self.queue.remove(&next);
         self.retries.remove(&next);
-        self.is_turn_of_retries = is_first_attempt;
         Some(next.1)
     }
 
@@ -164,7 +173,7 @@ mod tests {
         let expires = |step: &u64| {
             let now = Timestamp::from_physical_ms(step * cluster_ms);
             deadlines.step(Duration::from_millis(local_ms), now);
-            deadlines.pop_expired().is_some()
+            deadlines.pop_expired(Priority::Oldest).is_some()
         };
         (1..1000).find(expires).expect("the lease expires")
     }
@@ -213,27 +222,33 @@ mod tests {
     }
 
     #[test]
-    fn first_attempts_and_retries_take_turns() {
+    fn each_priority_takes_all_due_leases_in_its_order() {
         let lease = |lease, ttl| Renewal { lease, ttl: Duration::from_secs(ttl), ..RENEWAL };
-        let mut deadlines = Deadlines::default();
-        deadlines.renew(lease(1, 2));
-        steps(&mut deadlines, 250, 250);
-        deadlines.retry(lease(1, 2));
-        deadlines.renew(lease(2, 0));
-        deadlines.renew(lease(3, 3));
-        deadlines.renew(lease(4, 4));
-        deadlines.renew(lease(5, 60));
-        deadlines.renew(lease(6, 0));
-        (0..20).for_each(|_| deadlines.step(STEP_MAX, Timestamp::from_physical_ms(3_600_000)));
-        let order = std::iter::from_fn(|| deadlines.pop_expired()).map(|it| it.lease);
-        assert_eq!(order.collect::<Vec<_>>(), [2, 3, 6, 4, 1]);
+        for (priority, expected) in [
+            (Priority::Oldest, [3, 4, 2, 1]),
+            (Priority::Latest, [4, 3, 2, 1]),
+            (Priority::Retry, [2, 1, 3, 4]),
+        ] {
+            let mut deadlines = Deadlines::default();
+            deadlines.renew(lease(1, 2));
+            steps(&mut deadlines, 250, 250);
+            deadlines.retry(lease(1, 2));
+            deadlines.renew(lease(2, 0));
+            deadlines.renew(lease(3, 3));
+            deadlines.renew(lease(4, 4));
+            deadlines.renew(lease(5, 60));
+            let later = Timestamp::from_physical_ms(3_600_000);
+            (0..20).for_each(|_| deadlines.step(STEP_MAX, later));
+            let order = std::iter::from_fn(|| deadlines.pop_expired(priority)).map(|it| it.lease);
+            assert_eq!(order.collect::<Vec<_>>(), expected);
+        }
     }
 
     #[test]
     fn a_failed_revoke_is_retried_unless_the_lease_is_gone() {
         let mut deadlines = with_lease();
         steps(&mut deadlines, 250, 250);
-        assert_eq!(deadlines.pop_expired(), None);
+        assert_eq!(deadlines.pop_expired(Priority::Oldest), None);
         deadlines.retry(RENEWAL);
         assert_eq!(steps(&mut deadlines, 250, 3_600_000), 42);
         deadlines.remove(RENEWAL.lease);

@@ -16,7 +16,7 @@ use tinykv_client::{Atomic, Environment, Event, ProgressRequests, Timestamp};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
 use super::checkpoint::Checkpoint;
-use super::deadlines::{Deadlines, Renewal, STEP_MAX};
+use super::deadlines::{Deadlines, Priority, Renewal, STEP_MAX};
 use super::outages::Outages;
 use crate::{Layer, Result, Warning, keys};
 
@@ -26,13 +26,13 @@ const STEP: Duration = Duration::from_millis(250);
 /// The pause between two writes of the checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The number of concurrent revokes. A backlog must leave room for the requests of clients.
-const REVOKERS: usize = 32;
+/// The number of revokers in each pool. A backlog must leave room for the requests of clients.
+const REVOKERS: usize = 12;
 
 /// A revoke that makes no progress for this long has stalled. Its keys may be locked, or in an unavailable region.
 const STALL: Duration = Duration::from_millis(500);
 
-/// The number of stalled revokes that may continue. The other revokers must stay free for the other leases.
+/// The number of stalled revokes that may continue in each pool. Its other revokers must stay free for the other leases.
 const STALLED_MAX: usize = REVOKERS / 2;
 
 /// The number of regions that may wait for the start of their probes. The next stall reports any other one again.
@@ -54,11 +54,17 @@ enum Canceled {
     Stalled,
 }
 
+/// The revokers with one priority. A blocked revoke takes far longer than a healthy one, so taking turns at the same
+/// revokers would leave little time for the healthy ones.
+struct Pool {
+    priority: Priority,
+    stalled: Semaphore,
+}
+
 struct Expiry<'a, E> {
     layer: &'a Layer<E>,
     deadlines: Mutex<Deadlines>,
     has_stepped: Notify,
-    stalled: Semaphore,
     outages: Outages,
     /// The regions to probe, each with one of its keys.
     suspects: mpsc::Sender<(RegionId, Bytes)>,
@@ -72,11 +78,13 @@ impl<E: Environment> Layer<E> {
             layer: self,
             deadlines: Mutex::default(),
             has_stepped: Notify::new(),
-            stalled: Semaphore::new(STALLED_MAX),
             outages: Outages::default(),
             suspects,
         };
-        let revokers = join_all((0..REVOKERS).map(|_| expiry.revoke_expired()));
+        let pools = [Priority::Oldest, Priority::Latest, Priority::Retry]
+            .map(|priority| Pool { priority, stalled: Semaphore::new(STALLED_MAX) });
+        let revokers = (0..REVOKERS).flat_map(|_| &pools);
+        let revokers = join_all(revokers.map(|pool| expiry.revoke_expired(pool)));
         let probes = expiry.probe_suspects(to_probe, warn);
         join4(expiry.observe(), expiry.keep_checkpoint(), revokers, probes).await.0
     }
@@ -185,9 +193,9 @@ impl<E: Environment> Expiry<'_, E> {
         Ok(executed.failed.is_none().then_some(counted))
     }
 
-    async fn revoke_expired(&self) {
+    async fn revoke_expired(&self, pool: &Pool) {
         loop {
-            let expired = self.deadlines.lock().pop_expired();
+            let expired = self.deadlines.lock().pop_expired(pool.priority);
             let Some(renewal) = expired else {
                 self.has_stepped.notified().await;
                 continue;
@@ -196,7 +204,7 @@ impl<E: Environment> Expiry<'_, E> {
             let needs_retry = tokio::select! {
                 biased;
                 result = Box::pin(self.revoke(renewal, &on_read)) => result.is_err(),
-                why = Box::pin(self.supervise(renewal, reads)) => why == Canceled::Stalled,
+                why = Box::pin(self.supervise(pool, renewal, reads)) => why == Canceled::Stalled,
             };
             if needs_retry {
                 self.deadlines.lock().retry(renewal);
@@ -207,6 +215,7 @@ impl<E: Environment> Expiry<'_, E> {
     /// Follows the reads of a revoke, and ends if that must be canceled.
     async fn supervise(
         &self,
+        pool: &Pool,
         renewal: Renewal,
         mut reads: watch::Receiver<Vec<Bytes>>,
     ) -> Canceled {
@@ -224,7 +233,7 @@ impl<E: Environment> Expiry<'_, E> {
         for suspect in regions {
             let _ = self.suspects.try_send(suspect);
         }
-        match self.stalled.try_acquire() {
+        match pool.stalled.try_acquire() {
             Ok(_permit) => pending().await,
             Err(_) => Canceled::Stalled,
         }
