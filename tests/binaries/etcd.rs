@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use etcd_layer::{Budget, Layer, Member, Warning};
+use etcd_layer::{Budget, Error, Layer, Member, Warning};
+use futures_util::future::join_all;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest};
 use proto::kvrpcpb;
 use proto::metapb::{Peer, Region};
@@ -225,6 +226,21 @@ async fn blocked_revokes_do_not_stop_the_expiry_of_a_large_lease() {
     tokio::select! {
         never = Box::pin(expiring.run(drop)) => match never {},
         () = Box::pin(check) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_put_is_executed_again_whoever_finishes_the_revoke_of_its_lease() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    grant_with_key(&layer, 1, 3600).await;
+    let close = Atomic::new().delete(stored("l", 1, "o")).put(stored("l", 1, "r"), "0");
+    client.atomic(close).await.unwrap();
+
+    // Before the revoke, these succeed. After it, the key is gone, which is checked before its lease.
+    let put = PutRequest { key: "1".into(), ignore_lease: true, ..PutRequest::default() };
+    for result in join_all((0..10).map(|_| layer.put(put.clone(), UNLIMITED))).await {
+        assert!(matches!(result, Err(Error::KeyNotFound)), "{result:?}");
     }
 }
 

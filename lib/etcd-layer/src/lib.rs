@@ -33,6 +33,7 @@ use tokio::sync::RwLock;
 
 pub use crate::error::{Error, Result};
 use crate::kv::Intents;
+use crate::lease::Finishers;
 pub use crate::memory::Budget;
 use crate::revision::revision;
 
@@ -74,6 +75,7 @@ pub struct Layer<E = Network> {
     client: Client<E>,
     member: Member,
     leases: Arc<LeaseCounts>,
+    finishers: Arc<Finishers>,
     intents: Arc<Intents>,
     /// The task of each candidate for a lock shares this until it has won or withdrawn.
     candidates: Arc<RwLock<()>>,
@@ -91,6 +93,7 @@ impl<E> Clone for Layer<E> {
             client: self.client.clone(),
             member: self.member,
             leases: Arc::clone(&self.leases),
+            finishers: Arc::clone(&self.finishers),
             intents: Arc::clone(&self.intents),
             candidates: Arc::clone(&self.candidates),
         }
@@ -104,6 +107,7 @@ impl<E: Environment> Layer<E> {
             client: client.with_reserved_keys(),
             member,
             leases: Arc::default(),
+            finishers: Arc::default(),
             intents: Arc::default(),
             candidates: Arc::default(),
         }

@@ -15,7 +15,7 @@ use tinykv_client::{Environment, Timestamp};
 
 use super::view::View;
 use crate::keys::{self, Span};
-use crate::lease::ATTACHMENTS_MAX;
+use crate::lease::{ATTACHMENTS_MAX, CLOSED};
 use crate::memory::{Memory, size};
 use crate::revision::{revision, timestamp};
 use crate::{Error, Layer, Result};
@@ -41,8 +41,8 @@ pub(super) struct Execution<'a, E> {
     attached: BTreeMap<i64, u64>,
     /// Whether a Range was executed.
     pub(super) has_range: bool,
-    /// The lease that was not open, if the execution has failed for this reason.
-    pub(super) missing_lease: Option<i64>,
+    /// The lease that was closed but not yet revoked, if the execution has failed for this reason.
+    pub(super) closed_lease: Option<i64>,
 }
 
 impl<'a, E: Environment> Execution<'a, E> {
@@ -57,7 +57,7 @@ impl<'a, E: Environment> Execution<'a, E> {
             deleted_bytes: 0,
             attached: BTreeMap::new(),
             has_range: false,
-            missing_lease: None,
+            closed_lease: None,
         }
     }
 
@@ -170,7 +170,8 @@ impl<'a, E: Environment> Execution<'a, E> {
         let open = keys::open(lease);
         self.view.depend_on((open.clone()..=open.clone()).into());
         if self.view.snapshot.get(open).await?.is_none() {
-            self.missing_lease = Some(lease);
+            let ttl = self.view.snapshot.get(keys::renewal(lease)).await?;
+            self.closed_lease = ttl.is_some_and(|ttl| ttl == CLOSED).then_some(lease);
             return Err(Error::LeaseNotFound);
         }
         if !is_new {

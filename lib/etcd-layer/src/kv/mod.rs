@@ -100,10 +100,9 @@ impl<E: Environment> Layer<E> {
         loop {
             let ((result, execution), committed) =
                 self.client.transact_committed(options, attempt).await?;
-            if let Some(lease) = execution.missing_lease
-                && self.finish_revoke(lease).await?.is_some()
-            {
-                // The keys of that lease are gone now, which may change the result.
+            if let Some(lease) = execution.closed_lease {
+                // Whoever finishes the revoke deletes keys that the execution has seen, which may change the result.
+                self.finish_revoke(lease).await?;
                 continue;
             }
             let mut response = result?;

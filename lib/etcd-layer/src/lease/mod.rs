@@ -3,6 +3,7 @@
 mod checkpoint;
 mod deadlines;
 mod expiry;
+mod finishers;
 mod outages;
 mod repair;
 mod revoke;
@@ -17,7 +18,8 @@ use proto::etcdserverpb::{
 use tinykv_client::{Atomic, Environment};
 use util_core::clock::Instant;
 
-use self::revoke::CLOSED;
+pub(crate) use self::finishers::Finishers;
+pub(crate) use self::revoke::CLOSED;
 use crate::memory::{Budget, Memory};
 use crate::revision::revision;
 use crate::{Error, Layer, Result, keys};

@@ -1,5 +1,7 @@
 //! Ends a lease in two steps: close it for attachments and renewals, and then delete its keys at one revision.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use proto::etcdserverpb::{LeaseRevokeRequest, LeaseRevokeResponse};
 use tinykv_client::{Atomic, Environment, Options, Timestamp, Transaction};
@@ -7,10 +9,13 @@ use tinykv_client::{Atomic, Environment, Options, Timestamp, Transaction};
 use crate::{Error, Layer, Result, keys};
 
 /// The value of the renewal of a closed lease.
-pub(super) const CLOSED: &str = "0";
+pub(crate) const CLOSED: &str = "0";
 
 /// The number of records in one read. Each may have a value of the maximum size.
 const RECORDS_STEP: usize = 32;
+
+/// The longest wait for another attempt to finish a revoke. That one may belong to a stream that its client does not read.
+const FINISHER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl<E: Environment> Layer<E> {
     /// Deletes a lease with its keys.
@@ -45,15 +50,21 @@ impl<E: Environment> Layer<E> {
     ///
     /// No key can join the lease any more, and one that leaves it is a write conflict. So this needs no validation.
     pub(crate) async fn finish_revoke(&self, lease: i64) -> Result<Option<Timestamp>> {
+        tokio::select! {
+            biased;
+            () = self.finishers.wait(lease) => {}
+            () = self.client.sleep(FINISHER_WAIT_MAX) => {}
+        }
         self.finish_revoke_with(lease, drop).await
     }
 
-    /// The same, and passes the keys of each read of attachments or records to `on_read` first.
+    /// The same without a wait for another attempt. Passes the keys of each read of attachments or records to `on_read` first.
     pub(super) async fn finish_revoke_with(
         &self,
         lease: i64,
         on_read: impl Fn(Vec<Bytes>) + Clone,
     ) -> Result<Option<Timestamp>> {
+        let _finisher = self.finishers.register(lease);
         let finish = async move |txn: &mut Transaction<E>| -> Result<()> {
             if txn.get(keys::renewal(lease)).await?.is_none_or(|ttl| ttl != CLOSED) {
                 return Ok(());
