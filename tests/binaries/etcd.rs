@@ -1,23 +1,25 @@
 //! The etcd layer on a real cluster, stopped at points that a client cannot choose. `tests/etcd-layer` has the tests with clients.
 
 use std::cell::Cell;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use etcd_layer::{Budget, Error, Layer, Member, Warning};
 use futures_util::future::join_all;
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+};
 use proto::kvrpcpb;
 use proto::metapb::{Peer, Region};
 use proto::v3lockpb::LockRequest;
-use proto::{RegionId, StoreId, Timestamp};
+use proto::{StoreId, Timestamp};
 use rpc::failure::Failure;
 use rpc::keys::encode;
 use rpc::{Cluster as _, Environment, Network, Rpc};
 use test_support::cluster::{Cluster, Settings, ctl};
-use test_support::wait::{eventually, until};
+use test_support::wait::{TIMEOUT, eventually, until};
 use tinykv_client::{Atomic, Client, Config, RESERVED_PREFIX, Transaction};
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::timeout;
@@ -38,6 +40,15 @@ async fn connect(cluster: &Cluster) -> (Layer, Client) {
 /// Returns a stored key of a lease. `docs/etcd-layer.md` lists them.
 fn stored(kind: &str, lease: i64, suffix: &str) -> Vec<u8> {
     [RESERVED_PREFIX, kind.as_bytes(), &lease.to_be_bytes(), suffix.as_bytes()].concat()
+}
+
+/// Returns the stored key of a key of a client.
+fn record(key: &str) -> Vec<u8> {
+    [RESERVED_PREFIX, b"k", key.as_bytes()].concat()
+}
+
+async fn split(client: &Client, key: &str) {
+    client.admin().split(codec::boundary::at(&record(key))).await.unwrap();
 }
 
 /// Blocks the writers of a key until the transaction ends.
@@ -114,8 +125,10 @@ enum Fault {
 }
 
 /// A region that does not respond.
+#[derive(Default)]
 struct Outage {
-    region: RegionId,
+    /// The outage begins when this is set.
+    region: OnceLock<u64>,
     /// The requests wait for this.
     end: SetOnce<()>,
     /// The number of requests that were not canceled at once.
@@ -174,7 +187,7 @@ impl Environment for Faulty {
     ) -> Result<R::Response, Failure> {
         match &self.1 {
             Fault::Latency(latency) => self.sleep(*latency).await,
-            Fault::Outage(outage) if outage.region.get() == context.region_id => {
+            Fault::Outage(outage) if outage.region.get() == Some(&context.region_id) => {
                 outage.wait().await;
             }
             Fault::Outage(_) | Fault::Gap => {}
@@ -278,16 +291,14 @@ async fn leases_wait_for_their_unavailable_region_without_a_revoker() {
     const BLOCKED: usize = 300;
     let cluster = Cluster::start(1, &Settings::default());
     let (layer, client) = connect(&cluster).await;
-    let record = |key: &str| [RESERVED_PREFIX, b"k", key.as_bytes()].concat();
-    for boundary in ["2", "3"] {
-        client.admin().split(codec::boundary::at(&record(boundary))).await.unwrap();
-    }
+    split(&client, "2").await;
+    split(&client, "3").await;
     for id in (2000..).take(BLOCKED) {
         grant_with_key(&layer, id, 2).await;
     }
     grant_with_key(&layer, 1, 3).await;
     let region = client.region_id(&record("2")).await.unwrap();
-    let outage = Arc::new(Outage { region, end: SetOnce::new(), long_waits: AtomicUsize::new(0) });
+    let outage = Arc::new(Outage { region: region.get().into(), ..Outage::default() });
     let expiring = faulty_layer(&client, Config::default(), Fault::Outage(Arc::clone(&outage)));
 
     let has_warned = Cell::new(false);
@@ -311,6 +322,44 @@ async fn leases_wait_for_their_unavailable_region_without_a_revoker() {
         never = Box::pin(expiring.run(on_warning)) => match never {},
         () = Box::pin(check) => {}
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn no_lease_waits_for_the_unavailable_half_of_its_former_region() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    split(&client, "1").await;
+    split(&client, "3").await;
+    grant_with_key(&layer, 1, 6).await;
+    grant_with_key(&layer, 2, 2).await;
+    let outage = Arc::new(Outage::default());
+    let expiring = faulty_layer(&client, Config::default(), Fault::Outage(Arc::clone(&outage)));
+    // This caches the region before its split.
+    assert!(exists(&expiring, "2").await);
+    let former = client.region_id(&record("2")).await.unwrap();
+    split(&client, "2").await;
+    assert!(exists(&layer, "2").await);
+    let unavailable = client.region_id(&record("2")).await.unwrap();
+    assert_ne!(unavailable, former);
+    outage.region.set(unavailable.get()).unwrap();
+
+    tokio::select! {
+        never = Box::pin(expiring.run(drop)) => match never {},
+        () = until("the expiry", async || !exists(&layer, "1").await) => {}
+    }
+    assert!(exists(&layer, "2").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_keep_alive_ends_a_lease_whose_renewal_is_lost() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    grant_with_key(&layer, 1, 3600).await;
+    client.atomic(Atomic::new().delete(stored("l", 1, "r"))).await.unwrap();
+
+    let keep_alive = Box::pin(layer.lease_keep_alive(LeaseKeepAliveRequest { id: 1 }));
+    assert_eq!(timeout(TIMEOUT, keep_alive).await.unwrap().unwrap().ttl, 0);
+    assert!(!exists(&layer, "1").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

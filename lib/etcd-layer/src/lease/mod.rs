@@ -78,7 +78,10 @@ impl<E: Environment> Layer<E> {
                 let header = Some(self.header(self.client.timestamp().await?));
                 return Ok(LeaseKeepAliveResponse { header, id, ttl: 0 });
             };
-            if let Some(ttl) = self.left(ttl, start) {
+            if ttl == 0 {
+                // A recovery has lost a write of one of the lease's two keys. The repair would close it, too.
+                self.close(id, Atomic::new().if_value(keys::renewal(id), CLOSED)).await?;
+            } else if let Some(ttl) = self.left(ttl, start) {
                 let header = Some(self.header(executed.version));
                 return Ok(LeaseKeepAliveResponse { header, id, ttl });
             }

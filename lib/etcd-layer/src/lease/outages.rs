@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::future::pending;
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::select;
 use parking_lot::Mutex;
 use proto::RegionId;
 use tinykv_client::{Client, Environment};
 
 use super::deadlines::Renewal;
 
-/// The pause after a failed probe.
+/// The pause after a failed probe, and between two checks of its region.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
 /// A region is unavailable if its probe takes longer than this.
@@ -40,8 +38,8 @@ impl Outages {
         true
     }
 
-    /// Waits until a suspect region responds, and returns the leases that have waited for it. Ends at once if the
-    /// region has a probe already.
+    /// Waits until a suspect region responds or turns out not to contain the key, and returns the leases that have waited
+    /// for it. Ends at once if the region has a probe already.
     pub(super) async fn probe<E: Environment>(
         &self,
         client: &Client<E>,
@@ -59,13 +57,24 @@ impl Outages {
                 client.sleep(PROBE_PAUSE).await;
             }
         };
+        // The id is from the cache. After a split, the probe may be waiting for the other half.
+        let other_region = async {
+            while !client.region_id(&successor).await.is_ok_and(|found| found != region) {
+                client.sleep(PROBE_PAUSE).await;
+            }
+        };
         let outage = async {
             client.sleep(PROBE_TIMEOUT).await;
             self.0.lock().insert(region, State::Unavailable(Vec::new()));
             on_outage();
             pending::<()>().await;
         };
-        select(Box::pin(response), pin!(outage)).await;
+        tokio::select! {
+            biased;
+            () = Box::pin(response) => {}
+            () = Box::pin(other_region) => {}
+            () = outage => {}
+        }
         match self.0.lock().remove(&region) {
             Some(State::Unavailable(waiting)) => waiting,
             Some(State::Suspect) | None => Vec::new(),
