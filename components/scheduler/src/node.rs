@@ -43,8 +43,7 @@ use crate::state::State;
 use crate::tick_worker::{NoTask, TickWorker};
 use crate::tso::Tso;
 
-const TRANSPORT: Transport =
-    Transport { streams: 4096, stream_window: 32 << 10, keepalive_timeout: Duration::from_secs(3) };
+const TRANSPORT: Transport = Transport { streams: 4096, stream_window: 32 << 10 };
 
 /// How long requests in progress may take after the process was asked to stop. Streams do not end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -10,6 +10,10 @@ const HEADERS_BYTES_MAX: u32 = 8 << 10;
 /// How long a connection may be idle before the server sends a ping.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The server closes a connection whose client has not responded to a ping for this long. The time includes the server's
+/// own delays in sending the ping and reading the response, which are seconds under overload. This is gRPC's default.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// The transport charges this many bytes for a small frame. It closes a connection whose small frames exceed half of its
 /// window.
 const SMALL_FRAME_BYTES: u32 = 256;
@@ -22,8 +26,6 @@ pub struct Transport {
     /// The flow-control window of a stream. Unread bytes count against no limit. A server stops reading a stream while its
     /// client does not read the responses, so the limit on streams also bounds them.
     pub stream_window: u32,
-    /// The server closes a connection whose client has not responded to a ping for this long.
-    pub keepalive_timeout: Duration,
 }
 
 impl Transport {
@@ -37,6 +39,6 @@ impl Transport {
             .initial_connection_window_size(window)
             .http2_max_header_list_size(HEADERS_BYTES_MAX)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(self.keepalive_timeout))
+            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
     }
 }

@@ -41,12 +41,7 @@ use crate::tokens::Tokens;
 /// The version of etcd that the port reports. Kubernetes sends progress requests only to recent ones.
 const VERSION: &str = "3.6.0";
 
-/// A candidate for a lock withdraws when its connection ends, so a slow client gets more time than at a store.
-const TRANSPORT: Transport = Transport {
-    streams: 4096,
-    stream_window: 256 << 10,
-    keepalive_timeout: Duration::from_secs(10),
-};
+const TRANSPORT: Transport = Transport { streams: 4096, stream_window: 256 << 10 };
 
 /// How long the requests in progress may take after a signal. Watches and keep-alives do not end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
