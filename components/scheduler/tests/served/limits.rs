@@ -10,9 +10,8 @@ use test_support::wait::repeat_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 use tonic::{Code, Response, Status};
-use util::clock::SystemClock;
+use util::clock::{Clock as _, SystemClock};
 use util::units::ByteSize;
 
 use crate::etcd::{put, range};
@@ -112,18 +111,20 @@ async fn rest(mut stream: TcpStream) -> usize {
 async fn connections_of_crashed_clients_are_closed() {
     let fixture = Fixture::new().await;
     let address = fixture.url.trim_start_matches("http://");
-    let start = Instant::now();
+    let start = SystemClock.now();
     let idle = TcpStream::connect(address).await.unwrap();
     let mut vanished = TcpStream::connect(address).await.unwrap();
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let opening = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..]].concat();
     vanished.write_all(&opening).await.unwrap();
-    let both = async { tokio::join!(rest(idle), rest(vanished)) };
-    let ended = tokio::time::timeout(Duration::from_secs(42), both).await;
-    let (_, asked) = ended.expect("both are closed");
+    let idle = tokio::time::timeout(Duration::from_secs(25), rest(idle));
+    let vanished = tokio::time::timeout(Duration::from_secs(42), rest(vanished));
+    let (idle, vanished) = tokio::join!(idle, vanished);
+    idle.expect("the connection without a preface is closed");
+    let asked = vanished.expect("the connection that ignores the ping is closed");
     // At least the acknowledgement of the settings, and a ping.
     assert!(asked >= 9 + 17, "{asked}");
     // The ping comes after 10 s. With 3 s for its response, an overloaded server disconnected healthy clients.
-    let lasted = start.elapsed();
+    let lasted = SystemClock.now().since(start);
     assert!(lasted >= Duration::from_secs(30), "closed after {lasted:?}");
 }
