@@ -106,7 +106,7 @@ impl BlobGc {
     pub(super) fn adjust(&self, engine: &Rocks, space: DiskSpace) -> Result<()> {
         let State { parts: current, is_idle, .. } = &mut *self.0.lock();
         // GC takes the oldest files first, so it runs until it has reached these.
-        let has_retired = !Damage::of(engine.path()).retired().is_empty();
+        let has_retired = engine.has_retired_blobs()?;
         for &cf in engine.opened.layout.cfs() {
             let blobs = Blobs {
                 files: engine.property(cf, "rocksdb.num-blob-files"),
@@ -135,6 +135,21 @@ impl BlobGc {
 }
 
 impl Rocks {
+    /// Returns whether GC has yet to reach a corrupt file. Its existence does not tell: one with a corrupt footer stays as
+    /// an orphan.
+    fn has_retired_blobs(&self) -> Result<bool> {
+        let damage = Damage::of(self.path());
+        let retired = damage.retired();
+        if retired.is_empty() {
+            return Ok(false);
+        }
+        let live = self.manifest_files()?;
+        for name in retired.iter().filter(|name| !live.contains_key(*name)) {
+            damage.forget_retired(name);
+        }
+        Ok(retired.iter().any(|name| live.contains_key(name)))
+    }
+
     /// Returns the bytes in blob files to which no entry refers any more.
     pub(super) fn blob_garbage(&self, cf: Cf) -> u64 {
         self.property(cf, "rocksdb.live-blob-file-garbage-size")

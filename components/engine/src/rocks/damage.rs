@@ -85,13 +85,14 @@ impl Damage {
         fs::remove_dir_all(self.engine.join(DAMAGED))
     }
 
-    /// Returns the corrupt blob files that GC has not removed yet.
+    /// Returns the corrupt blob files that wait for GC.
     pub(super) fn retired(&self) -> BTreeSet<String> {
-        let mut names = self.list(RETIRED);
-        for removed in names.extract_if(.., |name| !self.engine.join(name).exists()) {
-            let _ = fs::remove_file(self.engine.join(RETIRED).join(removed));
-        }
-        names
+        self.list(RETIRED)
+    }
+
+    /// Removes the entry of a file that is no longer live.
+    pub(super) fn forget_retired(&self, name: &str) {
+        let _ = fs::remove_file(self.engine.join(RETIRED).join(name));
     }
 
     fn list(&self, directory: &str) -> BTreeSet<String> {

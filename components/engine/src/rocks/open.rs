@@ -18,6 +18,7 @@ use std::sync::Arc;
 use rocksdb::{Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, Options, WriteBufferManager};
 
 use super::failure::on_open;
+use super::orphans::Candidates;
 use super::synced::{self, SyncedPosition};
 use super::{Damage, Opened, Rocks, directory, options, physical_name};
 use crate::{Config, Engines, Error, Layout, Result};
@@ -103,6 +104,7 @@ impl<'a> Opener<'a> {
     ) -> Result<Rocks> {
         let exists = directory::prepare(path, layout, mode)?;
         let is_damaged = recovery == Recovery::PointInTime && !Damage::of(path).is_empty();
+        let candidates = Candidates::list(path);
         let attempt = Attempt { opener: self, path, layout, recovery, is_damaged };
         let (db, options) = match attempt.open(attempt.options(), exists) {
             Err(error) if is_damaged && error.is_corrupt() => attempt.open_despite_tables()?,
@@ -110,7 +112,9 @@ impl<'a> Opener<'a> {
         };
         let synced = Some(SyncedPosition::open(path)?);
         let opened = Opened { db, options, path: path.to_owned(), layout, _lock: None };
-        Ok(Rocks { is_damaged, ..Rocks::new(opened, synced) })
+        let engine = Rocks { is_damaged, ..Rocks::new(opened, synced) };
+        candidates.remove_orphans(&engine);
+        Ok(engine)
     }
 }
 

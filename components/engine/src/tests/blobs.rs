@@ -1,6 +1,7 @@
 //! Large values, and how often RocksDB writes a byte.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use rocksdb::WaitForCompactOptions;
 
@@ -24,6 +25,11 @@ fn put(engine: &Rocks, cf: Cf, keys: impl Iterator<Item = u8>, version: u8) {
     let mut batch = WriteBatch::new();
     keys.for_each(|key| batch.put(cf, vec![key], vec![version; VALUE_BYTES]));
     engine.write(&batch, Durability::Unsynced).unwrap();
+}
+
+fn blob_files(dir: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|it| it == "blob")).collect()
 }
 
 /// Lets the engine work until it has nothing to do, and returns its statistics.
@@ -174,12 +180,66 @@ fn a_corrupt_blob_is_an_error() {
     let engine = open(dir.path(), Layout::Kv);
     put(&engine, Cf::Raw, 0..1, 1);
     engine.flush().unwrap();
-    let mut files = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
-    let blob = files.find(|path| path.extension().is_some_and(|it| it == "blob")).unwrap();
-    let mut content = std::fs::read(&blob).unwrap();
+    let blob = blob_files(dir.path()).remove(0);
+    let mut content = fs::read(&blob).unwrap();
     content[VALUE_BYTES / 2] ^= 1;
-    std::fs::write(&blob, content).unwrap();
+    fs::write(&blob, content).unwrap();
     assert!(matches!(engine.get(Cf::Raw, &[0]), Err(crate::Error::Corrupt { .. })));
+}
+
+#[test]
+fn only_unfinished_files_are_removed_at_the_start() {
+    // The files of a strict engine have no checksums, like those of version 0.3.0.
+    for recovery in [Recovery::PointInTime, Recovery::Strict] {
+        let dir = tempfile::tempdir().unwrap();
+        let mode = OpenMode::CreateIfMissing;
+        let engine =
+            Rocks::open(dir.path(), Layout::Kv, &Config::default(), mode, recovery).unwrap();
+        put(&engine, Cf::Raw, 0..1, 1);
+        put(&engine, Cf::Default, 0..1, 1);
+        engine.flush().unwrap();
+        // The recovery writes this one to a new file.
+        put(&engine, Cf::Raw, 1..2, 1);
+        drop(engine);
+        let content = fs::read(blob_files(dir.path()).remove(0)).unwrap();
+        let unfinished = ["000900.blob", "000001.blob", "OPTIONS-000002.dbtmp", "ingest.tmp"]
+            .map(|name| dir.path().join(name));
+        for (file, length) in unfinished.iter().zip([content.len() / 2, 0, 1, 1]) {
+            fs::write(file, &content[..length]).unwrap();
+        }
+
+        let engine = open(dir.path(), Layout::Kv);
+        assert_eq!(unfinished.map(|file| file.exists()), [false; 4]);
+        assert_eq!(blob_files(dir.path()).len(), 3);
+        for (cf, key) in [(Cf::Raw, 0), (Cf::Raw, 1), (Cf::Default, 0)] {
+            assert_eq!(engine.get(cf, &[key]).unwrap().unwrap(), vec![1; VALUE_BYTES]);
+        }
+    }
+}
+
+#[test]
+fn gc_ends_after_a_retired_file_with_a_corrupt_footer() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path(), Layout::Kv);
+    put(&engine, Cf::Raw, 0..2, 1);
+    engine.flush().unwrap();
+    // RocksDB checks the footer only when it opens the file.
+    engine.get(Cf::Raw, &[0]).unwrap();
+    let blob = blob_files(dir.path()).remove(0);
+    let mut content = fs::read(&blob).unwrap();
+    *content.last_mut().unwrap() ^= 1;
+    fs::write(&blob, content).unwrap();
+    let retired = dir.path().join("RETIRED");
+    fs::create_dir(&retired).unwrap();
+    fs::write(retired.join(blob.file_name().unwrap()), []).unwrap();
+
+    settle(&engine, DiskSpace::Enough);
+    engine.adjust_blob_gc(DiskSpace::Enough).unwrap();
+    assert_eq!(fs::read_dir(retired).unwrap().count(), 0);
+    drop(engine);
+    let engine = open(dir.path(), Layout::Kv);
+    assert!(!blob.exists());
+    assert_eq!(engine.get(Cf::Raw, &[1]).unwrap().unwrap(), vec![1; VALUE_BYTES]);
 }
 
 #[test]
@@ -204,7 +264,7 @@ fn ingested_pairs_are_written_once_even_after_a_crash() {
     // A crash right after an ingestion leaves the second link to the file.
     let live = engine.db().live_files().unwrap().remove(0).name;
     let live = dir.path().join(live.trim_start_matches('/'));
-    std::fs::hard_link(live, dir.path().join("ingest.tmp")).unwrap();
+    fs::hard_link(live, dir.path().join("ingest.tmp")).unwrap();
     engine.ingest_sorted(Cf::Raw, &[("b".into(), "2".into())]).unwrap();
 
     let found = settle(&engine, DiskSpace::Enough);
