@@ -11,6 +11,7 @@ use fantoccini::wd::Capabilities;
 use fantoccini::{Client, ClientBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -23,7 +24,9 @@ const DRIVERS_MAX: usize = 5;
 
 /// Starts a driver. Returns its process and its port, or `None` if it ends immediately.
 fn start_driver() -> Option<(Driver, String)> {
+    let directory = TempDir::new().expect("the temporary directory is writable");
     let mut command = Command::new("chromedriver");
+    command.env("TMPDIR", directory.path());
     let spawned = command.arg("--port=0").stdout(Stdio::piped()).spawn();
     let mut driver = spawned.expect("`make browser` installs chromedriver");
     let mut output = BufReader::new(driver.stdout.as_mut().expect("the pipe was requested"));
@@ -31,7 +34,7 @@ fn start_driver() -> Option<(Driver, String)> {
     while output.read_line(&mut line).expect("the output is text") > 0 {
         if let Some((_, port)) = line.split_once("successfully on port ") {
             let port = port.trim().trim_end_matches('.').to_owned();
-            return Some((Driver(driver), port));
+            return Some((Driver { process: driver, _directory: directory }, port));
         }
         line.clear();
     }
@@ -40,12 +43,16 @@ fn start_driver() -> Option<(Driver, String)> {
 }
 
 /// The process of a driver. It ends when this value is dropped.
-struct Driver(Child);
+struct Driver {
+    process: Child,
+    /// Holds the browser's profile, which a killed driver does not remove.
+    _directory: TempDir,
+}
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 
