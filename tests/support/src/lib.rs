@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod etcd;
 #[cfg(feature = "stores")]
 pub mod executor;
+pub mod files;
 pub mod fuzz;
 pub mod property;
 pub mod registers;

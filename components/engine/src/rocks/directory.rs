@@ -86,8 +86,8 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
 
 /// Returns the content of the file `ENGINE`. It is empty if there is no such file.
 fn label(path: &Path) -> Result<String> {
-    match fs::read_to_string(path.join(ENGINE)) {
-        Ok(label) => Ok(label.trim_end().to_owned()),
+    match fs::read(path.join(ENGINE)) {
+        Ok(label) => Ok(String::from_utf8_lossy(&label).trim_end().to_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Err(source) => Err(Error::io(path, "reading the file ENGINE", source)),
     }
@@ -115,7 +115,7 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<u32> {
     // Older builds wrote only the name.
     let (name, format) = label.split_once(' ').unwrap_or((&label, "0"));
     let reason = if name.is_empty() {
-        "it belongs to another application; check the path".to_owned()
+        "it has no valid file ENGINE, so it is damaged or belongs to another application; check the path".to_owned()
     } else if name != layout.name() {
         format!("it holds the {name} engine, not the {} engine; check the path", layout.name())
     } else if format.parse().is_ok_and(|format: u32| format < OLDEST_FORMAT) {

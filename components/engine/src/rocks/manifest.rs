@@ -1,34 +1,148 @@
-//! Removes an SST file from the MANIFEST of a closed database, as `ldb unsafe_remove_sst_file` does.
+//! Proves that the MANIFEST has lost nothing, and removes corrupt files from it.
 //!
-//! The API of an open database cannot drop a file of level 0 without reading it. RocksDB keeps reading the format of
-//! this record, because old databases contain it.
+//! RocksDB takes an incomplete last record of its MANIFEST for a write that a crash has interrupted. So if the file is
+//! truncated, or a bit flips in a length, RocksDB opens an older state, and deletes all newer files as obsolete. To
+//! tell the two cases apart, the engine notes in a [side file](super::side_file) which part of the MANIFEST is synced:
+//!
+//! ```text
+//! SYNCED-MANIFEST:  number of the MANIFEST   length of its synced part   CRC32C of that part
+//! ```
+//!
+//! RocksDB begins a new MANIFEST, with a higher number, each time it opens the directory. A note about an older MANIFEST
+//! is therefore no sign of damage. It remains after a crash during the start, or after version 0.4.0 has run.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::Path;
+use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::records;
+use super::side_file::SideFile;
+use crate::{Error, Result};
+
+const SIDE_FILE: &str = "SYNCED-MANIFEST";
 
 /// The tags in a version edit.
 const DELETED_FILE: u64 = 6;
 const COLUMN_FAMILY: u64 = 200;
 
-/// The MANIFEST consists of blocks. A record has a header: checksum, length and type.
-const BLOCK_BYTES: usize = 32 << 10;
-const HEADER_BYTES: usize = 7;
+/// The beginning of a MANIFEST.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Prefix {
+    number: u64,
+    length: u64,
+    checksum: u32,
+}
 
-/// The types of a record: a whole edit, or one of its two parts at the boundary of a block.
-const FULL: u8 = 1;
-const FIRST: u8 = 2;
-const LAST: u8 = 4;
+impl Prefix {
+    /// Opens the current MANIFEST, and returns it with its empty prefix.
+    fn open(directory: &Path) -> io::Result<(File, Prefix)> {
+        let (path, number) = current(directory)?;
+        Ok((File::open(path)?, Prefix { number, length: 0, checksum: 0 }))
+    }
 
-/// Removes a file. The database must have been closed normally, so that the MANIFEST ends with a whole record.
+    fn extend(&mut self, next_bytes: impl Read) -> io::Result<()> {
+        let mut reader = BufReader::new(next_bytes);
+        while let bytes @ [_, ..] = reader.fill_buf()? {
+            let length = bytes.len();
+            self.checksum = crc32c::crc32c_append(self.checksum, bytes);
+            self.length += length as u64;
+            reader.consume(length);
+        }
+        Ok(())
+    }
+
+    fn fields(self) -> [u64; 3] {
+        [self.number, self.length, self.checksum.into()]
+    }
+}
+
+/// Follows the MANIFEST of an open engine, and keeps the side file up to date.
+#[derive(Debug)]
+pub(super) struct SyncedManifest {
+    directory: PathBuf,
+    manifest: File,
+    prefix: Prefix,
+    side_file: SideFile<3>,
+}
+
+impl SyncedManifest {
+    pub(super) fn open(directory: &Path) -> Result<Self> {
+        let (manifest, prefix) = Prefix::open(directory).map_err(unreadable(directory))?;
+        let side_file = SideFile::open(directory.join(SIDE_FILE))?;
+        let mut synced =
+            SyncedManifest { directory: directory.to_owned(), manifest, prefix, side_file };
+        synced.record()?;
+        Ok(synced)
+    }
+
+    /// Records what RocksDB has appended since the last call. Mostly that is nothing, and this costs one `fstat`.
+    pub(super) fn record(&mut self) -> Result<()> {
+        let has_grown = self
+            .sync_new_bytes()
+            .map_err(|source| Error::io(&self.directory, "syncing the MANIFEST", source))?;
+        if has_grown { self.side_file.write(self.prefix.fields()) } else { Ok(()) }
+    }
+
+    fn sync_new_bytes(&mut self) -> io::Result<bool> {
+        let about = self.manifest.metadata()?;
+        if about.nlink() == 0 {
+            // RocksDB has replaced a MANIFEST that had become too large.
+            (self.manifest, self.prefix) = Prefix::open(&self.directory)?;
+        } else if about.len() == self.prefix.length {
+            return Ok(false);
+        }
+        self.prefix.extend(&self.manifest)?;
+        // RocksDB may not have finished its own sync, and the side file must never be ahead of the disk.
+        self.manifest.sync_data()?;
+        Ok(true)
+    }
+}
+
+/// Fails unless the MANIFEST still has everything that was synced.
+pub(super) fn verify(directory: &Path) -> Result<()> {
+    let synced @ [number, length, _] = SideFile::read(&directory.join(SIDE_FILE))?;
+    let (manifest, mut prefix) = Prefix::open(directory).map_err(unreadable(directory))?;
+    prefix.extend(manifest.take(length)).map_err(unreadable(directory))?;
+    if prefix.number > number || prefix.fields() == synced {
+        let (path, _) = current(directory).map_err(unreadable(directory))?;
+        return records::read(&path, |_| ()).map(drop);
+    }
+    let reason = format!(
+        "synced writes are lost: the first {length} bytes of MANIFEST-{number:06} had been confirmed, and are \
+         missing or have changed; nothing was deleted"
+    );
+    Err(Error::Corrupt { path: directory.to_owned(), reason })
+}
+
+/// Returns the path and the number of the MANIFEST that the file `CURRENT` names.
+fn current(directory: &Path) -> io::Result<(PathBuf, u64)> {
+    let line = fs::read_to_string(directory.join("CURRENT"))?;
+    let name = line.trim_end();
+    let number = name.strip_prefix("MANIFEST-").and_then(|digits| digits.parse().ok());
+    Ok((directory.join(name), number.ok_or(io::ErrorKind::InvalidData)?))
+}
+
+fn unreadable(directory: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |source| {
+        if !matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) {
+            return Error::io(directory, "reading the MANIFEST", source);
+        }
+        let reason = "the file CURRENT names no MANIFEST that exists; nothing was deleted";
+        Error::Corrupt { path: directory.to_owned(), reason: reason.to_owned() }
+    }
+}
+
+/// Removes an SST file, as `ldb unsafe_remove_sst_file` does. The API of an open database cannot drop a file of level 0
+/// without reading it. The database must have been closed normally, so that the MANIFEST ends with a whole record.
 pub(super) fn remove_file(directory: &Path, cf_id: u64, level: u64, number: u64) -> io::Result<()> {
-    let path = directory.join(fs::read_to_string(directory.join("CURRENT"))?.trim_end());
+    let (path, _) = current(directory)?;
     let mut content = fs::read(&path)?;
     let mut edit = Vec::new();
     for number in [DELETED_FILE, level, number, COLUMN_FAMILY, cf_id] {
         codec::varint::encode_uvarint(&mut edit, number);
     }
-    append(&mut content, &edit);
+    records::append(&mut content, &edit);
     // A crash must not leave a part of the record.
     let new = directory.join("manifest.tmp");
     let mut file = File::create(&new)?;
@@ -36,43 +150,4 @@ pub(super) fn remove_file(directory: &Path, cf_id: u64, level: u64, number: u64)
     file.sync_all()?;
     fs::rename(new, path)?;
     File::open(directory)?.sync_all()
-}
-
-fn append(content: &mut Vec<u8>, edit: &[u8]) {
-    let left = BLOCK_BYTES - content.len() % BLOCK_BYTES;
-    match left.checked_sub(HEADER_BYTES) {
-        None => {
-            content.resize(content.len() + left, 0);
-            append_record(content, FULL, edit);
-        }
-        Some(room) if room < edit.len() => {
-            append_record(content, FIRST, &edit[..room]);
-            append_record(content, LAST, &edit[room..]);
-        }
-        Some(_) => append_record(content, FULL, edit),
-    }
-}
-
-fn append_record(content: &mut Vec<u8>, kind: u8, payload: &[u8]) {
-    let checksum = crc32c::crc32c(&[&[kind], payload].concat());
-    let masked = checksum.rotate_right(15).wrapping_add(0xa282_ead8);
-    content.extend(masked.to_le_bytes());
-    content.extend(u16::try_from(payload.len()).expect("an edit is short").to_le_bytes());
-    content.push(kind);
-    content.extend(payload);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_record_crosses_a_block() {
-        for (left, in_next_block, kind) in [(6, 5, FULL), (7, 5, LAST), (11, 1, LAST)] {
-            let mut content = vec![1; BLOCK_BYTES - left];
-            append(&mut content, b"12345");
-            assert_eq!(content.len(), BLOCK_BYTES + HEADER_BYTES + in_next_block);
-            assert_eq!(content[BLOCK_BYTES + HEADER_BYTES - 1], kind);
-        }
-    }
 }

@@ -17,7 +17,9 @@ mod purge;
 mod range_tombstones;
 mod read_only;
 mod reclaim;
+mod records;
 mod scrub;
+mod side_file;
 mod snapshot;
 mod sst;
 mod sweep;
@@ -59,11 +61,14 @@ static AFTER_ALL_KEYS: [u8; MAX_KEY_BYTES + 1] = [0xff; MAX_KEY_BYTES + 1];
 /// The file that [`Engine::ingest_sorted`] writes, in the directory of the engine.
 const SORTED_FILE: &str = "ingest.tmp";
 
+/// A key in the column family `local` that nobody writes.
+const UNUSED_KEY: &[u8] = b"\0unused";
+
 /// An engine on RocksDB.
 pub struct Rocks {
     opened: Arc<Opened>,
     /// The synced position of the WAL. A reader does not keep it.
-    synced: Option<SyncedPosition>,
+    synced: Option<Mutex<SyncedPosition>>,
     poison: Poison,
     /// Whether the engine was opened with corrupt files, which no compaction may read.
     is_damaged: bool,
@@ -100,7 +105,7 @@ impl Rocks {
     fn new(opened: Opened, synced: Option<SyncedPosition>) -> Self {
         Rocks {
             opened: Arc::new(opened),
-            synced,
+            synced: synced.map(Mutex::new),
             poison: Poison::default(),
             is_damaged: false,
             deleted: Mutex::default(),
@@ -139,7 +144,7 @@ impl Rocks {
             .map_err(|error| on_write(self.path(), "writing a batch", &error))?;
         let Some(synced) = &self.synced else { return Ok(()) };
         let after = self.db().latest_sequence_number();
-        synced.record(if after - before == length { after } else { before })
+        synced.lock().record(if after - before == length { after } else { before })
     }
 
     fn sync_log(&self) -> Result<()> {
@@ -147,7 +152,7 @@ impl Rocks {
         self.db()
             .flush_wal(true)
             .map_err(|error| on_write(self.path(), "syncing the log", &error))?;
-        self.synced.as_ref().map_or(Ok(()), |synced| synced.record(position))
+        self.synced.as_ref().map_or(Ok(()), |synced| synced.lock().record(position))
     }
 
     fn flush_cfs(&self) -> Result<()> {
@@ -268,7 +273,12 @@ impl Engine for Rocks {
         // If RocksDB could not create hard links, it has copied the files, and the originals still
         // exist.
         crate::ingest::remove_ingested(files);
-        Ok(())
+        // The files have raised the sequence number without the WAL, so a WAL that loses its end would still seem to
+        // reach the synced position. A write without effect moves that position beyond the files.
+        let mut batch = WriteBatch::new();
+        batch.delete(Cf::Local, UNUSED_KEY);
+        self.write(&batch, Durability::Unsynced)?;
+        self.sync()
     }
 
     fn ingest_sorted(&self, cf: Cf, pairs: &[(Bytes, Bytes)]) -> Result<()> {

@@ -8,9 +8,15 @@
 //! position (`synced.rs`) is missing. A peer that has lost what it acknowledged can undo a committed write. And the Raft
 //! log has only those writes of the kv engine that were not synced.
 //!
-//! The check happens before anything is written. An engine is first opened in a mode that
-//! changes nothing. It is opened for writing only if the readable log reaches the synced position.
-//! This costs one more pass over the log, which is short.
+//! | what is lost | what reveals it |
+//! |---|---|
+//! | the end of the WAL | the synced position |
+//! | a closed WAL file, or its end | RocksDB tracks the sizes of these files in the MANIFEST |
+//! | a part of the MANIFEST | the checksum of its synced part (`manifest.rs`) |
+//! | a part of an SST or blob file | RocksDB's checksums, when that part is read |
+//!
+//! The checks happen before anything is written or deleted. An engine is first opened in a mode that changes nothing,
+//! which costs further passes over the WAL.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +26,7 @@ use rocksdb::{Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, Options, WriteB
 use super::failure::on_open;
 use super::orphans::Candidates;
 use super::synced::{self, SyncedPosition};
-use super::{Damage, Opened, Rocks, directory, options, physical_name};
+use super::{Damage, Opened, Rocks, directory, manifest, options, physical_name};
 use crate::{Config, Engines, Error, Layout, Result};
 
 /// The behavior if the directory contains no engine.
@@ -103,6 +109,9 @@ impl<'a> Opener<'a> {
         recovery: Recovery,
     ) -> Result<Rocks> {
         let exists = directory::prepare(path, layout, mode)?;
+        if exists {
+            manifest::verify(path)?;
+        }
         let is_damaged = recovery == Recovery::PointInTime && !Damage::of(path).is_empty();
         let candidates = Candidates::list(path);
         let attempt = Attempt { opener: self, path, layout, recovery, is_damaged };
@@ -152,15 +161,21 @@ impl Attempt<'_> {
     /// writes are missing.
     fn check_synced_position(&self, options: &Options) -> Result<()> {
         let synced_position = synced::read(self.path)?;
+        let broken_after = match self.recovery {
+            Recovery::PointInTime => synced::break_in_closed_wal(self.path)?,
+            // The write that begins a new file is synced, so the synced position is beyond every flush.
+            Recovery::Strict => None,
+        };
         if synced_position == 0 {
             return Ok(());
         }
-        let reached = {
+        let reported = {
             let descriptors = self.descriptors();
             DB::open_cf_descriptors_read_only(options, self.path, descriptors, false)
                 .map_err(|error| on_open(self.path, &error))?
                 .latest_sequence_number()
         };
+        let reached = broken_after.map_or(reported, |last| last.min(reported));
         if reached >= synced_position {
             return Ok(());
         }
@@ -177,13 +192,17 @@ impl Attempt<'_> {
             Recovery::Strict => options::sync_without_growing(&mut options),
             Recovery::PointInTime => {
                 options = options::with_file_checksums(options::without_preallocation(options));
+                // With chained files, RocksDB rejects a database without any, which an interrupted creation leaves.
+                if !directory::holds_engine(self.path) || !synced::wal_files(self.path).is_empty() {
+                    options = options::with_chained_wals(options);
+                }
             }
         }
         options.set_write_buffer_manager(&self.opener.buffers);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         // The log can consist of several files. If one in the middle were missing, the files after
         // it would still reach the synced position. Therefore RocksDB keeps a list of the files.
-        options.set_track_and_verify_wals_in_manifest(self.recovery == Recovery::Strict);
+        options.set_track_and_verify_wals_in_manifest(true);
         options
     }
 

@@ -97,6 +97,12 @@ pub(super) fn without_preallocation(mut options: Options) -> Options {
     options.get_options_from_string("allow_fallocate=false").expect("RocksDB has this option")
 }
 
+/// Makes each WAL file describe the one before. A power failure may keep the unsynced writes in the newer file, and lose
+/// those in the older one. The recovery must then end at the gap. This does not work with recycled files.
+pub(super) fn with_chained_wals(mut options: Options) -> Options {
+    options.get_options_from_string("track_and_verify_wals=true").expect("RocksDB has this option")
+}
+
 /// Makes RocksDB record a CRC32C of each new SST and blob file, for the scrub.
 pub(super) fn with_file_checksums(mut options: Options) -> Options {
     let option = "file_checksum_gen_factory=FileChecksumGenCrc32cFactory";

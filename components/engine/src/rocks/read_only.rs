@@ -15,7 +15,7 @@ use rustix::io::Errno;
 
 use super::failure::on_open;
 use super::open::{Attempt, Opener};
-use super::{Opened, Recovery, Rocks, directory};
+use super::{Opened, Recovery, Rocks, directory, manifest};
 use crate::{Config, Damage, Engines, Error, FORMAT, Layout, Result};
 
 /// The file that RocksDB locks for a writer.
@@ -42,8 +42,12 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
         return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
     }
     let lock = lock(path)?;
-    let attempt =
-        Attempt { opener, path, layout, recovery: Recovery::PointInTime, is_damaged: false };
+    manifest::verify(path)?;
+    let recovery = match layout {
+        Layout::Kv => Recovery::PointInTime,
+        Layout::Raft => Recovery::Strict,
+    };
+    let attempt = Attempt { opener, path, layout, recovery, is_damaged: false };
     let open = |options: &Options| {
         DB::open_cf_descriptors_read_only(options, path, attempt.descriptors(), false)
             .map_err(|error| on_open(path, &error))

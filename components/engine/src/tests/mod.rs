@@ -8,6 +8,8 @@ mod conformance;
 #[cfg(feature = "rocksdb")]
 mod damage;
 mod faults;
+#[cfg(feature = "rocksdb")]
+mod files;
 mod model;
 #[cfg(feature = "rocksdb")]
 mod reclaim;

@@ -183,37 +183,6 @@ fn kv_engine_recovers_up_to_first_corruption() {
 }
 
 #[test]
-fn the_raft_engine_does_not_open_without_synced_writes() {
-    let home = tempfile::tempdir().unwrap();
-    write(&open(home.path(), Layout::Raft, Recovery::Strict).unwrap(), 0..100, Synced);
-    let (log, whole) = only_log(home.path());
-    let flip = |at: usize| {
-        let mut content = whole.clone();
-        content[at] ^= 0x10;
-        content
-    };
-    let corruptions = [
-        ("the first byte", flip(0)),
-        ("the middle", flip(whole.len() / 2)),
-        ("the last byte", flip(whole.len() - 1)),
-        ("the last record", whole[..whole.len() - 60].to_vec()),
-        ("the last byte cut off", whole[..whole.len() - 1].to_vec()),
-        ("everything", Vec::new()),
-    ];
-    for (what, content) in corruptions {
-        fs::write(&log, &content).unwrap();
-        for attempt in 0..2 {
-            let error = rejection(open(home.path(), Layout::Raft, Recovery::Strict));
-            assert!(error.is_corrupt(), "{what}, attempt {attempt}: {error}");
-            let message = error.to_string();
-            assert!(message.contains("nothing was deleted"), "{what}: {message}");
-            assert!(message.contains(home.path().to_str().unwrap()), "{what}: {message}");
-        }
-        assert_eq!(fs::read(&log).unwrap(), content, "{what}: nothing was changed");
-    }
-}
-
-#[test]
 fn raft_engine_drops_unsynced_torn_tail() {
     let home = tempfile::tempdir().unwrap();
     let engine = open(home.path(), Layout::Raft, Recovery::Strict).unwrap();
@@ -232,42 +201,6 @@ fn raft_engine_drops_unsynced_torn_tail() {
     drop(engine);
     let engine = open(home.path(), Layout::Raft, Recovery::Strict).unwrap();
     assert_eq!(prefix(&engine, 100), 100, "later writes are kept");
-}
-
-/// The log consists of two files. The first one contains a key of a column family that was never
-/// flushed.
-#[test]
-fn missing_middle_wal_file_is_detected() {
-    let home = tempfile::tempdir().unwrap();
-    let mut config = Config::default();
-    config.kv.write_buffer = util::units::ByteSize::kib(64);
-    let open = || {
-        let mode = OpenMode::CreateIfMissing;
-        Rocks::open(home.path(), Layout::Kv, &config, mode, Recovery::Strict)
-    };
-    let engine = open().unwrap();
-    write(&engine, 0..1, Synced);
-    for number in 0..20 {
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, key(number), vec![0; 32 << 10]);
-        engine.write(&batch, Synced).unwrap();
-    }
-    drop(engine);
-    assert_eq!(prefix(&open().unwrap(), 1), 1);
-    let engine = open().unwrap();
-    write(&engine, 1..2, Synced);
-    for number in 0..20 {
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, key(number), vec![1; 32 << 10]);
-        engine.write(&batch, Synced).unwrap();
-    }
-    drop(engine);
-    let logs = files(home.path(), ".log");
-    assert!(logs.len() > 1, "{:?}", logs.keys());
-    let (oldest, _) = logs.iter().next().unwrap();
-    fs::remove_file(oldest).unwrap();
-    let error = rejection(open());
-    assert!(error.is_corrupt(), "{error}");
 }
 
 #[test]
@@ -303,28 +236,6 @@ fn recycled_wal_ignores_old_records() {
 }
 
 #[test]
-fn missing_current_file_is_corruption() {
-    let home = tempfile::tempdir().unwrap();
-    let engine = open(home.path(), Layout::Raft, Recovery::Strict).unwrap();
-    write(&engine, 0..10, Synced);
-    engine.flush().unwrap();
-    write(&engine, 10..20, Synced);
-    drop(engine);
-    let current = home.path().join("CURRENT");
-    let content = fs::read(&current).unwrap();
-    fs::remove_file(&current).unwrap();
-    let before = (files(home.path(), ".sst"), files(home.path(), ".log"));
-    for _ in 0..2 {
-        let error = rejection(open(home.path(), Layout::Raft, Recovery::Strict));
-        assert!(error.is_corrupt() && error.to_string().contains("CURRENT is missing"), "{error}");
-    }
-    assert_eq!(before, (files(home.path(), ".sst"), files(home.path(), ".log")));
-    fs::write(&current, content).unwrap();
-    let engine = open(home.path(), Layout::Raft, Recovery::Strict).unwrap();
-    assert_eq!(prefix(&engine, 20), 20);
-}
-
-#[test]
 fn missing_raft_engine_is_not_recreated() {
     let home = tempfile::tempdir().unwrap();
     let open = || Engines::open(home.path(), &Config::default(), OpenMode::CreateIfMissing);
@@ -354,16 +265,6 @@ fn a_directory_of_the_oldest_readable_format_is_upgraded() {
     fs::write(&label, "kv 10\n").unwrap();
     drop(open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap());
     assert_eq!(fs::read_to_string(label).unwrap(), format!("kv {FORMAT}\n"));
-}
-
-#[test]
-fn missing_wal_is_detected() {
-    let home = tempfile::tempdir().unwrap();
-    write(&open(home.path(), Layout::Raft, Recovery::Strict).unwrap(), 0..10, Synced);
-    let (log, _) = only_log(home.path());
-    fs::remove_file(log).unwrap();
-    let error = rejection(open(home.path(), Layout::Raft, Recovery::Strict));
-    assert!(error.is_corrupt() && error.to_string().contains("synced writes are lost"), "{error}");
 }
 
 /// Flips one byte in every section of an SST file. Each read returns the right value, or an error

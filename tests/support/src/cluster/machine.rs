@@ -10,6 +10,8 @@ use std::process::{Child, Command, Stdio};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use util::Rng;
 
+use crate::files::files_below;
+
 /// A tmpfs. It is unmounted when this value is dropped.
 pub struct SmallDisk(PathBuf);
 
@@ -185,17 +187,11 @@ pub fn flip_random_bit(
 ) -> Option<PathBuf> {
     let mut files = files_below(directory);
     files.retain(|file| wanted(file));
-    files.sort();
     let file = rng.pick(&files)?;
     // Most of a preallocated log is zeros that nobody reads.
     let last = std::fs::read(file).ok()?.iter().rposition(|byte| *byte != 0)?;
     flip_bits(file, rng.below(last as u64 + 1), 1 << rng.below(8)).ok()?;
     Some(file.clone())
-}
-
-fn files_below(path: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = std::fs::read_dir(path) else { return vec![path.to_owned()] };
-    entries.flatten().flat_map(|entry| files_below(&entry.path())).collect()
 }
 
 /// A fault that lasts as long as a helper process, which ends when this value is dropped. These faults need root.
