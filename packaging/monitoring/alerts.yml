@@ -74,10 +74,10 @@ groups:
         annotations: {summary: "A scheduler cannot read or write its metadata."}
 
       - alert: TinyKVLinkCut
-        expr: tinyscheduler_problem_link_cut > 0
+        expr: tinyscheduler_problem_link_cut > 0 or tinykv_problem_link_cut > 0
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "A scheduler does not reach another one that runs."}
+        annotations: {summary: "A server cannot open a connection to another one."}
 
       - alert: TinyKVClockOffset
         expr: tinyscheduler_problem_clock_offset > 0
@@ -91,11 +91,12 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "A server crashes soon after each start."}
 
-      - alert: TinyKVDiskSlow
-        expr: avg_over_time(tinykv_raftstore_slow[5m]) > 0.5
+      - alert: TinyKVUnfit
+        expr: avg_over_time(tinykv_problem_unfit[5m]) > 0.5
+          or avg_over_time(tinyscheduler_problem_unfit[5m]) > 0.5
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "A store evicts its leaders, because its disk is slow."}
+        annotations: {summary: "A server is unfit to lead, because its probes fail."}
 
       - alert: TinyKVWritesStalled
         expr: tinykv_engine_kv_stalled + tinykv_engine_raft_stalled > 0

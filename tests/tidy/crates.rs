@@ -50,13 +50,17 @@ const LAYERS: &[(&str, &[&str])] = &[
             "raftstore",
             "storage",
             "coprocessor",
+            "health",
             "rpc",
             "tinykv-client",
             "server-common",
             "security",
         ],
     ),
-    ("scheduler", &["rpc", "security", "engine", "codec", "server-common", "proto", "util"]),
+    (
+        "scheduler",
+        &["health", "rpc", "security", "engine", "codec", "server-common", "proto", "util"],
+    ),
     ("backup", &["etcd-layer", "tinykv-client", "rpc", "codec", "proto", "security", "util"]),
     ("launcher", &[]),
 ];

@@ -46,7 +46,6 @@ pub(crate) struct Gauges {
     pub(crate) apply: Gauge,
     pub(crate) region: Gauge,
     pub(crate) scheduler: Gauge,
-    pub(crate) slow: Gauge,
 }
 
 /// The metrics of the apply worker.
@@ -91,7 +90,6 @@ pub(crate) fn declare(registry: &Registry, clock: &Arc<dyn Clock>) -> (RaftMetri
             apply: waiting.of("apply"),
             region: waiting.of("region"),
             scheduler: waiting.of("scheduler"),
-            slow: gauge("slow", "1 while a disk is so slow that the store evicts its leaders"),
         },
     };
     let apply = stages.of("apply");

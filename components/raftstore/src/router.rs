@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use engine::Engine;
 use parking_lot::RwLock;
 use proto::metapb::{Peer, Region};
-use proto::raft_serverpb::RaftMessage;
+use proto::raft_serverpb::{Fitness, RaftMessage};
 use proto::{PeerId, RegionId, StoreId};
 use util::clock::{Clock, Instant};
 use util::reply::Reply;
@@ -97,6 +97,7 @@ struct Shared {
     is_caught_up: AtomicBool,
     has_lost_reports: AtomicBool,
     is_almost_full: Arc<AtomicBool>,
+    fitness: RwLock<Fitness>,
     safe_point: AtomicU64,
 }
 
@@ -135,6 +136,7 @@ impl Router {
             is_caught_up,
             has_lost_reports: AtomicBool::new(false),
             is_almost_full: Arc::default(),
+            fitness: RwLock::default(),
             safe_point,
         }))
     }
@@ -274,6 +276,15 @@ impl Router {
     /// Returns the flag that the server sets while the disk is almost full. The store then evicts its leaders.
     pub fn almost_full(&self) -> &Arc<AtomicBool> {
         &self.0.is_almost_full
+    }
+
+    /// Tells the store whether it is fit to lead. An unfit store evicts its leaders.
+    pub fn set_fitness(&self, fitness: Fitness) {
+        *self.0.fitness.write() = fitness;
+    }
+
+    pub(crate) fn fitness(&self) -> Fitness {
+        *self.0.fitness.read()
     }
 
     /// Returns the published state of a region, if this store has the region.

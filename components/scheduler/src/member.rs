@@ -6,10 +6,11 @@
 //! sends the response. A process that was suspended in between (by SIGSTOP, by swapping, or with the whole
 //! machine) then finds that its lease has expired, and does not respond.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use parking_lot::RwLock;
+use proto::StoreId;
 use proto::metapb::{Store, StoreState};
 use proto::schedulerpb::Member;
 use proto::tinykvext::{MemberState, MemberStatus};
@@ -55,9 +56,7 @@ struct State {
     /// This scheduler's lease.
     lease: Lease,
     /// The addresses of the stores.
-    stores: Vec<String>,
-    /// The names of the running schedulers whose client port this one does not reach.
-    unreachable: BTreeSet<String>,
+    stores: BTreeMap<StoreId, String>,
     last_read: Option<MetadataRead>,
 }
 
@@ -134,29 +133,15 @@ impl Membership {
     }
 
     /// Returns the addresses of the stores.
-    pub fn stores(&self) -> Vec<String> {
+    pub fn stores(&self) -> BTreeMap<StoreId, String> {
         self.state.read().stores.clone()
     }
 
     /// Sets the stores, and skips removed ones.
     pub fn set_stores<'a>(&self, stores: impl IntoIterator<Item = &'a Store>) {
         let members = stores.into_iter().filter(|store| store.state() != StoreState::Tombstone);
-        self.state.write().stores = members.map(|store| store.address.clone()).collect();
-    }
-
-    /// Returns the names of the running schedulers that this one does not reach.
-    pub fn unreachable(&self) -> BTreeSet<String> {
-        self.state.read().unreachable.clone()
-    }
-
-    /// Records whether this scheduler reaches another one.
-    pub fn set_reachable(&self, name: &str, is_reachable: bool) {
-        let unreachable = &mut self.state.write().unreachable;
-        if is_reachable {
-            unreachable.remove(name);
-        } else {
-            unreachable.insert(name.to_owned());
-        }
+        self.state.write().stores =
+            members.map(|store| (store.store_id(), store.address.clone())).collect();
     }
 
     /// Returns the last read of the metadata to which etcd has responded.

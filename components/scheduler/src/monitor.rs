@@ -1,24 +1,27 @@
-//! Polls the other servers for their clocks, and finds the schedulers that this one does not reach.
+//! Polls the other servers for their clocks, and runs the [probes](health::fitness) of this scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::fitness::Link;
 use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse, ServerProblem};
-use rpc::diagnostics::{InfoError, ServerClient};
+use rpc::diagnostics::ServerClient;
 use rpc::dial;
+use security::Security;
 use server_common::problem;
 use slog::{Logger, warn};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
-use util::clock::Instant;
 use util::units::Period;
 
 use crate::state::State;
 use crate::tso::Time;
 
 /// The problems that [`describe`] reports.
-pub(crate) const PROBLEMS: [ProblemKind; 4] = [
+pub(crate) const PROBLEMS: [ProblemKind; 5] = [
+    ProblemKind::Unfit,
     ProblemKind::MetadataDamaged,
     ProblemKind::MetadataStalled,
     ProblemKind::LinkCut,
@@ -27,9 +30,6 @@ pub(crate) const PROBLEMS: [ProblemKind; 4] = [
 
 const SCHEDULER_INTERVAL: Duration = Duration::from_millis(250);
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A running scheduler is unreachable if all requests have failed for this long.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 
 /// The metadata is stalled if no read or no write has ended for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
@@ -41,8 +41,6 @@ const VOTERS_MIN: usize = 3;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Server {
     address: String,
-    /// The name, if it is a scheduler that is registered as running.
-    running: Option<String>,
     interval: Duration,
 }
 
@@ -52,12 +50,7 @@ fn update_servers(state: &State) -> BTreeSet<Server> {
     let mut servers = BTreeSet::new();
     for member in state.membership.statuses() {
         if !member.client_url.is_empty() && member.name != state.membership.me().name {
-            let running = (member.state() == MemberState::Up).then_some(member.name);
-            servers.insert(Server {
-                address: member.client_url,
-                running,
-                interval: SCHEDULER_INTERVAL,
-            });
+            servers.insert(Server { address: member.client_url, interval: SCHEDULER_INTERVAL });
         }
     }
     let stores = state.membership.stores();
@@ -66,16 +59,47 @@ fn update_servers(state: &State) -> BTreeSet<Server> {
         let mut machines: BTreeSet<_> = voters.iter().map(|url| dial::machine(url)).collect();
         machines.extend([dial::machine(&own), "localhost"]);
         voters.extend(
-            stores.iter().map(String::as_str).filter(|store| machines.insert(dial::machine(store))),
+            stores
+                .values()
+                .map(String::as_str)
+                .filter(|store| machines.insert(dial::machine(store))),
         );
     }
     state.clocks().set_voters(Some(voters.into_iter().map(str::to_owned).collect()));
-    servers.extend(stores.into_iter().map(|address| Server {
-        address,
-        running: None,
-        interval: STORE_INTERVAL,
-    }));
     servers
+        .extend(stores.into_values().map(|address| Server { address, interval: STORE_INTERVAL }));
+    servers
+}
+
+/// Returns the links to the stores, and to both ports of the other running schedulers.
+fn links(state: &State) -> Vec<Link> {
+    let stores = state.membership.stores();
+    let mut links: Vec<_> =
+        stores.iter().map(|(id, address)| Link::to_store(*id, address)).collect();
+    for member in state.membership.statuses() {
+        let is_other = !member.client_url.is_empty() && member.name != state.membership.me().name;
+        if is_other && member.state() == MemberState::Up {
+            links.push(Link::to_scheduler(&member.name, &member.client_url));
+            if !member.etcd_url.is_empty() {
+                links.push(Link::to_etcd(&member.name, &member.client_url, &member.etcd_url));
+            }
+        }
+    }
+    links
+}
+
+/// Runs the probes until the future is dropped. Timestamps need none: a leader that cannot reserve them loses its lease.
+pub(crate) async fn probe(
+    state: Arc<State>,
+    directory: PathBuf,
+    to_etcd: Security,
+    logger: Logger,
+) {
+    let directories = Vec::from_iter(directory.exists().then_some(directory));
+    tokio::join!(
+        state.prober.run(&state.membership.me().name, &directories, &logger, drop),
+        state.prober.probe_links(&state.security, &to_etcd),
+    );
 }
 
 /// Sets the voters of a single scheduler, before it takes its first timestamp.
@@ -103,11 +127,7 @@ pub(crate) async fn run(state: Arc<State>, has_etcd: bool, logger: Logger) {
             task.abort();
         }
         while tasks.try_join_next().is_some() {}
-        for name in state.membership.unreachable() {
-            if servers.iter().all(|server| server.running.as_ref() != Some(&name)) {
-                state.membership.set_reachable(&name, true);
-            }
-        }
+        state.prober.set_links(links(&state));
         for server in servers {
             polled
                 .entry(server)
@@ -124,21 +144,10 @@ pub(crate) async fn run(state: Arc<State>, has_etcd: bool, logger: Logger) {
 
 async fn poll(state: Arc<State>, server: Server) {
     let mut client = ServerClient::new(&server.address, &state.security);
-    let mut first_failure: Option<Instant> = None;
     loop {
         let sent = state.clock.now();
-        let response = client.info().await;
-        let now = state.clock.now();
-        if let Ok(info) = &response {
-            state.clocks().add_sample(&server.address, info.wall_ms, sent, now);
-        }
-        // One failure is not enough, however long it took: this process may have been suspended.
-        let has_failed = matches!(response, Err(InfoError::Unreachable(_)));
-        let is_cut =
-            has_failed && first_failure.is_some_and(|first| now.since(first) >= UNREACHABLE_AFTER);
-        first_failure = has_failed.then(|| first_failure.unwrap_or(sent));
-        if let Some(name) = &server.running {
-            state.membership.set_reachable(name, !is_cut);
+        if let Ok(info) = client.info().await {
+            state.clocks().add_sample(&server.address, info.wall_ms, sent, state.clock.now());
         }
         sleep(server.interval).await;
     }
@@ -153,13 +162,14 @@ pub(crate) fn describe(state: &State) -> ServerInfoResponse {
         None => "knows no leader".to_owned(),
     };
     let schedulers = membership.statuses().into_iter().map(|member| member.client_url);
-    let servers = schedulers.filter(|url| !url.is_empty()).chain(membership.stores()).collect();
+    let servers =
+        schedulers.filter(|url| !url.is_empty()).chain(membership.stores().into_values()).collect();
     ServerInfoResponse { activity, servers, problems: problems(state), ..Default::default() }
 }
 
 fn problems(state: &State) -> Vec<ServerProblem> {
     let own = Time::of(state.clock.as_ref());
-    let mut found = Vec::new();
+    let mut found = state.prober.problems();
     if let Some(read) = state.membership.last_read() {
         if !read.is_intact {
             found.push(problem(ProblemKind::MetadataDamaged, "has corrupt metadata in its etcd"));
@@ -171,9 +181,6 @@ fn problems(state: &State) -> Vec<ServerProblem> {
     let time = state.time_of_day().earliest();
     if state.tso().overdue(time) > STALLED_AFTER {
         found.push(problem(ProblemKind::MetadataStalled, "cannot write its metadata"));
-    }
-    for name in state.membership.unreachable() {
-        found.push(problem(ProblemKind::LinkCut, format!("does not reach the scheduler {name}")));
     }
     let me = state.membership.me().client_urls.concat();
     let mut clocks = state.clocks();

@@ -107,7 +107,6 @@ pub fn run<E: std::fmt::Display>(
     info!(logger, "serving"; "addr" => %running.addr);
     let diagnostics = running.diagnostics.clone();
     runtime.spawn(diagnostics.count_start(&config.data_dir()));
-    runtime.spawn(diagnostics.clone().stop_after_clock_jump(Arc::clone(&failure)));
     let supervisor = running.supervisor.take();
     let own = running.service.state.membership.me().client_urls.concat();
     let security = running.security.clone();
@@ -188,7 +187,7 @@ impl Running {
         let service = LIMITS.apply(diagnostics.server(), &limiter);
         let starting =
             Starting::serve(TRANSPORT.server(), &listener, service, &security, &limiter, logger)?;
-        let (metadata, supervisor) =
+        let (mut metadata, supervisor) =
             open_metadata(config, &environment, &security, &diagnostics, &url).await?;
         starting.finish().await;
         let me = own_member(config, url, metadata.cluster_id);
@@ -223,6 +222,13 @@ impl Running {
             logger: environment.logger.clone(),
         });
         let etcd = Etcd::new(Arc::clone(&state), key_store(&metadata, &environment)?);
+        let to_etcd = metadata.to_etcd.clone();
+        metadata.tasks.spawn(monitor::probe(
+            Arc::clone(&state),
+            config.data_dir(),
+            to_etcd,
+            logger.clone(),
+        ));
         let status_addr = status.as_ref().map(|(_, addr)| *addr);
         let pages = status.map(|(listener, _)| {
             let about = environment.about.clone();

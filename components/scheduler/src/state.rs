@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use health::fitness::Prober;
 use parking_lot::{Mutex, MutexGuard};
 use proto::schedulerpb::{ExpiryTime, RegionHeartbeatResponse, ResponseHeader, Timestamp};
 use proto::tinykvext::Token;
@@ -48,6 +49,8 @@ pub struct State {
     pub clock: Arc<dyn Clock>,
     /// The members and the leader.
     pub membership: Membership,
+    /// Whether this scheduler is fit to lead.
+    pub prober: Prober,
     /// The metrics.
     pub metrics: SchedulerMetrics,
     /// The certificates, and the tokens that clients may present.
@@ -98,6 +101,7 @@ impl State {
     ) -> Self {
         State {
             cluster_id,
+            prober: Prober::new(Arc::clone(&clock)),
             clock,
             membership,
             metrics,

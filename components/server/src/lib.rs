@@ -26,6 +26,7 @@ pub mod config;
 mod disk;
 pub mod error;
 mod expiry;
+mod fitness;
 mod gc_worker;
 mod hot;
 mod identity;

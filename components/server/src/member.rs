@@ -28,6 +28,7 @@ use util::worker::{Alarm, Thread};
 
 use crate::config::Config;
 use crate::error::NodeError;
+use crate::fitness::Probes;
 use crate::hot::Watcher;
 use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
@@ -62,9 +63,8 @@ pub(crate) struct ClusterContext<'a> {
 /// A running store of a cluster.
 pub(crate) struct Member {
     node: Node,
-    gc_worker: Thread,
-    healer: Thread,
-    snapshot_check: Thread,
+    /// The background threads, which end when `scheduler` is closed.
+    threads: Vec<Thread>,
     scrubber: Arc<Scrubber>,
     engines: Engines,
     transport: Arc<GrpcTransport>,
@@ -143,13 +143,13 @@ impl Member {
             log: log.clone(),
         };
         let snapshot_check = Thread::spawn("snapshot-check", alarm, move || check.run())?;
+        let probes = Probes::new(config, address, node.router(), &scheduler, security, log);
+        let probes = Thread::spawn("probes", alarm, move || probes.run())?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
         let member = Member {
             node,
-            gc_worker,
-            healer,
-            snapshot_check,
+            threads: vec![healer, snapshot_check, gc_worker, probes],
             scrubber,
             engines,
             transport,
@@ -250,10 +250,9 @@ impl Member {
     pub(crate) fn stop(self) -> Result<(), NodeError> {
         self.transport.close();
         self.scheduler.close();
-        let repaired = self.healer.join().and(self.snapshot_check.join());
-        let collected = self.gc_worker.join().and(repaired);
+        let joined: Vec<_> = self.threads.into_iter().map(Thread::join).collect();
         self.node.stop()?;
-        Ok(collected?)
+        Ok(joined.into_iter().collect::<Result<(), _>>()?)
     }
 }
 

@@ -125,7 +125,6 @@ fn run_until(
     let Some((backend, backend_status)) = opened else { return Ok(()) };
     runtime.spawn(reserve.renew());
     runtime.spawn(diagnostics.count_start(&config.path));
-    runtime.spawn(diagnostics.clone().stop_after_clock_jump(Arc::clone(failure)));
     watch_disk(config, &disk, &backend_status, runtime.handle(), logger);
     let trackers = backend_status.trackers.clone();
     let _watchdog =
@@ -258,9 +257,11 @@ impl Environment<'_> {
     ) -> Result<(), NodeError> {
         let report = |activity: &'static str, is_repairing| {
             let status = scheduler.repair.clone();
+            let prober = scheduler.prober.clone();
             self.diagnostics.set_source(move || ServerInfoResponse {
                 activity: activity.to_owned(),
-                problems: status.problem().into_iter().collect(),
+                problems: status.problem().into_iter().chain(prober.problems()).collect(),
+                report: Some(prober.report()),
                 is_repairing,
                 ..Default::default()
             });

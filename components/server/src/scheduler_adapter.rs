@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use health::fitness::Prober;
 use parking_lot::Mutex;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
@@ -45,6 +46,7 @@ pub(crate) struct SchedulerAdapter {
     client_config: tinykv_client::Config,
     /// The state of the repair of corrupt files.
     pub(crate) repair: repair::Status,
+    pub(crate) prober: Prober,
     heartbeats: RegionHeartbeats,
     router: Arc<Mutex<Option<Router>>>,
     /// Stops the process if the store no longer belongs to the cluster.
@@ -139,6 +141,7 @@ impl SchedulerAdapter {
             stores,
             client_config: config,
             repair: repair::Status::default(),
+            prober: Prober::new(Arc::new(SystemClock)),
             status_address: OnceLock::new(),
             heartbeats,
             router,

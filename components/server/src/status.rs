@@ -70,7 +70,8 @@ impl NodeStatus {
         let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of requests in progress");
         let limits = LimitMetrics::new(registry);
         let backend = OnceLock::new();
-        let diagnostics = Diagnostics::new(Arc::new(SystemClock), &repair::PROBLEMS, registry);
+        let problems = [repair::PROBLEMS, health::fitness::PROBLEMS].concat();
+        let diagnostics = Diagnostics::new(Arc::new(SystemClock), &problems, registry);
         diagnostics.watch_certificate(security.clone());
         NodeStatus {
             address,

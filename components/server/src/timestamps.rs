@@ -38,6 +38,7 @@ impl CommitTimestamps {
     pub(crate) fn new(scheduler: &SchedulerAdapter, runtime: &Handle, log: Logger) -> Self {
         let _inside = runtime.enter();
         let client = scheduler.client.with_own_connection(TIMESTAMP_TIMEOUT);
+        runtime.spawn(stay_connected(client.clone()));
         let cut_off = scheduler.cut_off();
         let wall = (whole_ms(SystemClock.wall()), SystemClock.now());
         let [last, last_expiry] = [wall; 2].map(Mutex::new);
@@ -93,6 +94,15 @@ impl Timestamps for CommitTimestamps {
 
     fn expiry_estimate_ms(&self) -> u64 {
         extrapolate(*self.last_expiry.lock())
+    }
+}
+
+/// Follows the leading scheduler also while no client needs a timestamp. The timestamp probe uses another connection,
+/// and says nothing about one that has yet to be opened.
+async fn stay_connected(client: SchedulerClient) {
+    loop {
+        drop(client.timestamp().await);
+        tokio::time::sleep(PAUSE).await;
     }
 }
 

@@ -76,7 +76,7 @@ pub enum StoreState {
     /// The store responds.
     #[default]
     Up,
-    /// The store responds, but slowly.
+    /// The store responds, but is unfit to lead.
     Slow,
     /// The store responds, but its heartbeats do not reach the scheduler.
     Disconnected,

@@ -5,10 +5,12 @@
 //!                                              └─► stop_blocker    why a store must not stop now
 //! ```
 //!
-//! Only the [`Monitor`] sends requests. The verdicts are functions of a [`Cluster`].
+//! The verdicts are functions of a [`Cluster`]. They include the [`fitness`] of each server, which that server
+//! determines itself.
 
 mod assess;
 mod cluster;
+pub mod fitness;
 mod garbage;
 mod maintenance;
 mod monitor;

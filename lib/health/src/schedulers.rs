@@ -16,7 +16,7 @@ pub(crate) fn name(member: &MemberStatus) -> String {
     if member.name.is_empty() {
         format!("etcd at {}", member.etcd_url)
     } else {
-        format!("scheduler {}", member.name)
+        format!("scheduler {} at {}", member.name, dial::address(&member.client_url))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The problems that stores and schedulers report about themselves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use proto::tinykvext::{MemberState, ProblemKind};
@@ -9,6 +9,8 @@ use security::Security;
 
 use crate::assess::{Assessment, Level, assessment};
 use crate::cluster::{Cluster, StoreState};
+use crate::fitness::Fitness;
+use crate::schedulers;
 
 /// The connections to the servers, by their addresses.
 #[derive(Default)]
@@ -22,9 +24,11 @@ impl Servers {
             .iter()
             .filter(|it| it.state() == MemberState::Up && !it.client_url.is_empty());
         let schedulers =
-            schedulers.map(|it| (format!("The scheduler {}", it.name), it.client_url.clone()));
+            schedulers.map(|it| (format!("The {}", schedulers::name(it)), it.client_url.clone()));
         let stores = cluster.stores.iter().filter(|store| store.state != StoreState::Unresponsive);
-        let stores = stores.map(|store| (format!("Store {}", store.id), store.address.clone()));
+        let stores = stores.map(|store| {
+            (format!("Store {} at {}", store.id, store.address), store.address.clone())
+        });
         let mut known = std::mem::take(&mut self.0);
         let mut requests = Vec::new();
         for (name, address) in schedulers.chain(stores) {
@@ -33,7 +37,11 @@ impl Servers {
             requests.push(async move { (client.info().await, name, address, client) });
         }
         cluster.reported.clear();
-        for (response, name, address, client) in join_all(requests).await {
+        let responses = join_all(requests).await;
+        let responding = responses.iter().filter(|(response, ..)| response.is_ok());
+        let responding: BTreeSet<_> =
+            responding.map(|(_, _, address, _)| address.clone()).collect();
+        for (response, name, address, client) in responses {
             if let Err(InfoError::Unreachable(_)) = response
                 && let Some(member) = cluster.members.iter_mut().find(|it| it.client_url == address)
             {
@@ -44,7 +52,17 @@ impl Servers {
             {
                 store.state = StoreState::Repairing;
             }
+            let report = response.as_ref().ok().and_then(|info| info.report.as_ref());
+            if report.is_some_and(|report| report.fitness() == Fitness::Unfit)
+                && let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address)
+                && store.state == StoreState::Up
+            {
+                store.state = StoreState::Slow;
+            }
             let problems = response.into_iter().flat_map(|info| info.problems);
+            // The links to a server that is down are no problems of their own.
+            let problems =
+                problems.filter(|it| it.peer.is_empty() || responding.contains(&it.peer));
             cluster.reported.extend(problems.map(|it| (it.kind(), format!("{name} {}.", it.text))));
             self.0.insert(address, client);
         }
@@ -80,6 +98,10 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ProblemKind::MetadataStalled => {
             ("It cannot lead.", "Check its disk, and the network between the schedulers.")
         }
+        ProblemKind::Unfit => (
+            "It gives what it leads to a fit server, if there is one.",
+            "Check its disk, CPU, file descriptors, certificate and network. It leads again after a fit minute.",
+        ),
         ProblemKind::LinkCut => {
             ("A failover may not work.", "Check the firewalls and the network between these two.")
         }

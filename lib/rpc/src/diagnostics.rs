@@ -24,7 +24,7 @@ pub enum InfoError {
     Rejected(String),
 }
 
-/// A client of one server. It connects at the first request, and again after a failure.
+/// A client of one server. It connects at the first request, and again after the connection has broken.
 pub struct ServerClient {
     address: String,
     security: Security,
@@ -44,21 +44,21 @@ impl ServerClient {
     }
 
     async fn request(&mut self) -> Result<ServerInfoResponse, InfoError> {
-        let mut stub = if let Some(stub) = self.stub.take() {
+        let mut stub = if let Some(stub) = self.stub.clone() {
             stub
         } else {
             let dial =
                 async { connect(&url(&self.address)?, TIMEOUT, TIMEOUT, &self.security).await };
             let channel = dial.await.map_err(|error| InfoError::Unreachable(error.to_string()))?;
-            DiagnosticsClient::new(channel)
+            self.stub.insert(DiagnosticsClient::new(channel)).clone()
         };
         let response = stub.server_info(ServerInfoRequest {}).await;
         if let Err(status) = &response
             && let Some(transport) = status.source()
         {
+            self.stub = None;
             return Err(InfoError::Unreachable(with_sources(transport)));
         }
-        self.stub = Some(stub);
         Ok(response.map_err(|status| InfoError::Rejected(status.to_string()))?.into_inner())
     }
 }

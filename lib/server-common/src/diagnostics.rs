@@ -13,11 +13,6 @@ use tonic::{Request, Response, Status};
 use util::clock::{Clock, Instant};
 use util::metrics::{Gauge, Registry, Unit};
 
-use crate::Failure;
-
-const CLOCK_CHECK_PERIOD: Duration = Duration::from_secs(1);
-const JUMP_MIN: Duration = Duration::from_hours(1);
-
 /// The file with the number of consecutive starts that have neither lasted nor ended with a graceful stop.
 const STARTS: &str = "starts";
 
@@ -30,7 +25,7 @@ type Source = Arc<dyn Fn() -> ServerInfoResponse + Send + Sync>;
 
 /// Returns a problem. The text continues a sentence that begins with the name of the server.
 pub fn problem(kind: ProblemKind, text: impl Into<String>) -> ServerProblem {
-    ServerProblem { kind: kind.into(), text: text.into() }
+    ServerProblem { kind: kind.into(), text: text.into(), peer: String::new() }
 }
 
 /// The health of this process. Clones share it.
@@ -107,24 +102,6 @@ impl Diagnostics {
         }
     }
 
-    /// Stops the process if its clock jumps past the expiry of its certificate. It would keep its leaders over its old
-    /// connections, and reject all new clients. After a real expiry it continues, because all others do the same.
-    pub async fn stop_after_clock_jump(self, failure: Arc<Failure>) {
-        let clock = &self.0.clock;
-        let time_left =
-            || self.0.certificates.lock().iter().filter_map(|it| Some(it.expiry()?.left())).min();
-        while let Some(before) = time_left() {
-            let checked = clock.now();
-            tokio::time::sleep(CLOCK_CHECK_PERIOD).await;
-            if time_left() == Some(Duration::ZERO) && before > clock.now().since(checked) + JUMP_MIN
-            {
-                return failure.report(
-                    "the clock has jumped past the expiry of the certificate; correct the clock",
-                );
-            }
-        }
-    }
-
     fn info(&self) -> ServerInfoResponse {
         let Shared { clock, started, incarnation, source, certificates, crashes, .. } = &*self.0;
         let source = Arc::clone(&source.lock());
@@ -172,7 +149,6 @@ impl DiagnosticsRpcs for Diagnostics {
 mod tests {
     use security::ca::CertificateAuthority;
     use util::clock::ManualClock;
-    use util::shutdown::Stop;
 
     use super::*;
 
@@ -200,8 +176,8 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_certificate_is_reported_before_it_expires_and_a_jump_past_it_stops_the_server() {
+    #[test]
+    fn a_certificate_is_reported_before_it_expires() {
         let home = tempfile::tempdir().unwrap();
         let clock = ManualClock::new();
         let directory = home.path().join("ca");
@@ -221,11 +197,5 @@ mod tests {
         let almost_a_year = Duration::from_hours(350 * 24);
         clock.advance(almost_a_year);
         assert_eq!(kinds(&diagnostics), [ProblemKind::CertificateExpires]);
-
-        let stop = Stop::new();
-        let watch = diagnostics.stop_after_clock_jump(Arc::new(Failure::new(stop.trigger())));
-        let jump = async { clock.set_wall(clock.wall() + almost_a_year) };
-        let (ended, ()) = tokio::join!(biased; tokio::time::timeout(STABLE_AFTER, watch), jump);
-        assert!(ended.is_ok() && stop.stopping().is_asked());
     }
 }

@@ -45,16 +45,11 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// Records the step that is [running](ProgressTracker::running) now, and returns [`ticks`](Self::ticks).
+    /// Records the step that is [running](ProgressTracker::running) now, and returns the ticks since it was first seen.
     pub fn tick(&mut self, step: Option<u64>) -> u32 {
         let is_stalled = step.is_some() && step == self.step;
         self.ticks = if is_stalled { self.ticks.saturating_add(1) } else { 0 };
         self.step = step;
-        self.ticks
-    }
-
-    /// Returns the number of ticks since the running step was first seen.
-    pub fn ticks(&self) -> u32 {
         self.ticks
     }
 }

@@ -6,7 +6,7 @@ use proto::RegionId;
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::eraftpb::{Message, MessageType};
 use proto::metapb::{Peer, RegionEpoch};
-use proto::raft_serverpb::RaftMessage;
+use proto::raft_serverpb::{Fitness, RaftMessage};
 use util::mark;
 use util::metrics::Registry;
 use util::reply::Reply;
@@ -16,7 +16,7 @@ use util::worker::Alarm;
 use super::cluster::{Cluster, FIRST, Waiter, peer, put, quiet, short_logs};
 use super::net::{kind, to_store};
 use super::snapshots::{left_behind, stage_of};
-use crate::{Config, Node, PeerStatusResult, RegionError};
+use crate::{Admin, Config, Node, PeerStatusResult, RegionError};
 
 fn led_by_first(config: Config) -> Cluster {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
@@ -41,13 +41,16 @@ fn leader_with_stalled_disk_commits_then_rejects_then_transfers() {
     cluster.tick(6);
     let rejected = begin_put(&mut cluster, "3").try_take().unwrap().0;
     assert!(matches!(rejected, Err(RegionError::Busy(_))), "{rejected:?}");
+    cluster.process(1).unwrap().router.set_fitness(Fitness::Unfit);
+    cluster.tick(2);
     assert_eq!(cluster.get("a").as_deref(), Some("2"));
     assert_ne!(cluster.leader(FIRST), Some(1));
     assert_eq!(mark::hits("a write is rejected because a disk stalls"), 1);
-    assert_eq!(mark::hits("a slow store gives a leader away"), 1);
+    assert_eq!(mark::hits("an unfit store gives a leader away"), 1);
 
     cluster.at(1).is_log_stalled = false;
-    cluster.tick(101);
+    cluster.process(1).unwrap().router.set_fitness(Fitness::Fit);
+    cluster.tick(5);
     assert!(first.try_take().unwrap().0.is_ok());
     cluster.lead(FIRST, 1);
     cluster.tick(30);
@@ -55,22 +58,32 @@ fn leader_with_stalled_disk_commits_then_rejects_then_transfers() {
 }
 
 #[test]
-fn leaders_stay_if_all_disks_are_slow() {
-    let mut cluster = led_by_first(quiet());
-    let term = cluster.status(1, FIRST).unwrap().term;
-    for round in 0..30 {
-        for store in 1..=3 {
-            cluster.at(store).is_log_stalled = store > 1 || round > 2;
+fn an_unfit_leader_gives_way_only_to_a_store_whose_probes_pass() {
+    use Fitness::{Fit, Recovering, Suspect, Unfit};
+    for (stores, leader) in [
+        ([Suspect, Fit, Fit], 1),
+        ([Unfit, Suspect, Unfit], 1),
+        ([Unfit, Fit, Recovering], 2),
+        ([Unfit, Recovering, Fit], 3),
+        ([Unfit, Recovering, Suspect], 2),
+    ] {
+        let mut cluster = led_by_first(quiet());
+        for (store, fitness) in [1, 2, 3].into_iter().zip(stores).rev() {
+            cluster.process(store).unwrap().router.set_fitness(fitness);
+            cluster.tick(5);
         }
-        drop(begin_put(&mut cluster, "2"));
-        cluster.tick(2);
-        for store in 1..=3 {
-            cluster.at(store).is_log_stalled = false;
-        }
-        cluster.settle();
+        assert_eq!(cluster.leader(FIRST), Some(leader), "{stores:?}");
     }
-    assert_eq!(cluster.process(1).unwrap().raft.metrics.gauges.slow.get(), 1);
-    assert_eq!(cluster.status(1, FIRST).unwrap().term, term);
+}
+
+#[test]
+fn a_fit_leader_rejects_a_transfer_to_an_unfit_store() {
+    let mut cluster = led_by_first(quiet());
+    cluster.process(2).unwrap().router.set_fitness(Fitness::Unfit);
+    cluster.tick(5);
+    let to = *cluster.region(1, FIRST).peer_on_store(2.into()).unwrap();
+    let rejected = cluster.admin(1, FIRST, Admin::TransferLeader { to });
+    assert!(matches!(rejected, Some(Err(RegionError::Busy(_)))), "{rejected:?}");
 }
 
 #[test]

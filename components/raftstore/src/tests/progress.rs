@@ -118,8 +118,7 @@ fn a_leader_freezes_no_region_while_a_store_of_the_merge_is_slow() {
     cluster.split(FIRST, "m", 2);
     cluster.lead(FIRST, 1);
     cluster.lead(source, 1);
-    cluster.at(3).is_log_stalled = true;
-    cluster.put("a", "1");
+    cluster.process(3).unwrap().router.set_fitness(proto::raft_serverpb::Fitness::Suspect);
     cluster.tick(15);
     let target = Box::new(cluster.region(1, FIRST));
     let rejected = cluster.admin(1, source, Admin::PrepareMerge { target });

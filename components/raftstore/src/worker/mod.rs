@@ -17,16 +17,19 @@
 //! | `log_write`, `early_log_gc` | the write of the log that is in progress; when to truncate logs before a flush |
 //! | `merge` | the steps of merges, which depend on two peers |
 //! | `reservations` | the ranges and files of incoming snapshots |
-//! | `slow_disk` | the detection of a slow disk, and the leader transfers that follow |
+//! | `backlog` | the rejection of writes while a disk stalls |
+//! | `eviction` | the leader transfers of a store that is unfit or almost full |
 //! | `probe` | the proof that the store makes progress |
 //! | `pending_votes` | vote requests that wait for a split |
 //! | `restart_wait` | how long a restarted peer must not vote |
 //! | `entry_memory` | the memory for log entries, which all regions share |
 
 pub mod apply;
+mod backlog;
 mod dispatch;
 mod early_log_gc;
 mod entry_memory;
+mod eviction;
 pub(crate) mod hibernate;
 pub(crate) mod log_write;
 mod merge;
@@ -39,5 +42,4 @@ mod reports;
 mod reservations;
 mod restart_wait;
 pub mod scheduler;
-mod slow_disk;
 mod sweep;

@@ -96,7 +96,7 @@ impl Store {
         self.stats.as_ref().is_some_and(|stats| stats.is_busy)
     }
 
-    /// Returns whether the store evicts its leaders, because a disk is slow.
+    /// Returns whether the store reports that it is not fit to lead.
     pub fn is_slow(&self) -> bool {
         self.stats.as_ref().is_some_and(|stats| stats.is_slow)
     }

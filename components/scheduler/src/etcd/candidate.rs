@@ -4,12 +4,13 @@
 //! |---|---|---|
 //! | cannot write | is not elected | is replaced when its lease ends |
 //! | reads corrupt metadata | does not campaign | steps down |
-//! | is unreachable for most others | does not campaign | resigns |
+//! | is [unfit](health::fitness) | lets the others go first | resigns, if another one can lead |
 //! | does not know the time of day | lets the others go first | continues by its monotonic clock |
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::fitness::Fitness;
 use proto::tinykvext::Term;
 use server_common::LiveSettings;
 use slog::{Logger, info, warn};
@@ -36,6 +37,26 @@ const HEDGE_DELAY: Duration = Duration::from_secs(2);
 /// How much longer a scheduler waits before it campaigns, if it does not know the time of day.
 const CLOCKS_WAIT: Duration = Duration::from_secs(2);
 
+/// A scheduler gives way at most once in this time. If it was elected again, the others cannot lead after all.
+const GIVE_WAY_PERIOD: Duration = Duration::from_secs(30);
+
+/// What a candidate remembers between two reads.
+#[derive(Default)]
+struct Memory {
+    /// The last term record, with the time of its first read.
+    seen: Option<(Term, Instant)>,
+    gave_way_at: Option<Instant>,
+}
+
+/// Returns how much longer a scheduler waits before it campaigns, so that the fittest one wins.
+fn wait_for_fitter(fitness: Fitness) -> Duration {
+    match fitness {
+        Fitness::Fit => Duration::ZERO,
+        Fitness::Recovering => Duration::from_secs(1),
+        Fitness::Suspect | Fitness::Unfit => Duration::from_secs(4),
+    }
+}
+
 /// Campaigns for the leadership as long as the process runs.
 pub struct Candidate<E> {
     /// The metadata, which the writer shares.
@@ -53,7 +74,7 @@ pub struct Candidate<E> {
 impl<E: Etcd> Candidate<E> {
     /// Runs until the process stops, and then resigns.
     pub async fn run(self, stopping: Stopping) {
-        let mut registration = Registration::new(&self.store.client, &self.state.membership);
+        let mut registration = Registration::new(&self.store.client, &self.state);
         tokio::select! {
             biased;
             () = stopping.asked() => {}
@@ -65,9 +86,9 @@ impl<E: Etcd> Candidate<E> {
 
     async fn watch(&self) {
         let etcd = &self.store.client.etcd;
-        let mut seen = None;
+        let mut memory = Memory::default();
         loop {
-            if let Err(error) = self.step(&mut seen).await {
+            if let Err(error) = self.step(&mut memory).await {
                 warn!(self.logger, "cannot take part in the election"; "error" => %error);
                 if matches!(error, Error::MetadataDamaged) {
                     let at = self.state.clock.now();
@@ -83,8 +104,9 @@ impl<E: Etcd> Candidate<E> {
         }
     }
 
-    /// Reads the metadata, and acts on it. `seen` is the last term record, with the time of its first read.
-    async fn step(&self, seen: &mut Option<(Term, Instant)>) -> Result<()> {
+    /// Reads the metadata, and acts on it.
+    async fn step(&self, memory: &mut Memory) -> Result<()> {
+        let Memory { seen, gave_way_at } = memory;
         let snapshot = self.read().await?;
         let now = self.state.clock.now();
         let membership = &self.state.membership;
@@ -92,19 +114,25 @@ impl<E: Etcd> Candidate<E> {
         membership.set_members(snapshot.members.clone());
         membership.set_stores(&loaded.stores);
         membership.set_last_read(MetadataRead { at: now, is_intact: true });
-        let is_isolated = snapshot.is_isolated(&membership.me().name);
+        let prober = &self.state.prober;
+        prober.set_peer_reports(snapshot.reports_except(&membership.me().name));
+        let may_give_way = gave_way_at.is_none_or(|at| now.since(at) >= GIVE_WAY_PERIOD);
         match self.store.term() {
             Some(own) if own != snapshot.term.number => self.resign("it was replaced").await,
-            Some(_) if is_isolated => self.resign("the other schedulers do not reach it").await,
+            Some(_) if may_give_way && prober.should_give_way() => {
+                *gave_way_at = Some(now);
+                self.resign("it is unfit").await;
+            }
             Some(_) => {}
             None => {
                 seen.take_if(|(term, _)| *term != snapshot.term);
                 let (_, since) = seen.get_or_insert_with(|| (snapshot.term.clone(), now));
                 let wait = snapshot.lease().saturating_add(self.wait_for_clocks(&loaded));
+                let wait = wait.saturating_add(wait_for_fitter(prober.fitness()));
                 membership.become_follower(snapshot.term.leader.clone());
                 self.state.accept_tokens(&loaded.tokens);
                 self.settings.set_overrides(loaded.settings);
-                if !is_isolated && now.since(*since) >= wait {
+                if now.since(*since) >= wait {
                     self.campaign(snapshot).await?;
                 }
             }

@@ -6,7 +6,7 @@
 //! /pd/<id>/term                      the leader, its lease, and a checksum of the metadata
 //! /pd/<id>/timestamp, alloc_id, raft, raft/s/..., gc/safe_point      the metadata
 //! /pd/<id>/members/<name>            a running scheduler; attached to a lease of etcd
-//! /pd/<id>/unreachable/<name>        the schedulers that it does not reach; attached to the same lease
+//! /pd/<id>/unreachable/<name>        its fitness, and the servers that it does not reach; attached to the same lease
 //! ```
 //!
 //! The leader's lease is not one of etcd. That would be renewed in memory, so a leader with a hung disk would keep it.
@@ -100,7 +100,7 @@ const CLUSTER_ID: &str = "/pd/cluster_id";
 
 /// The prefixes of the keys of running schedulers.
 const MEMBERS: &str = "members/";
-const UNREACHABLE: &str = "unreachable/";
+const REPORTS: &str = "unreachable/";
 
 /// A client for the keys of one cluster.
 #[derive(Clone)]

@@ -1,32 +1,51 @@
-//! Lists a scheduler in etcd while it runs, together with the schedulers that it does not reach.
+//! Lists a scheduler in etcd while it runs, together with its report for the other schedulers.
 
 use std::time::Duration;
 
+use health::fitness::Fitness;
 use prost::Message as _;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
+use proto::tinykvext::FitnessReport;
 use slog::{Logger, warn};
 use tonic::Status;
 
-use super::{Etcd, EtcdClient, MEMBERS, RpcResult, UNREACHABLE, put};
-use crate::member::Membership;
+use super::{Etcd, EtcdClient, MEMBERS, REPORTS, RpcResult, put};
+use crate::state::State;
 
 /// The time to live of the keys, in seconds.
 const TTL: i64 = 5;
 
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a change of the unreachable schedulers is noticed.
+/// How often a change of the report is noticed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Begins the last line of a report. The other lines are the names of the servers that the scheduler does not reach.
+/// Version 0.4.0 reads and writes only those.
+const FITNESS: &str = "fitness=";
+
+fn encode_report(report: &FitnessReport) -> String {
+    format!("{}\n{FITNESS}{}", report.unreached.join("\n"), report.fitness().as_str_name())
+}
+
+pub(super) fn decode_report(text: &str) -> FitnessReport {
+    let (names, fitness) = text.rsplit_once(FITNESS).unwrap_or((text, ""));
+    FitnessReport {
+        fitness: Fitness::from_str_name(fitness).unwrap_or_default().into(),
+        unreached: names.lines().map(str::to_owned).collect(),
+        has_timestamps: false,
+    }
+}
 
 pub(super) struct Registration<'a, E> {
     client: &'a EtcdClient<E>,
-    membership: &'a Membership,
+    state: &'a State,
     lease: i64,
 }
 
 impl<'a, E: Etcd> Registration<'a, E> {
-    pub(super) fn new(client: &'a EtcdClient<E>, membership: &'a Membership) -> Self {
-        Registration { client, membership, lease: 0 }
+    pub(super) fn new(client: &'a EtcdClient<E>, state: &'a State) -> Self {
+        Registration { client, state, lease: 0 }
     }
 
     /// Runs until the future is dropped.
@@ -62,16 +81,18 @@ impl<'a, E: Etcd> Registration<'a, E> {
     }
 
     async fn publish(&self) -> RpcResult<()> {
-        let me = self.membership.me();
+        let me = self.state.membership.me();
         let key = |prefix| self.client.path(prefix) + &me.name;
         loop {
-            let unreachable = self.membership.unreachable();
-            let lines = Vec::from_iter(unreachable.clone()).join("\n");
+            let report = self.state.prober.report();
             let member = put(&key(MEMBERS), me.encode_to_vec().into(), self.lease);
             self.client
-                .execute(vec![member, put(&key(UNREACHABLE), lines.into(), self.lease)])
+                .execute(vec![
+                    member,
+                    put(&key(REPORTS), encode_report(&report).into(), self.lease),
+                ])
                 .await?;
-            while self.membership.unreachable() == unreachable {
+            while self.state.prober.report() == report {
                 self.client.etcd.pause(CHECK_INTERVAL).await;
             }
         }

@@ -17,9 +17,10 @@ use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest, TxnResponse};
 use proto::schedulerpb::Member;
-use proto::tinykvext::Term;
+use proto::tinykvext::{FitnessReport, Term};
 
-use super::{Etcd, EtcdClient, MEMBERS, UNREACHABLE, created_at, first_range, get_prefix, put};
+use super::registration::decode_report;
+use super::{Etcd, EtcdClient, MEMBERS, REPORTS, created_at, first_range, get_prefix, put};
 use crate::error::{Error, Result};
 use crate::metadata::{Loaded, Record};
 
@@ -43,8 +44,8 @@ pub(super) struct Snapshot {
     records: BTreeMap<String, Bytes>,
     /// The running schedulers.
     pub(super) members: Vec<Member>,
-    /// The name of a scheduler, once for each that does not reach it.
-    unreachable: Vec<String>,
+    /// Their reports, by their names.
+    reports: BTreeMap<String, FitnessReport>,
 }
 
 impl Snapshot {
@@ -55,10 +56,9 @@ impl Snapshot {
             let name = String::from_utf8_lossy(kv.key.get(root.len()..).unwrap_or_default());
             if name.starts_with(MEMBERS) {
                 snapshot.members.extend(Member::decode(kv.value.clone()));
-            } else if name.starts_with(UNREACHABLE) {
-                snapshot
-                    .unreachable
-                    .extend(String::from_utf8_lossy(&kv.value).lines().map(str::to_owned));
+            } else if let Some(name) = name.strip_prefix(REPORTS) {
+                let report = decode_report(&String::from_utf8_lossy(&kv.value));
+                snapshot.reports.insert(name.to_owned(), report);
             } else if name == REJECTED {
                 rejected = unseal(&kv.value).map_or(0, |term| term.writes);
             } else if name == TERM && kv.lease != 0 {
@@ -93,12 +93,10 @@ impl Snapshot {
         Duration::from_millis(self.term.lease_ms)
     }
 
-    /// Returns whether most other schedulers do not reach this one, and one of them is better off.
-    pub(super) fn is_isolated(&self, name: &str) -> bool {
-        let reports = |name: &str| self.unreachable.iter().filter(|it| *it == name).count();
-        let mut others = self.members.iter().filter(|member| member.name != name);
-        reports(name) > others.clone().count() / 2
-            && others.any(|other| reports(&other.name) < reports(name))
+    /// Returns the reports of all schedulers but one.
+    pub(super) fn reports_except(&self, own: &str) -> Vec<FitnessReport> {
+        let others = self.reports.iter().filter(|(name, _)| *name != own);
+        others.map(|(_, report)| report.clone()).collect()
     }
 }
 

@@ -50,7 +50,7 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 24] = [
+const CHECKS: [(&str, Check); 25] = [
     ("no-scheduler", no_scheduler),
     ("no-timestamps", no_timestamps),
     ("no-store", no_store),
@@ -62,6 +62,7 @@ const CHECKS: [(&str, Check); 24] = [
     ("repair-blocked", |cluster, _| reported(cluster, ProblemKind::RepairBlocked)),
     ("metadata-damaged", |cluster, _| reported(cluster, ProblemKind::MetadataDamaged)),
     ("metadata-stalled", |cluster, _| reported(cluster, ProblemKind::MetadataStalled)),
+    ("unfit", |cluster, _| reported(cluster, ProblemKind::Unfit)),
     ("link-cut", |cluster, _| reported(cluster, ProblemKind::LinkCut)),
     ("restart-loop", |cluster, _| reported(cluster, ProblemKind::RestartLoop)),
     ("clock-offset", |cluster, _| reported(cluster, ProblemKind::ClockOffset)),
@@ -398,7 +399,8 @@ fn is_available(cluster: &Cluster) -> bool {
 fn spare(cluster: &Cluster) -> usize {
     let unreliable = cluster.unreliable();
     let spare = cluster.regions.iter().map(|region| region.spare(&unreliable)).min();
-    let spare = spare.filter(|_| is_available(cluster) && !has_damage(cluster));
+    let has_unfit_store = cluster.stores.iter().any(|store| store.state == StoreState::Slow);
+    let spare = spare.filter(|_| is_available(cluster) && !has_damage(cluster) && !has_unfit_store);
     usize::try_from(spare.unwrap_or_default()).unwrap_or_default()
 }
 

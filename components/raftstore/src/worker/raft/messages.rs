@@ -22,7 +22,7 @@ use crate::snapshot::{Side, SnapKey};
 use crate::state;
 use crate::storage::PeerStorage;
 use crate::task::RegionTask;
-use crate::worker::{hibernate, slow_disk};
+use crate::worker::{backlog, hibernate};
 
 impl RaftWorker {
     pub(super) fn on_peer_message(&mut self, id: RegionId, message: PeerMsg) -> Result<()> {
@@ -77,8 +77,11 @@ impl RaftWorker {
             return reply.respond(CommandResult(Err(RegionError::NotFound { region: id })));
         };
         peer.stay_awake(&self.context);
-        match peer.admit(header, &command).and_then(|()| self.slow_disk.admit(&command, &self.out))
-        {
+        let admitted = peer
+            .admit(header, &command)
+            .and_then(|()| self.backlog.admit(&command, &self.out))
+            .and_then(|()| self.eviction.admit(&command));
+        match admitted {
             Ok(()) => peer.begin(&self.context, Some(self.out.now), header, command, reply),
             Err(error) => reply.respond(CommandResult(Err(self.with_neighbours(error)))),
         }
@@ -109,7 +112,7 @@ impl RaftWorker {
             util::mark!("a malformed message between stores");
             return Ok(());
         };
-        if slow_disk::drops_append(&envelope, &self.out) {
+        if backlog::drops_append(&envelope, &self.out) {
             self.metrics.dropped.inc();
             return Ok(());
         }
@@ -190,7 +193,7 @@ impl RaftWorker {
             return Ok(false);
         }
         self.context.liveness.on_message(from.on_store());
-        self.slow_disk.on_message(from.on_store(), envelope.is_from_slow_store);
+        self.eviction.on_message(from.on_store(), envelope);
         match envelope.signal() {
             Signal::NoSignal => return Ok(false),
             Signal::Ping => self.out.messages.push(hibernate::signal(

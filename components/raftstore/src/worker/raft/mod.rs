@@ -30,10 +30,12 @@ use util::clock::Instant;
 use util::ticker::Schedule;
 use util::worker::Queue;
 
+use super::backlog::Backlog;
 use super::dispatch::Dispatcher;
 pub use super::dispatch::Workers;
 use super::early_log_gc::EarlyLogGc;
 use super::entry_memory;
+use super::eviction::Eviction;
 use super::hibernate::Hibernation;
 use super::log_write::LogWrite;
 use super::merge::{self, Merges};
@@ -42,7 +44,6 @@ use super::pending_votes::PendingVotes;
 use super::probe::{self, Probes};
 use super::reservations::SnapshotReservations;
 use super::restart_wait::RestartWait;
-use super::slow_disk::SlowDisk;
 use crate::context::{Context, Outgoing};
 use crate::error::Result;
 use crate::message::{Completion, ReplicaPage, StoreMsg};
@@ -89,7 +90,8 @@ pub struct RaftWorker {
     hibernation: Hibernation,
     pub(crate) snapshots: SnapshotReservations,
     early_log_gc: EarlyLogGc,
-    slow_disk: SlowDisk,
+    backlog: Backlog,
+    eviction: Eviction,
     probes: Probes,
     pending_votes: PendingVotes,
     restart_wait: RestartWait,
@@ -160,10 +162,11 @@ impl RaftWorker {
         self.hibernation.tick(&mut self.peers, &mut self.context, &mut self.out)?;
         let dropped = self.context.router.take_dropped() + self.out.unpersisted.drop_excess();
         self.metrics.dropped.inc_by(dropped as u64);
-        if self.slow_disk.tick(&self.context) {
+        self.backlog.tick(&self.context);
+        if self.eviction.tick(&self.context) {
             self.send_store_heartbeat();
         }
-        self.slow_disk.evict_leaders(&mut self.peers, self.hibernation.leaders(), &self.context);
+        self.eviction.evict_leaders(&mut self.peers, self.hibernation.leaders(), &self.context);
         self.probes.tick(&mut self.out);
         Merges::new(&mut self.peers, &self.context, &mut self.out).tick(&self.hibernation);
         self.hibernation.sweep(&mut self.peers, &self.context, &mut self.out);
@@ -211,7 +214,7 @@ impl RaftWorker {
             return;
         }
         for mut message in messages {
-            message.is_from_slow_store = self.slow_disk.wants_no_leaders();
+            self.eviction.stamp(&mut message);
             let region = RegionId::new(message.region_id);
             let to = message.to_peer.unwrap_or_default();
             let is_snapshot =
@@ -363,7 +366,7 @@ impl RaftWorker {
             region_count: count,
             applying_snap_count: u32::try_from(self.installing()).unwrap_or(u32::MAX),
             is_busy: self.phase >= Phase::Draining,
-            is_slow: self.slow_disk.is_slow(),
+            is_slow: !self.eviction.is_fit(),
             ..StoreStats::default()
         };
         self.out.scheduler.push(SchedulerTask::StoreHeartbeat(Box::new(stats)));
@@ -389,7 +392,6 @@ impl RaftWorker {
         gauges.hibernated.set(number(self.peers.len() - awake));
         gauges.installing.set(number(self.installing()));
         gauges.snapshots.set(number(self.context.snapshots.list().len()));
-        gauges.slow.set(i64::from(self.slow_disk.is_slow()));
         gauges.inbox.set(number(self.inbox.len()));
         self.dispatcher.measure(gauges);
     }

@@ -20,15 +20,16 @@ use crate::router::Inbound;
 use crate::snapshot::SnapKey;
 use crate::state::{self, ApplyingState};
 use crate::storage::PeerStorage;
+use crate::worker::backlog::Backlog;
 use crate::worker::dispatch::{Dispatcher, Workers};
 use crate::worker::early_log_gc::EarlyLogGc;
+use crate::worker::eviction::Eviction;
 use crate::worker::hibernate::Hibernation;
 use crate::worker::peers::Peers;
 use crate::worker::pending_votes::PendingVotes;
 use crate::worker::probe::Probes;
 use crate::worker::reservations::SnapshotReservations;
 use crate::worker::restart_wait::RestartWait;
-use crate::worker::slow_disk::SlowDisk;
 
 impl RaftWorker {
     /// Creates the worker, with a peer for each region on disk.
@@ -59,7 +60,8 @@ impl RaftWorker {
             hibernation: Hibernation::default(),
             snapshots: SnapshotReservations::default(),
             early_log_gc: EarlyLogGc::default(),
-            slow_disk: SlowDisk::default(),
+            backlog: Backlog::default(),
+            eviction: Eviction::default(),
             probes: Probes::default(),
             pending_votes: PendingVotes::default(),
             restart_wait,
