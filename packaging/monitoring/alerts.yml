@@ -61,6 +61,11 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "A store cannot repair its corrupt files."}
 
+      - alert: TinyKVReplicasDiffer
+        expr: tinyscheduler_problem_replicas_differ > 0
+        labels: {severity: critical}
+        annotations: {summary: "The replicas of a region have different data."}
+
       - alert: TinyKVMetadataDamaged
         expr: tinyscheduler_problem_metadata_damaged > 0
         for: 1m

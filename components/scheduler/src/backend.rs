@@ -34,7 +34,7 @@ pub(crate) struct Metadata {
     pub(crate) members: Members,
     /// The certificates for etcd.
     pub(crate) to_etcd: Security,
-    /// The tasks that maintain etcd. They end when this set is dropped.
+    /// The background tasks, such as those that maintain etcd. They end when this set is dropped.
     pub(crate) tasks: JoinSet<()>,
 }
 

@@ -59,6 +59,9 @@ pub struct Config {
     /// Length of the window of timestamps that the scheduler reserves on disk in advance. A longer window means fewer
     /// writes. After a restart, timestamps continue after the window.
     pub tso_save_interval: Period,
+    /// Pause between two passes that compare the replicas of all regions in the background. A pass takes about a
+    /// hundredth of one core of a store. `0s` disables the comparisons.
+    pub check_period: Period,
     /// Rebuild lost metadata from these files of `tinykv-ctl inventory`, one per store, and exit.
     pub rebuild: Vec<PathBuf>,
     /// Ids of the stores that are permanently lost, and have no inventory for the rebuild.
@@ -170,6 +173,7 @@ impl Default for Config {
             force_new_cluster: false,
             etcd_endpoints: Vec::new(),
             lease: Period::secs(2),
+            check_period: Period::secs(300),
             tso_save_interval: Period::secs(3),
             rebuild: Vec::new(),
             lost: Vec::new(),

@@ -43,6 +43,7 @@
 
 mod backend;
 pub mod cluster;
+mod comparer;
 pub mod config;
 #[cfg(feature = "rocksdb")]
 pub mod console;

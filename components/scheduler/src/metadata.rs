@@ -13,6 +13,7 @@
 //! | `raft` | `metapb.Cluster`, written when the first store bootstraps the cluster |
 //! | `raft/s/<id>` | `metapb.Store`; the id has twenty digits |
 //! | `tokens/<name>` | `tinykvext.Token` |
+//! | `comparisons` | `tinykvext.Comparisons`: the ranges whose replicas differ |
 //!
 //! A single scheduler stores the records in its own engine, beside the key space of etcd's API, under keys that
 //! clients cannot access. Several schedulers store them in etcd below `/pd/<cluster id>/`, and only
@@ -31,7 +32,7 @@ use engine::{Cf, Durability, Engine, KeyRange, WriteBatch};
 use prost::Message;
 use proto::RegionId;
 use proto::metapb::{Cluster, Region, Store};
-use proto::tinykvext::{Hold, TimeRecord, Token};
+use proto::tinykvext::{Comparisons, Hold, TimeRecord, Token};
 
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
@@ -60,6 +61,8 @@ pub enum Record {
     Store(Store),
     /// A token.
     Token(Token),
+    /// What the comparisons of replicas have found.
+    Comparisons(Comparisons),
     /// The removal of the record with this name.
     Removed(String),
 }
@@ -81,6 +84,7 @@ pub(crate) const LEGACY_SERVICE_SAFE_POINTS: &str = "gc/named_holds";
 const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
 const TOKENS: &str = "tokens/";
+const COMPARISONS: &str = "comparisons";
 
 impl Record {
     /// Returns the name of the record.
@@ -99,6 +103,7 @@ impl Record {
             Record::Cluster(_) => CLUSTER.to_owned(),
             Record::Store(store) => format!("{STORES}{:020}", store.id),
             Record::Token(token) => format!("{TOKENS}{}", token.name),
+            Record::Comparisons(_) => COMPARISONS.to_owned(),
             Record::Removed(name) => name.clone(),
         }
     }
@@ -117,6 +122,7 @@ impl Record {
             Record::Cluster(cluster) => cluster.encode_to_vec().into(),
             Record::Store(store) => store.encode_to_vec().into(),
             Record::Token(token) => token.encode_to_vec().into(),
+            Record::Comparisons(comparisons) => comparisons.encode_to_vec().into(),
             Record::Removed(_) => return None,
         })
     }
@@ -147,6 +153,8 @@ pub struct Loaded {
     pub stores: Vec<Store>,
     /// All tokens, including expired ones.
     pub tokens: Vec<Token>,
+    /// What the comparisons of replicas have found.
+    pub comparisons: Comparisons,
 }
 
 impl Loaded {
@@ -161,6 +169,7 @@ impl Loaded {
                 let value = std::str::from_utf8(value).map_err(|_| bad())?;
                 self.settings.insert(name[SETTINGS.len()..].to_owned(), value.to_owned());
             }
+            COMPARISONS => self.comparisons = Comparisons::decode(value).map_err(|_| bad())?,
             IDS => self.ids = number()?,
             SAFE_POINT => self.safe_point = number()?,
             REQUESTED => self.requested = number()?,
@@ -402,6 +411,7 @@ mod tests {
         let safe_point = u64::MAX;
         let tokens = vec![token];
         let expected = Loaded {
+            comparisons: Comparisons::default(),
             timestamp,
             ids,
             safe_point,

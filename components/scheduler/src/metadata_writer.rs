@@ -9,15 +9,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use proto::StoreId;
 use proto::metapb::{Cluster, Store};
-use proto::tinykvext::{Hold, StoreChange, Token};
+use proto::tinykvext::{Comparison, Comparisons, Hold, StoreChange, Token};
 use server_common::{Failure, LiveSettings};
 use slog::{Logger, info, warn};
 use util::clock::Instant;
 use util::reply::{Abandoned, Reply};
 use util::worker::Runner;
 
+use crate::cluster::differences;
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
 use crate::gc::Rounds;
@@ -72,6 +74,10 @@ pub enum Task {
     SetServiceSafePoint(Hold, u64, Reply<Done<u64>>),
     /// Removes the service safe points with this name.
     RemoveServiceSafePoint(String, Reply<Done<()>>),
+    /// Records whether the replicas of a range differ.
+    PutComparison(Comparison, Reply<Done<()>>),
+    /// Records the key at which the comparison in the background continues.
+    AdvanceComparisons(Bytes, Reply<Done<()>>),
     /// Reserves at least this number of ids.
     ReserveIds(u64, Reply<Done<()>>),
     /// Loads the metadata, because this scheduler has become the leader.
@@ -159,6 +165,7 @@ impl MetadataWriter {
             let mut core = self.state.core();
             core.ids = ids;
             core.cluster.meta = loaded.cluster;
+            core.cluster.comparisons = loaded.comparisons;
             core.cluster.safe_point = loaded.safe_point;
             core.cluster.service_safe_points = loaded.service_safe_points;
             core.cluster.gc = Rounds::new(loaded.requested, loaded.safe_point, time.now);
@@ -439,6 +446,18 @@ impl MetadataWriter {
         region_storage.save_regions(&regions, unsaved.removed)
     }
 
+    fn change_comparisons(&mut self, change: impl FnOnce(&mut Comparisons)) -> Result<()> {
+        self.check_leader()?;
+        let old = self.state.core().cluster.comparisons.clone();
+        let mut new = old.clone();
+        change(&mut new);
+        if new != old {
+            self.save(&[Record::Comparisons(new.clone())])?;
+            self.state.core().cluster.comparisons = new;
+        }
+        Ok(())
+    }
+
     fn reserve_ahead(&mut self) -> Result<()> {
         self.reserve_timestamps()?;
         self.reserve_ids(1)?;
@@ -480,6 +499,14 @@ impl Runner for MetadataWriter {
             }
             Task::SetServiceSafePoint(point, seconds, reply) => {
                 reply.respond(Done(self.set_service_safe_point(&point, seconds)));
+            }
+            Task::PutComparison(new, reply) => {
+                let put =
+                    |all: &mut Comparisons| all.different = differences::after(&all.different, new);
+                reply.respond(Done(self.change_comparisons(put)));
+            }
+            Task::AdvanceComparisons(key, reply) => {
+                reply.respond(Done(self.change_comparisons(|all| all.next_key = key)));
             }
             Task::ReserveIds(wanted, reply) => reply.respond(Done(self.reserve_ids(wanted))),
             Task::BecomeLeader(reply) => reply.respond(Done(self.become_leader())),

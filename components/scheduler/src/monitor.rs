@@ -20,7 +20,8 @@ use crate::state::State;
 use crate::tso::Time;
 
 /// The problems that [`describe`] reports.
-pub(crate) const PROBLEMS: [ProblemKind; 5] = [
+pub(crate) const PROBLEMS: [ProblemKind; 6] = [
+    ProblemKind::ReplicasDiffer,
     ProblemKind::Unfit,
     ProblemKind::MetadataDamaged,
     ProblemKind::MetadataStalled,
@@ -181,6 +182,12 @@ fn problems(state: &State) -> Vec<ServerProblem> {
     let time = state.time_of_day().earliest();
     if state.tso().overdue(time) > STALLED_AFTER {
         found.push(problem(ProblemKind::MetadataStalled, "cannot write its metadata"));
+    }
+    if let Some(first) = state.core().cluster.comparisons.different.first() {
+        found.push(problem(
+            ProblemKind::ReplicasDiffer,
+            format!("has recorded that {}", first.difference),
+        ));
     }
     let me = state.membership.me().client_urls.concat();
     let mut clocks = state.clocks();

@@ -21,6 +21,7 @@ use util::shutdown::Stopping;
 use util::worker::{Alarm, Tasks, Worker};
 
 use crate::backend::Metadata;
+use crate::comparer::Comparer;
 use crate::config::Config;
 use crate::core::Core;
 use crate::environment::Environment;
@@ -32,7 +33,7 @@ use crate::gc::driver::Driver;
 use crate::key_space::KeySpace;
 use crate::member::{Lease, Membership, advertised_url, own_member};
 use crate::metadata::{EngineMetadataStore, MetadataStore};
-use crate::metadata_writer::MetadataWriter;
+use crate::metadata_writer::{MetadataWriter, Task};
 use crate::metrics::SchedulerMetrics;
 use crate::monitor;
 use crate::service::Service;
@@ -200,11 +201,8 @@ impl Running {
         let failure = Arc::clone(&environment.failure);
         let alarm = Alarm::new(move |panicked| failure.report(&panicked.to_string()));
         let shared = metadata.etcd.as_ref().map(|etcd| {
-            Arc::new(EtcdMetadataStore::new(
-                etcd.own.clone(),
-                Arc::clone(&state),
-                config.lease.get(),
-            ))
+            let lease = config.lease.get();
+            Arc::new(EtcdMetadataStore::new(etcd.own.clone(), Arc::clone(&state), lease))
         });
         let writer = new_writer(config, &environment, &state, shared.clone())?;
         let described = Arc::clone(&state);
@@ -222,13 +220,7 @@ impl Running {
             logger: environment.logger.clone(),
         });
         let etcd = Etcd::new(Arc::clone(&state), key_store(&metadata, &environment)?);
-        let to_etcd = metadata.to_etcd.clone();
-        metadata.tasks.spawn(monitor::probe(
-            Arc::clone(&state),
-            config.data_dir(),
-            to_etcd,
-            logger.clone(),
-        ));
+        spawn_checks(config, &state, &writer, &mut metadata, logger);
         let status_addr = status.as_ref().map(|(_, addr)| *addr);
         let pages = status.map(|(listener, _)| {
             let about = environment.about.clone();
@@ -326,6 +318,26 @@ impl Running {
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, elections.join_next()).await;
         (outcome, self.workers)
     }
+}
+
+/// Starts the probes of this scheduler, and the comparison of replicas.
+fn spawn_checks(
+    config: &Config,
+    state: &Arc<State>,
+    writer: &Tasks<Task>,
+    metadata: &mut Metadata,
+    logger: &Logger,
+) {
+    let to_etcd = metadata.to_etcd.clone();
+    let probes = monitor::probe(Arc::clone(state), config.data_dir(), to_etcd, logger.clone());
+    metadata.tasks.spawn(probes);
+    let comparer = Comparer {
+        state: Arc::clone(state),
+        writer: writer.clone(),
+        period: config.check_period.get(),
+        logger: logger.clone(),
+    };
+    metadata.tasks.spawn(comparer.run());
 }
 
 /// Starts etcd if the scheduler supervises one, and waits for the metadata.

@@ -73,10 +73,15 @@ impl Servers {
     }
 }
 
-/// Returns whether a store has corrupt files, so that its replicas may not replace those of another.
+/// Returns whether a store has corrupt or different data, so that its replicas may not replace those of another.
 pub(crate) fn has_damage(cluster: &Cluster) -> bool {
     let mut kinds = cluster.reported.iter().map(|(kind, _)| kind);
-    kinds.any(|kind| matches!(kind, ProblemKind::ReplicasDamaged | ProblemKind::RepairBlocked))
+    kinds.any(|kind| {
+        matches!(
+            kind,
+            ProblemKind::ReplicasDamaged | ProblemKind::RepairBlocked | ProblemKind::ReplicasDiffer
+        )
+    })
 }
 
 /// Assesses the first problem of a kind.
@@ -86,6 +91,10 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ProblemKind::ReplicasDamaged => (
             "Its unreadable replicas are replaced from the others.",
             "If this happens again, replace its disk.",
+        ),
+        ProblemKind::ReplicasDiffer => (
+            "Reads of these keys may be wrong. The scheduler removes no replica of them.",
+            "Keep all data directories, and run `tinykv-ctl check`. docs/corruption.md explains how to choose a replica.",
         ),
         ProblemKind::RepairBlocked => (
             "Reads of the corrupt blocks may fail.",

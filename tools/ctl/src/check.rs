@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use proto::metapb::Region;
 use rpc::Cluster as _;
 use rpc::admin::Hashed;
 
@@ -20,8 +19,17 @@ pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Resul
     let mut incomplete = Vec::new();
     let mut start = bytes::Bytes::new();
     let mut unresponsive = BTreeSet::new();
+    let mut is_recording = true;
     loop {
-        let hashed = admin.hash_replicas(&start, &mut unresponsive).await?;
+        let hashed = admin.compare_replicas(&start, &mut unresponsive).await?;
+        // A scheduler of version 0.4.0 keeps no such record, which must not end the check.
+        if is_recording
+            && let Some(comparison) = hashed.comparison()
+            && let Err(error) = admin.scheduler().put_comparison(&comparison).await
+        {
+            progress(Report::Notice(format!("`status` will not show these results: {error}")));
+            is_recording = false;
+        }
         regions += 1;
         replicas += hashed.replicas.len() as u64;
         match compare(&hashed) {
@@ -41,8 +49,8 @@ pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Resul
         }
     }
     if !different.is_empty() {
-        let hint = "a store that cannot read its data repairs itself if a majority is intact; start all stores, and repeat this command; then use `remove-peer` for a replica that differs from two \
-                    equal ones: the scheduler replaces it; for two unreadable ones, see docs/corruption.md";
+        let hint = "remove no readable replica yet, because two equal ones may lack the same data; docs/corruption.md \
+                    explains how to choose; a store that cannot read its data repairs itself if a majority is intact";
         return Err(CtlError::failed(different.join("\n")).hint(hint));
     }
     if !incomplete.is_empty() {
@@ -65,29 +73,19 @@ enum Verdict {
 }
 
 fn compare(hashed: &Hashed) -> Verdict {
-    let Hashed { region: Region { id, .. }, index, replicas } = hashed;
-    let distinct: BTreeSet<u64> = hashed.readable().map(|(_, hash)| hash).collect();
-    if distinct.len() > 1 || hashed.unreadable().next().is_some() {
-        let found: Vec<String> = replicas
-            .iter()
-            .map(|(peer, hash)| match hash {
-                Some(0) => format!("store {} cannot read its data", peer.store_id),
-                Some(hash) => format!("store {} has {hash:016x}", peer.store_id),
-                None => format!("store {} has not responded", peer.store_id),
-            })
-            .collect();
-        let found = found.join(", ");
-        return Verdict::Different(format!("region {id} differs at entry {index}: {found}"));
+    if hashed.differs() || hashed.unreadable().next().is_some() {
+        return Verdict::Different(hashed.describe());
     }
-    let Some((peer, _)) = replicas.iter().find(|(_, hash)| hash.is_none()) else {
-        return Verdict::Same;
-    };
-    Verdict::Incomplete(format!("region {id} was not compared on store {}", peer.store_id))
+    let Some(peer) = hashed.missing().next() else { return Verdict::Same };
+    Verdict::Incomplete(format!(
+        "region {} was not compared on store {}",
+        hashed.region.id, peer.store_id
+    ))
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::metapb::Peer;
+    use proto::metapb::{Peer, Region};
 
     use super::*;
 
@@ -105,7 +103,8 @@ mod tests {
         let text = "region 7 differs at entry 9: store 1 cannot read its data";
         let Verdict::Different(found) = verdict([Some(0), Some(0), Some(0)]) else { panic!() };
         assert!(found.starts_with(text), "{found}");
-        let text = "region 7 differs at entry 9: store 1 has 0000000000000005, store 2 has not responded, store 3 has 0000000000000006";
+        let text = "region 7 differs at entry 9: store 1 has 5 records (checksum 00000000), store 2 has not responded, \
+                    store 3 has 6 records (checksum 00000000)";
         assert_eq!(verdict([Some(5), None, Some(6)]), Verdict::Different(text.to_owned()));
     }
 }

@@ -3,6 +3,7 @@
 //! This module uses no clock, disk or network. Functions such as [`Stores::registered`] compute a new record.
 //! The caller writes the record and then adds it to the cluster, so that memory is never ahead of the disk.
 
+pub(crate) mod differences;
 pub mod heartbeat;
 pub mod lifecycle;
 pub mod majority;
@@ -16,6 +17,7 @@ pub mod tokens;
 use std::time::Duration;
 
 use proto::metapb::{self, Region, StoreState};
+use proto::tinykvext::Comparisons;
 use proto::{RegionId, StoreId};
 use util::clock::Instant;
 
@@ -50,6 +52,8 @@ pub struct Cluster {
     pub gc: Rounds,
     /// The access tokens of clients without certificates.
     pub tokens: Tokens,
+    /// What the comparisons of replicas have found.
+    pub comparisons: Comparisons,
     /// The counts of regions that have sent heartbeats since the start.
     pub prepared: Prepared,
 }
@@ -74,6 +78,7 @@ impl Cluster {
             service_safe_points: ServiceSafePoints::default(),
             gc: Rounds::default(),
             tokens: Tokens::default(),
+            comparisons: Comparisons::default(),
             prepared: Prepared::new(now),
         }
     }

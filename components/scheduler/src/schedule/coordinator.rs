@@ -235,10 +235,11 @@ impl TickContext<'_> {
     fn cancel_obsolete_repairs(&mut self, now: Instant, commands: &mut Vec<Command>) {
         let cluster = self.cluster;
         let context = self.context(now);
-        let obsolete = context
-            .operators
-            .iter()
-            .filter(|it| context.is_repair_obsolete(it) || context.blocks_repair(it));
+        let obsolete = context.operators.iter().filter(|it| {
+            context.is_repair_obsolete(it)
+                || context.blocks_repair(it)
+                || context.disturbs_difference(it)
+        });
         let regions: Vec<_> = obsolete.filter_map(|it| cluster.regions.get(it.region)).collect();
         for region in regions {
             self.controller.cancel(region.id(), now);
@@ -249,6 +250,9 @@ impl TickContext<'_> {
 
     fn start(&mut self, operator: Option<Operator>, now: Instant, commands: &mut Vec<Command>) {
         let Some(operator) = operator else { return };
+        if self.context(now).disturbs_difference(&operator) {
+            return;
+        }
         // The region may have got an operator from another scheduler. The next run creates a new one if
         // necessary.
         if let Ok(command) = self.controller.add(self.cluster.view(now), operator) {

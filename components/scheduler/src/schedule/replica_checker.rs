@@ -23,7 +23,7 @@ use proto::schedulerpb::OperatorStatus;
 use super::Context;
 use super::builder;
 use super::fullness::Fullness;
-use super::operator::{Kind, Operator, Priority};
+use super::operator::{Kind, Operator, Priority, Step};
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 
@@ -111,6 +111,26 @@ impl Context<'_> {
             && !region.meta.is_changing_peers()
             && self.bad_peer(region).is_some_and(is_other_lost)
             && !self.view.may_add_peer(region)
+    }
+
+    /// Returns whether an operator would change a region whose replicas differ. Any of them may be the last good copy, and
+    /// new replicas are copies of the leader, so only an administrator may remove one or choose the leader.
+    pub(super) fn disturbs_difference(&self, operator: &Operator) -> bool {
+        let cluster = self.view.cluster;
+        let ids = [operator.region].into_iter().chain(operator.merge_target());
+        let mut regions = ids.filter_map(|id| cluster.regions.get(id));
+        let Some(region) = regions.find(|region| cluster.differs(&region.meta)) else {
+            return false;
+        };
+        let is_harmless = |step: &Step| match *step {
+            Step::AddPeer { .. } => true,
+            Step::RemovePeer { store } => {
+                region.meta.voters().all(|peer| peer.on_store() != store)
+                    || cluster.stores.get(store).is_some_and(Store::is_tombstone)
+            }
+            Step::TransferLeader { .. } | Step::Merge { .. } => false,
+        };
+        !operator.kind.contains(Kind::ADMIN) && !operator.steps().iter().all(is_harmless)
     }
 
     /// Returns whether the peer on a store works, has its data, and may stay.

@@ -1,13 +1,16 @@
 //! The RPCs of `tinykvext.SchedulerExt`, with which administrators manage stores, schedulers, tokens and service safe points.
 
+use prost::Message as _;
+use proto::region::is_before_end;
 use proto::tinykvext::scheduler_ext_server::SchedulerExt;
 use proto::tinykvext::{
     ChangeMemberRequest, ChangeStoreRequest, ChangeStoreResponse, ExchangeWaitsRequest,
     ExchangeWaitsResponse, GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest,
     GcStatusResponse, ListHoldsRequest, ListHoldsResponse, ListMembersRequest, ListStoresRequest,
     ListStoresResponse, ListTokensRequest, ListTokensResponse, MembersResponse, MergeRegionRequest,
-    MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutSettingRequest, PutSettingResponse,
-    PutTokenRequest, PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, ResolveTimeRequest,
+    MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutComparisonRequest,
+    PutComparisonResponse, PutSettingRequest, PutSettingResponse, PutTokenRequest,
+    PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, ResolveTimeRequest,
     ResolveTimeResponse, StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
@@ -19,6 +22,9 @@ use super::Service;
 use super::respond::RpcResult;
 use crate::cluster::stores::Store;
 use crate::metadata_writer::Task;
+
+/// Maximum size of a comparison: two encoded keys of the largest size, and a sentence.
+const COMPARISON_BYTES_MAX: usize = 24 << 10;
 
 #[tonic::async_trait]
 impl SchedulerExt for Service {
@@ -78,6 +84,24 @@ impl SchedulerExt for Service {
         let command = self.state.run_as_leader(|core| core.merge(RegionId::new(region_id), now));
         self.state.send(command?);
         Ok(Response::new(MergeRegionResponse { header: self.state.header() }))
+    }
+
+    async fn put_comparison(
+        &self,
+        request: Request<PutComparisonRequest>,
+    ) -> RpcResult<PutComparisonResponse> {
+        let PutComparisonRequest { header, comparison } = request.into_inner();
+        self.check(header.as_ref())?;
+        let comparison = comparison
+            .filter(|it| {
+                it.encoded_len() <= COMPARISON_BYTES_MAX
+                    && is_before_end(&it.start_key, &it.end_key)
+            })
+            .ok_or_else(|| {
+                Status::invalid_argument("the comparison is too large, or its range is empty")
+            })?;
+        self.record(|reply| Task::PutComparison(comparison, reply)).await?;
+        Ok(Response::new(PutComparisonResponse { header: self.state.header() }))
     }
 
     async fn list_tokens(

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::metapb::{MergeState, RegionEpoch};
+use proto::metapb::{MergeState, Region, RegionEpoch};
 use proto::schedulerpb::{OperatorStatus, StoreStats};
+use proto::tinykvext::Comparison;
 use proto::{RegionId, StoreId};
 
 use super::fixture::{Fixture, done};
@@ -195,6 +196,19 @@ fn no_merge_starts_while_a_store_is_slow_or_full() {
         assert!(merges(&mut fixture).is_empty());
         assert!(fixture.core.merge(RegionId::new(2), fixture.now).is_err());
         fixture.core.cluster.stores.get_mut(StoreId::new(3)).unwrap().stats = None;
+        assert_eq!(merges(&mut fixture), [(1, 2)]);
+    }
+}
+
+#[test]
+fn no_merge_starts_while_the_replicas_of_either_region_differ() {
+    for id in [1, 2] {
+        let mut fixture = small_regions(2);
+        let Region { start_key, end_key, .. } = fixture.known(id).meta;
+        fixture.core.cluster.comparisons.different =
+            vec![Comparison { start_key, end_key, difference: "some".to_owned() }];
+        assert!(merges(&mut fixture).is_empty());
+        fixture.core.cluster.comparisons.different.clear();
         assert_eq!(merges(&mut fixture), [(1, 2)]);
     }
 }

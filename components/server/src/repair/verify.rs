@@ -74,14 +74,11 @@ impl Verifier {
     }
 }
 
-/// Returns the stores with equal hashes, if they are a majority.
+/// Returns the stores with readable replicas, if they are a majority, and all have the same data.
 fn intact_majority(hashed: &Hashed) -> Option<BTreeSet<StoreId>> {
-    let stores_with = |wanted: u64| -> BTreeSet<StoreId> {
-        let equal = hashed.readable().filter(|(_, hash)| *hash == wanted);
-        equal.map(|(peer, _)| peer.on_store()).collect()
-    };
-    let mut groups = hashed.readable().map(|(_, hash)| stores_with(hash));
-    groups.find(|stores| hashed.region.has_majority(|peer| stores.contains(&peer.on_store())))
+    let stores: BTreeSet<_> = hashed.readable().map(|(peer, _)| peer.on_store()).collect();
+    let is_majority = hashed.region.has_majority(|peer| stores.contains(&peer.on_store()));
+    (is_majority && !hashed.differs()).then_some(stores)
 }
 
 /// Scrubs this store at the request of a damaged one.
@@ -133,6 +130,7 @@ mod tests {
         for (hashes, expected) in [
             (&[None, Some(5), Some(5)][..], true),
             (&[None, Some(5), Some(6)], false),
+            (&[None, Some(5), Some(5), Some(5), Some(6)], false),
             (&[None, Some(0), Some(0)], false),
             (&[None, Some(5), None], false),
             (&[None, Some(5)], false),

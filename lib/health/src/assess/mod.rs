@@ -50,11 +50,12 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 25] = [
+const CHECKS: [(&str, Check); 26] = [
     ("no-scheduler", no_scheduler),
     ("no-timestamps", no_timestamps),
     ("no-store", no_store),
     ("no-majority", no_majority),
+    ("replicas-differ", |cluster, _| reported(cluster, ProblemKind::ReplicasDiffer)),
     ("unreported", unreported),
     ("stores-absent", absent_stores),
     ("stores-disconnected", disconnected_stores),

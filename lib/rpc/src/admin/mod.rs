@@ -20,7 +20,7 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Peer, Region, StoreState};
 use proto::tikvpb::SplitRegionRequest;
 use proto::tinykvext::{
-    ChangePeerRequest, ComputeHashRequest, CountRangeDeletesRequest, RaftStateRequest,
+    ChangePeerRequest, Comparison, ComputeHashRequest, CountRangeDeletesRequest, RaftStateRequest,
     RaftStateResponse, RegionStateRequest, RegionStateResponse, ScrubRequest, StoreLoadRequest,
     StoreLoadResponse, TransferLeaderRequest,
 };
@@ -252,6 +252,21 @@ impl Admin {
         self.requests.run("compare the replicas", hash).await
     }
 
+    /// Like [`hash_replicas`](Self::hash_replicas), but tries a second time unless the replicas are equal. A store skips
+    /// a hash while it computes another one, and a store that replays its log after a power cut may differ for a moment.
+    pub async fn compare_replicas(
+        &self,
+        start: &[u8],
+        unresponsive: &mut BTreeSet<StoreId>,
+    ) -> Result<Hashed> {
+        let hashed = self.hash_replicas(start, unresponsive).await?;
+        let has_skipped = hashed.missing().any(|peer| !unresponsive.contains(&peer.on_store()));
+        if has_skipped || hashed.differs() {
+            return self.hash_replicas(start, unresponsive).await;
+        }
+        Ok(hashed)
+    }
+
     /// Makes a store read all its files, which may take hours. Fails if it finds corruption that its caches may hide.
     pub async fn scrub(&self, store: StoreId) -> Result<()> {
         const TIMEOUT: std::time::Duration = std::time::Duration::from_hours(12);
@@ -355,6 +370,49 @@ impl Hashed {
     /// Returns the peers that have read all their data, with their hashes.
     pub fn readable(&self) -> impl Iterator<Item = (Peer, u64)> {
         self.replicas.iter().filter_map(|(peer, hash)| Some((*peer, hash.filter(|it| *it != 0)?)))
+    }
+
+    /// Returns whether two readable replicas have different data.
+    pub fn differs(&self) -> bool {
+        self.readable().map(|(_, hash)| hash).collect::<BTreeSet<_>>().len() > 1
+    }
+
+    /// Returns the peers whose hash has not arrived.
+    pub fn missing(&self) -> impl Iterator<Item = Peer> {
+        self.replicas.iter().filter(|(_, hash)| hash.is_none()).map(|(peer, _)| *peer)
+    }
+
+    /// Says what each replica of a region that differs has. The lower half of a hash is the number of records.
+    pub fn describe(&self) -> String {
+        let replica = |(peer, hash): &(Peer, Option<u64>)| match hash {
+            Some(0) => format!("store {} cannot read its data", peer.store_id),
+            Some(hash) => {
+                let records = hash & u64::from(u32::MAX);
+                format!(
+                    "store {} has {records} records (checksum {:08x})",
+                    peer.store_id,
+                    hash >> 32
+                )
+            }
+            None => format!("store {} has not responded", peer.store_id),
+        };
+        let replicas: Vec<_> = self.replicas.iter().map(replica).collect();
+        format!(
+            "region {} differs at entry {}: {}",
+            self.region.id,
+            self.index,
+            replicas.join(", ")
+        )
+    }
+
+    /// Returns the result for the scheduler, unless a missing or unreadable replica may hide a difference.
+    pub fn comparison(&self) -> Option<Comparison> {
+        let is_complete = self.readable().count() == self.replicas.len();
+        (is_complete || self.differs()).then(|| Comparison {
+            start_key: self.region.start_key.clone(),
+            end_key: self.region.end_key.clone(),
+            difference: if self.differs() { self.describe() } else { String::new() },
+        })
     }
 
     /// Returns the peers that have failed to read their data.

@@ -1,8 +1,8 @@
 //! The store lifecycle RPCs of the scheduler's extension service.
 
 use proto::tinykvext::{
-    ChangeStoreRequest, ListStoresRequest, ListStoresResponse, MergeRegionRequest, MovePeerRequest,
-    StoreChange, StoreStatus,
+    ChangeStoreRequest, Comparison, ListStoresRequest, ListStoresResponse, MergeRegionRequest,
+    MovePeerRequest, PutComparisonRequest, StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
 
@@ -58,6 +58,18 @@ impl SchedulerClient {
             leader.extension.merge_region(request).await
         });
         started.await.map(drop)
+    }
+
+    /// Tells the scheduler whether the replicas of a range differ.
+    pub async fn put_comparison(&self, comparison: &Comparison) -> Result<()> {
+        let put = self.call("record a comparison", |mut leader| async move {
+            let request = PutComparisonRequest {
+                header: leader.header,
+                comparison: Some(comparison.clone()),
+            };
+            leader.extension.put_comparison(request).await
+        });
+        put.await.map(drop)
     }
 
     async fn list_stores(&self, id: StoreId) -> Result<ListStoresResponse> {

@@ -14,7 +14,9 @@ use util::reply::Reply;
 
 use super::RaftWorker;
 use crate::error::{RegionError, Result};
-use crate::message::{Command, CommandResult, Header, PeerMsg, PeerStatusResult, SnapshotAccepted};
+use crate::message::{
+    Admin, Command, CommandResult, Header, PeerMsg, PeerStatusResult, SnapshotAccepted,
+};
 use crate::peer::stage::Stage;
 use crate::peer::stale::{self, Verdict};
 use crate::peer::{self, Peer, last_member, lost_entries};
@@ -76,7 +78,12 @@ impl RaftWorker {
         let Some(peer) = self.peers.get_mut(id) else {
             return reply.respond(CommandResult(Err(RegionError::NotFound { region: id })));
         };
-        peer.stay_awake(&self.context);
+        if matches!(command, Command::Admin(Admin::ComputeHash)) {
+            // The comparison in the background visits every region, and an idle one hibernates again right afterwards.
+            peer.wake();
+        } else {
+            peer.stay_awake(&self.context);
+        }
         let admitted = peer
             .admit(header, &command)
             .and_then(|()| self.backlog.admit(&command, &self.out))

@@ -1,0 +1,67 @@
+//! Compares the replicas of one region after the other in the background, as `tinykv-ctl check` does on demand.
+//!
+//! Checksums reveal data that has changed, but not data that a replica has never had, or has lost together with its
+//! checksums. Only another replica shows that.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use slog::{Logger, debug, error};
+use tokio::time::sleep;
+use util::worker::Tasks;
+
+use crate::metadata_writer::Task;
+use crate::service::record;
+use crate::state::State;
+
+/// The pause after a region is this multiple of the time that it took, so a store hashes for a hundredth of the time.
+const PAUSES: u32 = 99;
+
+/// The bounds of that pause. A comparison that took longer has mostly waited for a store.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_mins(3);
+
+pub(crate) struct Comparer {
+    pub(crate) state: Arc<State>,
+    pub(crate) writer: Tasks<Task>,
+    /// The pause before each pass over all regions. Zero disables the comparisons.
+    pub(crate) period: Duration,
+    pub(crate) logger: Logger,
+}
+
+impl Comparer {
+    /// Runs until the future is dropped, and works while this scheduler leads.
+    pub(crate) async fn run(self) {
+        while !self.period.is_zero() {
+            sleep(self.period).await;
+            if let Err(error) = Box::pin(self.finish_pass()).await {
+                debug!(self.logger, "the comparison of replicas pauses"; "error" => %error);
+            }
+        }
+    }
+
+    /// Continues where the last comparison has ended, also that of an earlier leader.
+    async fn finish_pass(&self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let mut start =
+            self.state.run_as_leader(|core| Ok(core.cluster.comparisons.next_key.clone()))?;
+        let admin = self.state.admin().await?;
+        loop {
+            let began = self.state.clock.now();
+            let hashed = admin.compare_replicas(&start, &mut BTreeSet::new()).await?;
+            let took = self.state.clock.now().since(began);
+            if hashed.differs() {
+                error!(self.logger, "replicas differ"; "error" => hashed.describe());
+            }
+            if let Some(comparison) = hashed.comparison() {
+                record(&self.writer, |reply| Task::PutComparison(comparison, reply)).await?;
+            }
+            start = hashed.region.end_key;
+            record(&self.writer, |reply| Task::AdvanceComparisons(start.clone(), reply)).await?;
+            sleep((took * PAUSES).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            if start.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
