@@ -23,10 +23,10 @@ pub struct Config {
     /// Timeout of one attempt of a request to a store. It has to be longer than an election, because a store
     /// responds to some requests only after the election. A request of several MiB gets a multiple of it.
     pub store_timeout: Duration,
-    /// Timeout of all attempts of a read, a raw write, a lock or a prewrite, including the wait for locks.
+    /// Timeout of a read, a write, an atomic operation or a lock, including all attempts and the wait for locks.
     pub operation_total: Duration,
-    /// Timeout of all attempts to commit the primary key, or to learn the outcome of a one-phase commit. It is longer
-    /// than the others, because the outcome of the transaction may be unknown after it.
+    /// Timeout of the commit of a transaction, with all its phases. A prewrite takes at most `operation_total` of it, so
+    /// that there is time left to learn the outcome.
     pub commit_total: Duration,
     /// After this time, `transact` does not run the function again. A run in
     /// progress continues.

@@ -33,7 +33,7 @@ use proto::calls::Effect;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region};
 use util_core::Rng;
-use util_core::clock::Clock;
+use util_core::clock::{Clock, Instant};
 
 use crate::backoff::{Backoff, Reason};
 use crate::config::Config;
@@ -204,6 +204,15 @@ impl<E: Environment> Requests<E> {
             Either::Left((result, _)) => Some(result),
             Either::Right(_) => None,
         }
+    }
+
+    /// Like [`within`](Self::within), for one of several steps that share a deadline.
+    pub async fn until<F: Future>(
+        &self,
+        deadline: Instant,
+        work: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        self.within(deadline.since(self.clock.now()), work).await
     }
 
     /// Waits before the next attempt. Fails if the limit on attempts is reached.

@@ -52,7 +52,7 @@ impl Session {
             scheduler_timeout: defaults.scheduler_timeout.min(total),
             scheduler_total: SCHEDULER_TIMEOUT.min(total),
             operation_total: total,
-            commit_total: total.max(defaults.commit_total),
+            commit_total: total,
             // The service safe point would outlive the command. Backups and exports have their own.
             holds_safe_point: false,
             ..defaults

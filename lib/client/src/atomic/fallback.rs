@@ -8,6 +8,7 @@ use proto::atomic::{Evaluation, State};
 use proto::tinykvext::{AtomicOperation, AtomicResult};
 use rpc::Environment;
 use rpc::error::{Cause, Error, Result};
+use util_core::clock::Instant;
 
 use super::NAME;
 use crate::{Client, Entry, Options, Transaction};
@@ -22,11 +23,12 @@ impl<E: Environment> Client<E> {
     pub(super) async fn execute_as_transaction(
         &self,
         atomic: AtomicOperation,
+        deadline: Instant,
     ) -> Result<AtomicResult> {
         let atomic = Arc::new(atomic);
         let options = Options { serializable: true, ..Options::default() };
         let work = async move |txn: &mut Transaction<E>| evaluate(txn, &atomic).await;
-        let (mut result, committed) = self.transact_committed(options, work).await?;
+        let (mut result, committed) = self.transact_until(options, work, Some(deadline)).await?;
         result.version = committed.at().unwrap_or_default().get();
         Ok(result)
     }

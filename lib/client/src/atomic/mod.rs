@@ -192,9 +192,10 @@ impl<E: Environment> Client<E> {
 
     async fn execute(&self, name: &'static str, atomic: Atomic) -> Result<Executed> {
         atomic.check(self.access).map_err(|cause| Error::without_attempts(name, cause))?;
-        let result = match self.execute_in_store(name, &atomic.0).await? {
+        let deadline = self.now() + self.requests.config.operation_total;
+        let result = match self.execute_in_store(name, &atomic.0, deadline).await? {
             Some(result) => result,
-            None => Box::pin(self.execute_as_transaction(atomic.0)).await?,
+            None => Box::pin(self.execute_as_transaction(atomic.0, deadline)).await?,
         };
         Ok(result.into())
     }

@@ -19,6 +19,7 @@ use rpc::keys::encode;
 use rpc::locks::phase::BATCH_BYTES;
 use rpc::request::Operation;
 use rpc::{Environment, Route};
+use util_core::clock::Instant;
 
 use super::fallback::read_state;
 use crate::Client;
@@ -34,24 +35,23 @@ impl<E: Environment> Client<E> {
         &self,
         name: &'static str,
         atomic: &AtomicOperation,
+        deadline: Instant,
     ) -> Result<Option<AtomicResult>> {
         let requests = &*self.requests;
         let largest_value = atomic.values().map(Bytes::len).max().unwrap_or(0);
         if atomic.size() - largest_value > BATCH_BYTES {
             return Ok(None);
         }
-        let start = requests.clock.now();
         let mut operation = requests.operation(name);
         let mut request = AtomicRequest { context: None, id: 0, operation: Some(atomic.clone()) };
         loop {
-            let spent = requests.clock.now().since(start);
-            let left = requests.config.operation_total.saturating_sub(spent);
-            let result =
-                requests.within(left, pin!(self.send(&mut operation, atomic, &mut request))).await;
+            let result = requests
+                .until(deadline, pin!(self.send(&mut operation, atomic, &mut request)))
+                .await;
             if operation.is_unknown() {
                 let id = std::mem::take(&mut request.id).into();
                 let mut outcome = Box::pin(self.find_outcome(atomic, id));
-                match requests.within(requests.config.commit_total, outcome.as_mut()).await {
+                match requests.until(deadline, outcome.as_mut()).await {
                     Some(Outcome::Committed(result)) => return Ok(Some(result)),
                     Some(Outcome::NotWritten) => operation.set_known(),
                     Some(Outcome::Unknown) | None => return operation.finish(None),

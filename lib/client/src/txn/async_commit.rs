@@ -132,7 +132,7 @@ impl<E: Environment> Committer<E> {
             is_declined: AtomicBool::new(false),
             has_fallen_back: AtomicBool::new(false),
         };
-        let total = self.requests.config.operation_total;
+        let deadline = self.prewrite_deadline();
         let mut operation = self.requests.operation("commit");
         let prewrites = async {
             if self.has_failing_region(&mut operation).await? {
@@ -151,7 +151,7 @@ impl<E: Environment> Committer<E> {
                 Either::Right(_) => Err(Cause::Exhausted),
             }
         };
-        let result = self.requests.within(total, pin!(bounded)).await;
+        let result = self.requests.until(deadline, pin!(bounded)).await;
         if !matches!(result, Some(Ok(_))) && !operation.is_unknown() {
             self.roll_back();
             if matches!(result, None | Some(Err(Cause::Exhausted))) {

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use proto::tikvpb::Mutation;
 use rpc::keys::encode;
 use tokio::sync::oneshot;
+use util_core::clock::Instant;
 
 use super::Transaction;
 use super::phase::{self, BATCH_BYTES, Commit, Phase, Prewrite, Rollback};
@@ -82,6 +83,8 @@ pub(super) struct Committer<E> {
     /// All keys, the primary key first.
     pub(super) keys: Vec<Bytes>,
     reads: Reads,
+    /// The end of the time for all phases.
+    pub(super) deadline: Instant,
 }
 
 /// Returns a new timestamp above `floor`. Stores accept commits that are slightly ahead of the scheduler, and a write
@@ -108,11 +111,12 @@ pub(crate) async fn timestamp_after<E: Environment>(
 pub(super) async fn run<E: Environment>(
     txn: &mut Transaction<E>,
     reads: Reads,
+    deadline: Instant,
 ) -> Result<Committed> {
     let mutations = std::mem::take(&mut txn.buffer).into_mutations();
     // A prewrite that decides the outcome would leave no time for a validation.
     let two_phase = txn.options.two_phase || !reads.ranges.is_empty();
-    let committer = Committer::new(txn, &mutations, reads);
+    let committer = Committer::new(txn, &mutations, reads, deadline);
     let mut progress = Progress::Nothing;
     if !two_phase {
         progress = committer.one_phase(&mutations).await?;
@@ -136,7 +140,7 @@ pub(super) async fn run<E: Environment>(
 }
 
 impl<E: Environment> Committer<E> {
-    fn new(txn: &Transaction<E>, mutations: &[Mutation], reads: Reads) -> Self {
+    fn new(txn: &Transaction<E>, mutations: &[Mutation], reads: Reads, deadline: Instant) -> Self {
         let mut keys: Vec<Bytes> = mutations.iter().map(|mutation| mutation.key.clone()).collect();
         if let Some(primary) = txn.locks.requested.first() {
             let before = keys.partition_point(|key| key < primary);
@@ -150,7 +154,12 @@ impl<E: Environment> Committer<E> {
             locked,
             txn_size: keys.len() as u64,
         };
-        Committer { requests: Arc::clone(&txn.snapshot.requests), prewrite, keys, reads }
+        Committer { requests: Arc::clone(&txn.snapshot.requests), prewrite, keys, reads, deadline }
+    }
+
+    /// Returns the deadline of a prewrite that begins now.
+    pub(super) fn prewrite_deadline(&self) -> Instant {
+        self.deadline.min(self.requests.clock.now() + self.requests.config.operation_total)
     }
 
     /// Does what is left of a commit with locks.
@@ -178,7 +187,12 @@ impl<E: Environment> Committer<E> {
             operation.rename("get the commit timestamp");
             self.commit_timestamp(operation).await
         };
-        Box::pin(self.requests.run("prewrite", prewrite)).await
+        let mut operation = self.requests.operation("prewrite");
+        let done = self
+            .requests
+            .until(self.prewrite_deadline(), Box::pin(prewrite(&mut operation)).as_mut())
+            .await;
+        operation.finish(done)
     }
 
     /// Returns a timestamp at which the transaction may commit.
@@ -199,10 +213,9 @@ impl<E: Environment> Committer<E> {
     /// pushed beyond `at`, and the number of keys.
     async fn commit_primary(&self, at: Timestamp) -> Result<(Timestamp, usize)> {
         let commit = Commit { start_ts: self.prewrite.start.ts, commit_ts: at };
-        let total = self.requests.config.commit_total;
         let mut operation = self.requests.operation("commit");
         let attempts = self.try_commit_primary(&mut operation, commit);
-        let done = self.requests.within(total, pin!(attempts)).await;
+        let done = self.requests.until(self.deadline, pin!(attempts)).await;
         operation.finish(done)
     }
 

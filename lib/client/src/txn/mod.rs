@@ -57,6 +57,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rpc::keys::{check_key, check_value};
 use tokio::sync::oneshot;
+use util_core::clock::Instant;
 
 use self::buffer::{Buffer, Write};
 pub use self::changes::ChangesPage;
@@ -288,7 +289,13 @@ impl<E: Environment> Transaction<E> {
     /// Commits all writes or none. The error says which, or that the outcome is unknown.
     ///
     /// The commit continues in the background if the caller stops waiting for it.
-    pub async fn commit(mut self) -> Result<Committed> {
+    pub async fn commit(self) -> Result<Committed> {
+        self.commit_until(None).await
+    }
+
+    async fn commit_until(mut self, deadline: Option<Instant>) -> Result<Committed> {
+        let requests = &self.snapshot.requests;
+        let deadline = deadline.unwrap_or(requests.clock.now() + requests.config.commit_total);
         self.locks.check("commit")?;
         if self.buffer.is_empty() {
             return Ok(Committed::nothing());
@@ -303,7 +310,7 @@ impl<E: Environment> Transaction<E> {
         let (sender, receiver) = oneshot::channel();
         // The separate task releases the locks even if the caller stops waiting.
         Arc::clone(&self.snapshot.requests.environment).spawn(async move {
-            let _ = sender.send(commit::run(&mut self, reads).await);
+            let _ = sender.send(commit::run(&mut self, reads, deadline).await);
         });
         receiver
             .await

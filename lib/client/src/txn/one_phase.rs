@@ -33,10 +33,10 @@ impl<E: Environment> Committer<E> {
             return Ok(Progress::Nothing);
         }
         let requests = &self.requests;
-        let total = self.requests.config.operation_total;
+        let deadline = self.prewrite_deadline();
         let mut operation = requests.operation("commit");
         let result =
-            requests.within(total, pin!(self.try_one_phase(&mut operation, mutations))).await;
+            requests.until(deadline, pin!(self.try_one_phase(&mut operation, mutations))).await;
         let is_rejected =
             matches!(result, Some(Err(Cause::Rejected(_)))) && !operation.is_unknown();
         if is_rejected && bytes > BATCH_BYTES {
@@ -56,7 +56,7 @@ impl<E: Environment> Committer<E> {
         if operation.is_unknown() {
             let mut status =
                 Box::pin(decide(requests, &self.prewrite.primary, self.prewrite.start.ts));
-            match requests.within(requests.config.commit_total, status.as_mut()).await.flatten() {
+            match requests.until(self.deadline, status.as_mut()).await.flatten() {
                 Some(Timestamp::ZERO) => {
                     operation.set_known();
                     self.roll_back();

@@ -9,6 +9,7 @@
 //! future of an `AsyncFn` with borrowed data is `Send`.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 
 use bytes::Bytes;
 
@@ -18,6 +19,7 @@ use rpc::Environment;
 use rpc::backoff::{Backoff, Reason};
 use rpc::error::{Cause, Error, Result};
 use rpc::request::Requests;
+use util_core::clock::Instant;
 
 /// Maximum number of keys that a run locks in advance.
 const KEYS_MAX: usize = 16;
@@ -89,17 +91,27 @@ impl<E: Environment> Client<E> {
         options: Options,
         work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A> + Clone,
     ) -> Result<(T, Committed), A> {
+        self.transact_until(options, work, None).await
+    }
+
+    /// A `deadline` also ends the run that is in progress, unlike `transact_total`.
+    pub(crate) async fn transact_until<T, A: From<Error>>(
+        &self,
+        options: Options,
+        work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A> + Clone,
+        deadline: Option<Instant>,
+    ) -> Result<(T, Committed), A> {
         let Requests { environment, clock, config, .. } = &*self.requests;
-        let start = clock.now();
+        let end = deadline.unwrap_or(clock.now() + config.transact_total);
         let mut backoff = Backoff::new(self.requests.new_rng());
         let mut contested = BTreeSet::new();
         loop {
             let FailedRun { error, cause } =
-                match self.run_once(options, work.clone(), &contested).await {
+                match self.run_once(options, work.clone(), &contested, deadline).await {
                     Ok(value) => return Ok(value),
                     Err(failed) => failed,
                 };
-            let is_late = clock.now().since(start) >= config.transact_total;
+            let is_late = clock.now() >= end;
             let Some(cause) = cause.filter(|cause| cause.is_retryable() && !is_late) else {
                 return Err(error);
             };
@@ -116,16 +128,26 @@ impl<E: Environment> Client<E> {
         options: Options,
         work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A>,
         contested: &BTreeSet<Bytes>,
+        deadline: Option<Instant>,
     ) -> Result<(T, Committed), FailedRun<A>> {
-        let mut txn = self.begin_with(options).await?;
-        // All callers lock in the order of the keys, so these locks alone cause no deadlock.
-        for key in contested {
-            txn.acquire(key, false).await?;
-        }
-        let result = work(&mut txn).await;
-        let cause = txn.last_failure.get_mut().take();
-        let value = result.map_err(|error| FailedRun { error, cause })?;
-        Ok((value, txn.commit().await?))
+        let run = pin!(async {
+            let mut txn = self.begin_with(options).await?;
+            // All callers lock in the order of the keys, so these locks alone cause no deadlock.
+            for key in contested {
+                txn.acquire(key, false).await?;
+            }
+            let result = work(&mut txn).await;
+            let cause = txn.last_failure.get_mut().take();
+            let value = result.map_err(|error| FailedRun { error, cause })?;
+            Ok::<_, FailedRun<A>>((value, txn))
+        });
+        let finished = match deadline {
+            Some(deadline) => self.requests.until(deadline, run).await,
+            None => Some(run.await),
+        };
+        let timed_out = || Error::without_attempts("read and lock the keys", Cause::Exhausted);
+        let (value, txn) = finished.ok_or_else(timed_out)??;
+        Ok((value, txn.commit_until(deadline).await?))
     }
 }
 
