@@ -81,10 +81,7 @@ async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
     let rejected = store(&fixture, "forget", second).unwrap_err();
     assert!(rejected.contains("is not down"), "{rejected}");
     fixture.cluster.kill_store(1);
-    eventually("the scheduler to forget the store", async || {
-        store(&fixture, "forget", second).ok()
-    })
-    .await;
+    store(&fixture, "forget", second).expect("the command waits until the store counts as down");
     fixture.cluster.ctl_with(["gc"]).result().expect("gc does not need the forgotten store");
     let log = fixture.cluster.start_removed_store(1);
     assert!(log.contains("the store was removed from the cluster"), "{log}");

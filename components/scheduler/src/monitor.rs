@@ -16,11 +16,13 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use util::units::Period;
 
+use crate::metadata::TIME_JUMP;
 use crate::state::State;
 use crate::tso::Time;
 
 /// The problems that [`describe`] reports.
-pub(crate) const PROBLEMS: [ProblemKind; 6] = [
+pub(crate) const PROBLEMS: [ProblemKind; 7] = [
+    ProblemKind::TimestampsAhead,
     ProblemKind::ReplicasDiffer,
     ProblemKind::Unfit,
     ProblemKind::MetadataDamaged,
@@ -34,6 +36,9 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The metadata is stalled if no read or no write has ended for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
+
+/// Timestamps are reported if they are further ahead of the clocks than a few recoveries would explain.
+const LEAD_MAX: Duration = TIME_JUMP.saturating_mul(4);
 
 /// With fewer schedulers, the machines of the stores also vote on the time.
 const VOTERS_MIN: usize = 3;
@@ -182,6 +187,15 @@ fn problems(state: &State) -> Vec<ServerProblem> {
     let time = state.time_of_day().earliest();
     if state.tso().overdue(time) > STALLED_AFTER {
         found.push(problem(ProblemKind::MetadataStalled, "cannot write its metadata"));
+    }
+    let physical = state.tso().physical(time);
+    if let Some((physical, agreed)) = physical.zip(state.time_of_day().agreed()) {
+        let lead = Duration::from_millis(physical.saturating_sub(agreed));
+        if lead > LEAD_MAX {
+            let text =
+                format!("issues timestamps {} hours ahead of the clocks", lead.as_secs() / 3600);
+            found.push(problem(ProblemKind::TimestampsAhead, text));
+        }
     }
     if let Some(first) = state.core().cluster.comparisons.different.first() {
         found.push(problem(

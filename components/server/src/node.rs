@@ -46,6 +46,9 @@ pub const TRANSPORT: Transport = Transport { streams: 1024, stream_window: 512 <
 /// How long the requests in progress may take after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a store that cannot start tries to tell the scheduler why.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Runs a node until a signal or an error stops it.
 pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeError> {
     let config = &Machine::measure().fit(config);
@@ -248,6 +251,22 @@ struct Environment<'a> {
 }
 
 impl Environment<'_> {
+    /// Tells the scheduler why the store does not start, because `status` would otherwise advise starting it again.
+    fn fail(&self, error: NodeError, scheduler: &SchedulerAdapter) -> NodeError {
+        if self.restart.is_due() {
+            return error;
+        }
+        let error = self.restart.with_advice(error);
+        let reason = error.to_string();
+        drop(
+            scheduler.run_briefly(
+                REPORT_TIMEOUT,
+                scheduler.client.report_failure(&self.address, &reason),
+            ),
+        );
+        error
+    }
+
     /// Does the step of a repair that is due. It may take long, so the port explains why the store does not serve.
     fn repair(
         &self,
@@ -316,7 +335,9 @@ impl Backend {
         scheduler
             .status_address
             .get_or_init(|| environment.status_address.clone().unwrap_or_default());
-        environment.repair(config, &scheduler, logger)?;
+        environment
+            .repair(config, &scheduler, logger)
+            .map_err(|error| environment.fail(error, &scheduler))?;
         if is_stopping() {
             return Ok(None);
         }
@@ -324,11 +345,11 @@ impl Backend {
         let context = ClusterContext {
             address: &environment.address,
             security,
-            scheduler,
+            scheduler: Arc::clone(&scheduler),
             runtime: environment.runtime,
         };
-        let (member, storage) =
-            Member::open(config, &alarm, context, environment.registry, logger)?;
+        let (member, storage) = Member::open(config, &alarm, context, environment.registry, logger)
+            .map_err(|error| environment.fail(error, &scheduler))?;
         let status = member.status();
         let backend = Backend::Member { storage: Arc::new(storage), member: Box::new(member) };
         Ok(Some((backend, status)))

@@ -50,6 +50,9 @@ pub struct Store {
     pub zone: String,
     /// Whether it serves.
     pub state: StoreState,
+    /// Why the store has failed to start, if it has said so.
+    #[serde(skip)]
+    pub failure: String,
     /// Whether an administrator has drained the store (evicted its leaders).
     #[serde(skip)]
     pub is_drained: bool,

@@ -239,6 +239,7 @@ fn store(status: StoreStatus) -> Option<Store> {
         address,
         zone,
         state,
+        failure: status.failure,
         is_drained,
         capacity,
         available,

@@ -118,6 +118,10 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
             "The cluster follows only a majority of the clocks.",
             "Synchronize the clocks of all machines, with NTP.",
         ),
+        ProblemKind::TimestampsAhead => (
+            "Most clocks were wrong once, and keys with a TTL may have expired early; see docs/operations/alarms.md.",
+            "",
+        ),
         ProblemKind::RestartLoop => ("It may stop again.", "Its log says why."),
         ProblemKind::CertificateExpires => (
             "No connection works without it.",

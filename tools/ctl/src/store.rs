@@ -11,7 +11,9 @@ use proto::StoreId;
 use proto::metapb::StoreState;
 use proto::tinykvext::{StoreChange, StoreStatus};
 use rpc::Cluster as _;
+use rpc::error::Cause;
 use tokio::time::sleep;
+use util::clock::{Clock as _, SystemClock};
 use util::units::Period;
 
 use crate::error::CtlError;
@@ -20,6 +22,9 @@ use crate::{Progress, Report, Result, Session};
 
 /// The polling interval for the progress.
 const PAUSE: Duration = Duration::from_millis(500);
+
+/// With default settings, the scheduler needs half of this time to see that a store is down and its regions work.
+const FORGET_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A command for one store.
 #[derive(Clone, Copy, Debug, PartialEq, Subcommand)]
@@ -34,7 +39,7 @@ pub enum StoreCommand {
     /// Remove a store whose machine is gone permanently. The store must be down.
     ///
     /// The scheduler then replaces its replicas immediately. The store can never come back, but a new store may use its
-    /// address.
+    /// address. If the store has only just stopped, the command waits until its regions have shown that they work without it.
     Forget {
         /// Id of the store.
         id: StoreId,
@@ -72,7 +77,7 @@ pub(crate) async fn run(
             remove(session, id, &mut progress).await
         }
         StoreCommand::Forget { id } => {
-            scheduler.change_store(id, StoreChange::Forget).await?;
+            forget(session, id, &mut progress).await?;
             Ok(output(&status(session, id).await?))
         }
         StoreCommand::Drain { id } => {
@@ -100,6 +105,21 @@ impl StatusLine<'_> {
             self.last = line;
         }
     }
+}
+
+/// Repeats the request while the store does not respond, until the scheduler agrees.
+async fn forget(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) -> Result<()> {
+    let deadline = SystemClock.now() + FORGET_TIMEOUT;
+    while let Err(error) = session.client.scheduler().change_store(id, StoreChange::Forget).await {
+        let Cause::Rejected(reason) = error.cause() else { return Err(error.into()) };
+        if SystemClock.now() >= deadline || session.client.admin().responds(id).await {
+            return Err(error.into());
+        }
+        // The rest of the reason is advice for an administrator who does not wait.
+        progress.update(format!("waiting: {}", reason.split(';').next().unwrap_or(reason)));
+        sleep(PAUSE).await;
+    }
+    Ok(())
 }
 
 /// Waits until a store is removed.

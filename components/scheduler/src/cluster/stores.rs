@@ -49,6 +49,8 @@ pub struct Store {
     pub disconnected_after: Duration,
     /// The time at which a leader last reported a learner on this store as unresponsive.
     pub learner_unresponsive_at: Option<Instant>,
+    /// When and why the store has last failed to start.
+    pub failure: Option<(Instant, String)>,
 }
 
 impl Store {
@@ -63,6 +65,7 @@ impl Store {
             load: Load::default(),
             disconnected_after: DISCONNECTED_AFTER,
             learner_unresponsive_at: None,
+            failure: None,
         }
     }
 

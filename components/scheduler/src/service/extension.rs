@@ -10,8 +10,8 @@ use proto::tinykvext::{
     ListStoresResponse, ListTokensRequest, ListTokensResponse, MembersResponse, MergeRegionRequest,
     MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutComparisonRequest,
     PutComparisonResponse, PutSettingRequest, PutSettingResponse, PutTokenRequest,
-    PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, ResolveTimeRequest,
-    ResolveTimeResponse, StoreChange, StoreStatus,
+    PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, ReportFailureRequest,
+    ReportFailureResponse, ResolveTimeRequest, ResolveTimeResponse, StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
 use security::{Class, Identity, Peer, Security};
@@ -25,6 +25,9 @@ use crate::metadata_writer::Task;
 
 /// Maximum size of a comparison: two encoded keys of the largest size, and a sentence.
 const COMPARISON_BYTES_MAX: usize = 24 << 10;
+
+/// Maximum length of the reason why a store does not start.
+const REASON_CHARS_MAX: usize = 1000;
 
 #[tonic::async_trait]
 impl SchedulerExt for Service {
@@ -59,6 +62,24 @@ impl SchedulerExt for Service {
         let task = |reply| Task::ChangeStore(StoreId::new(request.store_id), change, reply);
         self.record(task).await?;
         Ok(Response::new(ChangeStoreResponse { header: self.state.header() }))
+    }
+
+    async fn report_failure(
+        &self,
+        request: Request<ReportFailureRequest>,
+    ) -> RpcResult<ReportFailureResponse> {
+        let ReportFailureRequest { header, address, reason } = request.into_inner();
+        self.check(header.as_ref())?;
+        let now = self.state.clock.now();
+        self.state.run_as_leader(|core| {
+            let stores = &mut core.cluster.stores;
+            let id = stores.members().find(|store| store.meta.address == address).map(Store::id);
+            if let Some(store) = id.and_then(|id| stores.get_mut(id)) {
+                store.failure = Some((now, reason.chars().take(REASON_CHARS_MAX).collect()));
+            }
+            Ok(())
+        })?;
+        Ok(Response::new(ReportFailureResponse { header: self.state.header() }))
     }
 
     async fn move_peer(&self, request: Request<MovePeerRequest>) -> RpcResult<MovePeerResponse> {
@@ -260,7 +281,9 @@ pub(super) fn caller<T>(
 
 fn status(store: &Store, now: Instant) -> StoreStatus {
     let down_time = store.down_time(now).as_secs();
+    let failure = store.failure.clone().filter(|(at, _)| Some(*at) >= store.last_heartbeat);
     StoreStatus {
+        failure: failure.map(|(_, reason)| reason).unwrap_or_default(),
         store: Some(store.meta.clone()),
         stats: store.stats.clone(),
         silent_seconds: if store.is_disconnected(now) { down_time } else { 0 },

@@ -165,10 +165,16 @@ impl Restart {
             about.restart.get_or_init(|| self.arguments.into_inner());
             return Ok(());
         }
+        Err(if self.at_start.get().is_some() { self.with_advice(error) } else { error })
+    }
+
+    /// Adds how to replace the store to an error that corruption has caused.
+    pub(crate) fn with_advice(&self, error: NodeError) -> NodeError {
         let is_corrupt = matches!(&error, NodeError::Engine(error) if error.is_corrupt());
-        if self.at_start.get().is_some() && (is_corrupt || !self.log_damage.is_empty()) {
-            return Err(NodeError::Unrepairable(error.to_string()));
+        let has_advice = matches!(error, NodeError::Unrepairable(_));
+        if !has_advice && (is_corrupt || !self.log_damage.is_empty()) {
+            return NodeError::Unrepairable(error.to_string());
         }
-        Err(error)
+        error
     }
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, Region, Store, StoreState};
 use crate::servers::{has_damage, reported};
-use crate::words::{any, count, plural, stores};
+use crate::words::{any, count, list, plural, stores};
 use crate::{schedulers, zones};
 
 /// The warning of a full disk comes when less than `1 / DISK_PARTS` of it is free, before the store rejects data.
@@ -110,6 +110,10 @@ pub fn assess(cluster: &Cluster) -> Assessment {
         let known = cluster.regions.len();
         let text = found.text;
         found.text = format!("{text} This is known only of the first {known} regions.");
+    }
+    // Nobody can take timestamps back, so this is a warning, and no problem that would last for ever.
+    if let Some(ahead) = reported(cluster, ProblemKind::TimestampsAhead) {
+        found.text = format!("{} Warning: {} {}", found.text, ahead.title, ahead.text);
     }
     let survives_store_loss = cluster.is_complete && spare(cluster) > 0;
     Assessment { survives_store_loss, problems, ..found }
@@ -233,9 +237,9 @@ fn disconnected_stores(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     }
     let does = plural(disconnected.len(), "does", "do");
     let title = format!("{} {does} not reach the scheduler.", stores(&disconnected));
-    let names = stores(&disconnected).to_lowercase();
+    let names = located(cluster, &disconnected);
     let advice = format!(
-        "Check the network between {names} and the scheduler. If this lasts, the scheduler replaces the replicas of {names}."
+        "Check the network between {names} and the scheduler. If this lasts, the scheduler replaces these replicas."
     );
     Some(assessment(Level::Action, title, outlook(cluster), advice))
 }
@@ -298,7 +302,7 @@ fn full_disks(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
     let needed = |store: &Store| ENOUGH_BYTES.min(store.capacity / DISK_PARTS);
     let is_full = |store: &Store| store.is_almost_full || store.available < needed(store);
     let full = cluster.stores_that(is_full);
-    let names = stores(&full).to_lowercase();
+    let names = located(cluster, &full);
     let title = match full.len() {
         0 => return None,
         1 => format!("The disk of {names} is almost full."),
@@ -326,7 +330,7 @@ fn lagging_replicas(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
         behind.extend(lagging);
     }
     let first = regions.first()?;
-    let names = stores(&Vec::from_iter(behind)).to_lowercase();
+    let names = located(cluster, &Vec::from_iter(behind));
     let title = format!("{} for replicas on {names}.", count(regions.len(), "waits"));
     let advice = format!(
         "If this lasts, check the network and the log of {names}. `tinykv-ctl region {first}` shows how far the replicas are."
@@ -431,6 +435,20 @@ fn absence(cluster: &Cluster, absent: &[StoreId]) -> String {
     format!("{} {what}", stores(absent))
 }
 
+/// Returns words such as `store 4 at 10.0.0.2:20160`, because an id does not tell an administrator where to look.
+fn located(cluster: &Cluster, ids: &[StoreId]) -> String {
+    let name = |id: &StoreId| match cluster
+        .stores
+        .iter()
+        .find(|it| it.id == *id && !it.address.is_empty())
+    {
+        Some(store) => format!("{id} at {}", store.address),
+        None => id.to_string(),
+    };
+    let names: Vec<_> = ids.iter().map(name).collect();
+    format!("{} {}", plural(ids.len(), "store", "stores"), list(&names))
+}
+
 fn all_are(cluster: &Cluster, stores: &[StoreId], state: StoreState) -> bool {
     let mut stores = cluster.stores.iter().filter(|store| stores.contains(&store.id));
     stores.all(|store| store.state == state)
@@ -444,7 +462,11 @@ fn restart(cluster: &Cluster, absent: &[StoreId]) -> String {
     if absent.is_empty() {
         return "Let the repair run. If it is blocked, see docs/corruption.md.".to_owned();
     }
-    let names = stores(absent).to_lowercase();
+    let failed = cluster.stores.iter().find(|it| absent.contains(&it.id) && !it.failure.is_empty());
+    if let Some(Store { id, address, failure, .. }) = failed {
+        return format!("Store {id} at {address} does not start: {failure}.");
+    }
+    let names = located(cluster, absent);
     if all_are(cluster, absent, StoreState::Stopped) {
         format!("Start {names} again.")
     } else if all_are(cluster, absent, StoreState::CutOff) {

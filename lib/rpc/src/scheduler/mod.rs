@@ -221,7 +221,7 @@ has_header! {
     tinykvext::ListStoresResponse, tinykvext::ListTokensResponse, tinykvext::MembersResponse,
     tinykvext::MergeRegionResponse, tinykvext::MovePeerResponse, tinykvext::PutTokenResponse,
     tinykvext::PutSettingResponse, tinykvext::ReleaseHoldResponse, tinykvext::ResolveTimeResponse,
-    tinykvext::PutComparisonResponse,
+    tinykvext::PutComparisonResponse, tinykvext::ReportFailureResponse,
     pdpb::UpdateServiceGcSafePointResponse,
 }
 

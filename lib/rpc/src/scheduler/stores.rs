@@ -2,7 +2,7 @@
 
 use proto::tinykvext::{
     ChangeStoreRequest, Comparison, ListStoresRequest, ListStoresResponse, MergeRegionRequest,
-    MovePeerRequest, PutComparisonRequest, StoreChange, StoreStatus,
+    MovePeerRequest, PutComparisonRequest, ReportFailureRequest, StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
 
@@ -34,6 +34,19 @@ impl SchedulerClient {
             leader.extension.change_store(request).await
         });
         changed.await.map(drop)
+    }
+
+    /// Tells the scheduler why the store at an address cannot start.
+    pub async fn report_failure(&self, address: &str, reason: &str) -> Result<()> {
+        let reported = self.call("report a failure", |mut leader| async move {
+            let request = ReportFailureRequest {
+                header: leader.header,
+                address: address.to_owned(),
+                reason: reason.to_owned(),
+            };
+            leader.extension.report_failure(request).await
+        });
+        reported.await.map(drop)
     }
 
     /// Starts to move a peer of a region from one store to another. [`operator`](Self::operator) shows the progress.
