@@ -79,7 +79,7 @@ skeleton: compiler
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-binaries test-all test-long test-docs test-course test-clients test-etcd test-etcd-layer e2e chaos model browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-binaries test-all test-long test-docs test-course test-clients test-etcd test-etcd-layer e2e chaos matrix model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
@@ -116,7 +116,7 @@ test-binaries: packages etcd ## the binaries, as real clusters with crashes; ONL
 TEST_IN_PROFILE = $(TEST) $(if $(RELEASE),--release)
 E2E = $(TEST_IN_PROFILE) --features e2e --test e2e
 test-all abuse: RELEASE := 1
-test-all: test test-binaries test-long test-docs test-course e2e chaos model browser abuse check-http test-clients test-etcd test-etcd-layer ## test, test-binaries, and those of the next eight lines
+test-all: test test-binaries test-long test-docs test-course e2e chaos matrix model browser abuse check-http test-clients test-etcd test-etcd-layer ## test, test-binaries, and those of the next nine lines
 test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
 test-long:
 	$(TEST) --release --test long
@@ -132,6 +132,10 @@ e2e:
 chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause SCHEDULERS=1 RELEASE=1
 	@scripts/system-packages gdb:gdb strace:strace $(if $(filter 0,$(shell id -u)),nft:nftables)
 	CHAOS_SECONDS=$(or $(SECONDS),300) $(TEST_IN_PROFILE) --test chaos -- --nocapture
+	@$(if $(ONLY),,$(MAKE) --no-print-directory matrix CELLS=$$((2 + $(or $(SECONDS),300) / 100)))
+matrix: packages etcd ## every fault of a file, link or server; ONLY=words CELLS=n SEED=n; needs root
+	@scripts/system-packages strace:strace ip:iproute2
+	$(TEST_IN_PROFILE) --test matrix -- --nocapture --test-threads 1
 model: packages ## random commands of an administrator; SEEDS=100 SEED=n
 	SEEDS=$(or $(SEEDS),$(if $(SEED),1,100)) $(TEST) --release --features e2e --test model new_seeds
 browser abuse check-http: packages ## the console; hostile clients; the HTTP interface

@@ -191,6 +191,10 @@ impl Run {
     async fn expect_events(&mut self) -> [(&'static str, usize); EVENTS.len()] {
         self.until("the run has reached all cases", async |run| {
             let logs: String = run.testbed.cluster.logs().map(|(_, log)| log).collect();
+            assert!(
+                !logs.contains("replicas differ"),
+                "safety: the scheduler has found a difference"
+            );
             let counts = EVENTS.map(|event| (event, logs.matches(event).count()));
             let is_complete = counts.iter().all(|(_, count)| *count > 0);
             if is_complete { Ok(counts) } else { Err(format!("{counts:?}")) }

@@ -54,16 +54,10 @@ pub(crate) enum Fault {
     KillWhileIdle,
     /// After a power cut, the first scheduler boots first, with a new disk.
     EmptyFounder,
-    /// The syncs of the leading scheduler's etcd hang.
-    HungEtcd,
     /// The syncs of all members of etcd take 600 ms.
     SlowEtcd,
-    /// The client port of the leading scheduler drops packets in one direction.
-    SchedulerUnreachable,
     /// The machine of the leading scheduler and of a store vanishes without closing a connection.
     SilentDeath,
-    /// The port of a store drops packets in one direction.
-    StoreUnreachable,
     /// A bit flips in an SST or blob file of a store.
     FlippedBit,
     /// A bit of the replica count flips in the leading scheduler's etcd.
@@ -73,7 +67,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 31] = [
+    pub(crate) const ALL: [Fault; 28] = [
         Fault::Challenge,
         Fault::Kill,
         Fault::Outage,
@@ -97,11 +91,8 @@ impl Fault {
         Fault::AbandonedLocks,
         Fault::KillWhileIdle,
         Fault::EmptyFounder,
-        Fault::HungEtcd,
         Fault::SlowEtcd,
-        Fault::SchedulerUnreachable,
         Fault::SilentDeath,
-        Fault::StoreUnreachable,
         Fault::FlippedBit,
         Fault::FlippedMetadataBit,
         Fault::WrongClock,
@@ -112,11 +103,8 @@ impl Fault {
             testbed.note("skipped: the almost full disk, which needs root");
             return false;
         }
-        let disturbs_scheduler = matches!(
-            self,
-            Fault::HungEtcd | Fault::SlowEtcd | Fault::SchedulerUnreachable | Fault::SilentDeath
-        );
-        if (disturbs_scheduler || self == Fault::StoreUnreachable) && !Interference::is_possible() {
+        let disturbs_scheduler = matches!(self, Fault::SlowEtcd | Fault::SilentDeath);
+        if disturbs_scheduler && !Interference::is_possible() {
             testbed.note(&format!("skipped: {self:?}, which needs root"));
             return false;
         }
@@ -167,11 +155,8 @@ impl Run {
             Fault::AbandonedLocks => self.abandon_locks(victim).await,
             Fault::KillWhileIdle => self.kill_while_idle(victim).await,
             Fault::EmptyFounder => self.boot_empty_founder().await,
-            Fault::HungEtcd => self.hang_etcd().await,
             Fault::SlowEtcd => self.slow_down_etcd().await,
-            Fault::SchedulerUnreachable => self.block_client_port().await,
             Fault::SilentDeath => self.vanish(victim).await,
-            Fault::StoreUnreachable => self.block_store_port(victim).await,
             Fault::FlippedBit => self.flip_data_bit(victim).await,
             Fault::FlippedMetadataBit => self.flip_metadata_bit().await,
             Fault::WrongClock => self.shift_clock(victim).await,

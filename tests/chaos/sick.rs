@@ -63,20 +63,6 @@ impl Run {
         self.testbed.cluster.start_scheduler();
     }
 
-    pub(crate) async fn hang_etcd(&mut self) {
-        let leader = self.leading_scheduler().await;
-        let _hung = Interference::delay_syncs(self.etcd_of(leader), 600_000);
-        self.expect_successor(leader).await;
-        self.expect_progress().await;
-        self.until("status reports the scheduler", async |run| {
-            let status = run.testbed.ctl("status")?.to_string();
-            let is_reported =
-                status.contains("metadata-stalled") || status.contains("schedulers-down");
-            if is_reported { Ok(()) } else { Err(status) }
-        })
-        .await;
-    }
-
     pub(crate) async fn slow_down_etcd(&mut self) {
         let elections = |run: &Run| -> usize {
             let schedulers = run.testbed.cluster.logs().take(run.testbed.schedulers);
@@ -96,22 +82,13 @@ impl Run {
         );
     }
 
-    pub(crate) async fn block_client_port(&mut self) {
-        let leader = self.leading_scheduler().await;
-        let is_inbound = self.rng.chance(1, 2);
-        let _blocked = Interference::drop_packets(&self.scheduler(leader).address, is_inbound);
-        self.expect_successor(leader).await;
-        self.expect_progress().await;
-        self.expect_problem("link-cut").await;
-    }
-
     pub(crate) async fn vanish(&mut self, store: usize) {
         let leader = self.leading_scheduler().await;
         self.testbed.is_faulty[store] = true;
         let scheduler = self.scheduler(leader).process.as_ref().unwrap().id();
         let processes = [scheduler, self.etcd_of(leader), self.testbed.cluster.store(store).id()];
-        let _scheduler = Interference::drop_packets(&self.scheduler(leader).address, true);
-        let _store = Interference::drop_packets(self.testbed.cluster.store_address(store), true);
+        let _scheduler = Interference::drop_packets(&self.scheduler(leader).address);
+        let _store = Interference::drop_packets(self.testbed.cluster.store_address(store));
         for process in processes {
             send(process, Signal::STOP);
         }
@@ -121,14 +98,6 @@ impl Run {
             send(process, Signal::CONT);
         }
         self.testbed.is_faulty[store] = false;
-    }
-
-    pub(crate) async fn block_store_port(&mut self, store: usize) {
-        let is_inbound = self.rng.chance(1, 2);
-        let _blocked =
-            Interference::drop_packets(self.testbed.cluster.store_address(store), is_inbound);
-        self.expect_problem("stores-absent").await;
-        self.expect_writes().await;
     }
 
     pub(crate) async fn flip_data_bit(&mut self, victim: usize) {

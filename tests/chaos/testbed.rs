@@ -27,7 +27,8 @@ const MEMORY_MIB: u64 = 512;
 /// The setting `schedule.max-store-down-time`.
 pub(crate) const DOWN_TIME: Duration = Duration::from_secs(8);
 
-const SCHEDULER: [&str; 7] = [
+const SCHEDULER: [&str; 8] = [
+    "check-period=1s",
     "gc.life-time=5s",
     "gc.period=2s",
     "schedule.max-interval=200ms",

@@ -1,6 +1,4 @@
-//! Bits flip on the disks of a cluster with exactly three stores. `FLIPS=100` makes the random test longer.
-
-#![expect(clippy::print_stdout, reason = "a failure needs its seed and its last flip")]
+//! Bits flip on the disks of a cluster with exactly three stores.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,12 +10,10 @@ use engine::{Cf, Damage, Durability, Engines, OpenMode, WriteBatch};
 use prost::Message as _;
 use proto::StoreId;
 use proto::eraftpb::{Snapshot, SnapshotMetadata};
-use proto::tinykvext::{MemberState, StoreChange};
 use raftstore::state::{self, ApplyingState};
 use rpc::Cluster as _;
-use test_support::cluster::{Cluster, flip_bits, flip_random_bit};
+use test_support::cluster::{Cluster, flip_bits};
 use test_support::wait::eventually;
-use util::Rng;
 use util::clock::{Clock as _, SystemClock};
 
 use crate::fixture::{Fixture, key, quick, value};
@@ -28,9 +24,8 @@ const ROWS: u32 = 400;
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(55);
 
 /// Returns a cluster with several regions, whose rows are in files.
-async fn start(schedulers: usize, settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
+async fn start(settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
     let mut all = quick();
-    all.schedulers = Some(schedulers);
     all.scheduler.push("schedule.max-store-disconnect-time=2s");
     all.store.push("engine.kv.compression=none");
     all.store.extend(settings);
@@ -117,50 +112,6 @@ impl Fixture {
         self.wait_for_health().await;
     }
 
-    /// Flips a bit in any file of the first scheduler and its etcd, restarts it, and then replaces it.
-    async fn flip_in_scheduler(&mut self, rows: &BTreeMap<Bytes, Bytes>, rng: &mut Rng) {
-        let client = self.client.scheduler().clone();
-        let config = client.cluster_config().await.unwrap();
-        let before = client.timestamp().await.unwrap();
-        let name = self.cluster.schedulers()[0].name.clone();
-        let data = self.cluster.home().join(&name);
-        let is_etcd = rng.chance(3, 4);
-        let directory = if is_etcd { data.join("etcd/data") } else { data.clone() };
-        let file = eventually("a flip", async || flip_random_bit(&directory, |_| true, rng)).await;
-        print!("{}", file.strip_prefix(self.cluster.home()).unwrap().display());
-        self.expect(rows).await;
-
-        self.cluster.schedulers()[0].process = None;
-        self.cluster.spawn_joining_scheduler(0, true);
-        let outcome = eventually("the start of the scheduler", async || {
-            let log = self.cluster.scheduler().log();
-            let outcomes = ["serving", "cannot serve", "etcd has ended"];
-            outcomes.into_iter().find(|outcome| log.contains(outcome))
-        })
-        .await;
-        println!(", {outcome}");
-        self.expect(rows).await;
-        assert_eq!(client.cluster_config().await.unwrap(), config);
-        assert!(client.timestamp().await.unwrap() > before);
-
-        // A flip that nobody has read yet must not meet the next one.
-        self.cluster.schedulers()[0].process = None;
-        fs::remove_dir_all(data).unwrap();
-        eventually("the removal of the member", async || {
-            let members = client.member_statuses().await.ok()?;
-            let Some(member) = members.iter().find(|it| it.name == name) else { return Some(()) };
-            let _ = client.remove_member(&member.etcd_url).await;
-            None
-        })
-        .await;
-        self.cluster.rejoin_scheduler(0);
-        eventually("three schedulers", async || {
-            let members = client.member_statuses().await.ok()?;
-            (members.iter().filter(|it| it.state() == MemberState::Up).count() == 3).then_some(())
-        })
-        .await;
-    }
-
     /// Compares the replicas, because reads reach only the leaders.
     async fn expect_equal_replicas(&self) {
         for found in self.regions().await {
@@ -180,7 +131,7 @@ impl Fixture {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn two_stores_repair_different_regions() {
-    let (mut fixture, rows) = start(1, &["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
+    let (mut fixture, rows) = start(&["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
     let files = [fixture.corrupt(0, 10), fixture.corrupt(1, ROWS - 10)];
     for (index, file) in files.iter().enumerate() {
         fixture.expect_repair(index, file, &rows).await;
@@ -191,7 +142,7 @@ async fn two_stores_repair_different_regions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_store_with_a_corrupt_footer_keeps_its_id() {
-    let (mut fixture, rows) = start(1, &["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
+    let (mut fixture, rows) = start(&["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
     let id = fixture.store_id(0).await;
     for file in fixture.corrupt_footers(0, &value(10)) {
         fixture.expect_repair(0, &file, &rows).await;
@@ -202,7 +153,7 @@ async fn a_store_with_a_corrupt_footer_keeps_its_id() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_cluster_serves_with_corrupt_footers_on_two_stores() {
-    let (mut fixture, rows) = start(1, &["engine.blob-size-min=4KiB"]).await;
+    let (mut fixture, rows) = start(&["engine.blob-size-min=4KiB"]).await;
     // A leader prefers the last of its peers as its successor, so these two choose each other.
     for index in 1..3 {
         fixture.cluster.kill_store(index);
@@ -234,7 +185,7 @@ async fn the_cluster_serves_with_corrupt_footers_on_two_stores() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn status_advises_recover_if_two_stores_wait_for_each_other() {
-    let (fixture, _) = start(1, &["scrub-period=200ms"]).await;
+    let (fixture, _) = start(&["scrub-period=200ms"]).await;
     for index in 1..3 {
         fixture.corrupt_footers(index, Cf::Local.name().as_bytes());
     }
@@ -247,7 +198,7 @@ async fn status_advises_recover_if_two_stores_wait_for_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn status_explains_a_store_that_waits_to_replace_itself() {
-    let (mut fixture, rows) = start(1, &["scrub-period=200ms"]).await;
+    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
     let [id, down] = [fixture.store_id(0).await, fixture.store_id(2).await];
     fixture.cluster.kill_store(2);
     // The properties of a file name its column family.
@@ -268,7 +219,7 @@ async fn status_explains_a_store_that_waits_to_replace_itself() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn nothing_is_deleted_without_an_intact_majority() {
-    let (mut fixture, rows) = start(1, &["scrub-period=200ms"]).await;
+    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
     fixture.cluster.kill_store(2);
     let file = fixture.corrupt(0, 10);
     fixture.wait_for_problem("repair-blocked").await;
@@ -281,7 +232,7 @@ async fn nothing_is_deleted_without_an_intact_majority() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_purge_waits_while_another_store_is_down() {
-    let (mut fixture, rows) = start(1, &["scrub-period=200ms"]).await;
+    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
     let down = fixture.store_id(2).await;
     fixture.cluster.kill_store(2);
     // All replicas are readable, as after a flip in an old version.
@@ -298,7 +249,7 @@ async fn a_purge_waits_while_another_store_is_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cached_copy_of_a_corrupt_value_is_no_intact_replica() {
-    let (mut fixture, rows) = start(1, &["scrub-period=0s"]).await;
+    let (mut fixture, rows) = start(&["scrub-period=0s"]).await;
     let mut boundary = Vec::new();
     codec::bytes::encode(&mut boundary, &key(10));
     let admin = fixture.client.admin();
@@ -321,7 +272,7 @@ async fn a_cached_copy_of_a_corrupt_value_is_no_intact_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_replica_with_a_corrupt_snapshot_is_replaced_without_a_spare_store() {
-    let (mut fixture, rows) = start(1, &[]).await;
+    let (mut fixture, rows) = start(&[]).await;
     fixture.cluster.stop_store(0);
     // The store has accepted a snapshot, whose files are gone at its next start.
     let engines =
@@ -353,57 +304,52 @@ async fn a_replica_with_a_corrupt_snapshot_is_replaced_without_a_spare_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn random_flips_never_give_a_wrong_read() {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seed = number("SEED").unwrap_or_else(sim::swarm::new_seed);
-    let mut rng = Rng::new(seed);
-    let (mut fixture, mut rows) = start(3, &["scrub-period=200ms"]).await;
-    for round in 0..number("FLIPS").unwrap_or(4) {
-        fixture.flush(0).await;
-        let mut txn = fixture.client.begin().await.unwrap();
-        for (key, value) in rows.iter_mut().filter(|_| rng.chance(1, 20)) {
-            *value = format!("{round:08}").repeat(128).into();
-            txn.put(key.clone(), value.clone()).unwrap();
-        }
-        txn.commit().await.unwrap();
-        print!("seed {seed}, round {round}: ");
-        if rng.chance(1, 5) {
-            fixture.flip_in_scheduler(&rows, &mut rng).await;
-            continue;
-        }
-        let (engine, is_data) = *rng
-            .pick(&[("kv", true), ("kv", true), ("kv", true), ("kv", false), ("raft", false)])
-            .unwrap();
-        let directory = fixture.cluster.data_of(0).join(engine);
-        let is_wanted = |file: &Path| engine == "raft" || Damage::is_data_file(file) == is_data;
-        let id = StoreId::new(fixture.store_id(0).await);
-        if !is_data {
-            // These files are read only at the start.
-            fixture.cluster.kill_store(0);
-        }
-        let file =
-            eventually("a flip", async || flip_random_bit(&directory, is_wanted, &mut rng)).await;
-        print!("{engine}/{}", file.file_name().unwrap().display());
-        if is_data {
-            fixture.expect_repair(0, &file, &rows).await;
-        } else if let Err(reason) = fixture.cluster.try_start_store(0) {
-            print!(", replaced by command");
-            // A flipped label looks like that of another engine or version.
-            assert!(
-                reason.contains("tinykv-ctl store forget") || file.ends_with("ENGINE"),
-                "{reason}"
-            );
-            fixture.expect(&rows).await;
-            let forget = async || {
-                fixture.client.scheduler().change_store(id, StoreChange::Forget).await.ok()
-            };
-            eventually("the removal", forget).await;
-            fixture.cluster.replace_machine(0);
-            fixture.cluster.start_store(0);
-        }
-        fixture.wait_for_health().await;
-        fixture.expect(&rows).await;
-        fixture.expect_equal_replicas().await;
-        println!(", {} id", if fixture.store_id(0).await == id.get() { "same" } else { "new" });
+async fn two_copies_of_a_hole_do_not_outvote_the_last_good_replica() {
+    let mut settings = quick();
+    settings.scheduler.push("check-period=1s");
+    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
+    fixture.wait_for_replicas().await;
+    fixture.client.raw().put("key", "value").await.unwrap();
+    fixture.expect_equal_replicas().await;
+    for index in [0, 1] {
+        fixture.cluster.stop_store(index);
+        let data = fixture.cluster.data_of(index);
+        let engines =
+            Engines::open(&data, &engine::Config::default(), OpenMode::MustExist).unwrap();
+        let mut batch = WriteBatch::new();
+        batch.delete(Cf::Raw, "key");
+        engines.kv.write(&batch, Durability::Synced).unwrap();
     }
+    fixture.cluster.start_store(0);
+    fixture.cluster.start_store(1);
+    fixture.wait_for_problem("replicas-differ").await;
+
+    // Without the good replica, no comparison can find the difference again.
+    let good = fixture.store_id(2).await;
+    fixture.cluster.stop_store(2);
+    fixture.cluster.kill_scheduler();
+    fixture.cluster.start_scheduler();
+    fixture.wait_for_problem("replicas-differ").await;
+    fixture.cluster.start_store(2);
+    let counted = format!("store {good} has 1 records");
+    eventually("the numbers of records", async || {
+        fixture.cluster.ctl("check").stderr.find(&counted)
+    })
+    .await;
+
+    // As docs/corruption.md says.
+    let region = fixture.client.region_id(b"key").await.unwrap();
+    fixture.cluster.ctl(&format!("transfer-leader {region} {good}")).success();
+    for index in [0, 1] {
+        let store = fixture.store_id(index).await;
+        let before = fixture.regions().await.remove(0).region.peers;
+        fixture.cluster.ctl(&format!("remove-peer {region} {store}")).success();
+        eventually("a new replica", async || {
+            let region = fixture.regions().await.pop()?.region;
+            (region.voters().count() == 3 && region.peers != before).then_some(())
+        })
+        .await;
+    }
+    fixture.wait_for_health().await;
+    assert_eq!(fixture.client.raw().get("key").await.unwrap().unwrap(), "value");
 }

@@ -87,6 +87,12 @@ impl Error {
 /// The reason why a scheduler cannot serve.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
+    /// The scheduler's own engine is corrupt.
+    #[error(
+        "{0}; if other schedulers run, run `tinykv-ctl members replace NAME`, move the data directory away, and start this \
+         scheduler with -join; otherwise rebuild the metadata, as docs/operations/recover.md explains"
+    )]
+    Corrupt(engine::Error),
     /// The data cannot be used.
     #[error(transparent)]
     Scheduler(#[from] Error),

@@ -46,6 +46,8 @@ const KINDS: &[(&str, Format)] = &[
     ("*.snap", Format::Pages),
     ("db", Format::Pages),
     ("peers", Format::Pages),
+    ("identity", Format::Pages),
+    ("creation", Format::Pages),
 ];
 
 const PAGE_BYTES: usize = 4096;

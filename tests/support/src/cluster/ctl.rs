@@ -18,7 +18,8 @@ pub struct Finished {
 }
 
 impl Finished {
-    fn run(command: &mut Command) -> Self {
+    /// Runs a command of `tinykv-ctl` to its end.
+    pub fn run(command: &mut Command) -> Self {
         let output = command.env_remove("TINYKV_SCHEDULER").output().expect("the binary is built");
         let text = |bytes| String::from_utf8(bytes).expect("the output is text");
         let status = output.status.code().expect("no signal has ended it");

@@ -206,16 +206,20 @@ impl Interference {
 
     /// Delays each sync of a process. Unlike a preloaded library, this also works for etcd.
     pub fn delay_syncs(process: u32, milliseconds: u64) -> Self {
+        Self::delay_calls(process, "fsync,fdatasync", milliseconds)
+    }
+
+    /// Delays some system calls of a process. Commas separate their names.
+    pub fn delay_calls(process: u32, calls: &str, milliseconds: u64) -> Self {
         let mut strace = Command::new("strace");
-        strace.args(["-fqq", "-o/dev/null", "-etrace=fsync,fdatasync", &format!("-p{process}")]);
-        strace.arg(format!("-einject=fsync,fdatasync:delay_enter={milliseconds}ms"));
+        strace.args(["-fqq", "-o/dev/null", &format!("-etrace={calls}"), &format!("-p{process}")]);
+        strace.arg(format!("-einject={calls}:delay_enter={milliseconds}ms"));
         Interference(strace.spawn().expect("strace is installed"))
     }
 
-    /// Silently drops the packets to an address on loopback, or those from it.
-    pub fn drop_packets(address: &str, is_inbound: bool) -> Self {
+    /// Silently drops the packets to an address on loopback.
+    pub fn drop_packets(address: &str) -> Self {
         let (ip, port) = address.split_once(':').expect("an address has a port");
-        let side = if is_inbound { 'd' } else { 's' };
         let mut nft = Command::new("nft");
         let nft = nft
             .arg("-i")
@@ -226,7 +230,7 @@ impl Interference {
         // The kernel removes the table when its owner ends.
         let table = format!(
             "add table inet tinykv{} {{ flags owner; chain input {{ type filter hook input priority 0; \
-             ip {side}addr {ip} tcp {side}port {port} drop; }}; }}",
+             ip daddr {ip} tcp dport {port} drop; }}; }}",
             nft.id()
         );
         writeln!(nft.stdin.as_ref().expect("it is a pipe"), "{table}").expect("nft runs");

@@ -203,19 +203,6 @@ impl Cluster {
         start(&mut self.stores[index], &self.settings);
     }
 
-    /// Like [`start_store`](Self::start_store), but returns the last line of a store that does not start.
-    pub fn try_start_store(&mut self, index: usize) -> Result<(), String> {
-        let store = &mut self.stores[index];
-        spawn(store, &self.settings);
-        // This matches both "serving" and "cannot serve".
-        let (_, line) = wait_for(store.process.as_mut().expect("it was started"), 0, " serv");
-        if store.is_serving() {
-            return Ok(());
-        }
-        take(store).finish();
-        Err(line)
-    }
-
     /// Starts a store that was removed from the cluster, and waits until it has ended. Returns its log. It ends without an
     /// error, so that no supervisor starts it again.
     pub fn start_removed_store(&mut self, index: usize) -> String {

@@ -1,0 +1,222 @@
+//! Three schedulers and three stores, each on a host of its own, so that a fault hits exactly one link or server.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use launcher::Process;
+use proto::metapb::Region;
+use rpc::Cluster as _;
+use tempfile::TempDir;
+use test_support::cluster::{DiskFault, Finished, binary};
+use tinykv_client::{Client, Config};
+use tokio::time::{Instant, sleep};
+
+use crate::network::{Host, Network};
+use crate::requests;
+
+pub(crate) const SCHEDULERS: [Host; 3] = [Host(1), Host(2), Host(3)];
+pub(crate) const STORES: [Host; 3] = [Host(4), Host(5), Host(6)];
+
+/// The host of `tinykv-ctl`, and that of the clients in this process.
+pub(crate) const ADMIN: Host = Host(7);
+pub(crate) const APPLICATION: Host = Host(8);
+
+/// A store that replaces itself waits for several heartbeats, which are ten seconds apart.
+const TIMEOUT: Duration = Duration::from_mins(2);
+
+pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+
+/// Repeats an attempt until it succeeds.
+pub(crate) async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Outcome<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match Box::pin(attempt()).await {
+            Ok(value) => return value,
+            Err(reason) => assert!(Instant::now() < deadline, "timed out until {what}: {reason}"),
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
+pub(crate) fn servers() -> impl Iterator<Item = Host> {
+    SCHEDULERS.into_iter().chain(STORES)
+}
+
+/// The files of a cluster with two regions and some data. Copying them is much faster than forming a cluster.
+pub(crate) struct Template(TempDir);
+
+impl Template {
+    pub(crate) async fn create() -> Self {
+        let mut site = Site::new("template");
+        let home = site.home.path();
+        DiskFault::library(home);
+        let mut setup = Command::new(binary("tinykv-ctl"));
+        setup.arg("setup").args(servers().map(|host| host.to_string()));
+        Finished::run(setup.current_dir(home)).success();
+        for host in servers() {
+            let file = home.join(settings_of(host));
+            let settings = fs::read_to_string(&file).unwrap();
+            fs::write(file, settings.replace("/etc/tinykv", &format!("bundles/{host}"))).unwrap();
+        }
+        let client = site.boot().await;
+        site.ctl("split m").await.success();
+        requests::fill(&client).await;
+        // A start writes the memtables to files.
+        site.processes.clear();
+        site.boot().await;
+        site.processes.clear();
+        let template = Template(TempDir::new().unwrap());
+        copy(site.home.path(), template.0.path());
+        template
+    }
+
+    pub(crate) fn data_of(&self, host: Host) -> PathBuf {
+        self.0.path().join(data_name(host))
+    }
+}
+
+/// Most bytes of a server are preallocated, and this copy skips them.
+pub(crate) fn copy(from: &Path, to: &Path) {
+    let status = Command::new("cp").args(["-aT", "--sparse=always"]).args([from, to]).status();
+    assert!(status.unwrap().success());
+}
+
+fn binary_of(host: Host) -> &'static str {
+    if STORES.contains(&host) { "tinykv-server" } else { "tinyscheduler-server" }
+}
+
+fn settings_of(host: Host) -> String {
+    format!("bundles/{host}/{}.toml", binary_of(host))
+}
+
+fn data_name(host: Host) -> String {
+    format!("data{}", host.0)
+}
+
+/// A running cluster. After a panic, dropping it saves the logs.
+pub(crate) struct Site {
+    pub(crate) processes: BTreeMap<Host, Process>,
+    pub(crate) network: Network,
+    home: TempDir,
+    name: String,
+}
+
+impl Site {
+    fn new(name: &str) -> Self {
+        let home = TempDir::new().unwrap();
+        fs::create_dir(home.path().join("logs")).unwrap();
+        Site {
+            processes: BTreeMap::new(),
+            network: Network::enter(APPLICATION),
+            home,
+            name: name.to_owned(),
+        }
+    }
+
+    pub(crate) async fn start(template: &Template, name: &str) -> Self {
+        let mut site = Site::new(name);
+        copy(template.0.path(), site.home.path());
+        site.boot().await;
+        site
+    }
+
+    async fn boot(&mut self) -> Client {
+        servers().for_each(|host| self.spawn(host));
+        let client = until("a scheduler leads", async || self.connect().await).await;
+        expect_health(&client).await;
+        client
+    }
+
+    pub(crate) fn spawn(&mut self, host: Host) {
+        let home = self.home.path();
+        let mut command = self.network.command(host, &binary(binary_of(host)));
+        command.arg(format!("-config={}", settings_of(host)));
+        if STORES.contains(&host) {
+            command.arg(format!("-path={}", self.data_of(host).display()));
+        } else {
+            command.arg(format!("-data-dir={}", self.data_of(host).display()));
+            command
+                .arg(format!("--set=etcd.binary={}", test_support::etcd::binary("etcd").display()));
+        }
+        command.current_dir(home).env("LD_PRELOAD", home.join("preload.so"));
+        let log = File::options()
+            .read(true)
+            .create(true)
+            .append(true)
+            .open(home.join(format!("logs/{host}")));
+        self.processes.insert(host, Process::start(&mut command, log.unwrap()).unwrap());
+    }
+
+    pub(crate) fn process(&mut self, host: Host) -> &mut Process {
+        self.processes.get_mut(&host).unwrap()
+    }
+
+    pub(crate) fn etcd_of(&self, host: Host) -> u32 {
+        let log = self.processes[&host].log();
+        let (_, rest) = log.rsplit_once("etcd started, pid: ").unwrap();
+        rest.lines().next().unwrap().parse().unwrap()
+    }
+
+    pub(crate) fn data_of(&self, host: Host) -> PathBuf {
+        self.home.path().join(data_name(host))
+    }
+
+    pub(crate) async fn connect(&self) -> Outcome<Client> {
+        let file = |name| self.home.path().join(format!("bundles/admin/{name}.pem"));
+        let config =
+            Config::default().with_certificates(file("ca"), file("certificate"), file("key"))?;
+        let addresses = SCHEDULERS.map(|host| format!("{host}:2379")).join(",");
+        Ok(Client::connect_with(&addresses, config).await?)
+    }
+
+    pub(crate) async fn ctl(&self, line: &str) -> Finished {
+        let mut command = self.network.command(ADMIN, &binary("tinykv-ctl"));
+        command.arg("--bundle=bundles/admin").args(line.split(' ')).current_dir(self.home.path());
+        tokio::task::spawn_blocking(move || Finished::run(&mut command)).await.unwrap()
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let name = self.name.replace(|it: char| !it.is_alphanumeric(), "-");
+            let logs = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("matrix-{name}"));
+            copy(&self.home.path().join("logs"), &logs);
+            println!("the logs are in {}", logs.display());
+        }
+    }
+}
+
+pub(crate) async fn expect_health(client: &Client) {
+    let mut monitor = health::Monitor::new(client.admin());
+    until("the cluster is healthy", async || {
+        let cluster = monitor.sample().await;
+        let found = health::assess(&cluster);
+        // The servers of a template were killed twice.
+        let is_healthy = found.problems.iter().all(|problem| problem.kind == "restart-loop");
+        if is_healthy && cluster.members.len() == SCHEDULERS.len() {
+            Ok(())
+        } else {
+            Err(format!("{found:?}").into())
+        }
+    })
+    .await;
+}
+
+/// Makes a store the leader of all regions.
+pub(crate) async fn lead_from(client: &Client, host: Host) -> Outcome<()> {
+    let stores = client.scheduler().stores(false).await?;
+    let store = stores
+        .iter()
+        .find(|it| it.address.starts_with(&host.to_string()))
+        .ok_or("no such store")?;
+    for found in client.scheduler().scan_regions(b"", b"", 0).await? {
+        let region: Region = found.region;
+        let peer = region.peer_on_store(store.store_id()).ok_or("the store has no replica")?;
+        Box::pin(client.admin().transfer_leader(&region, *peer)).await?;
+    }
+    Ok(())
+}
