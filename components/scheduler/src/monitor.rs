@@ -81,7 +81,7 @@ fn update_servers(state: &State) -> BTreeSet<Server> {
 fn links(state: &State) -> Vec<Link> {
     let stores = state.membership.stores();
     let mut links: Vec<_> =
-        stores.iter().map(|(id, address)| Link::to_store(*id, address)).collect();
+        stores.iter().map(|(id, address)| Link::to_store(*id, address).only_for_status()).collect();
     for member in state.membership.statuses() {
         let is_other = !member.client_url.is_empty() && member.name != state.membership.me().name;
         if is_other && member.state() == MemberState::Up {

@@ -26,8 +26,8 @@ use crate::scheduler_adapter::SchedulerAdapter;
 /// does not grow with the cluster.
 const NEIGHBOURS: usize = 2;
 
-const LIST_PERIOD: Duration = Duration::from_secs(2);
-const REPORT_PERIOD: Duration = Duration::from_millis(500);
+const LIST_PERIOD: Duration = Duration::from_secs(3);
+const REPORT_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) struct Probes {
     address: String,
@@ -91,7 +91,7 @@ impl Probes {
                 let to_schedulers = schedulers
                     .iter()
                     .map(|it| Link::to_scheduler(&it.name, &it.client_urls.concat()));
-                prober.set_links(to_stores.chain(to_schedulers));
+                prober.set_links(to_stores.chain(to_schedulers.map(Link::only_for_status)));
                 *peers.lock() = stores.into_iter().map(|store| store.address).collect();
             }
             sleep(LIST_PERIOD).await;

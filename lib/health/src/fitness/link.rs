@@ -9,6 +9,9 @@ use security::Security;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+const PEER_PAUSE: Duration = Duration::from_secs(2);
+const OTHER_PAUSE: Duration = Duration::from_secs(10);
+
 const ETCD_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A port of another server.
@@ -22,25 +25,45 @@ pub struct Link {
     pub(super) address: String,
     /// The peer URL of the server's etcd, if the link leads there.
     etcd_url: Option<String>,
+    /// The pause after a probe that has passed.
+    pub(super) pause: Duration,
 }
 
 impl Link {
     /// Returns the link to a store.
     pub fn to_store(id: StoreId, address: &str) -> Self {
         let title = format!("store {id} at {address}");
-        Link { name: address.to_owned(), title, address: address.to_owned(), etcd_url: None }
+        Link {
+            name: address.to_owned(),
+            title,
+            address: address.to_owned(),
+            etcd_url: None,
+            pause: PEER_PAUSE,
+        }
     }
 
     /// Returns the link to the client port of a scheduler.
     pub fn to_scheduler(name: &str, url: &str) -> Self {
         let title = format!("the scheduler {name} at {}", dial::address(url));
-        Link { name: name.to_owned(), title, address: url.to_owned(), etcd_url: None }
+        Link {
+            name: name.to_owned(),
+            title,
+            address: url.to_owned(),
+            etcd_url: None,
+            pause: PEER_PAUSE,
+        }
     }
 
     /// Returns the link to the etcd that a scheduler supervises.
     pub fn to_etcd(name: &str, url: &str, etcd_url: &str) -> Self {
         let title = format!("the etcd of the scheduler {name} at {}", dial::address(etcd_url));
         Link { title, etcd_url: Some(etcd_url.to_owned()), ..Link::to_scheduler(name, url) }
+    }
+
+    /// Marks a link between a store and a scheduler. No verdict waits for it, so it is probed less often.
+    #[must_use]
+    pub fn only_for_status(self) -> Self {
+        Link { pause: OTHER_PAUSE, ..self }
     }
 
     pub(super) async fn opens(&self, cluster: &Security, etcd: &Security) -> bool {

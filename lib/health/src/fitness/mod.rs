@@ -48,7 +48,7 @@ struct Timing {
 const DISK: Timing = Timing { deadline: Duration::from_millis(150), pause: Duration::from_secs(1) };
 const TIMESTAMP: Timing =
     Timing { deadline: Duration::from_millis(500), pause: Duration::from_secs(1) };
-const LINK: Timing = Timing { deadline: Duration::from_secs(1), pause: Duration::from_secs(2) };
+const LINK_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The debt at which a link counts as cut.
 const LINK_LIMIT: Duration = Duration::from_secs(2);
@@ -199,7 +199,7 @@ impl Prober {
             let links: Vec<Link> = self.links.lock().keys().cloned().collect();
             let probes = links.iter().map(|link| {
                 self.repeat(
-                    LINK,
+                    Timing { deadline: LINK_DEADLINE, pause: link.pause },
                     || link.opens(cluster, etcd),
                     |sample| self.record_link(link, sample),
                 )
