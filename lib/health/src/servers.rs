@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use proto::tinykvext::{MemberState, ProblemKind};
+use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse};
 use rpc::diagnostics::{InfoError, ServerClient};
 use security::Security;
 
@@ -47,17 +47,8 @@ impl Servers {
             {
                 member.set_state(MemberState::Down);
             }
-            if response.as_ref().is_ok_and(|info| info.is_repairing)
-                && let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address)
-            {
-                store.state = StoreState::Repairing;
-            }
-            let report = response.as_ref().ok().and_then(|info| info.report.as_ref());
-            if report.is_some_and(|report| report.fitness() == Fitness::Unfit)
-                && let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address)
-                && store.state == StoreState::Up
-            {
-                store.state = StoreState::Slow;
+            if let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address) {
+                store.state = refine(store.state, &response);
             }
             let problems = response.into_iter().flat_map(|info| info.problems);
             // The links to a server that is down are no problems of their own.
@@ -70,6 +61,20 @@ impl Servers {
             let text = format!("This client needs a new certificate: {warning}.");
             cluster.reported.push((ProblemKind::CertificateExpires, text));
         }
+    }
+}
+
+/// Returns the state of a store after it has described itself, or has failed to.
+fn refine(state: StoreState, response: &Result<ServerInfoResponse, InfoError>) -> StoreState {
+    let is_unfit = |info: &ServerInfoResponse| {
+        info.report.as_ref().is_some_and(|it| it.fitness() == Fitness::Unfit)
+    };
+    match response {
+        Ok(info) if info.is_repairing => StoreState::Repairing,
+        Ok(info) if is_unfit(info) && state == StoreState::Up => StoreState::Slow,
+        // A store that fails the TLS handshake is not stopped, so starting it would not help.
+        Err(InfoError::Unreachable(why)) if why.contains("certificate") => StoreState::Unresponsive,
+        Ok(_) | Err(_) => state,
     }
 }
 
