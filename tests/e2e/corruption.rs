@@ -206,7 +206,8 @@ async fn status_explains_a_store_that_waits_to_replace_itself() {
     eventually("the explanation", async || {
         let found = fixture.wait_for_problem("repair-blocked").await;
         let is_absent = found.title.contains("unavailable");
-        (is_absent && found.advice == format!("Start store {down} again.")).then_some(())
+        (is_absent && found.advice.starts_with(&format!("Start store {down} at 127.")))
+            .then_some(())
     })
     .await;
     fixture.cluster.start_store(2);

@@ -132,7 +132,7 @@ async fn check_store(site: &Site, host: Host, client: &Client, ledger: &Ledger, 
     until("the store serves all data", async || {
         // This reads all replicas, and so begins the repair of a corrupt file.
         site.ctl("check").await.result()?;
-        lead_from(client, host).await?;
+        lead_from(client, [host; 2]).await?;
         ledger.verify(client).await
     })
     .await;

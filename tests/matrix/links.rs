@@ -7,7 +7,7 @@ use rpc::Cluster as _;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use test_support::cluster::{Interference, set_clock};
 use tinykv_client::Client;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use util::Rng;
 
 use self::Party::{Admin, Anyone, Etcd, Scheduler, Store};
@@ -155,10 +155,10 @@ impl Party {
     }
 }
 
-pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
+pub(crate) async fn run(cell: &Cell, site: &mut Site, _: &mut Rng) -> String {
     let client = site.connect().await.unwrap();
     let mut ledger = Ledger::default();
-    let leaders = choose_leaders(&client, rng).await;
+    let leaders = choose_leaders(&client).await;
     until("all requests succeed", async || ledger.run_round(&client, Duration::MAX).await).await;
     let hosts_in = |(party, place): (Party, Place)| {
         party.hosts().into_iter().filter(move |host| leaders.contains(host) == (place == Leader))
@@ -201,10 +201,11 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
     }
 
     *site.network.router.rule.lock() = None;
-    // A server may stop if it cannot open a file, and its supervisor then starts it again.
+    // A store may stop if it cannot open a file. etcd 3.4 never accepts a TLS connection again after that error.
     if matches!(cell.fault, Fault::Server(NoDescriptors))
-        && site.process(server).exit_status().is_some()
+        && (cell.server.0 != Store || site.process(server).exit_status().is_some())
     {
+        site.processes.remove(&server);
         site.spawn(server);
     }
     expect_health(&client).await;
@@ -213,10 +214,11 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
     format!("served after {:.1} s; {problem}", outage.as_secs_f64())
 }
 
-/// Gives all regions to one store. Returns that store and the leading scheduler.
-async fn choose_leaders(client: &Client, rng: &mut Rng) -> [Host; 2] {
-    let store = *rng.pick(&STORES).unwrap();
-    until("the store leads", async || lead_from(client, store).await).await;
+/// Returns the store that leads the main region, and the leading scheduler. The first store leads nothing. If one store
+/// led both regions, the scheduler would move one of them.
+async fn choose_leaders(client: &Client) -> [Host; 2] {
+    let [_, other, store] = STORES;
+    until("the stores lead", async || lead_from(client, [other, store]).await).await;
     let (_, leader) = client.scheduler().members().await.unwrap();
     let name = leader.unwrap().name;
     [store, SCHEDULERS.into_iter().find(|host| host.to_string() == name).unwrap()]
@@ -296,7 +298,8 @@ async fn measure_outage(
     while began.elapsed() < outage + CALM {
         let both = async {
             ledger.run_round(old, limit).await?;
-            ledger.run_round(&site.connect().await?, limit).await
+            let new = timeout(2 * limit, site.connect()).await??;
+            ledger.run_round(&new, limit).await
         };
         if let Err(error) = Box::pin(both).await {
             outage = began.elapsed();

@@ -25,8 +25,9 @@ use util::Rng;
 use crate::network::Network;
 use crate::site::{Site, Template};
 
-/// A cell mostly waits, so several clusters run at a time, each in a network of its own.
-const CLUSTERS: u64 = 3;
+/// A cell mostly waits, so several clusters run at a time, each in a network of its own. Without optimisation, a
+/// cluster needs most of a core.
+const CLUSTERS: u64 = if cfg!(debug_assertions) { 1 } else { 4 };
 
 #[test]
 fn no_damaged_file_loses_data() {

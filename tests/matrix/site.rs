@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use launcher::Process;
-use proto::metapb::Region;
 use rpc::Cluster as _;
 use tempfile::TempDir;
 use test_support::cluster::{DiskFault, Finished, binary};
@@ -62,7 +61,8 @@ impl Template {
             fs::write(file, settings.replace("/etc/tinykv", &format!("bundles/{host}"))).unwrap();
         }
         let client = site.boot().await;
-        site.ctl("split m").await.success();
+        // All keys of the requests are in the second region, except for one of each transaction.
+        site.ctl("split b").await.success();
         requests::fill(&client).await;
         // A start writes the memtables to files.
         site.processes.clear();
@@ -206,15 +206,14 @@ pub(crate) async fn expect_health(client: &Client) {
     .await;
 }
 
-/// Makes a store the leader of all regions.
-pub(crate) async fn lead_from(client: &Client, host: Host) -> Outcome<()> {
+/// Makes these stores the leaders of the two regions.
+pub(crate) async fn lead_from(client: &Client, hosts: [Host; 2]) -> Outcome<()> {
     let stores = client.scheduler().stores(false).await?;
-    let store = stores
-        .iter()
-        .find(|it| it.address.starts_with(&host.to_string()))
-        .ok_or("no such store")?;
-    for found in client.scheduler().scan_regions(b"", b"", 0).await? {
-        let region: Region = found.region;
+    let regions = client.scheduler().scan_regions(b"", b"", 0).await?;
+    for (found, host) in regions.into_iter().zip(hosts) {
+        let store = stores.iter().find(|it| it.address.starts_with(&host.to_string()));
+        let store = store.ok_or("no such store")?;
+        let region = found.region;
         let peer = region.peer_on_store(store.store_id()).ok_or("the store has no replica")?;
         Box::pin(client.admin().transfer_leader(&region, *peer)).await?;
     }

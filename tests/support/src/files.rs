@@ -38,7 +38,7 @@ const KINDS: &[(&str, Format)] = &[
     ("SYNCED-MANIFEST", Format::Pages),
     // A store or a scheduler.
     ("starts", Format::Pages),
-    ("reserve", Format::Pages),
+    ("RESERVE", Format::Pages),
     ("*.meta", Format::Pages),
     ("*.tmp", Format::Pages),
     // etcd.

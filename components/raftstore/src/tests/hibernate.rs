@@ -2,14 +2,14 @@
 
 use proto::RegionId;
 use proto::eraftpb::{ConfChangeType, Message, MessageType};
-use proto::raft_serverpb::RaftMessage;
+use proto::raft_serverpb::{Fitness, RaftMessage};
 use util::mark;
 use util::units::Period;
 
 use super::cluster::{Cluster, FIRST, peer, put, quiet};
 use super::net::to_store;
 use crate::worker::hibernate::WAKE_MAX;
-use crate::{Command, Config, LocalRead};
+use crate::{Admin, Command, Config, LocalRead};
 
 fn hibernating() -> Config {
     Config { hibernate_after: Period::millis(500), ..quiet() }
@@ -189,4 +189,20 @@ fn wake_ups_are_rate_limited_and_requests_go_first() {
         (1..=last).all(|id| cluster.leader(RegionId::new(id)) > Some(1))
     });
     wait_for_hibernation(&mut cluster, &[2, 3]);
+}
+
+#[test]
+fn a_hash_does_not_keep_a_region_awake() {
+    let mut cluster = hibernated(Config { hibernate_after: Period::secs(2), ..quiet() });
+    cluster.admin(1, FIRST, Admin::ComputeHash).unwrap().unwrap();
+    cluster.tick(8);
+    assert_eq!([1, 2, 3].map(|store| awake(&cluster, store)), [0; 3]);
+}
+
+#[test]
+fn an_unfit_store_transfers_a_hibernated_leader() {
+    let mut cluster = hibernated(hibernating());
+    cluster.process(1).unwrap().router.set_fitness(Fitness::Unfit);
+    cluster.tick(3);
+    assert!(matches!(cluster.leader(FIRST), Some(2 | 3)));
 }

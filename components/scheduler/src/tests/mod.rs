@@ -2,6 +2,7 @@
 
 mod balance;
 mod convergence;
+mod differences;
 mod fixture;
 mod learners;
 mod lesson_models;

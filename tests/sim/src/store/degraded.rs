@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::RegionId;
 use proto::metapb::{Peer, Region};
+use proto::raft_serverpb::Fitness;
 use raftstore::{Command, CommandResult, Header, state};
 use util::Rng;
 use util::reply::Reply;
@@ -90,13 +91,23 @@ impl Simulation {
             self.wait_for_majorities(&mut rng)?;
         }
         self.cluster.counts.degraded_phases += 1;
-        self.store_faults.clear();
+        for store in std::mem::take(&mut self.store_faults).into_keys() {
+            self.set_fitness(store, Fitness::Fit);
+        }
         Ok(())
+    }
+
+    /// Stands for the probes of a real server.
+    fn set_fitness(&self, store: u64, fitness: Fitness) {
+        if let Some(router) = self.cluster.router(store) {
+            router.set_fitness(fitness);
+        }
     }
 
     fn break_store(&mut self, store: u64, fault: StoreFault) {
         if fault == StoreFault::Stalling {
             self.cluster.stall_often(store);
+            self.set_fitness(store, Fitness::Unfit);
         }
         if fault == StoreFault::Down && self.cluster.is_up(store) {
             self.crash_one(store);
