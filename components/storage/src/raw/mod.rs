@@ -157,7 +157,7 @@ impl<'a> RawKv<'a> {
 
     /// Sets keys, in their order and atomically.
     pub async fn batch_put(self, context: &Context, cf: &str, puts: Vec<RawPut>) -> Result<()> {
-        let now_ms = self.ttl_start(&puts).await?;
+        let now_ms = self.ttl_start(context, &puts).await?;
         let write = |put: RawPut| (put.key, Some(stored_form(put.value, put.ttl_secs, now_ms)));
         self.stored.batch_write(context, cf, puts.into_iter().map(write).collect()).await
     }
@@ -166,7 +166,7 @@ impl<'a> RawKv<'a> {
     pub async fn restore(self, context: &Context, cf: &str, pairs: Vec<RawPair>) -> Result<()> {
         if pairs.iter().any(|(_, stored)| expires(stored)) {
             // A node without a clock could never read these values.
-            self.expiry_time().await?;
+            self.time_of_write(context).await?;
         }
         let writes = pairs.into_iter().map(|(key, stored)| (key, Some(stored))).collect();
         self.stored.batch_write(context, cf, writes).await
@@ -180,7 +180,7 @@ impl<'a> RawKv<'a> {
         put: RawPut,
         expected: Option<Bytes>,
     ) -> Result<Option<Bytes>> {
-        let now_ms = self.ttl_start(std::slice::from_ref(&put)).await?;
+        let now_ms = self.ttl_start(context, std::slice::from_ref(&put)).await?;
         let stored = stored_form(put.value, put.ttl_secs, now_ms);
         let swap = CompareAndSwap { cf: self.stored.cf(cf)?, key: put.key, stored, expected };
         self.pipeline.run(context.into(), swap).await
@@ -244,11 +244,21 @@ impl<'a> RawKv<'a> {
     }
 
     /// Returns the time from which times to live count. A write without one does not ask the scheduler.
-    async fn ttl_start(self, puts: &[RawPut]) -> Result<u64> {
+    async fn ttl_start(self, context: &Context, puts: &[RawPut]) -> Result<u64> {
         if puts.iter().all(|put| put.ttl_secs == 0) {
             return Ok(0);
         }
-        Ok(self.pipeline.oracle.expiry_time().await?.latest_ms)
+        self.time_of_write(context).await
+    }
+
+    /// Returns the latest time that it may be, for a write that has not met its region yet.
+    async fn time_of_write(self, context: &Context) -> Result<u64> {
+        let time = self.pipeline.oracle.expiry_time().await;
+        if time.is_err() {
+            // A store without timestamps gives its leaders away. Its clients follow only if they get that error.
+            self.pipeline.storage.snapshot(context).await?;
+        }
+        Ok(time?.latest_ms)
     }
 
     /// Removes the expired keys from the result of `scan`, and continues it to fill their places.
