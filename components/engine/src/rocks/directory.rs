@@ -65,11 +65,7 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
         ));
     }
     if !path.join(CURRENT).exists() && holds_data(path) {
-        let reason =
-            "the file CURRENT is missing, without which nothing can be found; nothing was \
-                      deleted: restore the directory as a whole from a copy, or, if the store is \
-                      replicated, remove it from the cluster and let it join again as a new one"
-                .to_owned();
+        let reason = "the file CURRENT is missing; nothing was deleted".to_owned();
         return Err(Error::Corrupt { path: path.to_owned(), reason });
     }
     let holds_engine = path.join(CURRENT).exists();

@@ -106,7 +106,7 @@ pub(super) fn verify(directory: &Path) -> Result<()> {
     prefix.extend(manifest.take(length)).map_err(unreadable(directory))?;
     if prefix.number > number || prefix.fields() == synced {
         let (path, _) = current(directory).map_err(unreadable(directory))?;
-        return records::read(&path, |_| ()).map(drop);
+        return records::read(&path, |_, _| ()).map(drop);
     }
     let reason = format!(
         "synced writes are lost: the first {length} bytes of MANIFEST-{number:06} had been confirmed, and are \

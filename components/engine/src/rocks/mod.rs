@@ -24,6 +24,7 @@ mod snapshot;
 mod sst;
 mod sweep;
 mod synced;
+mod wal;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

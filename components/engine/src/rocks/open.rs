@@ -11,7 +11,7 @@
 //! | what is lost | what reveals it |
 //! |---|---|
 //! | the end of the WAL | the synced position |
-//! | a closed WAL file, or its end | RocksDB tracks the sizes of these files in the MANIFEST |
+//! | a closed WAL file, or its end | its size, which the next file (`wal.rs`) or the MANIFEST has |
 //! | a part of the MANIFEST | the checksum of its synced part (`manifest.rs`) |
 //! | a part of an SST or blob file | RocksDB's checksums, when that part is read |
 //!
@@ -21,11 +21,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rocksdb::{Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, Options, WriteBufferManager};
+use rocksdb::{
+    Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, Options, WriteBufferManager, properties,
+};
 
 use super::failure::on_open;
 use super::orphans::Candidates;
 use super::synced::{self, SyncedPosition};
+use super::wal::{self, Wal};
 use super::{Damage, Opened, Rocks, directory, manifest, options, physical_name};
 use crate::{Config, Engines, Error, Layout, Result};
 
@@ -161,21 +164,18 @@ impl Attempt<'_> {
     /// writes are missing.
     fn check_synced_position(&self, options: &Options) -> Result<()> {
         let synced_position = synced::read(self.path)?;
-        let broken_after = match self.recovery {
-            Recovery::PointInTime => synced::break_in_closed_wal(self.path)?,
+        let wal = match self.recovery {
+            Recovery::PointInTime => Wal::read(self.path)?,
             // The write that begins a new file is synced, so the synced position is beyond every flush.
-            Recovery::Strict => None,
+            Recovery::Strict => Wal::default(),
         };
         if synced_position == 0 {
             return Ok(());
         }
-        let reported = {
-            let descriptors = self.descriptors();
-            DB::open_cf_descriptors_read_only(options, self.path, descriptors, false)
-                .map_err(|error| on_open(self.path, &error))?
-                .latest_sequence_number()
-        };
-        let reached = broken_after.map_or(reported, |last| last.min(reported));
+        let db = self.open_read_only(options)?;
+        let first_live = db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP).ok().flatten();
+        let gap = first_live.and_then(|first_live| wal.end_before_gap(first_live));
+        let reached = db.latest_sequence_number().min(gap.unwrap_or(u64::MAX));
         if reached >= synced_position {
             return Ok(());
         }
@@ -186,6 +186,14 @@ impl Attempt<'_> {
         Err(Error::Corrupt { path: self.path.to_owned(), reason })
     }
 
+    pub(super) fn open_read_only(&self, options: &Options) -> Result<DB> {
+        let mut options = options.clone();
+        // Without this option, RocksDB crashes in this mode if the MANIFEST tracks any WAL file.
+        options.set_track_and_verify_wals_in_manifest(true);
+        let db = DB::open_cf_descriptors_read_only(&options, self.path, self.descriptors(), false);
+        db.map_err(|error| on_open(self.path, &error))
+    }
+
     pub(super) fn options(&self) -> Options {
         let mut options = options::database(self.opener.config, self.layout);
         match self.recovery {
@@ -193,7 +201,7 @@ impl Attempt<'_> {
             Recovery::PointInTime => {
                 options = options::with_file_checksums(options::without_preallocation(options));
                 // With chained files, RocksDB rejects a database without any, which an interrupted creation leaves.
-                if !directory::holds_engine(self.path) || !synced::wal_files(self.path).is_empty() {
+                if !directory::holds_engine(self.path) || !wal::list(self.path).is_empty() {
                     options = options::with_chained_wals(options);
                 }
             }
@@ -202,7 +210,7 @@ impl Attempt<'_> {
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         // The log can consist of several files. If one in the middle were missing, the files after
         // it would still reach the synced position. Therefore RocksDB keeps a list of the files.
-        options.set_track_and_verify_wals_in_manifest(true);
+        options.set_track_and_verify_wals_in_manifest(self.recovery == Recovery::Strict);
         options
     }
 

@@ -9,11 +9,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use rocksdb::{DB, Options};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
-use super::failure::on_open;
 use super::open::{Attempt, Opener};
 use super::{Opened, Recovery, Rocks, directory, manifest};
 use crate::{Config, Damage, Engines, Error, FORMAT, Layout, Result};
@@ -48,17 +46,13 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
         Layout::Raft => Recovery::Strict,
     };
     let attempt = Attempt { opener, path, layout, recovery, is_damaged: false };
-    let open = |options: &Options| {
-        DB::open_cf_descriptors_read_only(options, path, attempt.descriptors(), false)
-            .map_err(|error| on_open(path, &error))
-    };
     let mut options = attempt.options();
     let is_damaged = layout == Layout::Kv && !Damage::of(path).is_empty();
-    let db = match open(&options) {
+    let db = match attempt.open_read_only(&options) {
         // Like its store, a tool does without the files that are known to be corrupt.
         Err(error) if is_damaged && error.is_corrupt() => {
             options.set_paranoid_checks(false);
-            open(&options)?
+            attempt.open_read_only(&options)?
         }
         result => result?,
     };

@@ -10,10 +10,14 @@ use crate::{Error, Result};
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
 
-/// The types of a part: a whole record, or the first or last part of one that spans several blocks.
+/// The types of a part: a whole record, or a part of one that spans several blocks.
 const FULL: u8 = 1;
 const FIRST: u8 = 2;
+const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
+
+/// The type of the record that describes the previous WAL file.
+pub(super) const PREDECESSOR: u8 = 130;
 
 /// The types in a recycled file, whose headers are longer.
 const RECYCLED: [u8; 6] = [5, 6, 7, 8, 11, 131];
@@ -58,9 +62,9 @@ fn checksum(kind: u8, payload: &[u8]) -> [u8; 4] {
     plain.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
 }
 
-/// Calls `visit` with each record up to the first unreadable one, and returns whether all were readable. Fails if RocksDB
+/// Calls `visit` with the type and content of each record up to the first unreadable one, and returns whether all were readable. Fails if RocksDB
 /// must not read the file. A recycled file counts as unreadable from its start.
-pub(super) fn read(path: &Path, visit: impl FnMut(&[u8])) -> Result<bool> {
+pub(super) fn read(path: &Path, visit: impl FnMut(u8, &[u8])) -> Result<bool> {
     let end = File::open(path).and_then(|file| parse(file, visit));
     match end.map_err(|source| Error::io(path, "reading the records", source))? {
         End::Whole => Ok(true),
@@ -72,7 +76,7 @@ pub(super) fn read(path: &Path, visit: impl FnMut(&[u8])) -> Result<bool> {
     }
 }
 
-fn parse(mut file: impl Read, mut visit: impl FnMut(&[u8])) -> io::Result<End> {
+fn parse(mut file: impl Read, mut visit: impl FnMut(u8, &[u8])) -> io::Result<End> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
     let mut record = Vec::new();
     let mut is_first = true;
@@ -95,12 +99,9 @@ fn parse(mut file: impl Read, mut visit: impl FnMut(&[u8])) -> io::Result<End> {
                 body.get(..length).filter(|it| !has_zeros && checksum(kind, it) == expected);
             let Some(payload) = payload else { return Ok(End::Broken) };
             is_first = false;
-            // The higher types are RocksDB's notes about the file itself.
-            if kind <= LAST {
-                record.extend(payload);
-            }
-            if matches!(kind, FULL | LAST) {
-                visit(&record);
+            record.extend(payload);
+            if !matches!(kind, FIRST | MIDDLE) {
+                visit(kind, &record);
                 record.clear();
             }
             rest = &body[length..];
@@ -130,7 +131,7 @@ mod tests {
             (0..3).for_each(|_| append(&mut content, &[1; RECORD - HEADER_BYTES]));
             harm(&mut content);
             let mut count = 0;
-            assert_eq!(parse(content.as_slice(), |_| count += 1).unwrap(), end);
+            assert_eq!(parse(content.as_slice(), |_, _| count += 1).unwrap(), end);
             assert_eq!(count, readable);
         }
     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rocksdb::WaitForCompactOptions;
+use rocksdb::{DB, Options, WaitForCompactOptions};
 use tempfile::TempDir;
 use test_support::files::{self, Harm};
 use util::Rng;
@@ -221,4 +221,19 @@ fn unsynced_writes_are_lost_only_from_the_end() {
     history.expected = synced;
     assert!(history.check("a power cut"), "the engine recovers by itself");
     assert_eq!(history.open("damaged").unwrap().get(Cf::Local, &later).unwrap(), None);
+}
+
+#[test]
+fn the_kv_engine_opens_with_the_options_of_the_previous_version() {
+    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
+    for step in [Step::Write, Step::FlushLocks, Step::Write] {
+        history.run(step);
+    }
+    history.copy_to("damaged");
+    let path = history.path("damaged");
+    assert!(files::list(&path)["*.log"].len() > 1);
+    let names = Cf::ALL.map(Cf::name);
+    drop(DB::open_cf_for_read_only(&Options::default(), &path, names, false).unwrap());
+    drop(DB::open_cf(&Options::default(), &path, names).unwrap());
+    assert!(history.check("an upgrade after a downgrade"));
 }
