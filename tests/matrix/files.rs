@@ -2,6 +2,7 @@
 //! matrix in more states.
 
 use std::fmt;
+use std::process::Command;
 use std::time::Duration;
 
 use rpc::Cluster as _;
@@ -14,7 +15,7 @@ use crate::requests::Ledger;
 use crate::site::{SCHEDULERS, STORES, Site, Template, copy, expect_health, lead_from, until};
 
 /// The message of a server that does not start must have one of these.
-const ADVICE: [&str; 4] = ["tinykv-ctl", "docs/", "check the path", "the version that wrote"];
+const ADVICE: [&str; 4] = ["tinykv-ctl", "with -join", "check the path", "the version that wrote"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Stop {
@@ -22,7 +23,7 @@ enum Stop {
     Stopped,
 }
 
-/// A row of the matrix. Its cluster suffers each harm, one after the other.
+/// One kind of file, and the harms that one cluster suffers in it, one after the other.
 pub(crate) struct Cell {
     host: Host,
     kind: String,
@@ -43,8 +44,7 @@ pub(crate) fn cells(template: &Template) -> Vec<Cell> {
     for host in [STORES[0], SCHEDULERS[0]] {
         for kind in files::list(&template.data_of(host)).into_keys() {
             // A server may run with damage in these files, which must not meet the next harm.
-            let may_linger =
-                ["kv/*.sst", "kv/*.blob", "/*.wal", "/db"].iter().any(|it| kind.ends_with(it));
+            let may_linger = [".sst", ".blob", ".wal", "/db"].iter().any(|it| kind.ends_with(it));
             for harms in Harm::ALL.chunks(if may_linger { 1 } else { Harm::ALL.len() }) {
                 for stop in [Stop::Killed, Stop::Stopped] {
                     cells.push(Cell { host, kind: kind.clone(), stop, harms: harms.to_vec() });
@@ -62,12 +62,9 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
     let older = data.with_extension("older");
     let mut ledger = Ledger::default();
     let mut outcomes = Vec::new();
-    // A file may vanish while the server runs, and then has no older version.
-    let _ = std::process::Command::new("cp")
-        .args(["-aT", "--sparse=always"])
-        .args([&data, &older])
-        .output();
     for harm in harms {
+        // This keeps the first version of each file. It fails for a file that the running server has just removed.
+        let _ = Command::new("cp").args(["-anT", "--sparse=always"]).args([&data, &older]).output();
         until("all requests succeed", async || ledger.run_round(&client, Duration::MAX).await)
             .await;
         // The probe of `status` syncs both engines.

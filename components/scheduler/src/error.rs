@@ -87,15 +87,15 @@ impl Error {
 /// The reason why a scheduler cannot serve.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The scheduler's own engine is corrupt.
+    /// A file in the scheduler's own directory is corrupt.
     #[error(
         "{0}; if other schedulers run, run `tinykv-ctl members replace NAME`, move the data directory away, and start this \
          scheduler with -join; otherwise rebuild the metadata, as docs/operations/recover.md explains"
     )]
-    Corrupt(engine::Error),
+    Corrupt(String),
     /// The data cannot be used.
     #[error(transparent)]
-    Scheduler(#[from] Error),
+    Scheduler(Error),
     /// The data directory belongs to another cluster, or its metadata is elsewhere.
     #[error(
         "the data directory belongs to {found}, not to {wanted}; keep it, and start with \
@@ -140,8 +140,17 @@ pub enum NodeError {
     Transport(#[from] tonic::transport::Error),
 }
 
+impl From<Error> for NodeError {
+    fn from(error: Error) -> Self {
+        if matches!(&error, Error::Engine(error) if error.is_corrupt()) {
+            return NodeError::Corrupt(error.to_string());
+        }
+        NodeError::Scheduler(error)
+    }
+}
+
 impl From<engine::Error> for NodeError {
     fn from(error: engine::Error) -> Self {
-        NodeError::Scheduler(error.into())
+        Error::from(error).into()
     }
 }

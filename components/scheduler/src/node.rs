@@ -72,10 +72,7 @@ pub fn run<E: std::fmt::Display>(
     let path = config.data_dir().join("meta");
     let mode = OpenMode::CreateIfMissing;
     let recovery = Recovery::Strict;
-    let rocks =
-        Rocks::open(&path, Layout::Raft, &config.engine, mode, recovery).map_err(|error| {
-            if error.is_corrupt() { NodeError::Corrupt(error) } else { error.into() }
-        })?;
+    let rocks = Rocks::open(&path, Layout::Raft, &config.engine, mode, recovery)?;
     let stop = Stop::new();
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));

@@ -173,7 +173,8 @@ fn check_identity(config: &Config, file: &Path) -> Result<(), NodeError> {
         fs::write(file, own)?;
         return Ok(fs::File::open(file)?.sync_all()?);
     }
-    let found = fs::read_to_string(file)?;
+    let unreadable = |error| NodeError::Corrupt(format!("cannot read {}: {error}", file.display()));
+    let found = fs::read_to_string(file).map_err(unreadable)?;
     if found == own {
         return Ok(());
     }

@@ -170,7 +170,8 @@ impl Restart {
 
     /// Adds how to replace the store to an error that corruption has caused.
     pub(crate) fn with_advice(&self, error: NodeError) -> NodeError {
-        let is_corrupt = matches!(&error, NodeError::Engine(error) if error.is_corrupt());
+        let is_corrupt = matches!(&error, NodeError::Engine(error) if error.is_corrupt())
+            || matches!(error, NodeError::Regions(raftstore::Error::Corrupt { .. }));
         let has_advice = matches!(error, NodeError::Unrepairable(_));
         if !has_advice && (is_corrupt || !self.log_damage.is_empty()) {
             return NodeError::Unrepairable(error.to_string());
