@@ -10,6 +10,7 @@ use engine::{Cf, Damage, Durability, Engines, OpenMode, WriteBatch};
 use prost::Message as _;
 use proto::StoreId;
 use proto::eraftpb::{Snapshot, SnapshotMetadata};
+use proto::tinykvext::Comparison;
 use raftstore::state::{self, ApplyingState};
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, flip_bits};
@@ -229,6 +230,20 @@ async fn nothing_is_deleted_without_an_intact_majority() {
     fixture.cluster.start_store(2);
     fixture.expect_repair(0, &file, &rows).await;
     fixture.expect_equal_replicas().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn nothing_is_deleted_while_replicas_are_known_to_differ() {
+    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
+    let scheduler = fixture.client.scheduler().clone();
+    let different = Comparison { difference: "some".to_owned(), ..Comparison::default() };
+    scheduler.put_comparison(&different).await.unwrap();
+    let file = fixture.corrupt(0, 7);
+    eventually("the reason", async || fixture.cluster.store(0).log().find("the last good one"))
+        .await;
+    assert!(file.exists());
+    scheduler.put_comparison(&Comparison::default()).await.unwrap();
+    fixture.expect_repair(0, &file, &rows).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

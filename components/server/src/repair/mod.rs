@@ -54,6 +54,8 @@ fn kv_path(config: &Config) -> PathBuf {
 enum Blocked {
     #[error("no majority of region {0} has verified its data")]
     Unverified(u64),
+    #[error("the replicas of a region may differ, and this store may have the last good one")]
+    Differing,
     #[error("region {0} is changing")]
     Changing(u64),
     #[error("store {0} is down")]
