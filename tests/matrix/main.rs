@@ -55,7 +55,7 @@ fn run_matrix<C: Display + Sync>(
     let template = on_own_thread(Template::create).expect("a cluster starts");
     let only = std::env::var("ONLY").unwrap_or_default();
     let mut cells = cells(&template);
-    cells.retain(|cell| only.split(' ').all(|word| cell.to_string().contains(word)));
+    cells.retain(|cell| only.split([' ', ',']).all(|word| cell.to_string().contains(word)));
     Rng::new(seed).shuffle(&mut cells);
     cells.truncate(number("CELLS").map_or(usize::MAX, |count| count.try_into().unwrap()));
     println!("seed {seed}, {} cells", cells.len());

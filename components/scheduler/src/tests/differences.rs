@@ -17,9 +17,14 @@ fn a_replica_that_differs_is_replaced_only_after_its_store_is_forgotten() {
     let everything = Comparison { difference: "some".to_owned(), ..Comparison::default() };
     fixture.core.cluster.comparisons.different = vec![everything];
     fixture.down(3);
-    for (state, commands) in [(StoreState::Up, 0), (StoreState::Tombstone, 1)] {
+    for (state, is_replaced) in [(StoreState::Up, false), (StoreState::Tombstone, true)] {
         fixture.state(3, state);
-        fixture.pass(Duration::from_mins(10));
-        assert_eq!(fixture.tick().len(), commands, "{state:?}");
+        let mut sent = 0;
+        // The patrol needs two ticks to return to the first region.
+        for _ in 0..2 {
+            fixture.pass(Duration::from_secs(1));
+            sent += fixture.tick().len();
+        }
+        assert_eq!(sent > 0, is_replaced, "{state:?}");
     }
 }

@@ -161,7 +161,7 @@ fn unresponsive_stores_report_their_impact() {
             disconnected,
             "Store 5 does not reach the scheduler. The cluster survives the loss of any one store. \
              Check the network between store 5 and the scheduler. If this lasts, the scheduler \
-             replaces the replicas of store 5.",
+             replaces these replicas.",
         ),
         (
             unreported,
