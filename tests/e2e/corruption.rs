@@ -10,7 +10,7 @@ use engine::{Cf, Damage, Durability, Engines, OpenMode, WriteBatch};
 use prost::Message as _;
 use proto::StoreId;
 use proto::eraftpb::{Snapshot, SnapshotMetadata};
-use proto::tinykvext::Comparison;
+use proto::tinykvext::{Comparison, StoreChange};
 use raftstore::state::{self, ApplyingState};
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, flip_bits};
@@ -323,6 +323,7 @@ async fn a_replica_with_a_corrupt_snapshot_is_replaced_without_a_spare_store() {
 async fn two_copies_of_a_hole_do_not_outvote_the_last_good_replica() {
     let mut settings = quick();
     settings.scheduler.push("check-period=1s");
+    settings.scheduler.push("schedule.max-store-disconnect-time=2s");
     let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
     fixture.wait_for_replicas().await;
     fixture.client.raw().put("key", "value").await.unwrap();
@@ -346,6 +347,12 @@ async fn two_copies_of_a_hole_do_not_outvote_the_last_good_replica() {
     fixture.cluster.kill_scheduler();
     fixture.cluster.start_scheduler();
     fixture.wait_for_problem("replicas-differ").await;
+    eventually("the rejection", async || {
+        let forgotten =
+            fixture.client.scheduler().change_store(good.into(), StoreChange::Forget).await;
+        forgotten.unwrap_err().to_string().find("the last good one")
+    })
+    .await;
     fixture.cluster.start_store(2);
     let counted = format!("store {good} has 1 records");
     eventually("the numbers of records", async || {

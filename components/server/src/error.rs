@@ -39,6 +39,9 @@ pub enum NodeError {
          the others have its data, then move its directory away, and start it again"
     )]
     Unrepairable(String),
+    /// The data of a standalone node is corrupt.
+    #[error("{0}; a standalone node has no replicas, so restore its whole directory from a copy")]
+    OnlyCopy(engine::Error),
     /// The engine cannot open the data.
     #[error(transparent)]
     Engine(#[from] engine::Error),

@@ -27,7 +27,10 @@ pub(crate) fn open(
     let path = config.path.join("kv");
     let mode = OpenMode::CreateIfMissing;
     let recovery = Recovery::Strict;
-    let rocks = Rocks::open(&path, Layout::Kv, &config.engine, mode, recovery)?;
+    let rocks =
+        Rocks::open(&path, Layout::Kv, &config.engine, mode, recovery).map_err(|error| {
+            if error.is_corrupt() { NodeError::OnlyCopy(error) } else { error.into() }
+        })?;
     let measured = Instrumented::new(Arc::new(rocks), Arc::new(SystemClock), registry, "kv");
     let engine: Arc<dyn Engine> = Arc::new(measured);
     let tracker = ProgressTracker::default();

@@ -158,6 +158,13 @@ impl Cluster {
         }
         self.check_regions_are_known()?;
         for region in self.regions.on_store(id) {
+            if self.differs(&region.meta) {
+                return Err(reject(format!(
+                    "the replicas of {} differ, and store {id} may have the last good one; see docs/corruption.md, \
+                     or give that replica up with `remove-peer`",
+                    name(region)
+                )));
+            }
             let mut left = self.view(now).reliable_stores(region);
             left.retain(|&other| other != id);
             if !region.meta.has_majority(|peer| left.contains(&peer.on_store())) {
