@@ -10,7 +10,7 @@ use tinykv_client::Client;
 use tokio::time::{Instant, sleep, timeout};
 use util::Rng;
 
-use self::Party::{Admin, Anyone, Etcd, Scheduler, Store};
+use self::Party::{Admin, AllStores, Anyone, Etcd, Scheduler, Store};
 use self::Place::{Follower, Leader};
 use self::Shortage::{ExpiredCertificate, NoDescriptors, ReadsHang, Starved, SyncsHang};
 use crate::network::{Direction, Effect, Host, Link, Rule};
@@ -20,7 +20,7 @@ use crate::site::{
 };
 
 /// Every kind of connection: who opens it, and who accepts it.
-const LINKS: [(Party, Party); 10] = [
+const LINKS: [(Party, Party); 11] = [
     (Admin, Scheduler),
     (Admin, Store),
     (Store, Store),
@@ -28,6 +28,7 @@ const LINKS: [(Party, Party); 10] = [
     (Scheduler, Store),
     (Scheduler, Scheduler),
     (Etcd, Etcd),
+    (AllStores, Scheduler),
     (Anyone, Store),
     (Anyone, Scheduler),
     (Anyone, Etcd),
@@ -54,6 +55,7 @@ pub(crate) enum Party {
     Store,
     Scheduler,
     Etcd,
+    AllStores,
     /// All other hosts, as behind a firewall on the server's machine.
     Anyone,
 }
@@ -89,7 +91,7 @@ pub(crate) struct Cell {
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |(party, place)| match party {
-            Admin | Anyone => format!("{party:?}"),
+            Admin | AllStores | Anyone => format!("{party:?}"),
             Store | Scheduler | Etcd => format!("{party:?}/{place:?}"),
         };
         match self.fault {
@@ -139,7 +141,7 @@ impl Party {
     fn hosts(self) -> Vec<Host> {
         match self {
             Admin => vec![ADMIN, APPLICATION],
-            Store => STORES.into(),
+            Store | AllStores => STORES.into(),
             Scheduler | Etcd => SCHEDULERS.into(),
             Anyone => servers().chain([ADMIN, APPLICATION]).collect(),
         }
@@ -150,7 +152,7 @@ impl Party {
             Store => 20160,
             Scheduler => 2379,
             Etcd => 2380,
-            Admin | Anyone => unreachable!("only servers listen"),
+            Admin | AllStores | Anyone => unreachable!("only servers listen"),
         }
     }
 }
@@ -169,7 +171,7 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, _: &mut Rng) -> String {
     if let Fault::Link { from, direction, effect } = cell.fault {
         let sources = match from.0 {
             Admin => vec![ADMIN],
-            Anyone => Anyone.hosts(),
+            AllStores | Anyone => from.0.hosts(),
             Store | Scheduler | Etcd => {
                 let source = hosts_in(from).find(|host| *host != server).unwrap();
                 named.push(source);

@@ -81,7 +81,7 @@ fn update_servers(state: &State) -> BTreeSet<Server> {
 fn links(state: &State) -> Vec<Link> {
     let stores = state.membership.stores();
     let mut links: Vec<_> =
-        stores.iter().map(|(id, address)| Link::to_store(*id, address).only_for_status()).collect();
+        stores.iter().map(|(id, address)| Link::to_store(*id, address).seldom()).collect();
     for member in state.membership.statuses() {
         let is_other = !member.client_url.is_empty() && member.name != state.membership.me().name;
         if is_other && member.state() == MemberState::Up {
@@ -129,8 +129,9 @@ pub(crate) async fn run(state: Arc<State>, has_etcd: bool, logger: Logger) {
                 .set_stores(state.core().cluster.stores.iter().map(|store| &store.meta));
         }
         let servers = update_servers(&state);
-        for (_, task) in polled.extract_if(.., |server, _| !servers.contains(server)) {
+        for (server, task) in polled.extract_if(.., |server, _| !servers.contains(server)) {
             task.abort();
+            state.prober.set_store_report(&server.address, None);
         }
         while tasks.try_join_next().is_some() {}
         state.prober.set_links(links(&state));
@@ -152,9 +153,11 @@ async fn poll(state: Arc<State>, server: Server) {
     let mut client = ServerClient::new(&server.address, &state.security);
     loop {
         let sent = state.clock.now();
-        if let Ok(info) = client.info().await {
+        let info = client.info().await.ok();
+        if let Some(info) = &info {
             state.clocks().add_sample(&server.address, info.wall_ms, sent, state.clock.now());
         }
+        state.prober.set_store_report(&server.address, info.and_then(|info| info.report));
         sleep(server.interval).await;
     }
 }

@@ -80,7 +80,7 @@ impl Probes {
         let SchedulerAdapter { prober, client, .. } = &*self.scheduler;
         loop {
             if let Ok(statuses) = client.store_statuses().await
-                && let Ok((schedulers, _)) = client.members().await
+                && let Ok((schedulers, leader)) = client.members().await
             {
                 let running = statuses
                     .into_iter()
@@ -88,10 +88,11 @@ impl Probes {
                     .filter_map(|it| it.store);
                 let stores = neighbours(running, self.router.store().get());
                 let to_stores = stores.iter().map(|it| Link::to_store(it.store_id(), &it.address));
-                let to_schedulers = schedulers
-                    .iter()
-                    .map(|it| Link::to_scheduler(&it.name, &it.client_urls.concat()));
-                prober.set_links(to_stores.chain(to_schedulers.map(Link::only_for_status)));
+                let to_schedulers = schedulers.iter().map(|it| {
+                    let link = Link::to_scheduler(&it.name, &it.client_urls.concat());
+                    if leader.as_ref() == Some(it) { link } else { link.seldom() }
+                });
+                prober.set_links(to_stores.chain(to_schedulers));
                 *peers.lock() = stores.into_iter().map(|store| store.address).collect();
             }
             sleep(LIST_PERIOD).await;

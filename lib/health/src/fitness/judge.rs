@@ -48,7 +48,7 @@ impl Probe {
     pub(super) fn reason(self) -> &'static str {
         match self {
             Probe::Timer => "its process is paused or starved of CPU time",
-            Probe::Connection => "most of its peers cannot open a connection to it",
+            Probe::Connection => "other servers cannot open a connection to it",
             Probe::Write => "its synced writes are slow or fail",
             Probe::Read => "its reads from the disk are slow or fail",
             Probe::Timestamp => "it gets no timestamps from the scheduler in time",
@@ -85,6 +85,8 @@ pub(super) struct Judge {
     /// When the server was last unfit.
     unfit_at: Option<Instant>,
     pub(super) peers: Vec<FitnessReport>,
+    /// On a scheduler, the reports of the stores, by their addresses.
+    pub(super) stores: BTreeMap<String, FitnessReport>,
 }
 
 impl Judge {
@@ -104,10 +106,11 @@ impl Judge {
         }
     }
 
-    /// Returns whether at least half of the peers can open a connection to the server with this name.
+    /// Returns whether at least half of the peers, and of the stores, can open a connection to the server with this name.
     pub(super) fn is_reached(&self, name: &str) -> bool {
-        let failing = self.peers.iter().filter(|peer| peer.unreached.iter().any(|it| it == name));
-        2 * failing.count() <= self.peers.len()
+        let fails = |report: &&FitnessReport| report.unreached.iter().any(|it| it == name);
+        2 * self.peers.iter().filter(fails).count() <= self.peers.len()
+            && 2 * self.stores.values().filter(fails).count() <= self.stores.len()
     }
 
     pub(super) fn has_timestamps(&self) -> bool {

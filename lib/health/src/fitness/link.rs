@@ -60,9 +60,9 @@ impl Link {
         Link { title, etcd_url: Some(etcd_url.to_owned()), ..Link::to_scheduler(name, url) }
     }
 
-    /// Marks a link between a store and a scheduler. No verdict waits for it, so it is probed less often.
+    /// Probes the link less often, which suits one that no request of a client needs.
     #[must_use]
-    pub fn only_for_status(self) -> Self {
+    pub fn seldom(self) -> Self {
         Link { pause: OTHER_PAUSE, ..self }
     }
 

@@ -101,6 +101,15 @@ impl Prober {
         self.judge.lock().peers = reports;
     }
 
+    /// Tells a scheduler what a store reports, or that the store does not respond.
+    pub fn set_store_report(&self, address: &str, report: Option<FitnessReport>) {
+        let stores = &mut self.judge.lock().stores;
+        match report {
+            Some(report) => stores.insert(address.to_owned(), report),
+            None => stores.remove(address),
+        };
+    }
+
     /// Sets the links that [`probe_links`](Self::probe_links) tries.
     pub fn set_links(&self, wanted: impl IntoIterator<Item = Link>) {
         let mut links = self.links.lock();
