@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::{Cf, Damage, Durability, Engines, OpenMode, WriteBatch};
 use prost::Message as _;
-use proto::StoreId;
 use proto::eraftpb::{Snapshot, SnapshotMetadata};
 use proto::tinykvext::{Comparison, StoreChange};
 use raftstore::state::{self, ApplyingState};
