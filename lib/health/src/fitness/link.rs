@@ -9,8 +9,15 @@ use security::Security;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-const PEER_PAUSE: Duration = Duration::from_secs(2);
-const OTHER_PAUSE: Duration = Duration::from_secs(10);
+use super::Timing;
+
+const TO_SERVER: Timing =
+    Timing { deadline: Duration::from_secs(1), pause: Duration::from_secs(2) };
+
+/// This probe takes fewer round trips, and no client keeps that port busy.
+const TO_ETCD: Timing = Timing { deadline: Duration::from_millis(500), ..TO_SERVER };
+
+const LONG_PAUSE: Duration = Duration::from_secs(10);
 
 const ETCD_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -25,8 +32,7 @@ pub struct Link {
     pub(super) address: String,
     /// The peer URL of the server's etcd, if the link leads there.
     etcd_url: Option<String>,
-    /// The pause after a probe that has passed.
-    pub(super) pause: Duration,
+    pub(super) timing: Timing,
 }
 
 impl Link {
@@ -38,7 +44,7 @@ impl Link {
             title,
             address: address.to_owned(),
             etcd_url: None,
-            pause: PEER_PAUSE,
+            timing: TO_SERVER,
         }
     }
 
@@ -50,20 +56,25 @@ impl Link {
             title,
             address: url.to_owned(),
             etcd_url: None,
-            pause: PEER_PAUSE,
+            timing: TO_SERVER,
         }
     }
 
     /// Returns the link to the etcd that a scheduler supervises.
     pub fn to_etcd(name: &str, url: &str, etcd_url: &str) -> Self {
         let title = format!("the etcd of the scheduler {name} at {}", dial::address(etcd_url));
-        Link { title, etcd_url: Some(etcd_url.to_owned()), ..Link::to_scheduler(name, url) }
+        Link {
+            title,
+            etcd_url: Some(etcd_url.to_owned()),
+            timing: TO_ETCD,
+            ..Link::to_scheduler(name, url)
+        }
     }
 
     /// Probes the link less often, which suits one that no request of a client needs.
     #[must_use]
     pub fn seldom(self) -> Self {
-        Link { pause: OTHER_PAUSE, ..self }
+        Link { timing: Timing { pause: LONG_PAUSE, ..self.timing }, ..self }
     }
 
     pub(super) async fn opens(&self, cluster: &Security, etcd: &Security) -> bool {

@@ -39,7 +39,7 @@ pub const PROBLEMS: [ProblemKind; 2] = [ProblemKind::Unfit, ProblemKind::LinkCut
 const TICK: Duration = Duration::from_millis(250);
 
 /// How long a probe may take, and the pause after one that has passed.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Timing {
     deadline: Duration,
     pause: Duration,
@@ -48,7 +48,6 @@ struct Timing {
 const DISK: Timing = Timing { deadline: Duration::from_millis(150), pause: Duration::from_secs(1) };
 const TIMESTAMP: Timing =
     Timing { deadline: Duration::from_millis(500), pause: Duration::from_secs(1) };
-const LINK_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The debt at which a link counts as cut.
 const LINK_LIMIT: Duration = Duration::from_secs(2);
@@ -208,7 +207,7 @@ impl Prober {
             let links: Vec<Link> = self.links.lock().keys().cloned().collect();
             let probes = links.iter().map(|link| {
                 self.repeat(
-                    Timing { deadline: LINK_DEADLINE, pause: link.pause },
+                    link.timing,
                     || link.opens(cluster, etcd),
                     |sample| self.record_link(link, sample),
                 )
