@@ -59,6 +59,9 @@ pub(crate) const FORCED: &str = "forced";
 /// The file with the last known peer URL of each member.
 pub(crate) const PEERS: &str = "peers";
 
+/// etcd creates this directory together with the first file of its log.
+const LOG_DIRECTORY: &str = "data/member/wal";
+
 /// Timeout of one attempt to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -73,7 +76,17 @@ pub(crate) struct Bootstrap {
 
 /// Returns whether the data directory contains the log of a supervised etcd.
 pub(crate) fn has_log(config: &Config) -> bool {
-    config.etcd_dir().join("data/member/wal").exists()
+    config.etcd_dir().join(LOG_DIRECTORY).exists()
+}
+
+/// Without a file in that directory, etcd would form a second cluster from its old database.
+fn check_log(config: &Config) -> Result<(), NodeError> {
+    let directory = config.etcd_dir().join(LOG_DIRECTORY);
+    let mut files = fs::read_dir(&directory)?.flatten();
+    if files.any(|file| file.path().extension().is_some_and(|it| it == "wal")) {
+        return Ok(());
+    }
+    Err(NodeError::Corrupt(format!("the log of etcd is missing from {}", directory.display())))
 }
 
 impl Bootstrap {
@@ -103,6 +116,7 @@ impl Bootstrap {
             command.arg("--force-new-cluster");
         }
         if has_log(config) {
+            check_log(config)?;
             command.arg(initial_cluster(&[config.own_member()]));
         } else {
             command.args(first_start(config, environment, security, diagnostics, backend).await?);
