@@ -1,6 +1,6 @@
 //! The matrix of files: every kind of file that a server keeps, and every kind of damage to it.
 //!
-//! [`list`] fails on a file that is not in [`KINDS`], so a new kind of file cannot stay untested.
+//! [`list`] fails on a file that is not in its table, so a new kind of file cannot stay untested.
 
 use std::collections::BTreeMap;
 use std::fs;
