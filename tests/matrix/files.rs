@@ -111,8 +111,7 @@ async fn start(site: &mut Site, host: Host) -> bool {
         let has_exited = site.process(host).exit_status().is_some();
         let log = site.process(host).log();
         if has_exited {
-            let (_, reason) = log.rsplit_once("cannot serve").unwrap_or_default();
-            assert!(ADVICE.iter().any(|advice| reason.contains(advice)), "no advice: {log}");
+            expect_advice(&log);
             return Ok(false);
         }
         if log.contains("serving") { Ok(true) } else { Err(log.into()) }
@@ -120,13 +119,28 @@ async fn start(site: &mut Site, host: Host) -> bool {
     .await
 }
 
+fn expect_advice(log: &str) {
+    let (_, reason) = log.rsplit_once("cannot serve").unwrap_or_default();
+    assert!(ADVICE.iter().any(|advice| reason.contains(advice)), "no advice: {log}");
+}
+
 async fn check_store(site: &Site, host: Host, client: &Client, ledger: &Ledger, serves: bool) {
     if !serves {
-        let status = health::Monitor::new(client.admin()).assess().await;
-        assert!(status.advice.contains(&format!("{host}:20160 does not start")), "{status:?}");
+        until("status says why the store does not start", async || {
+            let status = health::Monitor::new(client.admin()).assess().await;
+            let is_told = status.advice.contains(&format!("{host}:20160 does not start"));
+            if is_told { Ok(()) } else { Err(format!("{status:?}").into()) }
+        })
+        .await;
         return;
     }
     until("the store serves all data", async || {
+        // The raft engine may find a corrupt block only after the start.
+        let log = site.processes[&host].log();
+        if log.contains("cannot serve") {
+            expect_advice(&log);
+            return Ok(());
+        }
         // This reads all replicas, and so begins the repair of a corrupt file.
         site.ctl("check").await.result()?;
         lead_from(client, [host; 2]).await?;
