@@ -115,6 +115,11 @@ pub(super) fn verify(directory: &Path) -> Result<()> {
     Err(Error::Corrupt { path: directory.to_owned(), reason })
 }
 
+/// Returns the number of the current MANIFEST.
+pub(super) fn number(directory: &Path) -> Result<u64> {
+    current(directory).map(|(_, number)| number).map_err(unreadable(directory))
+}
+
 /// Returns the path and the number of the MANIFEST that the file `CURRENT` names.
 fn current(directory: &Path) -> io::Result<(PathBuf, u64)> {
     let line = fs::read_to_string(directory.join("CURRENT"))?;

@@ -160,38 +160,44 @@ impl Attempt<'_> {
         self.open(options, false)
     }
 
-    /// Determines how far the WAL is readable, without changing anything. Fails if synced
-    /// writes are missing.
+    /// Fails if synced writes are missing, without changing anything.
     fn check_synced_position(&self, options: &Options) -> Result<()> {
-        let synced_position = synced::read(self.path)?;
-        let wal = match self.recovery {
-            Recovery::PointInTime => Wal::read(self.path)?,
-            // The write that begins a new file is synced, so the synced position is beyond every flush.
-            Recovery::Strict => Wal::default(),
-        };
-        if synced_position == 0 {
-            return Ok(());
+        if synced::read(self.path)? == 0 {
+            // An interrupted creation may have left out a column family, which only a writer can add.
+            return self.read_wal().map(drop);
         }
-        let db = self.open_read_only(options)?;
+        self.open_read_only(options).map(drop)
+    }
+
+    fn read_wal(&self) -> Result<Wal> {
+        match self.recovery {
+            Recovery::PointInTime => Wal::read(self.path),
+            // The write that begins a new file is synced, so the synced position is beyond every flush.
+            Recovery::Strict => Ok(Wal::default()),
+        }
+    }
+
+    /// Replays the WAL into memory. Fails if it ends before the synced position.
+    pub(super) fn open_read_only(&self, options: &Options) -> Result<DB> {
+        let synced_position = synced::read(self.path)?;
+        let manifest = manifest::number(self.path)?;
+        let wal = self.read_wal()?;
+        let mut options = options.clone();
+        // Without this option, RocksDB crashes in this mode if the MANIFEST tracks any WAL file.
+        options.set_track_and_verify_wals_in_manifest(true);
+        let db = DB::open_cf_descriptors_read_only(&options, self.path, self.descriptors(), false)
+            .map_err(|error| on_open(self.path, &error))?;
         let first_live = db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP).ok().flatten();
-        let gap = first_live.and_then(|first_live| wal.end_before_gap(first_live));
+        let gap = first_live.and_then(|first_live| wal.end_before_gap(first_live, manifest));
         let reached = db.latest_sequence_number().min(gap.unwrap_or(u64::MAX));
         if reached >= synced_position {
-            return Ok(());
+            return Ok(db);
         }
         let reason = format!(
             "synced writes are lost: the log can be read up to number {reached}, but number \
              {synced_position} had been confirmed; nothing was deleted"
         );
         Err(Error::Corrupt { path: self.path.to_owned(), reason })
-    }
-
-    pub(super) fn open_read_only(&self, options: &Options) -> Result<DB> {
-        let mut options = options.clone();
-        // Without this option, RocksDB crashes in this mode if the MANIFEST tracks any WAL file.
-        options.set_track_and_verify_wals_in_manifest(true);
-        let db = DB::open_cf_descriptors_read_only(&options, self.path, self.descriptors(), false);
-        db.map_err(|error| on_open(self.path, &error))
     }
 
     pub(super) fn options(&self) -> Options {

@@ -57,8 +57,16 @@ impl Wal {
         Ok(Wal(files))
     }
 
-    /// Returns the last sequence number before the first gap between two files. Those below `first_live` are obsolete.
-    pub(super) fn end_before_gap(&self, first_live: u64) -> Option<u64> {
+    /// Returns the last sequence number before the first gap in the files. Those below `first_live` are obsolete.
+    ///
+    /// A start creates a WAL file just before its MANIFEST, whose number is `manifest`.
+    pub(super) fn end_before_gap(&self, first_live: u64, manifest: u64) -> Option<u64> {
+        // Version 0.4.0 describes no predecessors, so the oldest file is checked by its number. As long as that is the
+        // file of the last start, `first_live` may lie below it.
+        let (&oldest, _) = self.0.range(first_live..).next()?;
+        if oldest > first_live.max(manifest) {
+            return Some(0);
+        }
         let mut reached = 0;
         for (_, file) in self.0.range(first_live..) {
             if let Some((number, size)) = file.predecessor

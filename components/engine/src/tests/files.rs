@@ -13,7 +13,7 @@ use util::clock::{Clock as _, SystemClock};
 
 use crate::Durability::{Synced, Unsynced};
 use crate::{
-    Cf, Config, Durability, Engine, Layout, OpenMode, Recovery, Result, Rocks, WriteBatch,
+    Cf, Config, Durability, Engine, Engines, Layout, OpenMode, Recovery, Result, Rocks, WriteBatch,
 };
 
 /// The last thing that an engine does. Each leaves the newest data in another place.
@@ -236,4 +236,50 @@ fn the_kv_engine_opens_with_the_options_of_the_previous_version() {
     drop(DB::open_cf_for_read_only(&Options::default(), &path, names, false).unwrap());
     drop(DB::open_cf(&Options::default(), &path, names).unwrap());
     assert!(history.check("an upgrade after a downgrade"));
+}
+
+#[test]
+fn a_missing_beginning_is_noticed_in_the_files_of_the_previous_version() {
+    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
+    history.run(Step::Write);
+    history.engine = None;
+    let [live, older, damaged] = ["live", "older", "damaged"].map(|name| history.path(name));
+    let db = DB::open_cf(&Options::default(), &live, Cf::ALL.map(Cf::name)).unwrap();
+    files::copy(&live, &older);
+    // The first flush makes a WAL file obsolete, and the second one does not.
+    for written in [&[Cf::Default][..], &[Cf::Default, Cf::Local]] {
+        for cf in written {
+            db.put_cf(db.cf_handle(cf.name()).unwrap(), "key", "value").unwrap();
+        }
+        db.flush().unwrap();
+    }
+    db.put("last", "value").unwrap();
+    drop(db);
+
+    files::copy(&live, &damaged);
+    assert!(history.check("no damage"));
+    for (kind, harm) in [
+        ("*.log", Harm::Deleted),
+        ("MANIFEST-*", Harm::Outdated),
+        ("MANIFEST-*", Harm::FlippedHeader),
+    ] {
+        files::copy(&live, &damaged);
+        let file = &files::list(&damaged)[kind][0];
+        assert!(harm.apply(&damaged.join(file), &older.join(file), &mut Rng::new(1)));
+        assert!(!history.check(kind), "{harm:?} {kind}");
+    }
+}
+
+#[test]
+fn a_tool_does_not_read_an_engine_that_has_lost_synced_writes() {
+    let home = TempDir::new().unwrap();
+    let config = Config::default();
+    let engines = Engines::open(home.path(), &config, OpenMode::CreateIfMissing).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Default, "key", "value");
+    engines.kv.write(&batch, Synced).unwrap();
+    drop(engines);
+
+    fs::write(home.path().join(&files::list(home.path())["kv/*.log"][0]), "").unwrap();
+    assert!(Engines::open_read_only(home.path(), &config).is_err_and(|error| error.is_corrupt()));
 }
