@@ -375,3 +375,36 @@ async fn two_copies_of_a_hole_do_not_outvote_the_last_good_replica() {
     fixture.wait_for_health().await;
     assert_eq!(fixture.client.raw().get("key").await.unwrap().unwrap(), "value");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn no_snapshot_overwrites_a_replica_that_differs() {
+    let mut settings = quick();
+    settings.store.push("raftstore.log-gc-count=10");
+    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
+    fixture.wait_for_replicas().await;
+    fixture.expect_equal_replicas().await;
+    let different = Comparison { difference: "some".to_owned(), ..Comparison::default() };
+    fixture.client.scheduler().put_comparison(&different).await.unwrap();
+
+    let region = fixture.client.region_id(b"key").await.unwrap();
+    let lagging = fixture.store_id(2).await;
+    let running = fixture.store_id(0).await.into();
+    let admin = fixture.client.admin();
+    fixture.cluster.stop_store(2);
+    let log = async || admin.raft_state(running, region).await.unwrap();
+    let missed = log().await.last_index + 10;
+    eventually("a truncated log", async || {
+        fixture.client.raw().put("key", "value").await.ok()?;
+        (log().await.apply_state?.truncated_state?.index > missed).then_some(())
+    })
+    .await;
+    fixture.cluster.start_store(2);
+    eventually("the rejection", async || {
+        (0..2).find_map(|index| fixture.cluster.store(index).log().find("the last good one"))
+    })
+    .await;
+
+    fixture.cluster.ctl(&format!("remove-peer {region} {lagging}")).success();
+    fixture.wait_for_replicas().await;
+    fixture.expect_equal_replicas().await;
+}

@@ -164,7 +164,7 @@ fn run_until(
         diagnostics.reset_starts();
     }
     if let Some(reason) = failure.reason() {
-        return Err(NodeError::Failed(reason.to_owned()));
+        return Err(restart.with_advice(NodeError::Failed(reason.to_owned())));
     }
     served?;
     closed?;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::{HotRegion, RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
-use proto::tinykvext::{GcStats, RecordsCopy, WaitFor};
+use proto::tinykvext::{Comparison, GcStats, RecordsCopy, WaitFor};
 use proto::{PeerId, RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
@@ -62,6 +62,8 @@ pub(crate) struct SchedulerAdapter {
     pub(crate) status_address: OnceLock<String>,
     /// The last known addresses of the stores.
     addresses: Mutex<BTreeMap<StoreId, String>>,
+    /// The last known ranges whose replicas differ.
+    differences: Mutex<Vec<Comparison>>,
     /// The QPS of the store, and its hot regions.
     heat: Mutex<(u64, Vec<HotRegion>)>,
     cut_off: CutOff,
@@ -72,6 +74,9 @@ const WAITS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// After this time without a response of the scheduler, the transport uses the last known address of a store.
 const RESOLVE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The same for the ranges that differ. It is longer, because only a snapshot waits for it.
+const DIFFERENCES_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl SchedulerAdapter {
     /// Tries to connect until it succeeds. Returns `None` if `is_stopping` becomes true first.
@@ -151,6 +156,7 @@ impl SchedulerAdapter {
             started,
             labels: Labels::parse(&settings.labels).map_err(std::io::Error::other)?,
             addresses: Mutex::default(),
+            differences: Mutex::default(),
             heat: Mutex::default(),
             cut_off: CutOff::default(),
         })))
@@ -240,6 +246,19 @@ impl SchedulerAdapter {
             tokio::time::timeout(WAITS_TIMEOUT, exchange).await.ok()?.ok()
         });
         others.await.ok()?
+    }
+
+    /// Returns whether the replicas of a region are known to differ. Raft must work without a scheduler, so the last
+    /// response stands in for a missing one.
+    pub(crate) async fn differs(&self, store: StoreId, region: &Region) -> bool {
+        let client = self.client.clone();
+        let response = self.runtime.spawn(async move {
+            tokio::time::timeout(DIFFERENCES_TIMEOUT, client.differences(store)).await.ok()?.ok()
+        });
+        if let Ok(Some(ranges)) = response.await {
+            *self.differences.lock() = ranges;
+        }
+        self.differences.lock().iter().any(|it| region.overlaps(&it.start_key, &it.end_key))
     }
 
     /// Sets the QPS and the hot regions for the next heartbeats of the store.

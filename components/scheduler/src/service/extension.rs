@@ -38,17 +38,18 @@ impl SchedulerExt for Service {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let now = self.state.clock.now();
-        let stores = self.state.run_as_leader(|core| {
+        let (stores, differences) = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
             let stores = &core.cluster.stores;
             if request.store_id == 0 {
-                return Ok(stores.iter().map(|store| status(store, now)).collect());
+                return Ok((stores.iter().map(|store| status(store, now)).collect(), Vec::new()));
             }
             let store = stores.require(StoreId::new(request.store_id))?;
             let obstacle = core.obstacle(store, now).unwrap_or_default();
-            Ok(vec![StoreStatus { obstacle, ..status(store, now) }])
+            let differences = core.cluster.comparisons.different.clone();
+            Ok((vec![StoreStatus { obstacle, ..status(store, now) }], differences))
         })?;
-        Ok(Response::new(ListStoresResponse { header: self.state.header(), stores }))
+        Ok(Response::new(ListStoresResponse { header: self.state.header(), stores, differences }))
     }
 
     async fn change_store(

@@ -54,8 +54,8 @@ fn kv_path(config: &Config) -> PathBuf {
 enum Blocked {
     #[error("no majority of region {0} has verified its data")]
     Unverified(u64),
-    #[error("the replicas of a region may differ, and this store may have the last good one")]
-    Differing,
+    #[error("the replicas of region {0} differ, and this store may have the last good one")]
+    Differing(u64),
     #[error("region {0} is changing")]
     Changing(u64),
     #[error("store {0} is down")]
@@ -167,15 +167,14 @@ impl Restart {
             about.restart.get_or_init(|| self.arguments.into_inner());
             return Ok(());
         }
-        Err(if self.at_start.get().is_some() { self.with_advice(error) } else { error })
+        Err(error)
     }
 
     /// Adds how to replace the store to an error that corruption has caused.
     pub(crate) fn with_advice(&self, error: NodeError) -> NodeError {
         let is_corrupt = matches!(&error, NodeError::Engine(error) if error.is_corrupt())
             || matches!(error, NodeError::Regions(raftstore::Error::Corrupt { .. }));
-        let has_advice = matches!(error, NodeError::Unrepairable(_));
-        if !has_advice && (is_corrupt || !self.log_damage.is_empty()) {
+        if is_corrupt || !self.log_damage.is_empty() {
             return NodeError::Unrepairable(error.to_string());
         }
         error

@@ -11,10 +11,8 @@ use engine::{Damage, Engine};
 use parking_lot::Mutex;
 use proto::StoreId;
 use proto::metapb::Region;
-use proto::tinykvext::{ProblemKind, ServerProblem};
 use rpc::Admin;
 use rpc::admin::Hashed;
-use rpc::diagnostics::ServerClient;
 use server_common::Failure;
 use slog::{Logger, info};
 
@@ -45,7 +43,6 @@ impl Verifier {
 
     /// Checks that a majority without this store has readable and equal data at a new log entry.
     pub(super) async fn verify(&mut self, region: &Region) -> Result<(), Blocked> {
-        self.check_no_difference().await?;
         // The hashes come first, so that a blocked repair does not cause one scrub after the other.
         loop {
             let mut skipped = BTreeSet::from([self.own]);
@@ -58,6 +55,7 @@ impl Verifier {
                 self.move_leader_to_readable(&hashed).await;
                 return Err(Blocked::Unverified(region.id));
             };
+            self.check_no_difference(region).await?;
             if majority.is_subset(&self.scrubbed) {
                 return Ok(());
             }
@@ -69,15 +67,10 @@ impl Verifier {
     }
 
     /// An unreadable replica cannot be compared any more, so only the scheduler's record shows that it has differed.
-    async fn check_no_difference(&self) -> Result<(), Blocked> {
-        let (_, leader) = self.admin.scheduler().members().await?;
-        let url = leader.unwrap_or_default().client_urls.concat();
-        let info = ServerClient::new(&url, self.admin.security()).info().await;
-        let differs = |problem: &ServerProblem| problem.kind() == ProblemKind::ReplicasDiffer;
-        match info {
-            Ok(info) if !info.problems.iter().any(differs) => Ok(()),
-            Ok(_) | Err(_) => Err(Blocked::Differing),
-        }
+    async fn check_no_difference(&self, region: &Region) -> Result<(), Blocked> {
+        let ranges = self.admin.scheduler().differences(self.own).await?;
+        let differs = ranges.iter().any(|it| region.overlaps(&it.start_key, &it.end_key));
+        if differs { Err(Blocked::Differing(region.id)) } else { Ok(()) }
     }
 
     /// Keeps a region readable while its repair is blocked. Otherwise two unreadable replicas may pass the leadership

@@ -129,7 +129,7 @@ impl Service {
     fn cluster(&self) -> Result<Admin, RequestError> {
         let reason = "a standalone node has no timestamps; call KvDeleteRange with a version";
         let store = self.store.as_ref().ok_or_else(|| RequestError::Rejected(reason.to_owned()))?;
-        Ok(store.client.admin())
+        Ok(store.scheduler.stores.admin())
     }
 }
 

@@ -103,7 +103,7 @@ impl Service {
         let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
         let plan_slots = Slots::new();
-        let watches = store.as_ref().map(|store| Watches::new(&store.client, &limiter));
+        let watches = store.as_ref().map(|store| Watches::new(&store.scheduler.stores, &limiter));
         let last_lock_scan = LastLockScan::default();
         Service {
             kv,

@@ -13,7 +13,7 @@ use prost::Message as _;
 use proto::RegionId;
 use proto::raft_serverpb::{DiskUsage, Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
 use raftstore::snapshot::{Incoming, SnapGuard, SnapKey, SnapManager};
-use raftstore::{Router, SchedulerClient, SnapshotAccepted};
+use raftstore::{Router, SnapshotAccepted};
 use server_common::limiter::Permit;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::sync::watch;
@@ -24,6 +24,7 @@ use crate::disk::Disk;
 use crate::metrics::StreamMetrics;
 use crate::repair::Scrubber;
 use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster};
+use crate::scheduler_adapter::SchedulerAdapter;
 use crate::transport::{CLUSTER_KEY, CutOff, MessageTrace};
 
 /// Maximum number of chunks that were received and not written to disk yet.
@@ -47,10 +48,7 @@ pub struct StoreHandle {
     pub snapshots: Arc<SnapManager>,
     /// The kv engine, which has the tombstones of removed peers.
     pub kv: Arc<dyn Engine>,
-    /// Allocates the ids for new regions.
-    pub scheduler: Arc<dyn SchedulerClient>,
-    /// Reaches the regions of all stores.
-    pub(crate) client: tinykv_client::Client,
+    pub(crate) scheduler: Arc<SchedulerAdapter>,
     /// Whether the store is stopping. It closes all streams then.
     pub is_closing: watch::Receiver<bool>,
     /// The metrics.
@@ -143,6 +141,20 @@ impl StoreHandle {
         received
     }
 
+    /// Rejects a snapshot that would overwrite a replica which may be the last good one. A learner has only a recent copy
+    /// of the leader's data.
+    async fn check_replaceable(&self, region: RegionId) -> Result<(), Status> {
+        if let Some(own) = self.router.delegate(region)
+            && own.region.voters().any(|peer| peer.id == own.peer.id)
+            && self.scheduler.differs(self.router.store(), &own.region).await
+        {
+            return Err(snapshot_rejected(
+                "the replicas differ, and this store may have the last good one; see `tinykv-ctl status`",
+            ));
+        }
+        Ok(())
+    }
+
     async fn receive(
         &self,
         mut chunks: Streaming<SnapshotChunk>,
@@ -157,6 +169,7 @@ impl StoreHandle {
         let key = SnapKey::of(snapshot, RegionId::new(message.region_id));
         let data = RaftSnapshotData::decode(snapshot.data.clone())
             .map_err(|error| snapshot_rejected(&error.to_string()))?;
+        self.check_replaceable(RegionId::new(message.region_id)).await?;
 
         let (to_disk, received) = channel(CHUNKS_WAITING);
         let snapshots = Arc::clone(&self.snapshots);

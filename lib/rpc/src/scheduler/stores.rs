@@ -85,6 +85,11 @@ impl SchedulerClient {
         put.await.map(drop)
     }
 
+    /// Returns the ranges whose replicas are known to differ, on behalf of a store.
+    pub async fn differences(&self, store: StoreId) -> Result<Vec<Comparison>> {
+        Ok(self.list_stores(store).await?.differences)
+    }
+
     async fn list_stores(&self, id: StoreId) -> Result<ListStoresResponse> {
         let asked = self.call("look up stores", |mut leader| async move {
             let request = ListStoresRequest { header: leader.header, store_id: id.get() };
