@@ -20,14 +20,12 @@ use crate::metadata::TIME_JUMP;
 use crate::state::State;
 use crate::tso::Time;
 
-/// The problems that [`describe`] reports.
-pub(crate) const PROBLEMS: [ProblemKind; 7] = [
+/// The problems that [`describe`] reports, besides those of the probes.
+pub(crate) const PROBLEMS: [ProblemKind; 5] = [
     ProblemKind::TimestampsAhead,
     ProblemKind::ReplicasDiffer,
-    ProblemKind::Unfit,
     ProblemKind::MetadataDamaged,
     ProblemKind::MetadataStalled,
-    ProblemKind::LinkCut,
     ProblemKind::ClockOffset,
 ];
 

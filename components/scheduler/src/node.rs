@@ -181,8 +181,8 @@ impl Running {
         let url = advertised_url(config, addr);
         let registry = Registry::new("tinyscheduler");
         let limiter = limits::limiter(&config.limits);
-        let diagnostics =
-            Diagnostics::new(Arc::clone(&environment.clock), &monitor::PROBLEMS, &registry);
+        let problems = [&monitor::PROBLEMS[..], &health::fitness::PROBLEMS].concat();
+        let diagnostics = Diagnostics::new(Arc::clone(&environment.clock), &problems, &registry);
 
         let logger = &environment.logger;
         let service = LIMITS.apply(diagnostics.server(), &limiter);

@@ -80,7 +80,7 @@ impl Cluster {
     /// Returns why a store cannot be taken offline now, or why a drained store must not be stopped.
     pub fn obstacle(&self, store: &Store, now: Instant) -> Option<Error> {
         if store.is_offline() {
-            self.check_removal(store, now).err()
+            self.check_no_difference(store.id()).and(self.check_removal(store, now)).err()
         } else if store.is_drained() {
             self.check_stop(store, now).err()
         } else {
@@ -157,14 +157,8 @@ impl Cluster {
             )));
         }
         self.check_regions_are_known()?;
+        self.check_no_difference(id)?;
         for region in self.regions.on_store(id) {
-            if self.differs(&region.meta) {
-                return Err(reject(format!(
-                    "the replicas of {} differ, and store {id} may have the last good one; see docs/corruption.md, \
-                     or give that replica up with `remove-peer`",
-                    name(region)
-                )));
-            }
             let mut left = self.view(now).reliable_stores(region);
             left.retain(|&other| other != id);
             if !region.meta.has_majority(|peer| left.contains(&peer.on_store())) {
@@ -193,6 +187,16 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    fn check_no_difference(&self, id: StoreId) -> Result<()> {
+        let differing = self.regions.on_store(id).find(|region| self.differs(&region.meta));
+        let Some(region) = differing else { return Ok(()) };
+        Err(reject(format!(
+            "the replicas of {} differ, and store {id} may have the last good one; see docs/corruption.md, \
+             or give that replica up with `remove-peer`",
+            name(region)
+        )))
     }
 
     fn check_regions_are_known(&self) -> Result<()> {

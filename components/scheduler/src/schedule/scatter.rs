@@ -25,6 +25,10 @@ impl Context<'_> {
         if self.view.has_drained_store(region) {
             return Err(Error::invalid(format!("a store of region {id} is drained")));
         }
+        // A restore asks for this, but only an administrator may choose among replicas that differ.
+        if self.view.cluster.differs(&region.meta) {
+            return Ok(None);
+        }
         let moves = self.moves(region);
         let mut steps = Vec::new();
         for &(from, store) in &moves {
