@@ -50,6 +50,10 @@ impl Servers {
             if let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address) {
                 store.state = refine(store.state, &response);
             }
+            if let Some(why) = certificate_error(&response) {
+                let text = format!("{name} fails the TLS handshake: {why}.");
+                cluster.reported.push((ProblemKind::CertificateExpires, text));
+            }
             let problems = response.into_iter().flat_map(|info| info.problems);
             // The links to a server that is down are no problems of their own.
             let problems =
@@ -73,8 +77,15 @@ fn refine(state: StoreState, response: &Result<ServerInfoResponse, InfoError>) -
         Ok(info) if info.is_repairing => StoreState::Repairing,
         Ok(info) if is_unfit(info) && state == StoreState::Up => StoreState::Slow,
         // A store that fails the TLS handshake is not stopped, so starting it would not help.
-        Err(InfoError::Unreachable(why)) if why.contains("certificate") => StoreState::Unresponsive,
+        Err(_) if certificate_error(response).is_some() => StoreState::Unresponsive,
         Ok(_) | Err(_) => state,
+    }
+}
+
+fn certificate_error(response: &Result<ServerInfoResponse, InfoError>) -> Option<&str> {
+    match response {
+        Err(InfoError::Unreachable(why)) if why.contains("certificate") => Some(why),
+        Ok(_) | Err(_) => None,
     }
 }
 

@@ -50,7 +50,7 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 26] = [
+const CHECKS: [(&str, Check); 27] = [
     ("no-scheduler", no_scheduler),
     ("no-timestamps", no_timestamps),
     ("no-store", no_store),
@@ -68,6 +68,7 @@ const CHECKS: [(&str, Check); 26] = [
     ("restart-loop", |cluster, _| reported(cluster, ProblemKind::RestartLoop)),
     ("clock-offset", |cluster, _| reported(cluster, ProblemKind::ClockOffset)),
     ("certificate-expires", |cluster, _| reported(cluster, ProblemKind::CertificateExpires)),
+    ("unknown", |cluster, _| reported(cluster, ProblemKind::Unknown)),
     ("replicas-damaged", |cluster, _| reported(cluster, ProblemKind::ReplicasDamaged)),
     ("stores-unverified", unverified_stores),
     ("elections", elections),

@@ -297,3 +297,12 @@ fn learner_catching_up_is_healthy() {
     });
     check(&moving, Level::Healthy, "Healthy. The cluster survives the loss of any one store.");
 }
+
+#[test]
+fn a_problem_that_only_a_newer_version_knows_is_shown() {
+    let mut cluster = cluster(ALL, &[], &[ALL]);
+    cluster.reported.push((ProblemKind::Unknown, "Store 1 has a new problem.".to_owned()));
+    let found = assess(&cluster);
+    assert_eq!(found.level, Level::Action);
+    assert_eq!(found.title, "Store 1 has a new problem.");
+}
