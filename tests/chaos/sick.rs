@@ -1,4 +1,4 @@
-//! Faults of a machine that keeps running: an empty or hung disk, dropped packets, a flipped bit, a wrong clock.
+//! Faults of a machine that keeps running: an empty disk, dropped packets, a flipped bit, a wrong clock.
 
 use std::fs;
 use std::path::PathBuf;

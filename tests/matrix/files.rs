@@ -44,7 +44,8 @@ pub(crate) fn cells(template: &Template) -> Vec<Cell> {
     for host in [STORES[0], SCHEDULERS[0]] {
         for kind in files::list(&template.data_of(host)).into_keys() {
             // A server may run with damage in these files, which must not meet the next harm.
-            let may_linger = [".sst", ".blob", ".wal", "/db"].iter().any(|it| kind.ends_with(it));
+            let may_linger =
+                [".sst", ".blob", ".wal", ".snap", "/db"].iter().any(|it| kind.ends_with(it));
             for harms in Harm::ALL.chunks(if may_linger { 1 } else { Harm::ALL.len() }) {
                 for stop in [Stop::Killed, Stop::Stopped] {
                     cells.push(Cell { host, kind: kind.clone(), stop, harms: harms.to_vec() });
@@ -65,6 +66,15 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
     for harm in harms {
         // This keeps the first version of each file. It fails for a file that the running server has just removed.
         let _ = Command::new("cp").args(["-anT", "--sparse=always"]).args([&data, &older]).output();
+        if ["kv/*.log", "kv/MANIFEST-*"].contains(&kind.as_str()) {
+            until("the engine has two WAL files", async || {
+                ledger.run_round(&client, Duration::MAX).await?;
+                ledger.ingest(&client).await?;
+                let count = files::list(&data)["kv/*.log"].len();
+                if count > 1 { Ok(()) } else { Err("it has one".into()) }
+            })
+            .await;
+        }
         until("all requests succeed", async || ledger.run_round(&client, Duration::MAX).await)
             .await;
         // The probe of `status` syncs both engines.

@@ -29,6 +29,7 @@ pub(crate) struct Ledger {
     rounds: usize,
     /// The rounds whose transaction is committed.
     committed: Vec<usize>,
+    ingested: Vec<String>,
 }
 
 /// Returns a key in each region.
@@ -89,10 +90,23 @@ impl Ledger {
         join_all(timed).await.into_iter().collect()
     }
 
+    /// Writes a value that is large enough for an SST file of its own, of which only the MANIFEST knows.
+    pub(crate) async fn ingest(&mut self, client: &Client) -> Outcome<()> {
+        let key = format!("ingested/{}", self.rounds);
+        // The tombstone forces a flush of one column family, which begins a new WAL file and keeps the old one.
+        client.raw().delete(key.clone()).await?;
+        client.raw().put(key.clone(), vec![1; 2 << 20]).await?;
+        self.ingested.push(key);
+        Ok(())
+    }
+
     /// Reads everything that was acknowledged. A read may fail, but it must not miss anything.
     pub(crate) async fn verify(&self, client: &Client) -> Outcome<()> {
         let rows = client.raw().scan(KeyRange::prefix("row")).await?;
         assert!(rows.into_iter().eq((0..ROWS).map(row)), "rows are lost");
+        for key in &self.ingested {
+            assert!(client.raw().get(key.clone()).await?.is_some(), "{key} is lost");
+        }
         for key in self.committed.iter().copied().flat_map(keys) {
             assert!(client.get(key.clone()).await?.is_some(), "{key} is lost");
         }

@@ -1,7 +1,8 @@
 //! Three schedulers and three stores, each on a host of its own, so that a fault hits exactly one link or server.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -60,6 +61,8 @@ impl Template {
             let settings = fs::read_to_string(&file).unwrap();
             fs::write(file, settings.replace("/etc/tinykv", &format!("bundles/{host}"))).unwrap();
         }
+        // etcd would write its first snapshot only after an hour.
+        site.set_etcd_flags("--snapshot-count=20");
         let client = site.boot().await;
         // All keys of the requests are in the second region, except for one of each transaction.
         site.ctl("split b").await.success();
@@ -68,6 +71,7 @@ impl Template {
         site.processes.clear();
         site.boot().await;
         site.processes.clear();
+        site.set_etcd_flags("");
         let template = Template(TempDir::new().unwrap());
         copy(site.home.path(), template.0.path());
         template
@@ -123,6 +127,14 @@ impl Site {
         site
     }
 
+    fn set_etcd_flags(&self, flags: &str) {
+        let etcd = test_support::etcd::binary("etcd");
+        let script = self.home.path().join("etcd");
+        fs::write(&script, format!("#!/bin/sh\nexec '{}' \"$@\" {flags}\n", etcd.display()))
+            .unwrap();
+        fs::set_permissions(script, Permissions::from_mode(0o700)).unwrap();
+    }
+
     async fn boot(&mut self) -> Client {
         servers().for_each(|host| self.spawn(host));
         let client = until("a scheduler leads", async || self.connect().await).await;
@@ -138,8 +150,7 @@ impl Site {
             command.arg(format!("-path={}", self.data_of(host).display()));
         } else {
             command.arg(format!("-data-dir={}", self.data_of(host).display()));
-            command
-                .arg(format!("--set=etcd.binary={}", test_support::etcd::binary("etcd").display()));
+            command.arg(format!("--set=etcd.binary={}", home.join("etcd").display()));
         }
         command.current_dir(home).env("LD_PRELOAD", home.join("preload.so"));
         let log = File::options()
