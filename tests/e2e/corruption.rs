@@ -379,7 +379,8 @@ async fn two_copies_of_a_hole_do_not_outvote_the_last_good_replica() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn no_snapshot_overwrites_a_replica_that_differs() {
     let mut settings = quick();
-    settings.store.push("raftstore.log-gc-count=10");
+    // After a recent snapshot, only the size of the log makes the leader truncate it.
+    settings.store.push("raftstore.log-gc-size=64KiB");
     let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
     fixture.wait_for_replicas().await;
     fixture.expect_equal_replicas().await;
@@ -394,7 +395,7 @@ async fn no_snapshot_overwrites_a_replica_that_differs() {
     let log = async || admin.raft_state(running, region).await.unwrap();
     let missed = log().await.last_index + 10;
     eventually("a truncated log", async || {
-        fixture.client.raw().put("key", "value").await.ok()?;
+        fixture.client.raw().put("key", vec![1; 32 << 10]).await.ok()?;
         (log().await.apply_state?.truncated_state?.index > missed).then_some(())
     })
     .await;
