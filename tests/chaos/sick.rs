@@ -116,19 +116,22 @@ impl Run {
             // A compaction may remove the file without reading the bit.
             if flipped.as_ref().is_none_or(|file| !file.exists()) {
                 flipped = flip_random_bit(&kv, Damage::is_data_file, &mut run.rng);
+                run.testbed.note(&format!("  a bit flips in {flipped:?}"));
             }
             Err(format!("{flipped:?}"))
         })
         .await;
         self.expect_writes().await;
+        // The store may have found an earlier bit just before its file was removed. The last one then needs a second repair.
+        let last = flipped.expect("safety: a store without a flipped bit repairs itself");
+        let retired = kv.join("RETIRED").join(last.file_name().unwrap());
         self.until("the store has repaired itself", async |run| {
+            let is_purged = (!last.exists() || retired.exists()) && Damage::of(&kv).is_empty();
             let log = run.testbed.cluster.store(victim).log();
             let after = log.rsplit_once("the repair is complete").map(|(_, after)| after);
-            if after.is_some_and(|log| log.contains("serving")) {
-                Ok(())
-            } else {
-                Err(format!("{flipped:?}"))
-            }
+            let serves =
+                after.is_some_and(|log| log.contains("serving") && !log.contains("restarting"));
+            if is_purged && serves { Ok(()) } else { Err(last.display().to_string()) }
         })
         .await;
         self.testbed.is_faulty[victim] = false;
