@@ -30,6 +30,7 @@ use bytes::Bytes;
 use crate::eraftpb::ConfState;
 use crate::ids::{PeerId, RegionId, StoreId};
 use crate::metapb::{MergeStage, Peer, Region, RegionEpoch};
+use crate::tinykvext::Comparison;
 
 /// Returns whether a key is before the end of a range. An empty end is infinite.
 pub fn is_before_end(key: &[u8], end: &[u8]) -> bool {
@@ -82,6 +83,11 @@ impl Region {
     /// Returns whether the region and the range have a key in common.
     pub fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
         is_before_end(start, &self.end_key) && is_before_end(&self.start_key, end)
+    }
+
+    /// Returns whether the region has a key in one of the compared ranges.
+    pub fn overlaps_any(&self, ranges: &[Comparison]) -> bool {
+        ranges.iter().any(|range| self.overlaps(&range.start_key, &range.end_key))
     }
 
     /// Returns the epoch, or the epoch of an unknown region if the field is not set.

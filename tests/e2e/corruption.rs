@@ -13,7 +13,7 @@ use proto::tinykvext::{Comparison, StoreChange};
 use raftstore::state::{self, ApplyingState};
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, flip_bits};
-use test_support::wait::eventually;
+use test_support::wait::{eventually, until};
 use util::clock::{Clock as _, SystemClock};
 
 use crate::fixture::{Fixture, key, quick, value};
@@ -83,6 +83,16 @@ impl Fixture {
         });
         assert!(!files.is_empty());
         files
+    }
+
+    /// Makes a hole in a stopped store that its files do not reveal.
+    fn lose_raw_key(&self, index: usize) {
+        let data = self.cluster.data_of(index);
+        let engines =
+            Engines::open(&data, &engine::Config::default(), OpenMode::MustExist).unwrap();
+        let mut batch = WriteBatch::new();
+        batch.delete(Cf::Raw, "key");
+        engines.kv.write(&batch, Durability::Synced).unwrap();
     }
 
     /// Waits until `status` has a problem of this kind.
@@ -329,12 +339,7 @@ async fn two_copies_of_a_hole_do_not_outvote_the_last_good_replica() {
     fixture.expect_equal_replicas().await;
     for index in [0, 1] {
         fixture.cluster.stop_store(index);
-        let data = fixture.cluster.data_of(index);
-        let engines =
-            Engines::open(&data, &engine::Config::default(), OpenMode::MustExist).unwrap();
-        let mut batch = WriteBatch::new();
-        batch.delete(Cf::Raw, "key");
-        engines.kv.write(&batch, Durability::Synced).unwrap();
+        fixture.lose_raw_key(index);
     }
     fixture.cluster.start_store(0);
     fixture.cluster.start_store(1);
@@ -408,4 +413,36 @@ async fn no_snapshot_overwrites_a_replica_that_differs() {
     fixture.cluster.ctl(&format!("remove-peer {region} {lagging}")).success();
     fixture.wait_for_replicas().await;
     fixture.expect_equal_replicas().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_hole_in_files_without_a_proof_is_not_served() {
+    let mut fixture = Fixture::with(Cluster::start(3, &quick())).await;
+    fixture.wait_for_replicas().await;
+    fixture.client.raw().put("key", "value").await.unwrap();
+    fixture.expect_equal_replicas().await;
+    let region = fixture.client.region_id(b"key").await.unwrap();
+    let damaged = fixture.store_id(0).await;
+    (0..3).for_each(|index| fixture.cluster.stop_store(index));
+    fixture.lose_raw_key(0);
+    for index in 0..3 {
+        // Version 0.4.0 does not write this file.
+        fs::remove_file(fixture.cluster.data_of(index).join("kv/SYNCED-MANIFEST")).unwrap();
+    }
+
+    // Neither of two replicas can know that it is right.
+    (0..2).for_each(|index| fixture.cluster.start_store(index));
+    fixture.wait_for_problem("replicas-differ").await;
+    let rejected = fixture.cluster.ctl("raw get key --timeout 3s").result().unwrap_err();
+    assert!(rejected.contains("not confirmed"), "{rejected}");
+
+    fixture.cluster.start_store(2);
+    let value = eventually("a read", async || fixture.client.raw().get("key").await.ok()).await;
+    assert_eq!(value.unwrap(), "value");
+    fixture.wait_for_problem("replicas-unconfirmed").await;
+    fixture.cluster.ctl(&format!("remove-peer {region} {damaged}")).success();
+    fixture.wait_for_replicas().await;
+    fixture.expect_equal_replicas().await;
+    let marks = [0, 1, 2].map(|index| fixture.cluster.data_of(index).join("kv/UNCONFIRMED"));
+    until("no marks", async || !marks.iter().any(|mark| mark.exists())).await;
 }

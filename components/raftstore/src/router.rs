@@ -98,6 +98,7 @@ struct Shared {
     has_lost_reports: AtomicBool,
     is_almost_full: Arc<AtomicBool>,
     fitness: RwLock<Fitness>,
+    unconfirmed: RwLock<Vec<Region>>,
     safe_point: AtomicU64,
 }
 
@@ -137,6 +138,7 @@ impl Router {
             has_lost_reports: AtomicBool::new(false),
             is_almost_full: Arc::default(),
             fitness: RwLock::default(),
+            unconfirmed: RwLock::default(),
             safe_point,
         }))
     }
@@ -284,7 +286,22 @@ impl Router {
     }
 
     pub(crate) fn fitness(&self) -> Fitness {
-        *self.0.fitness.read()
+        if self.unconfirmed().read().is_empty() { *self.0.fitness.read() } else { Fitness::Unfit }
+    }
+
+    /// Returns the key ranges in which this store may have lost data. The server sets them at its start, and removes each
+    /// when other replicas have confirmed it. Until then, the store evicts its leaders.
+    pub fn unconfirmed(&self) -> &RwLock<Vec<Region>> {
+        &self.0.unconfirmed
+    }
+
+    /// Fails if the data of a region must not be used, because a part of it is [unconfirmed](Self::unconfirmed).
+    pub fn check_confirmed(&self, region: &Region) -> Result<(), RegionError> {
+        let ranges = self.unconfirmed().read();
+        if ranges.iter().any(|range| region.overlaps(&range.start_key, &range.end_key)) {
+            return Err(RegionError::Busy("the other replicas have not confirmed its data yet"));
+        }
+        Ok(())
     }
 
     /// Returns the published state of a region, if this store has the region.
@@ -413,6 +430,7 @@ impl Router {
     /// that is not certain.
     pub fn read_settled(&self, delegate: &ReadDelegate) -> Option<RegionSnapshot> {
         let index = delegate.settled_at?;
+        self.check_confirmed(&delegate.region).ok()?;
         let snapshot = self.read_stale(delegate).ok()?;
         // A removal or a Raft snapshot may have cleared the range meanwhile.
         let after = self.delegate(delegate.region.region_id())?;

@@ -34,7 +34,7 @@ use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
 use crate::recovery::ClusterRecovery;
-use crate::repair::{Healer, Scrubber, SnapshotCheck};
+use crate::repair::{Confirmation, Healer, Scrubber, SnapshotCheck};
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;
@@ -95,6 +95,7 @@ impl Member {
         info!(log, "joined the cluster"; "cluster" => cluster, "store" => store.id);
         let copier = Copier::open(config, Arc::clone(&engines.kv), &scheduler)?;
         let renewer = Renewer::open(Arc::clone(&engines.raft), store.clone(), &scheduler)?;
+        scheduler.run_until_closed(scheduler.update_differences(store.store_id()));
 
         let snapshots = open_snapshots(config, log)?;
         let resolver = Arc::clone(&scheduler) as Arc<dyn Resolver>;
@@ -124,7 +125,9 @@ impl Member {
             rng: Rng::new(clock.seed()),
             log: log.clone(),
         };
+        let confirmation = Confirmation::open(config, &engines.kv)?;
         let node = Node::start(setup, alarm, registry)?;
+        confirmation.withhold(node.router());
         transport.set_router(node.router().clone());
         scheduler.disk.report_to(node.router().almost_full());
         scheduler.set_router(node.router().clone());
@@ -132,7 +135,7 @@ impl Member {
         runtime.spawn(responses);
         let watcher = Watcher::new(config, &storage, Arc::clone(&engines.kv), log.clone());
         let gc_worker = GcWorker::new(node.router().clone());
-        let tasks = PeriodicTasks { gc_worker, watcher, copier, renewer };
+        let tasks = PeriodicTasks { store: store.store_id(), gc_worker, watcher, copier, renewer };
         let gc_worker = tasks.spawn(config, Arc::clone(&scheduler), alarm, log.clone())?;
         let healer = Healer::new(config, &engines.kv, node.router(), &scheduler, log);
         let healer = Thread::spawn("repair", alarm, move || healer.run())?;
@@ -142,14 +145,18 @@ impl Member {
             scheduler: Arc::clone(&scheduler),
             log: log.clone(),
         };
-        let snapshot_check = Thread::spawn("snapshot-check", alarm, move || check.run())?;
+        let router = node.router().clone();
+        let checks = Thread::spawn("replica-checks", alarm, move || {
+            let confirmation = confirmation.run(&router, &check.scheduler, &check.log);
+            check.scheduler.run_until_closed(async { tokio::join!(check.run(), confirmation) });
+        })?;
         let probes = Probes::new(config, address, node.router(), &scheduler, security, log);
         let probes = Thread::spawn("probes", alarm, move || probes.run())?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
         let member = Member {
             node,
-            threads: vec![healer, snapshot_check, gc_worker, probes],
+            threads: vec![healer, checks, gc_worker, probes],
             scrubber,
             engines,
             transport,
@@ -291,6 +298,7 @@ fn transfer_leader(router: &Router, delegate: ReadDelegate, mut others: Vec<Peer
 
 /// The periodic tasks of a store that need the scheduler. They share a thread, which they may block.
 struct PeriodicTasks {
+    store: StoreId,
     gc_worker: GcWorker,
     watcher: Watcher,
     copier: Copier,
@@ -308,12 +316,17 @@ impl PeriodicTasks {
     ) -> std::io::Result<Thread> {
         let period = config.raftstore.store_heartbeat_period.get().max(RENEWAL_PERIOD_MIN);
         Thread::spawn("periodic-tasks", alarm, move || {
+            let update_differences = async || {
+                scheduler.update_differences(self.store).await;
+                Ok(())
+            };
             scheduler.run_until_closed(async {
                 tokio::join!(
                     crate::gc_worker::run(self.gc_worker, &scheduler, &log),
                     self.watcher.run(&scheduler),
                     repeat(period, &scheduler, async || self.copier.copy(&scheduler).await),
                     repeat(period, &scheduler, async || self.renewer.renew(&scheduler).await),
+                    repeat(period, &scheduler, update_differences),
                 );
             });
             self.renewer.close(&scheduler);

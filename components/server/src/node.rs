@@ -275,11 +275,11 @@ impl Environment<'_> {
         logger: &Logger,
     ) -> Result<(), NodeError> {
         let report = |activity: &'static str, is_repairing| {
-            let status = scheduler.repair.clone();
+            let problems = scheduler.problems();
             let prober = scheduler.prober.clone();
             self.diagnostics.set_source(move || ServerInfoResponse {
                 activity: activity.to_owned(),
-                problems: status.problem().into_iter().chain(prober.problems()).collect(),
+                problems: problems(),
                 report: Some(prober.report()),
                 is_repairing,
                 ..Default::default()

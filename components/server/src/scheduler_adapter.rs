@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::{HotRegion, RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
-use proto::tinykvext::{Comparison, GcStats, RecordsCopy, WaitFor};
+use proto::tinykvext::{Comparison, GcStats, RecordsCopy, ServerProblem, WaitFor};
 use proto::{PeerId, RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
@@ -248,9 +248,12 @@ impl SchedulerAdapter {
         others.await.ok()?
     }
 
-    /// Returns whether the replicas of a region are known to differ. Raft must work without a scheduler, so the last
-    /// response stands in for a missing one.
-    pub(crate) async fn differs(&self, store: StoreId, region: &Region) -> bool {
+    /// Asks the scheduler for the ranges whose replicas differ. Raft must work without a scheduler, so the last response
+    /// stands in for a missing one.
+    pub(crate) async fn update_differences(&self, store: StoreId) {
+        if self.cut_off.is_on() {
+            return;
+        }
         let client = self.client.clone();
         let response = self.runtime.spawn(async move {
             tokio::time::timeout(DIFFERENCES_TIMEOUT, client.differences(store)).await.ok()?.ok()
@@ -258,7 +261,23 @@ impl SchedulerAdapter {
         if let Ok(Some(ranges)) = response.await {
             *self.differences.lock() = ranges;
         }
-        self.differences.lock().iter().any(|it| region.overlaps(&it.start_key, &it.end_key))
+    }
+
+    /// Returns whether the replicas of a region are known to differ.
+    pub(crate) async fn differs(&self, store: StoreId, region: &Region) -> bool {
+        self.update_differences(store).await;
+        region.overlaps_any(&self.differences.lock())
+    }
+
+    /// Returns a function that lists the problems of this store.
+    pub(crate) fn problems(&self) -> impl Fn() -> Vec<ServerProblem> + use<> {
+        let repair = self.repair.clone();
+        let prober = self.prober.clone();
+        let router = Arc::clone(&self.router);
+        move || {
+            let unconfirmed = router.lock().as_ref().and_then(repair::Confirmation::problem);
+            repair.problem().into_iter().chain(unconfirmed).chain(prober.problems()).collect()
+        }
     }
 
     /// Sets the QPS and the hot regions for the next heartbeats of the store.

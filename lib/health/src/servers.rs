@@ -49,6 +49,9 @@ impl Servers {
             }
             if let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address) {
                 store.state = refine(store.state, &response);
+                let mut problems = response.iter().flat_map(|info| &info.problems);
+                store.is_unconfirmed =
+                    problems.any(|it| it.kind() == ProblemKind::ReplicasUnconfirmed);
             }
             if let Some(why) = certificate_error(&response) {
                 let text = format!("{name} fails the TLS handshake: {why}.");
@@ -112,6 +115,10 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
             "Reads of these keys may be wrong. The scheduler removes no replica of them.",
             "Keep all data directories, and run `tinykv-ctl check`. docs/corruption.md explains how to choose a replica.",
         ),
+        ProblemKind::ReplicasUnconfirmed => (
+            "This is normal after an upgrade from 0.4.0. It serves a region once the other replicas have confirmed it.",
+            "Restart no other store meanwhile. If the number does not fall, see docs/corruption.md.",
+        ),
         ProblemKind::RepairBlocked => (
             "Reads of the corrupt blocks may fail.",
             "Keep all data directories. docs/corruption.md has the steps for each reason.",
@@ -145,6 +152,8 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ),
         ProblemKind::Unknown => ("", "Run the same version on all machines."),
     };
-    let level = if kind == ProblemKind::ReplicasDamaged { Level::Repairing } else { Level::Action };
+    let ends_by_itself =
+        matches!(kind, ProblemKind::ReplicasDamaged | ProblemKind::ReplicasUnconfirmed);
+    let level = if ends_by_itself { Level::Repairing } else { Level::Action };
     Some(assessment(level, title, text, advice))
 }

@@ -187,7 +187,8 @@ async fn ctl_rolls_back_a_lock_at_a_future_timestamp() {
     // A store that reaches the scheduler rejects such a lock, so it is written to the disk.
     let path = cluster.data_of(0).join("kv");
     let config = engine::Config::default();
-    let kv = Rocks::open(&path, Layout::Kv, &config, OpenMode::CreateIfMissing, Recovery::Strict);
+    let kv =
+        Rocks::open(&path, Layout::Kv, &config, OpenMode::CreateIfMissing, Recovery::PointInTime);
     let lock = Lock {
         primary: "a".into(),
         ts: in_ten_minutes.into(),

@@ -36,6 +36,7 @@ const KINDS: &[(&str, Format)] = &[
     ("PROBE", Format::Pages),
     ("SYNCED", Format::Pages),
     ("SYNCED-MANIFEST", Format::Pages),
+    ("UNCONFIRMED", Format::Pages),
     // A store or a scheduler.
     ("starts", Format::Pages),
     ("RESERVE", Format::Pages),

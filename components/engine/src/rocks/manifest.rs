@@ -10,6 +10,7 @@
 //!
 //! RocksDB begins a new MANIFEST, with a higher number, each time it opens the directory. A note about an older MANIFEST
 //! is therefore no sign of damage. It remains after a crash during the start, or after version 0.4.0 has run.
+//! But it proves nothing either, so the engine then counts as [unconfirmed](super::Unconfirmed).
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
@@ -73,6 +74,8 @@ impl SyncedManifest {
         let mut synced =
             SyncedManifest { directory: directory.to_owned(), manifest, prefix, side_file };
         synced.record()?;
+        // Otherwise a power failure could leave the note about the previous MANIFEST.
+        synced.side_file.sync()?;
         Ok(synced)
     }
 
@@ -99,14 +102,15 @@ impl SyncedManifest {
     }
 }
 
-/// Fails unless the MANIFEST still has everything that was synced.
-pub(super) fn verify(directory: &Path) -> Result<()> {
+/// Fails if the MANIFEST has lost something that was synced. Returns `false` if the side file cannot tell.
+pub(super) fn verify(directory: &Path) -> Result<bool> {
     let synced @ [number, length, _] = SideFile::read(&directory.join(SIDE_FILE))?;
     let (manifest, mut prefix) = Prefix::open(directory).map_err(unreadable(directory))?;
     prefix.extend(manifest.take(length)).map_err(unreadable(directory))?;
     if prefix.number > number || prefix.fields() == synced {
         let (path, _) = current(directory).map_err(unreadable(directory))?;
-        return records::read(&path, |_, _| ()).map(drop);
+        records::read(&path, |_, _| ())?;
+        return Ok(prefix.number == number);
     }
     let reason = format!(
         "synced writes are lost: the first {length} bytes of MANIFEST-{number:06} had been confirmed, and are \

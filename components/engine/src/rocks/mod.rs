@@ -24,6 +24,7 @@ mod snapshot;
 mod sst;
 mod sweep;
 mod synced;
+mod unconfirmed;
 mod wal;
 
 use std::fs::{self, File};
@@ -50,6 +51,7 @@ use crate::{
 pub use damage::Damage;
 pub use open::{OpenMode, Recovery};
 pub use purge::Purge;
+pub use unconfirmed::Unconfirmed;
 
 use blobs::BlobGc;
 use failure::{on_ingest, on_read, on_write};

@@ -29,7 +29,7 @@ use super::failure::on_open;
 use super::orphans::Candidates;
 use super::synced::{self, SyncedPosition};
 use super::wal::{self, Wal};
-use super::{Damage, Opened, Rocks, directory, manifest, options, physical_name};
+use super::{Damage, Opened, Rocks, Unconfirmed, directory, manifest, options, physical_name};
 use crate::{Config, Engines, Error, Layout, Result};
 
 /// The behavior if the directory contains no engine.
@@ -112,8 +112,9 @@ impl<'a> Opener<'a> {
         recovery: Recovery,
     ) -> Result<Rocks> {
         let exists = directory::prepare(path, layout, mode)?;
-        if exists {
-            manifest::verify(path)?;
+        let is_proved = !exists || manifest::verify(path)?;
+        if !is_proved && recovery == Recovery::PointInTime {
+            Unconfirmed::of(path).set()?;
         }
         let is_damaged = recovery == Recovery::PointInTime && !Damage::of(path).is_empty();
         let candidates = Candidates::list(path);

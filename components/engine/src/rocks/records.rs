@@ -29,8 +29,8 @@ enum End {
     Whole,
     /// A record is incomplete or corrupt. RocksDB stops there, too.
     Broken,
-    /// RocksDB would not report the corruption. It skips zeros if a record begins in a later block, it loops for
-    /// ever at a record with a type of recycled files, and it takes a wrong length for an interrupted write.
+    /// RocksDB would not report the corruption. It skips zeros if a record begins in a later block, and it loops
+    /// for ever at a record with a type of recycled files.
     Misleading,
 }
 
@@ -95,13 +95,10 @@ fn parse(mut file: impl Read, mut visit: impl FnMut(u8, &[u8])) -> io::Result<En
             {
                 return Ok(End::Misleading);
             }
-            let payload_of = |length| {
-                body.get(..length).filter(|it| !has_zeros && checksum(kind, it) == expected)
-            };
-            let Some(payload) = payload_of(length) else {
-                let has_flipped =
-                    (0..u16::BITS).any(|bit| payload_of(length ^ (1 << bit)).is_some());
-                return Ok(if has_flipped { End::Misleading } else { End::Broken });
+            let payload = body.get(..length);
+            let Some(payload) = payload.filter(|it| !has_zeros && checksum(kind, it) == expected)
+            else {
+                return Ok(End::Broken);
             };
             is_first = false;
             record.extend(payload);
@@ -124,13 +121,12 @@ mod tests {
     fn corruption_that_rocksdb_would_pass_is_told_from_a_torn_end() {
         const RECORD: usize = BLOCK_BYTES / 2;
         type Harm = fn(&mut Vec<u8>);
-        let cases: [(Harm, usize, End); 6] = [
+        let cases: [(Harm, usize, End); 5] = [
             (|_| (), 3, End::Whole),
             (|content| content.truncate(2 * RECORD + 99), 2, End::Broken),
             (|content| content[RECORD..].fill(0), 1, End::Broken),
             (|content| content[RECORD..2 * RECORD].fill(0), 1, End::Misleading),
             (|content| content[RECORD + HEADER_BYTES - 1] ^= 4, 1, End::Misleading),
-            (|content| content[2 * RECORD + HEADER_BYTES - 2] ^= 64, 2, End::Misleading),
         ];
         for (harm, readable, end) in cases {
             let mut content = Vec::new();

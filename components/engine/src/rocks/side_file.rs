@@ -51,6 +51,11 @@ impl<const N: usize> SideFile<N> {
         Ok(SideFile { path, file })
     }
 
+    pub(super) fn sync(&self) -> Result<()> {
+        let synced = self.file.sync_data();
+        synced.map_err(|source| Error::io(&self.path, "syncing the synced position", source))
+    }
+
     pub(super) fn write(&self, numbers: [u64; N]) -> Result<()> {
         let written = self.file.write_all_at(&encode(numbers), 0);
         written.map_err(|source| Error::io(&self.path, "writing the synced position", source))

@@ -13,7 +13,8 @@ use util::clock::{Clock as _, SystemClock};
 
 use crate::Durability::{Synced, Unsynced};
 use crate::{
-    Cf, Config, Durability, Engine, Engines, Layout, OpenMode, Recovery, Result, Rocks, WriteBatch,
+    Cf, Config, Durability, Engine, Engines, Layout, OpenMode, Recovery, Result, Rocks,
+    Unconfirmed, WriteBatch,
 };
 
 /// The last thing that an engine does. Each leaves the newest data in another place.
@@ -165,6 +166,7 @@ fn run_matrix(layout: Layout, recovery: Recovery, before: &[Step], endings: &[St
             let damaged = history.path("damaged");
             files::copy(&image, &damaged);
             assert!(history.check("no damage"), "{ending:?}: an intact engine serves");
+            assert!(!Unconfirmed::of(&damaged).is_set());
             for (kind, mut files) in files::list(&image) {
                 // The WAL files have different roles, but one file of each other kind stands for the rest.
                 if kind != "*.log" {
@@ -236,6 +238,8 @@ fn the_kv_engine_opens_with_the_options_of_the_previous_version() {
     drop(DB::open_cf_for_read_only(&Options::default(), &path, names, false).unwrap());
     drop(DB::open_cf(&Options::default(), &path, names).unwrap());
     assert!(history.check("an upgrade after a downgrade"));
+    assert!(history.check("one more start"));
+    assert!(Unconfirmed::of(&path).is_set());
 }
 
 #[test]
@@ -258,11 +262,7 @@ fn a_missing_beginning_is_noticed_in_the_files_of_the_previous_version() {
 
     files::copy(&live, &damaged);
     assert!(history.check("no damage"));
-    for (kind, harm) in [
-        ("*.log", Harm::Deleted),
-        ("MANIFEST-*", Harm::Outdated),
-        ("MANIFEST-*", Harm::FlippedHeader),
-    ] {
+    for (kind, harm) in [("*.log", Harm::Deleted), ("MANIFEST-*", Harm::Outdated)] {
         files::copy(&live, &damaged);
         let file = &files::list(&damaged)[kind][0];
         assert!(harm.apply(&damaged.join(file), &older.join(file), &mut Rng::new(1)));

@@ -15,7 +15,7 @@ const RANGES_MAX: usize = 16;
 impl Cluster {
     /// Returns whether the replicas of a region may differ.
     pub fn differs(&self, region: &Region) -> bool {
-        self.comparisons.different.iter().any(|it| region.overlaps(&it.start_key, &it.end_key))
+        region.overlaps_any(&self.comparisons.different)
     }
 }
 

@@ -9,6 +9,7 @@
 //! The first restart empties the caches, which would hide what is unreadable, and clears the error after which RocksDB
 //! rejects all writes. The second one gives the purge an engine that nothing else uses.
 
+mod confirm;
 mod healer;
 mod purge_order;
 mod snapshot_check;
@@ -28,6 +29,7 @@ use proto::tinykvext::{ProblemKind, ServerProblem};
 use server_common::{About, problem};
 use slog::{Logger, warn};
 
+pub(crate) use self::confirm::Confirmation;
 pub(crate) use self::healer::Healer;
 pub(crate) use self::snapshot_check::SnapshotCheck;
 pub(crate) use self::startup::{is_due, prepare};

@@ -25,14 +25,12 @@ pub(crate) struct SnapshotCheck {
 }
 
 impl SnapshotCheck {
-    /// Runs until the store stops.
-    pub(crate) fn run(self) {
-        self.scheduler.run_until_closed(async {
-            loop {
-                self.check().await;
-                sleep(PERIOD).await;
-            }
-        });
+    /// Runs until the future is dropped.
+    pub(crate) async fn run(&self) {
+        loop {
+            self.check().await;
+            sleep(PERIOD).await;
+        }
     }
 
     async fn check(&self) {

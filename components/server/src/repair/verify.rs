@@ -69,8 +69,7 @@ impl Verifier {
     /// An unreadable replica cannot be compared any more, so only the scheduler's record shows that it has differed.
     async fn check_no_difference(&self, region: &Region) -> Result<(), Blocked> {
         let ranges = self.admin.scheduler().differences(self.own).await?;
-        let differs = ranges.iter().any(|it| region.overlaps(&it.start_key, &it.end_key));
-        if differs { Err(Blocked::Differing(region.id)) } else { Ok(()) }
+        if region.overlaps_any(&ranges) { Err(Blocked::Differing(region.id)) } else { Ok(()) }
     }
 
     /// Keeps a region readable while its repair is blocked. Otherwise two unreadable replicas may pass the leadership

@@ -55,8 +55,9 @@ impl Replicated {
         Arc::clone(&self.sampler)
     }
 
-    fn reader(&self, snapshot: RegionSnapshot) -> Arc<dyn Reader> {
-        Arc::new(RegionReader::new(snapshot).with_probe(self.sampler.count()))
+    fn reader(&self, snapshot: RegionSnapshot) -> Result<Arc<dyn Reader>, RegionError> {
+        self.router.check_confirmed(&snapshot.region)?;
+        Ok(Arc::new(RegionReader::new(snapshot).with_probe(self.sampler.count())))
     }
 
     fn reply(&self) -> (Reply<CommandResult>, reply::ResponseFuture<CommandResult>) {
@@ -94,7 +95,7 @@ impl Storage for Replicated {
         let header = header(context);
         match self.router.read(&header) {
             LocalRead::Served(response) => {
-                let reader = response.map(|snapshot| self.reader(snapshot));
+                let reader = response.and_then(|snapshot| self.reader(snapshot));
                 Box::pin(std::future::ready(reader.map_err(rejection)))
             }
             LocalRead::Ask => {
@@ -103,7 +104,7 @@ impl Storage for Replicated {
                 Box::pin(async move {
                     let CommandResult(response) = response.await;
                     match response.map_err(rejection)?.into_snapshot() {
-                        Some(snapshot) => Ok(self.reader(snapshot)),
+                        Some(snapshot) => Ok(self.reader(snapshot)?),
                         None => Err(RegionError::StaleCommand.into()),
                     }
                 })

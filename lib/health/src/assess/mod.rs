@@ -50,7 +50,7 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 27] = [
+const CHECKS: [(&str, Check); 28] = [
     ("no-scheduler", no_scheduler),
     ("no-timestamps", no_timestamps),
     ("no-store", no_store),
@@ -70,6 +70,7 @@ const CHECKS: [(&str, Check); 27] = [
     ("certificate-expires", |cluster, _| reported(cluster, ProblemKind::CertificateExpires)),
     ("unknown", |cluster, _| reported(cluster, ProblemKind::Unknown)),
     ("replicas-damaged", |cluster, _| reported(cluster, ProblemKind::ReplicasDamaged)),
+    ("replicas-unconfirmed", |cluster, _| reported(cluster, ProblemKind::ReplicasUnconfirmed)),
     ("stores-unverified", unverified_stores),
     ("elections", elections),
     ("disks-full", full_disks),

@@ -225,7 +225,7 @@ impl Admin {
             let region = Region::clone(&region);
             let index = response.index;
             let mut replicas: Vec<_> = region.peers.iter().map(|peer| (*peer, None)).collect();
-            // These stores respond, but have no replica of this region yet.
+            // These stores respond, but have no replica of this region yet, or already have the hash of a later entry.
             let mut lacking = BTreeSet::new();
             // A replica that is created from a snapshot now never applies this log entry.
             let until = self.requests.clock.now() + self.requests.config.operation_total / 2;
@@ -238,6 +238,7 @@ impl Admin {
                     }
                     match self.try_region_state(store, region.region_id()).await {
                         Ok(state) if state.hash_index == index => *hash = Some(state.hash),
+                        Ok(state) if state.hash_index > index => drop(lacking.insert(store)),
                         Ok(_) | Err(Failure::Busy(_)) => is_complete = false,
                         Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
                         Err(_) => drop(unresponsive.insert(store)),
