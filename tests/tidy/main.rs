@@ -8,7 +8,6 @@ mod course;
 mod crates;
 mod documents;
 mod sources;
-mod vocabulary;
 
 use std::fs;
 use std::path::{Path, PathBuf};
