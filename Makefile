@@ -190,9 +190,8 @@ check-raft:
 
 ## Measure (docs/performance.md)
 
-LAYERS := bench-coprocessor bench-engine bench-raftstore bench-scheduler bench-storage
-.PHONY: bench bench-clients bench-cluster bench-scenarios bench-micro bench-raft $(LAYERS)
-bench: bench-micro bench-raft $(LAYERS) bench-cluster bench-scenarios ## all benchmarks
+.PHONY: bench bench-clients bench-cluster bench-scenarios bench-micro
+bench: bench-micro bench-cluster bench-scenarios ## all benchmarks
 bench-cluster bench-scenarios: ## three stores beside etcd; crashes and long load
 # SECONDS and ROUNDS of each run; the raw disk rates that bench-raftstore reports are the upper bound.
 LOAD = bin/tinykv-bench --playground 3 --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
@@ -214,13 +213,6 @@ bench-clients: $(if $(BIN),,build) etcd
 	PATH="$(abspath $(TARGET_DIR))/debian/usr/bin:$$PATH" tests/benches/clients/run $(or $(SECONDS),10) $(or $(ROUNDS),3)
 bench-micro: packages
 	$(CARGO) bench --features criterion --bench micro -- $(if $(QUICK),--quick) $(ONLY)
-bench-coprocessor bench-engine bench-raftstore bench-scheduler: packages
-	$(CARGO) bench --bench $(@:bench-%=%)
-bench-storage: packages
-	$(CARGO) bench --bench storage --bench serving
-bench-raft:
-	@scripts/system-packages protoc:protobuf-compiler
-	$(CARGO) run --release --manifest-path tests/benches/raft-bench/Cargo.toml
 
 # What the commands above need. etcd is unpacked into the target directory, not installed.
 .PHONY: packages python compiler etcd help

@@ -75,7 +75,6 @@ const ON_TOP: &[&str] = &[
     "judge",
     "my-kv",
     "my-raft",
-    "raft-bench",
     "sim",
     "skeleton",
     "test-support",
@@ -123,7 +122,6 @@ const RESERVED: &[(&str, &[&str])] = &[
             "course",
             "sim",
             "test-support",
-            "raft-bench",
         ],
     ),
 ];

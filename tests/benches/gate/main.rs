@@ -6,13 +6,10 @@
 //! recorded as well. `GATE=accept` in the environment records the new counts.
 
 mod allocations;
-#[path = "../raft-bench/src/load.rs"]
 mod load;
-#[path = "../raft-bench/src/ours.rs"]
-mod ours;
-#[path = "../coprocessor/plans.rs"]
 mod plans;
 mod store;
+mod trio;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -60,7 +57,7 @@ fn raft(figures: &mut Figures) {
     const ENTRIES: usize = 1 << 12;
     for (wire, how) in [(Wire::Moved, "moved"), (Wire::Encoded, "as bytes")] {
         for batch in [1, 32] {
-            let mut group = ours::Trio::new(wire);
+            let mut group = trio::Trio::new(wire);
             group.run(ENTRIES, batch);
             let traffic = group.traffic();
             let count = allocations::count();

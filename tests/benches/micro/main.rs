@@ -12,10 +12,10 @@ mod storage;
 mod tls;
 mod wire;
 
-#[path = "../raft-bench/src/load.rs"]
+#[path = "../gate/load.rs"]
 mod load;
-#[path = "../raft-bench/src/ours.rs"]
-mod ours;
+#[path = "../gate/trio.rs"]
+mod trio;
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use raft::{Config, MemoryStorage, RawNode};
 use slog::Logger;
 
 use crate::load::{ENTRY_BYTES, Group, Wire};
-use crate::ours::Trio;
+use crate::trio::Trio;
 
 /// The number of entries in each iteration, independent of the size of the batches.
 const ENTRIES: usize = 256;

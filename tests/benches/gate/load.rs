@@ -1,4 +1,4 @@
-//! The load that both implementations run, and what is counted.
+//! The load of a Raft group, and what is counted.
 
 /// Bytes in one entry.
 pub(crate) const ENTRY_BYTES: usize = 128;

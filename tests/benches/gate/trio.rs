@@ -1,11 +1,11 @@
-//! The driver of raft-rs.
+//! Drives a Raft group of three nodes in one thread.
 
 use std::collections::VecDeque;
 
-use prost_old::Message as _;
-use raft_rs::eraftpb::{Entry, Message};
-use raft_rs::storage::MemStorage;
-use raft_rs::{Config, RawNode, StateRole};
+use bytes::Bytes;
+use prost::Message as _;
+use proto::eraftpb;
+use raft::{Config, Index, MemoryStorage, Message, RawNode};
 use slog::Logger;
 
 use crate::load::{ENTRY_BYTES, Group, Traffic, Wire};
@@ -19,22 +19,17 @@ pub(crate) struct Trio {
 }
 
 struct Node {
-    raw: RawNode<MemStorage>,
-    applied: u64,
+    raw: RawNode<MemoryStorage>,
+    applied: Index,
     applied_bytes: u64,
 }
 
 impl Trio {
-    pub(crate) fn new(wire: Wire, batch_append: bool) -> Self {
+    pub(crate) fn new(wire: Wire) -> Self {
         let logger = Logger::root(slog::Discard, slog::o!());
         let node = |id| {
-            let mut config = Config { id, ..Config::default() };
-            if batch_append {
-                config.batch_append = true;
-                config.max_size_per_msg = 1 << 20;
-            }
-            let storage = MemStorage::new_with_conf_state((vec![1, 2, 3], vec![]));
-            let raw = RawNode::new(&config, storage, &logger);
+            let config = Config { id, peers: vec![1, 2, 3], ..Config::default() };
+            let raw = RawNode::new(config, MemoryStorage::new(), logger.clone());
             Node { raw: raw.expect("a valid configuration"), applied: 0, applied_bytes: 0 }
         };
         let mut trio = Trio {
@@ -45,7 +40,7 @@ impl Trio {
         };
         trio.nodes[0].raw.campaign().expect("a voter may campaign");
         trio.settle();
-        assert_eq!(trio.nodes[0].raw.raft.state, StateRole::Leader);
+        assert!(trio.nodes[0].raw.raft().is_leader());
         trio
     }
 
@@ -63,7 +58,7 @@ impl Trio {
             }
             while let Some(message) = self.network.pop_front() {
                 self.traffic.messages += 1;
-                let message = if self.wire == Wire::Encoded { travel(&message) } else { message };
+                let message = if self.wire == Wire::Encoded { travel(message) } else { message };
                 let place = usize::try_from(message.to).expect("three nodes") - 1;
                 self.nodes[place].raw.step(message).expect("a message of a correct node");
             }
@@ -71,38 +66,27 @@ impl Trio {
     }
 }
 
-fn travel(message: &Message) -> Message {
-    let bytes = message.encode_to_vec();
-    Message::decode(&bytes[..]).expect("it was encoded a moment ago")
+fn travel(message: Message) -> Message {
+    let bytes = Bytes::from(eraftpb::Message::from(message).encode_to_vec());
+    let wire = eraftpb::Message::decode(bytes).expect("it was encoded a moment ago");
+    Message::try_from(wire).expect("a message of a correct node")
 }
 
 impl Node {
     fn handle(&mut self, network: &mut VecDeque<Message>) {
-        let mut ready = self.raw.ready();
-        network.extend(ready.take_messages());
-        self.apply(&ready.take_committed_entries());
-        let storage = self.raw.store().clone();
-        if !ready.entries().is_empty() {
-            storage.wl().append(ready.entries()).expect("memory does not fail");
+        let mut ready = self.raw.ready().expect("memory does not fail");
+        network.extend(std::mem::take(&mut ready.messages));
+        let storage = self.raw.storage_mut();
+        storage.append(&ready.entries);
+        if let Some(hard_state) = ready.hard_state {
+            storage.set_hard_state(hard_state);
         }
-        if let Some(hard_state) = ready.hs() {
-            storage.wl().set_hardstate(hard_state.clone());
-        }
-        network.extend(ready.take_persisted_messages());
-        let mut light = self.raw.advance(ready);
-        if let Some(commit) = light.commit_index() {
-            storage.wl().mut_hard_state().commit = commit;
-        }
-        network.extend(light.take_messages());
-        self.apply(&light.take_committed_entries());
-        self.raw.advance_apply();
-    }
-
-    fn apply(&mut self, entries: &[Entry]) {
-        for entry in entries {
+        network.extend(std::mem::take(&mut ready.messages_after_persist));
+        for entry in &ready.committed_entries {
             self.applied = entry.index;
             self.applied_bytes += entry.data.len() as u64;
         }
+        self.raw.advance(&ready).expect("memory does not fail");
     }
 }
 
@@ -111,13 +95,13 @@ impl Group for Trio {
         let before: u64 = self.nodes.iter().map(|node| node.applied_bytes).sum();
         for _ in 0..entries / batch {
             for _ in 0..batch {
-                self.nodes[0].raw.propose(Vec::new(), vec![7; ENTRY_BYTES]).expect("it leads");
+                self.nodes[0].raw.propose(vec![7; ENTRY_BYTES]).expect("it leads");
             }
             self.settle();
         }
         for node in &mut self.nodes {
-            let storage = node.raw.store().clone();
-            storage.wl().compact(node.applied).expect("it is applied");
+            let applied = node.applied;
+            node.raw.storage_mut().compact(applied).expect("it is applied");
         }
         self.nodes.iter().map(|node| node.applied_bytes).sum::<u64>() - before
     }
