@@ -40,15 +40,11 @@ pub struct Options {
     /// The maximum memory of a request, including its response. A region returns one response for
     /// all its rows, so this is several times the maximum size of a region.
     pub memory_bytes: usize,
-    /// Reproduces Go TinyKV's bugs, for differential tests: all-zero count-min sketches, a top N
-    /// that sorts strings by length, wrong defaults of floats, and integers whose bits are read as
-    /// floats.
-    pub go_compat: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { memory_bytes: 512 << 20, go_compat: false }
+        Options { memory_bytes: 512 << 20 }
     }
 }
 
@@ -67,7 +63,7 @@ pub struct Response {
 pub fn respond(
     reader: &dyn Reader,
     request: &Request,
-    options: &Options,
+    options: Options,
     budget: &dyn Budget,
     cancellation: &dyn Cancellation,
 ) -> storage::Result<Response> {
@@ -98,7 +94,7 @@ enum Failure {
 fn select(
     reader: &dyn Reader,
     request: &Request,
-    options: &Options,
+    options: Options,
     budget: &dyn Budget,
     cancellation: &dyn Cancellation,
     session: &mut Session,
@@ -109,9 +105,9 @@ fn select(
     let mut memory = Memory::new(options.memory_bytes, budget);
     let dag: DagRequest = payload::decode(&request.data, &payload::PLAN, "no plan", &mut memory)
         .map_err(Failure::Before)?;
-    *session = Session::new(dag.flags).with_go_compat(options.go_compat);
+    *session = Session::new(dag.flags);
     let mut run = || {
-        let plan = Plan::build(&dag, options.go_compat)?;
+        let plan = Plan::build(&dag)?;
         let ranges = ranges(reader, request, cancellation)?;
         exec::run(&plan, ranges, session, &mut memory)
     };
@@ -122,7 +118,7 @@ fn select(
 fn collect(
     reader: &dyn Reader,
     request: &Request,
-    options: &Options,
+    options: Options,
     budget: &dyn Budget,
     cancellation: &dyn Cancellation,
 ) -> Result<Vec<u8>> {
@@ -131,7 +127,7 @@ fn collect(
     let analyze: AnalyzeReq =
         payload::decode(&request.data, &payload::ANALYZE, error, &mut memory)?;
     let ranges = ranges(reader, request, cancellation)?;
-    analyze::run(&analyze, ranges, &mut memory, options.go_compat)
+    analyze::run(&analyze, ranges, &mut memory)
 }
 
 /// Checks that the ranges are valid and in the region.
@@ -173,7 +169,6 @@ fn rejected(error: Error, data: Bytes) -> storage::Result<Response> {
         | Error::UnknownFunction(_)
         | Error::UnknownAggregate(_)
         | Error::WrongArguments
-        | Error::WrongKind(_)
         | Error::Constant { .. }
         | Error::RowVersion
         | Error::UnknownType(_)

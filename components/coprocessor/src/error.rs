@@ -71,12 +71,6 @@ pub enum Error {
     #[error("Wrong number of args for AggFuncFirstRow")]
     WrongArguments,
 
-    /// A function that is evaluated as a wrong type. Only Go TinyKV has this error.
-    #[error(
-        "baseBuiltinFunc.eval{0}() should never be called, please contact the TiDB team for help"
-    )]
-    WrongKind(&'static str),
-
     /// A constant whose bytes are not valid for its type.
     #[error("invalid {kind} {bytes}")]
     Constant {

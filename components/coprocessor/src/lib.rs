@@ -45,8 +45,7 @@
 //!   order of a hash map. The caller determines when a request is cancelled ([`Cancellation`]).
 //!
 //! The responses equal those of Go TinyKV byte for byte, except where Go TinyKV is
-//! clearly wrong. `docs/coprocessor.md` lists these cases. With [`Options::go_compat`], the crate
-//! also returns the response of Go TinyKV in these cases.
+//! clearly wrong. `docs/coprocessor.md` lists these cases.
 //!
 //! # What is left out
 //!

@@ -117,11 +117,11 @@ pub(crate) struct Order {
 }
 
 impl Plan {
-    /// Builds a plan. `go_compat` reproduces Go TinyKV's wrong defaults of floats.
-    pub(crate) fn build(request: &DagRequest, go_compat: bool) -> Result<Self> {
+    /// Builds a plan.
+    pub(crate) fn build(request: &DagRequest) -> Result<Self> {
         let (first, rest) =
             request.executors.split_first().ok_or_else(|| Error::invalid("an empty plan"))?;
-        let scan = Scan::build(first, go_compat)?;
+        let scan = Scan::build(first)?;
         let types: Vec<Type> = scan.columns.iter().map(|column| column.ty).collect();
         let mut builder = Builder::new(&types);
         let (conditions, rest) = match rest.split_first() {
@@ -190,11 +190,11 @@ impl Plan {
 }
 
 impl Scan {
-    fn build(executor: &Executor, go_compat: bool) -> Result<Self> {
+    fn build(executor: &Executor) -> Result<Self> {
         match kind_of(executor)? {
             ExecType::TypeTableScan => {
                 let scan = body(executor.tbl_scan.as_ref(), "table scan")?;
-                let columns = table_columns(&scan.columns, go_compat)?;
+                let columns = table_columns(&scan.columns)?;
                 Ok(Scan { access: Access::Table, columns, is_descending: scan.desc })
             }
             ExecType::TypeIndexScan => {
@@ -223,13 +223,13 @@ impl Scan {
 
 /// Returns the columns of a table with their defaults. If several are marked as the handle, the
 /// last one is.
-pub(crate) fn table_columns(infos: &[ColumnInfo], go_compat: bool) -> Result<Vec<Column>> {
+pub(crate) fn table_columns(infos: &[ColumnInfo]) -> Result<Vec<Column>> {
     check_count(infos.len(), "columns")?;
     let handle = infos.iter().rev().find(|info| info.pk_handle).map(|info| info.column_id);
     let column = |info: &ColumnInfo| {
         let default = info.default_val.as_deref().filter(|bytes| !bytes.is_empty());
         let default = match default {
-            Some(mut bytes) => row::encode_default(Datum::decode(&mut bytes)?.as_ref(), go_compat),
+            Some(mut bytes) => row::encode_default(Datum::decode(&mut bytes)?.as_ref()),
             None => None,
         };
         let is_handle = handle == Some(info.column_id) || info.column_id == HANDLE_ID;

@@ -236,16 +236,11 @@ pub fn encode(columns: &[(i64, Datum)]) -> Vec<u8> {
 }
 
 /// Returns the encoding of a default for rows without the column.
-pub(crate) fn encode_default(value: DatumRef<'_>, go_compat: bool) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
-    match value {
-        DatumRef::Null => return None,
-        // Go TinyKV writes the bits of a float like an unsigned integer, and then reads them as
-        // a float.
-        DatumRef::Real(value) if go_compat => encode_uint(&mut out, value.to_bits()),
-        DatumRef::Int(_) | DatumRef::Uint(_) | DatumRef::Real(_) | DatumRef::Bytes(_) => {
-            encode_value(&mut out, &value.to_datum());
-        }
+pub(crate) fn encode_default(value: DatumRef<'_>) -> Option<Vec<u8>> {
+    if matches!(value, DatumRef::Null) {
+        return None;
     }
+    let mut out = Vec::new();
+    encode_value(&mut out, &value.to_datum());
     Some(out)
 }

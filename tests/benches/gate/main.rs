@@ -92,7 +92,7 @@ fn plans(figures: &mut Figures) {
     for (name, plan) in plans::PLANS {
         let request = plans::request(plan(), ROWS);
         let ask =
-            || coprocessor::respond(&*reader, &request, &Options::default(), &Unlimited, &|| None);
+            || coprocessor::respond(&*reader, &request, Options::default(), &Unlimited, &|| None);
         let warm = ask().expect("memory does not fail");
         assert_eq!(warm.other_error, "");
         let count = allocations::count();

@@ -30,15 +30,11 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    pub(super) fn new(
-        request: &AnalyzeColumnsReq,
-        memory: &mut Memory<'_>,
-        go_compat: bool,
-    ) -> Result<Self> {
+    pub(super) fn new(request: &AnalyzeColumnsReq, memory: &mut Memory<'_>) -> Result<Self> {
         let depth = request.cmsketch_depth();
         let width = request.cmsketch_width();
         let has_counts = depth > 0 && width > 0;
-        let counts = has_counts.then(|| CountSketch::new(depth, width, memory, go_compat));
+        let counts = has_counts.then(|| CountSketch::new(depth, width, memory));
         let hashes_max = usize::try_from(request.sketch_size)
             .map_err(|_| Error::invalid("a sketch of a negative size"))?;
         Ok(Collector {
@@ -129,7 +125,7 @@ mod tests {
         let request =
             AnalyzeColumnsReq { sample_size: 1000, sketch_size: 10, ..Default::default() };
         let mut memory = Memory::new(1 << 20, &Unlimited);
-        let mut collector = Collector::new(&request, &mut memory, false).unwrap();
+        let mut collector = Collector::new(&request, &mut memory).unwrap();
         for value in 0..100_000_u32 {
             collector.push(&value.to_be_bytes(), &mut memory).unwrap();
         }

@@ -42,27 +42,25 @@ pub(crate) fn run(
     request: &AnalyzeReq,
     ranges: Ranges<'_>,
     memory: &mut Memory<'_>,
-    go_compat: bool,
 ) -> Result<Vec<u8>> {
     if request.tp == i32::from(AnalyzeType::TypeIndex) {
         let request = request.idx_req.as_ref();
         let request = request.ok_or_else(|| Error::invalid("no index to analyze"))?;
-        return Ok(index(request, ranges, memory, go_compat)?.encode_to_vec());
+        return Ok(index(request, ranges, memory)?.encode_to_vec());
     }
     let request = request.col_req.as_ref();
     let request = request.ok_or_else(|| Error::invalid("no columns to analyze"))?;
-    Ok(columns(request, ranges, memory, go_compat)?.encode_to_vec())
+    Ok(columns(request, ranges, memory)?.encode_to_vec())
 }
 
 fn index(
     request: &AnalyzeIndexReq,
     ranges: Ranges<'_>,
     memory: &mut Memory<'_>,
-    go_compat: bool,
 ) -> Result<AnalyzeIndexResp> {
     let mut histogram = Histogram::new(request.bucket_size);
     let mut sketch = match (request.cmsketch_depth, request.cmsketch_width) {
-        (Some(depth), Some(width)) => Some(CountSketch::new(depth, width, memory, go_compat)?),
+        (Some(depth), Some(width)) => Some(CountSketch::new(depth, width, memory)?),
         (_, None) | (None, _) => None,
     };
     let mut ranges = ranges.keys_only(true);
@@ -90,9 +88,8 @@ fn columns(
     request: &AnalyzeColumnsReq,
     ranges: Ranges<'_>,
     memory: &mut Memory<'_>,
-    go_compat: bool,
 ) -> Result<AnalyzeColumnsResp> {
-    let columns = table_columns(&request.columns_info, go_compat)?;
+    let columns = table_columns(&request.columns_info)?;
     let Some(first) = request.columns_info.first() else {
         return Err(Error::invalid("no columns to analyze"));
     };
@@ -100,7 +97,7 @@ fn columns(
     let skipped = usize::from(first.pk_handle);
     let mut collectors = columns[skipped..].iter();
     let mut collectors = collectors.try_fold(Vec::new(), |mut all, _| {
-        all.push(Collector::new(request, memory, go_compat)?);
+        all.push(Collector::new(request, memory)?);
         Ok::<_, Error>(all)
     })?;
     let used = vec![true; columns.len()];

@@ -59,30 +59,20 @@ impl DistinctSketch {
 #[derive(Debug)]
 pub(crate) struct CountSketch {
     rows: Vec<Vec<u32>>,
-    /// Whether the counters stay zero, which reproduces a bug of Go TinyKV.
-    is_broken: bool,
 }
 
 impl CountSketch {
-    pub(super) fn new(
-        depth: i32,
-        width: i32,
-        memory: &mut Memory<'_>,
-        go_compat: bool,
-    ) -> Result<Self> {
+    pub(super) fn new(depth: i32, width: i32, memory: &mut Memory<'_>) -> Result<Self> {
         let (Ok(depth), Ok(width)) = (usize::try_from(depth), usize::try_from(width)) else {
             return Err(Error::invalid("a sketch of a negative size"));
         };
         let row_bytes = size_of::<Vec<u32>>() + width.saturating_mul(size_of::<u32>());
         memory.take(depth.saturating_mul(row_bytes))?;
-        Ok(CountSketch { rows: vec![vec![0; width]; depth], is_broken: go_compat })
+        Ok(CountSketch { rows: vec![vec![0; width]; depth] })
     }
 
     /// Counts a value.
     pub(super) fn insert(&mut self, value: &[u8]) {
-        if self.is_broken {
-            return;
-        }
         let (mut hash, step) = hash128(value);
         for row in &mut self.rows {
             let width = row.len() as u64;
@@ -156,12 +146,12 @@ mod tests {
     fn sketch_size_is_validated() {
         let mut memory = Memory::new(1 << 20, &Unlimited);
         for (depth, width) in [(0, 5), (5, 0), (0, 0)] {
-            let mut sketch = CountSketch::new(depth, width, &mut memory, false).unwrap();
+            let mut sketch = CountSketch::new(depth, width, &mut memory).unwrap();
             sketch.insert(b"value");
             assert_eq!(sketch.into_message().rows.len(), usize::try_from(depth).unwrap());
         }
         for (depth, width) in [(-1, 5), (5, -1), (i32::MAX, i32::MAX), (i32::MAX, 0)] {
-            assert!(CountSketch::new(depth, width, &mut memory, false).is_err(), "{depth} {width}");
+            assert!(CountSketch::new(depth, width, &mut memory).is_err(), "{depth} {width}");
         }
     }
 }

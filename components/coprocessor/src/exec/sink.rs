@@ -133,7 +133,6 @@ impl<'p> Sink<'p> {
                 *left -= rows.len().min(*left);
             }
             Kind::Top { order, top } => {
-                top.set_by_length(session.go_compat());
                 let mut bytes = 0;
                 let evaluate = |item: &'p Order| {
                     let value = item.expr.evaluate(batch, rows, session)?;

@@ -25,8 +25,6 @@ pub(crate) struct Top {
     limit: usize,
     heap: Vec<Entry>,
     arrived: u64,
-    /// Whether strings are compared by their length, as in Go TinyKV.
-    by_length: bool,
 }
 
 /// A kept row.
@@ -40,12 +38,7 @@ struct Entry {
 impl Top {
     pub(super) fn new(descending: Vec<bool>, limit: u64) -> Self {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        Top { descending, limit, heap: Vec::new(), arrived: 0, by_length: false }
-    }
-
-    /// Sets whether strings are compared as in Go TinyKV.
-    pub(super) fn set_by_length(&mut self, by_length: bool) {
-        self.by_length = by_length;
+        Top { descending, limit, heap: Vec::new(), arrived: 0 }
     }
 
     /// Returns whether the limit is zero.
@@ -104,12 +97,7 @@ impl Top {
         right: impl Iterator<Item = DatumRef<'a>>,
     ) -> Ordering {
         for ((left, right), is_descending) in left.zip(right).zip(&self.descending) {
-            let order = match (left, right) {
-                (DatumRef::Bytes(left), DatumRef::Bytes(right)) if self.by_length => {
-                    left.len().cmp(&right.len())
-                }
-                (left, right) => left.compare(&right),
-            };
+            let order = left.compare(&right);
             let order = if *is_descending { order.reverse() } else { order };
             if order != Ordering::Equal {
                 return order;

@@ -22,8 +22,7 @@ impl Expr {
             Class::Int => panic!("integers are not converted to integers"),
             Class::Real => {
                 let reals = self.reals(batch, rows, session)?;
-                let convert = if session.go_compat() { bits_of_real } else { round_real };
-                map(batch.rows, rows, &reals, |value| Ok(value.map(convert)))
+                map(batch.rows, rows, &reals, |value| Ok(value.map(round_real)))
             }
             Class::Bytes => {
                 let strings = self.own_strings(batch, rows, session)?;
@@ -43,11 +42,7 @@ impl Expr {
         match class {
             Class::Int => {
                 let ints = self.ints(batch, rows, session)?;
-                let convert = match (session.go_compat(), self.ty.is_unsigned) {
-                    (true, _) => real_of_bits,
-                    (false, true) => real_of_unsigned,
-                    (false, false) => real_of_int,
-                };
+                let convert = if self.ty.is_unsigned { real_of_unsigned } else { real_of_int };
                 map(batch.rows, rows, &ints, |value| Ok(value.map(convert)))
             }
             Class::Real => panic!("floats are not converted to floats"),
@@ -144,14 +139,6 @@ fn parse<T: Copy + Default>(
         out.set(row, strings.get(row).map(&mut parse).transpose()?);
     }
     Ok(Values::Own(out))
-}
-
-fn bits_of_real(value: f64) -> i64 {
-    value.to_bits().cast_signed()
-}
-
-fn real_of_bits(value: i64) -> f64 {
-    f64::from_bits(value.cast_unsigned())
 }
 
 /// Narrows the value of a FLOAT column to `f32`, so that it is printed with fewer digits.

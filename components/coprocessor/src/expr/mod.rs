@@ -36,7 +36,7 @@ pub(crate) mod values;
 use std::borrow::Cow;
 
 use crate::column::Batch;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::types::{Class, Kind, Type};
 
 pub(crate) use build::Builder;
@@ -186,7 +186,6 @@ impl Expr {
         match &self.node {
             Node::Null => Ok(Values::Same(None)),
             Node::Int(value) => Ok(Values::Same(Some(*value))),
-            Node::Blob(_) if session.go_compat() => Ok(Values::Same(Some(0))),
             Node::Column(offset) if self.own_class() == Class::Int => {
                 Ok(Values::Borrowed(batch.columns[*offset].ints()))
             }
@@ -194,7 +193,6 @@ impl Expr {
                 call_ints(*function, arguments, batch, rows, session)
             }
             Node::Real(_) | Node::Text(_) | Node::Blob(_) | Node::Column(_) | Node::Call(..) => {
-                self.reject_other("Int", session)?;
                 self.convert_to_ints(self.own_class(), batch, rows, session)
             }
         }
@@ -207,7 +205,7 @@ impl Expr {
         rows: &[usize],
         session: &mut Session,
     ) -> Result<Values<'a, i64>> {
-        if self.own_class() == Class::Int || session.go_compat() {
+        if self.own_class() == Class::Int {
             return self.ints(batch, rows, session);
         }
         let values = self.reals(batch, rows, session)?;
@@ -225,7 +223,6 @@ impl Expr {
         match &self.node {
             Node::Null => Ok(Values::Same(None)),
             Node::Real(value) => Ok(Values::Same(Some(*value))),
-            Node::Blob(_) if session.go_compat() => Ok(Values::Same(Some(0.0))),
             Node::Column(offset) if self.own_class() == Class::Real => {
                 Ok(Values::Borrowed(batch.columns[*offset].reals()))
             }
@@ -233,7 +230,6 @@ impl Expr {
                 call_reals(*function, arguments, batch, rows, session)
             }
             Node::Int(_) | Node::Text(_) | Node::Blob(_) | Node::Column(_) | Node::Call(..) => {
-                self.reject_other("Real", session)?;
                 self.convert_to_reals(self.own_class(), batch, rows, session)
             }
         }
@@ -258,7 +254,6 @@ impl Expr {
                 call_strings(*function, arguments, batch, rows, session)
             }
             Node::Int(_) | Node::Real(_) | Node::Column(_) | Node::Call(..) => {
-                self.reject_other("String", session)?;
                 self.convert_to_strings(self.own_class(), batch, rows, session)
             }
         }
@@ -274,14 +269,6 @@ impl Expr {
             Node::Column(_) => self.ty.class().unwrap_or(Class::Int),
             Node::Call(function, _) => function.class(),
         }
-    }
-
-    /// When emulating Go TinyKV, rejects the conversion of a function's result, as it does.
-    fn reject_other(&self, asked: &'static str, session: &Session) -> Result<()> {
-        if session.go_compat() && matches!(self.node, Node::Call(..)) {
-            return Err(Error::WrongKind(asked));
-        }
-        Ok(())
     }
 }
 

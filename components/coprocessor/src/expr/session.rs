@@ -16,7 +16,6 @@ const WARNINGS_MAX: usize = 65_535;
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     flags: u64,
-    go_compat: bool,
     warnings: Vec<tipb::Error>,
 }
 
@@ -24,18 +23,6 @@ impl Session {
     /// Creates the session of a request with these flags.
     pub(crate) fn new(flags: u64) -> Self {
         Session { flags, ..Session::default() }
-    }
-
-    /// Sets whether to reproduce Go TinyKV's bugs, for differential tests.
-    #[must_use]
-    pub(crate) fn with_go_compat(mut self, go_compat: bool) -> Self {
-        self.go_compat = go_compat;
-        self
-    }
-
-    /// Returns whether to reproduce Go TinyKV's bugs.
-    pub(crate) fn go_compat(&self) -> bool {
-        self.go_compat
     }
 
     /// Returns whether functions get strings of type CHAR padded to their declared width.

@@ -130,7 +130,7 @@ impl Fixture {
     /// Sends a request that is cancelled immediately if `over` contains a reason.
     pub(super) fn ask_with(&self, request: &Request, over: Option<Interrupt>) -> Response {
         let reader = wait(self.kv.reader(&Context::default(), request.start_ts.into())).unwrap();
-        respond(&*reader, request, &self.options, &Unlimited, &|| over).unwrap()
+        respond(&*reader, request, self.options, &Unlimited, &|| over).unwrap()
     }
 
     /// Executes a plan.

@@ -189,7 +189,7 @@ fn exhausted_budget_returns_busy() {
         let ranges = vec![range(table::record_key(TABLE, 1), end)];
         let data = data.clone();
         let request = Request { tp: DAG, data, ranges, start_ts: 100, ..Request::default() };
-        respond(&*reader, &request, &Options::default(), &budget, &|| None)
+        respond(&*reader, &request, Options::default(), &budget, &|| None)
     };
     assert_eq!(ask(10, 10_000).unwrap().other_error, "");
     assert_eq!(steps.load(Ordering::Relaxed), 1, "a small response takes one step");
@@ -245,7 +245,7 @@ fn ranges_outside_the_region_cause_a_region_error() {
         let data = dag(vec![table_scan(&["id"])]).encode_to_vec().into();
         let ranges = vec![range];
         let request = Request { tp: DAG, data, ranges, start_ts: 100, ..Request::default() };
-        respond(&part, &request, &Options::default(), &Unlimited, &|| None)
+        respond(&part, &request, Options::default(), &Unlimited, &|| None)
     };
     for (start, end) in [(2, 5), (2, 3), (4, 5), (3, 4)] {
         assert_eq!(ask(start, end).unwrap().other_error, "", "{start} to {end}");

@@ -18,7 +18,6 @@
 //! | `... desc=1 rows="1,4" between=2,4 none=1 all=1 at=10 flags=2` | the ranges, the timestamp and the flags |
 //! | `analyze-index 1 buckets=256 depth=2 width=4`, `analyze id a buckets=256 samples=5` | collects statistics |
 //! | `raw 103 HEX` | sends a request of a type with this payload |
-//! | `go-compat on` | reproduces Go TinyKV's bugs from now on |
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -125,10 +124,6 @@ impl Runner for Script {
                 let ts = arguments.number("ts").expect("ts");
                 let ttl = arguments.number("ttl");
                 self.fixture.lock(key, primary, ts, ttl.unwrap_or(3000));
-                String::new()
-            }
-            "go-compat" => {
-                self.fixture.options.go_compat = true;
                 String::new()
             }
             "raw" => {

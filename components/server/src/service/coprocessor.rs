@@ -87,7 +87,7 @@ impl Handler for Request {
             // The plan keeps its slot until it ends, even if the client disconnects.
             let _running = running;
             let budget = |bytes| memory.acquire_bytes(bytes);
-            let result = respond(&*reader, &self, &Options::default(), &budget, &interrupt);
+            let result = respond(&*reader, &self, Options::default(), &budget, &interrupt);
             (result, memory)
         });
         let (result, memory) = plan.await.map_err(|panicked| thread_panicked(&panicked))?;
