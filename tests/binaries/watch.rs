@@ -8,8 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
-use proto::tinykvext::WatchRequest;
-use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings, binary, status_page};
@@ -17,7 +15,6 @@ use test_support::wait::eventually;
 use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Config, Event, MemoryQuota, Timestamp, Watch};
-use tonic::Code;
 
 use crate::gc::{channel, collect_garbage};
 
@@ -273,8 +270,8 @@ async fn competing_watches_wait_for_memory_unless_a_transaction_exceeds_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn grpc_and_the_command_line_deliver_the_same_changes() {
-    let mut cluster = Cluster::start(1, &Settings::default());
+async fn the_command_line_prints_changes() {
+    let cluster = Cluster::start(1, &Settings::default());
     let (client, start) = connect(&cluster).await;
     let first = commit(&client, &["fruit/apple"], "red").await.at;
 
@@ -292,12 +289,4 @@ async fn grpc_and_the_command_line_deliver_the_same_changes() {
     ctl.kill().unwrap();
     ctl.wait().unwrap();
     assert_eq!(line.unwrap().unwrap(), format!("{first}  put     fruit/apple  red"));
-
-    let mut store = TinyKvExtClient::new(channel(cluster.store_address(0)).await);
-    let request = WatchRequest { since: start.get(), ..WatchRequest::default() };
-    let mut stream = store.watch(request).await.unwrap().into_inner();
-    let response = stream.message().await.unwrap().unwrap();
-    assert_eq!((response.timestamp, &response.changes[0].value[..]), (first.get(), &b"red"[..]));
-    cluster.store(0).terminate();
-    assert_eq!(stream.message().await.unwrap_err().code(), Code::Unavailable);
 }

@@ -80,7 +80,7 @@ pub enum Class {
     Splits,
     /// Gets timestamps, lists and resolves locks, and deletes ranges, as servers do. This shows keys, but no values.
     Locks,
-    /// Reads the changes of a region. A store does so for the watches that it serves.
+    /// Reads the changes of a region. A store of version 0.4.0 does so for the watches that it serves.
     Changes,
     /// Compares and removes replicas and stores. A store does so when its files are corrupt.
     Repairs,

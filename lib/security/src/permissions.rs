@@ -80,7 +80,7 @@ fn tikv(method: &str) -> Option<Class> {
 
 fn store_extension(method: &str) -> Option<Class> {
     Some(match method {
-        "Watch" | "ScanChanges" | "CountRangeDeletes" => Class::Data,
+        "ScanChanges" | "CountRangeDeletes" => Class::Data,
         "RegionState" | "RaftState" | "StoreLoad" | "Probe" | "ListReplicas" => Class::Status,
         "BatchRaft" => Class::Raft,
         "ListUnlocked" => Class::Locks,

@@ -1,4 +1,4 @@
-//! The service `tinykvext.TinyKvExt`: administration of a single store, and the entry to [watches](super::watch).
+//! The service `tinykvext.TinyKvExt`: administration of a single store.
 //!
 //! A change of a region is a command that the router takes to the region's leader, as the commands of the scheduler
 //! are. The leader checks the epoch. So a tool can do nothing that the scheduler cannot do, and if both change a
@@ -16,7 +16,7 @@ use proto::kvrpcpb::Context;
 use proto::metapb::Peer;
 use proto::raft_serverpb::StoreIdent;
 use proto::raft_serverpb::{Done, PeerState, RaftApplyState};
-use proto::tinykvext::tiny_kv_ext_server::TinyKvExt;
+use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{
     BatchRaftMessage, ChangePeerRequest, ChangePeerResponse, ComputeHashRequest,
     ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, ListReplicasRequest,
@@ -24,7 +24,7 @@ use proto::tinykvext::{
     Progress, ProgressState, RaftStateRequest, RaftStateResponse, RegionLoad, RegionStateRequest,
     RegionStateResponse, Role, ScanChangesRequest, ScanChangesResponse, ScrubRequest,
     ScrubResponse, StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
-    TransferLeaderResponse, WatchRequest,
+    TransferLeaderResponse,
 };
 use raft::StateRole;
 use raft::progress::ProgressState as FollowerState;
@@ -37,10 +37,9 @@ use tonic::{Request, Response, Status, Streaming};
 use util::metrics::Counts;
 use util::reply::Reply;
 
-use super::ext_server::ExtServer;
 use super::limiter::bounded;
-use super::watch::WatchResponses;
 use super::{RpcResult, Service, context};
+use crate::config::MESSAGE_BYTES_MAX;
 use crate::respond::{ErrorResponse, Protocol, RequestError, data_loss, overloaded, region_error};
 
 /// Maximum number of region loads in a response.
@@ -51,9 +50,9 @@ const LOAD_KEYS_MAX: usize = 1 << 20;
 
 impl Service {
     /// Returns the gRPC service `tinykvext.TinyKvExt`.
-    pub fn into_ext_server(self) -> Bounded<ExtServer> {
+    pub fn into_ext_server(self) -> Bounded<TinyKvExtServer<Self>> {
         let limiter = Arc::clone(&self.limiter);
-        bounded(ExtServer::new(self), limiter)
+        bounded(TinyKvExtServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX), limiter)
     }
 
     /// Sends a command to a region, and waits for its result.
@@ -337,11 +336,5 @@ impl TinyKvExt for Service {
         request: Request<ScanChangesRequest>,
     ) -> RpcResult<ScanChangesResponse> {
         self.unary(Protocol::Tikv, request).await
-    }
-
-    type WatchStream = WatchResponses;
-
-    async fn watch(&self, request: Request<WatchRequest>) -> RpcResult<WatchResponses> {
-        self.serve_watch(request).await.map(Response::new)
     }
 }

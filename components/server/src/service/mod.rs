@@ -8,7 +8,7 @@
 //! | `delete_range`, `split` | the handlers that take several steps |
 //! | `limiter` | the limits on requests in progress |
 //! | `table` | the response type, the effect and the metric of each request |
-//! | `watch` | the changes of a region, and whole watches for clients without our library |
+//! | `watch` | the changes of a region, for watches and backups |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
 //! | `dialect` | the differences between client libraries |
 //! | `batch` | the same RPCs, many in each message of one stream |
@@ -25,7 +25,6 @@ mod batch;
 mod coprocessor;
 mod delete_range;
 mod dialect;
-mod ext_server;
 mod limiter;
 mod raw;
 mod read_pool;
@@ -65,7 +64,6 @@ pub use self::limiter::bounded;
 pub(crate) use self::read_pool::BlockingPool;
 pub use self::store::StoreHandle;
 use self::table::{RequestMetrics, RpcRequest};
-use self::watch::Watches;
 
 /// The state that all handlers share.
 #[derive(Clone)]
@@ -75,8 +73,6 @@ pub struct Service {
     plan_slots: Slots,
     /// The store of a cluster; `None` on a standalone node.
     store: Option<StoreHandle>,
-    /// Also `None` on a standalone node.
-    watches: Option<Watches>,
     disk: Arc<Disk>,
     metrics: RequestMetrics,
     limiter: Arc<Limiter>,
@@ -103,14 +99,12 @@ impl Service {
         let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
         let plan_slots = Slots::new();
-        let watches = store.as_ref().map(|store| Watches::new(&store.scheduler.stores, &limiter));
         let last_lock_scan = LastLockScan::default();
         Service {
             kv,
             failure,
             plan_slots,
             store,
-            watches,
             disk,
             metrics,
             limiter,
