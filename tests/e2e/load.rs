@@ -1,7 +1,6 @@
 //! Writes without pause, while every store is restarted.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
@@ -135,28 +134,11 @@ async fn a_cluster_is_upgraded_and_no_write_fails() {
     fixture.wait_for_replicas().await;
     let load = Load::start(&fixture.client);
     eventually("six regions", async || (fixture.regions().await.len() >= 6).then_some(())).await;
-    let label = fs::read_to_string(fixture.cluster.data_of(0).join("kv/ENGINE")).unwrap();
-    let written = if label == format!("kv {}\n", engine::FORMAT) {
-        for version in [own, earlier] {
-            fixture.cluster.use_binaries_in(version);
-            restart_one_by_one(&mut fixture.cluster, &load).await;
-        }
-        load.stop().await
-    } else {
-        let mut written = load.stop().await;
-        // A rolling upgrade is rejected, and leaves the directory to the earlier version.
-        fixture.cluster.stop_store(0);
-        let cluster = &mut fixture.cluster;
-        let reason = cluster.start_rejected_store(&cluster.data_of(0), cluster.store_address(0));
-        assert!(reason.contains("stop all stores and schedulers"), "{reason}");
-        cluster.start_store(0);
-        fixture.cluster.use_binaries_in(own);
-        restart_together(&mut fixture.cluster);
-        let load = Load::continue_after(&fixture.client, &written);
-        load.wait_for_writes(100).await;
-        written.extend(load.stop().await);
-        written
-    };
+    for version in [own, earlier] {
+        fixture.cluster.use_binaries_in(version);
+        restart_one_by_one(&mut fixture.cluster, &load).await;
+    }
+    let written = load.stop().await;
     fixture.expect_written(&written).await;
 }
 
@@ -170,11 +152,4 @@ async fn restart_one_by_one(cluster: &mut Cluster, load: &Load) {
         cluster.start_store(index);
         load.wait_for_writes(50).await;
     }
-}
-
-fn restart_together(cluster: &mut Cluster) {
-    (0..3).for_each(|index| cluster.stop_store(index));
-    cluster.stop_scheduler();
-    cluster.start_scheduler();
-    (0..3).for_each(|index| cluster.start_store(index));
 }

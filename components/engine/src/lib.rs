@@ -82,11 +82,8 @@ pub use testing::memory::Memory;
 /// number must also read the messages of the previous number. Then a cluster can be upgraded store by store. A version
 /// that cannot do so skips a number.
 ///
-/// Version 0.1.0 has the number 2, 0.2.0 has 10, 0.3.0 has 16, and 0.4.0 has 18. Builds from before this number report 0.
+/// The number has been 18 since version 0.4.0, and no older data is read.
 pub const FORMAT: u32 = 18;
-
-/// The oldest format whose data this version reads. Opening a directory for writing upgrades it to [`FORMAT`].
-pub const OLDEST_FORMAT: u32 = 10;
 
 #[cfg(test)]
 mod tests;

@@ -9,10 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::{Cf, Durability, Engine, WriteBatch};
 use parking_lot::RwLock;
-use prost::Message;
-use proto::mvccpb::KeyValue;
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::metadata::scan;
 
 /// The prefix of the keys that clients may use.
@@ -23,9 +21,6 @@ pub const CLIENT_PREFIX_END: &[u8] = b"/tidb0";
 
 /// The prefix of the keys in the engine.
 const PREFIX: &[u8] = b"k/";
-
-/// The prefix under which version 0.2.0 stored all versions of all keys, in the order of their revisions.
-const LEGACY_PREFIX: &[u8] = b"m/r";
 
 /// A key with its value.
 pub type Pair = (Bytes, Bytes);
@@ -40,7 +35,6 @@ pub struct KeySpace {
 impl KeySpace {
     /// Loads the keys from the engine.
     pub fn open(engine: Arc<dyn Engine>) -> Result<Self> {
-        import_legacy_keys(engine.as_ref())?;
         let mut pairs = BTreeMap::new();
         scan(engine.as_ref(), PREFIX, |key, value| {
             pairs.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
@@ -87,66 +81,4 @@ impl KeySpace {
 
 fn engine_key(key: &[u8]) -> Vec<u8> {
     [PREFIX, key].concat()
-}
-
-/// Converts the keys of version 0.2.0 that clients can still reach. The others stay on disk untouched.
-fn import_legacy_keys(engine: &dyn Engine) -> Result<()> {
-    let mut batch = WriteBatch::new();
-    scan(engine, LEGACY_PREFIX, |revision, value| {
-        let corrupt = |_| Error::Metadata("an etcd key cannot be read".to_owned());
-        let kv = KeyValue::decode(value).map_err(corrupt)?;
-        if !kv.key.starts_with(CLIENT_PREFIX) {
-            return Ok(());
-        }
-        batch.delete(Cf::Local, [LEGACY_PREFIX, revision].concat());
-        // Version 0 is a deletion. A key with a lease expires, because nobody can renew the lease.
-        if kv.version == 0 || kv.lease != 0 {
-            batch.delete(Cf::Local, engine_key(&kv.key));
-        } else {
-            batch.put(Cf::Local, engine_key(&kv.key), kv.value);
-        }
-        Ok(())
-    })?;
-    if !batch.is_empty() {
-        engine.write(&batch, Durability::Synced)?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use engine::{Faults, Faulty, Layout};
-
-    use super::*;
-
-    #[test]
-    fn keys_of_version_0_2_are_imported_once() {
-        let engine = Arc::new(Faulty::new(Layout::Raft, Arc::new(Faults::default())));
-        let history = [
-            ("/tidb/kept", "old", 1, 0),
-            ("/tidb/deleted", "old", 1, 0),
-            ("/tidb/leased", "old", 1, 7),
-            ("/foreign", "old", 1, 0),
-            ("/tidb/kept", "new", 2, 0),
-            ("/tidb/deleted", "", 0, 0),
-        ];
-        let mut batch = WriteBatch::new();
-        for (revision, (key, value, version, lease)) in (2_u64..).zip(history) {
-            let kv = KeyValue {
-                key: key.into(),
-                value: value.into(),
-                version,
-                lease,
-                ..KeyValue::default()
-            };
-            let position = [LEGACY_PREFIX, &revision.to_be_bytes(), &[0; 4]].concat();
-            batch.put(Cf::Local, position, kv.encode_to_vec());
-        }
-        engine.write(&batch, Durability::Synced).unwrap();
-
-        let space = KeySpace::open(engine.clone()).unwrap();
-        assert_eq!(space.delete_range(b"/", b"0").unwrap(), [("/tidb/kept".into(), "new".into())]);
-        let reopened = KeySpace::open(Arc::new(engine.crash(0))).unwrap();
-        assert_eq!(reopened.range(b"/", b"0"), []);
-    }
 }

@@ -79,8 +79,6 @@ const IDS: &str = "alloc_id";
 const SAFE_POINT: &str = "gc/safe_point";
 const REQUESTED: &str = "gc/requested";
 const SERVICE_SAFE_POINTS: &str = "gc/services/";
-/// Version 0.2.0 kept all service safe points in this record.
-pub(crate) const LEGACY_SERVICE_SAFE_POINTS: &str = "gc/named_holds";
 const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
 const TOKENS: &str = "tokens/";
@@ -145,8 +143,6 @@ pub struct Loaded {
     pub requested: u64,
     /// The service safe points.
     pub service_safe_points: ServiceSafePoints,
-    /// Whether some of them are still in the record of version 0.2.0.
-    pub has_legacy_record: bool,
     /// The cluster, if it has been bootstrapped.
     pub cluster: Option<Cluster>,
     /// All stores.
@@ -173,14 +169,6 @@ impl Loaded {
             IDS => self.ids = number()?,
             SAFE_POINT => self.safe_point = number()?,
             REQUESTED => self.requested = number()?,
-            LEGACY_SERVICE_SAFE_POINTS => {
-                self.has_legacy_record = true;
-                let mut rest = value;
-                while !rest.is_empty() {
-                    let point = Hold::decode_length_delimited(&mut rest).map_err(|_| bad())?;
-                    self.service_safe_points.insert(point);
-                }
-            }
             name if name.starts_with(SERVICE_SAFE_POINTS) => {
                 self.service_safe_points.insert(Hold::decode(value).map_err(|_| bad())?);
             }
@@ -419,7 +407,6 @@ mod tests {
             time: TimeRecord::default(),
             settings: [(MAX_REPLICAS.to_owned(), "3".to_owned())].into(),
             service_safe_points,
-            has_legacy_record: false,
             cluster,
             stores,
             tokens,
@@ -427,24 +414,6 @@ mod tests {
         assert_eq!(metadata.load().unwrap(), expected);
         assert_eq!(metadata.owner().unwrap(), Some((123, Backend::External)));
         assert!(metadata.load_regions().unwrap().is_empty(), "regions are written without a sync");
-    }
-
-    #[test]
-    fn service_safe_points_of_version_0_2_yield_to_their_own_records() {
-        let point = |name: &str, timestamp| Hold {
-            name: name.to_owned(),
-            timestamp,
-            ends: 9,
-            ..Hold::default()
-        };
-        let legacy =
-            [point("a", 1), point("b", 2)].map(|it| it.encode_length_delimited_to_vec()).concat();
-        let renewed = Record::ServiceSafePoint(point("a", 3));
-        let mut loaded = Loaded::default();
-        loaded.add(LEGACY_SERVICE_SAFE_POINTS, &legacy).unwrap();
-        loaded.add(&renewed.name(), &renewed.value().unwrap()).unwrap();
-        assert!(loaded.has_legacy_record && *renewed.name() > *LEGACY_SERVICE_SAFE_POINTS);
-        assert!(loaded.service_safe_points.valid(0).eq(&[point("b", 2), point("a", 3)]));
     }
 
     #[test]

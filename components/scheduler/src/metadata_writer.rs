@@ -24,10 +24,7 @@ use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
 use crate::gc::Rounds;
 use crate::id::Ids;
-use crate::metadata::{
-    EngineMetadataStore, LEGACY_SERVICE_SAFE_POINTS, MAX_REPLICAS, MetadataStore, RECORDS_MAX,
-    Record,
-};
+use crate::metadata::{EngineMetadataStore, MAX_REPLICAS, MetadataStore, RECORDS_MAX, Record};
 use crate::state::State;
 use crate::time::LeaderTime;
 use crate::tso::Time;
@@ -146,12 +143,6 @@ impl MetadataWriter {
         let time = time_of_day.earliest();
         *self.state.leader_time() = LeaderTime::new(loaded.time, time_of_day);
         self.settings.set_overrides(loaded.settings);
-        if loaded.has_legacy_record {
-            let points = loaded.service_safe_points.valid(time.wall_ms / 1000).cloned();
-            let mut records: Vec<_> = points.map(Record::ServiceSafePoint).collect();
-            records.push(Record::Removed(LEGACY_SERVICE_SAFE_POINTS.to_owned()));
-            self.save_in_parts(&records)?;
-        }
         let mut ids = Ids::after(loaded.ids);
         let ids_end = ids.next_batch(1).expect("nothing is reserved yet");
         let window = self.state.tso().first_window(loaded.timestamp, time);

@@ -11,17 +11,6 @@ use util::worker::Panicked;
 /// Why a node stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// A running store has an incompatible format version.
-    #[error(
-        "store {store} is running a version with format {format}, which cannot run beside this one; nothing has changed: \
-         start the version of store {store}, or stop all stores and schedulers before you upgrade them"
-    )]
-    IncompatibleStore {
-        /// The id of the other store.
-        store: StoreId,
-        /// Its format.
-        format: u32,
-    },
     /// The data directory is a copy of that of a running store.
     #[error(
         "the data directory is a clone of that of store {store}, which is running at {original}; to add a store, start \

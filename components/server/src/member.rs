@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Engine, Engines, Instrumented, OpenMode};
-use proto::metapb::{Peer, Store};
+use proto::metapb::Peer;
 use proto::{RegionId, StoreId};
 use raftstore::snapshot::SnapManager;
 use raftstore::{
     Admin, Command, CommandResult, Header, Node, ReadDelegate, Router, SchedulerClient, Setup,
 };
-use rpc::Cluster as _;
 use security::Security;
 use slog::{Logger, info, warn};
 use storage::{GcWorker, Replicated};
@@ -86,7 +85,6 @@ impl Member {
         log: &Logger,
     ) -> Result<(Member, Replicated), NodeError> {
         let ClusterContext { address, security, scheduler, runtime } = context;
-        reject_incompatible_stores(address, &scheduler)?;
         let engines = open_engines(config, registry)?;
         let scrubber = Scrubber::new(config, &engines.kv, &scheduler.failure);
         let cluster = scheduler.cluster();
@@ -346,34 +344,6 @@ async fn repeat(
             return scheduler.failure.report(&error.to_string());
         }
     }
-}
-
-/// Fails if a store of an incompatible version is running. The scheduler checks this as well, but only after the
-/// directory has been upgraded, and only for the stores that have reported since its own start.
-fn reject_incompatible_stores(
-    address: &str,
-    scheduler: &SchedulerAdapter,
-) -> Result<(), NodeError> {
-    let is_incompatible = |store: &Store| !store.is_compatible_with(engine::FORMAT);
-    let find_running = async {
-        let stores = scheduler.client.stores(false).await.ok()?;
-        for store in stores.iter().filter(|it| is_incompatible(it) && it.address != address) {
-            if !scheduler.stores.admin().responds(StoreId::new(store.id)).await {
-                continue;
-            }
-            // The store may have been upgraded meanwhile, so its record is read again.
-            let current = scheduler.client.store(StoreId::new(store.id)).await;
-            if current.ok().flatten().is_none_or(|store| is_incompatible(&store)) {
-                let format = store.format;
-                return Some(NodeError::IncompatibleStore {
-                    store: StoreId::new(store.id),
-                    format,
-                });
-            }
-        }
-        None
-    };
-    scheduler.run_until_closed(find_running).flatten().map_or(Ok(()), Err)
 }
 
 fn open_engines(config: &Config, registry: &Registry) -> Result<Engines, NodeError> {

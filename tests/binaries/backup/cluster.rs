@@ -253,23 +253,6 @@ async fn both_kinds_of_keys_are_restored_whatever_the_boundaries() {
     assert_eq!(read(&other).await, read(&client).await);
 }
 
-/// The binaries of 0.1.0 have written these backups.
-#[tokio::test(flavor = "multi_thread")]
-async fn backups_of_the_first_version_are_restored() {
-    let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binaries/backup/0.1.0");
-    let pairs = |all: [(&'static str, &'static str); 2]| {
-        all.map(|(key, value)| (Bytes::from(key), Bytes::from(value)))
-    };
-    let (_cluster, client) = start().await;
-    let over = Options { into_existing: true, ..Options::default() };
-    restore_from(&client, &home.join("raw"), over).await.unwrap();
-    restore_from(&client, &home.join("full"), over).await.unwrap();
-    assert_eq!(read(&client).await, pairs([("a", "1"), ("b", "2")]));
-    assert_eq!(restore_from(&client, &home.join("incremental"), over).await.unwrap().backups, 2);
-    assert_eq!(read(&client).await, pairs([("b", "2"), ("c", "3")]));
-    assert_eq!(client.raw().scan(..).limit(9).await.unwrap(), pairs([("a", "x"), ("r", "y")]));
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn an_earlier_state_is_saved_until_the_garbage_collection_removes_it() {
     let home = tempfile::tempdir().unwrap();

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tinykv_client::{Client, Raw, Snapshot, Timestamp};
 
 use crate::data_file::Pair;
-use crate::{Error, Result, marker};
+use crate::{Result, marker};
 
 /// The number of regions in one request to the scheduler.
 const REGIONS_PAGE: u32 = 1024;
@@ -31,18 +31,6 @@ pub(crate) async fn has_keys_at(client: &Client, at: Timestamp) -> Result<bool> 
     let first = client.snapshot(at).scan(..).limit(2).await?;
     Ok(first.iter().any(|(key, _)| *key != marker::KEY)
         || !client.raw().scan(..).limit(1).await?.is_empty())
-}
-
-/// Fails for a 0.1.0 cluster, whose raw scans also return MVCC records. Its scheduler cannot list service safe points.
-pub(crate) async fn check_version(client: &Client) -> Result<()> {
-    match client.scheduler().service_safe_points().await {
-        Ok(_) => Ok(()),
-        Err(error) if error.is_retryable() => Err(error.into()),
-        Err(error) => Err(Error::rejected(
-            error.to_string(),
-            "if the cluster runs version 0.1.0, use the tinykv-ctl of that version",
-        )),
-    }
 }
 
 /// Returns the range of the transactional keys between two region boundaries, or `None` if no such key can be there.

@@ -265,9 +265,9 @@ pub(crate) fn open(location: &Location) -> Result<Manifest> {
             format!("the file {manifest} is corrupt"),
             "use another copy of the backup",
         ),
-        Unreadable::Newer(version) => Error::rejected(
-            format!("the backup has the format {version}, which this binary is too old for"),
-            "restore it with the version of tinykv-ctl that wrote it, or a newer one",
+        Unreadable::OtherFormat(version) => Error::rejected(
+            format!("the backup has the format {version}, which this binary does not read"),
+            "restore it with the version of tinykv-ctl that wrote it",
         ),
     })
 }

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use bytes::Bytes;
 use tinykv_client::Client;
 
-use crate::cluster::{Source, check_version};
+use crate::cluster::Source;
 use crate::pages::{PAGE_BYTES, Pages, explain};
 use crate::service_safe_point::{LEASE, ServiceSafePoint};
 use crate::{Error, Kind, Progress, Report, Result, line, marker};
@@ -27,7 +27,6 @@ pub async fn export(
     out: &mut (dyn Write + Send),
     progress: Progress<'_>,
 ) -> Result<u64> {
-    check_version(client).await?;
     let timestamp = client.timestamp().await?;
     let service_safe_point = ServiceSafePoint::of_export(client, timestamp);
     // The limit on service safe points may be reached. A short export needs none.

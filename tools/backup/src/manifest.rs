@@ -6,8 +6,6 @@
 //! ```
 //!
 //! The first line has this form in all versions. So an older binary can tell a newer manifest from a corrupt one.
-//!
-//! TinyKV 0.1.0 wrote the version 1 for a full backup, and 2 for an incremental one. These have one kind of keys.
 
 use std::ops::Not;
 
@@ -15,8 +13,6 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 use proto::region::is_before_end;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-
-use crate::Kind;
 
 /// The version of the format.
 pub const VERSION: u32 = 3;
@@ -27,10 +23,7 @@ const VERSION_BEGUN: u32 = 0;
 /// What a backup contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The kind of all keys in the versions 1 and 2. It is a part of their ids.
-    #[serde(default, rename = "kind", skip_serializing_if = "Option::is_none")]
-    pub legacy_kind: Option<Kind>,
-    /// The generation of the last `recover` before the backup, or zero. The versions 1 and 2 do not record it.
+    /// The generation of the last `recover` before the backup, or zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<u64>,
     /// The cluster's count of range deletes before the backup.
@@ -178,8 +171,8 @@ impl<'de> Deserialize<'de> for Key {
 pub enum Unreadable {
     /// It is corrupt.
     Corrupt,
-    /// A newer binary has written it, in this format version.
-    Newer(u32),
+    /// It has this format version, which is older or newer.
+    OtherFormat(u32),
 }
 
 impl Manifest {
@@ -212,12 +205,7 @@ impl Manifest {
 
     /// Returns the text of the manifest.
     pub fn to_text(&self) -> String {
-        let version = match (self.legacy_kind, &self.since) {
-            (None, _) => VERSION,
-            (Some(_), None) => 1,
-            (Some(_), Some(_)) => 2,
-        };
-        to_text(version, self)
+        to_text(VERSION, self)
     }
 
     /// Reads the text of a manifest.
@@ -226,17 +214,13 @@ impl Manifest {
         let version = line.split(' ').nth(1).and_then(|version| version.parse().ok());
         let version: u32 = version.ok_or(Unreadable::Corrupt)?;
         // Comparing the text instead of the numbers also finds a corrupt digit that has the same value.
-        if line != first_line(version, rest) {
+        if line != first_line(version, rest) || version == VERSION_BEGUN {
             return Err(Unreadable::Corrupt);
         }
-        if version > VERSION {
-            return Err(Unreadable::Newer(version));
+        if version != VERSION {
+            return Err(Unreadable::OtherFormat(version));
         }
-        let mut manifest: Self = serde_json::from_str(rest).map_err(|_| Unreadable::Corrupt)?;
-        for file in &mut manifest.files {
-            file.is_raw |= manifest.legacy_kind == Some(Kind::Raw);
-        }
-        Ok(manifest)
+        serde_json::from_str(rest).map_err(|_| Unreadable::Corrupt)
     }
 }
 

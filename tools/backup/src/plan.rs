@@ -13,7 +13,7 @@ use rpc::admin::Losses;
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
-use crate::cluster::{Source, check_version};
+use crate::cluster::Source;
 use crate::location::Location;
 use crate::manifest::{Base, Checkpoint};
 use crate::service_safe_point::{CHAIN, RESUMABLE, ServiceSafePoint};
@@ -57,7 +57,6 @@ pub(crate) struct Plan {
 impl Plan {
     /// Returns the plan of a full backup of the current state, without a service safe point.
     async fn full(client: &Client) -> Result<Self> {
-        check_version(client).await?;
         let losses = client.admin().losses().await?;
         let timestamp = client.timestamp().await?;
         let client = client.clone();
@@ -170,9 +169,6 @@ impl Plan {
 
     /// Returns why this backup cannot build on the files of an earlier one.
     fn blocker(&self, earlier: &Manifest, corrupt: &[Corrupt]) -> Option<String> {
-        if earlier.recovery.is_none() {
-            return Some("an older version has written the earlier files".to_owned());
-        }
         if earlier.recovery != Some(self.losses.recovery) {
             return Some("the cluster was recovered after the earlier files".to_owned());
         }

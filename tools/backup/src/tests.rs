@@ -165,7 +165,7 @@ fn a_directory_that_disappears_is_an_error() {
 fn a_manifest_of_a_newer_version_is_rejected() {
     let home = tempfile::tempdir().unwrap();
     fs::write(home.path().join("manifest"), with_newer_version("a form\nthat is unknown")).unwrap();
-    assert!(rejection(open(&at(home.path()))).contains("too old for"));
+    assert!(rejection(open(&at(home.path()))).contains("does not read"));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use super::{OpenMode, synced};
-use crate::{Error, FORMAT, Layout, OLDEST_FORMAT, Result};
+use crate::{Error, FORMAT, Layout, Result};
 
 /// A file that every RocksDB directory contains.
 const CURRENT: &str = "CURRENT";
@@ -72,11 +72,10 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
     if !holds_engine && mode == OpenMode::MustExist {
         return Err(reject("it holds no engine; check the path".to_owned()));
     }
-    let is_new = !holds_engine && label(path)?.is_empty();
-    // From now on an older version must reject the directory.
-    if is_new || check_label(path, layout)? < FORMAT {
+    if !holds_engine && label(path)?.is_empty() {
         write_label(path, layout)?;
     }
+    check_label(path, layout)?;
     Ok(holds_engine)
 }
 
@@ -105,23 +104,21 @@ pub(super) fn write_label(path: &Path, layout: Layout) -> Result<()> {
     write().map_err(|source| Error::io(path, "writing the file ENGINE", source))
 }
 
-/// Checks that this version can read an engine, and returns its format.
-pub(super) fn check_label(path: &Path, layout: Layout) -> Result<u32> {
+/// Checks that this version can read an engine.
+pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
     let label = label(path)?;
-    // Older builds wrote only the name.
     let (name, format) = label.split_once(' ').unwrap_or((&label, "0"));
     let reason = if name.is_empty() {
         "it has no valid file ENGINE, so it is damaged or belongs to another application; check the path".to_owned()
     } else if name != layout.name() {
         format!("it holds the {name} engine, not the {} engine; check the path", layout.name())
-    } else if format.parse().is_ok_and(|format: u32| format < OLDEST_FORMAT) {
+    } else if format.parse().is_ok_and(|format: u32| format < FORMAT) {
         format!(
-            "its data has the old format {format}, and this version of TinyKV reads format {FORMAT}; start the \
-             version that wrote the data, copy the data with its `tinykv-ctl backup`, and restore the copy into a new \
-             cluster"
+            "its data has the old format {format}, and this version of TinyKV reads format {FORMAT}; upgrade the \
+             version that wrote the data to 0.4.0 first"
         )
-    } else if let Ok(readable @ ..=FORMAT) = format.parse() {
-        return Ok(readable);
+    } else if format.parse() == Ok(FORMAT) {
+        return Ok(());
     } else {
         format!(
             "its data has the newer format {format}, and this version of TinyKV reads format {FORMAT}; install the \

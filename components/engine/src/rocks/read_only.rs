@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::open::{Attempt, Opener};
 use super::{Opened, Recovery, Rocks, directory, manifest};
-use crate::{Config, Damage, Engines, Error, FORMAT, Layout, Result};
+use crate::{Config, Damage, Engines, Error, Layout, Result};
 
 /// The file that RocksDB locks for a writer.
 const LOCK: &str = "LOCK";
@@ -34,11 +34,7 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
         let reason = "it holds no engine; name the directory that a store was started with";
         return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
     }
-    if directory::check_label(path, layout)? < FORMAT {
-        // It lacks a column family, which only a writer can create.
-        let reason = "an older version has written it; start the store once, or use the tinykv-ctl of that version";
-        return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
-    }
+    directory::check_label(path, layout)?;
     let lock = lock(path)?;
     manifest::verify(path)?;
     let recovery = match layout {

@@ -87,11 +87,7 @@ fn a_directory_that_cannot_be_used_is_rejected_with_advice() {
         (dir("empty"), OpenMode::MustExist, "holds no engine"),
         (dir("raft"), OpenMode::CreateIfMissing, "it holds the raft engine"),
         (dir("nameless"), OpenMode::CreateIfMissing, "belongs to another application"),
-        (
-            dir("unnumbered"),
-            OpenMode::CreateIfMissing,
-            "copy the data with its `tinykv-ctl backup`",
-        ),
+        (dir("unnumbered"), OpenMode::CreateIfMissing, "to 0.4.0 first"),
         (dir("old"), OpenMode::MustExist, "its data has the old format 2"),
         (dir("new"), OpenMode::CreateIfMissing, "newer format 99"),
     ];
@@ -255,16 +251,6 @@ fn interrupted_creation_resumes() {
     fs::write(home.path().join("ENGINE"), format!("kv {FORMAT}\n")).unwrap();
     let engine = open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap();
     assert_eq!(engine.get(Cf::Write, b"key").unwrap(), None);
-}
-
-#[test]
-fn a_directory_of_the_oldest_readable_format_is_upgraded() {
-    let home = tempfile::tempdir().unwrap();
-    drop(open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap());
-    let label = home.path().join("ENGINE");
-    fs::write(&label, "kv 10\n").unwrap();
-    drop(open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap());
-    assert_eq!(fs::read_to_string(label).unwrap(), format!("kv {FORMAT}\n"));
 }
 
 /// Flips one byte in every section of an SST file. Each read returns the right value, or an error

@@ -61,10 +61,6 @@ impl Snapshot {
                 snapshot.reports.insert(name.to_owned(), report);
             } else if name == REJECTED {
                 rejected = unseal(&kv.value).map_or(0, |term| term.writes);
-            } else if name == TERM && kv.lease != 0 {
-                // A scheduler of version 0.3.0 leads, until etcd removes this key.
-                snapshot.term.leader = Member::decode(kv.value.clone()).ok();
-                snapshot.term.lease_ms = u64::MAX;
             } else if name == TERM {
                 snapshot.term = unseal(&kv.value).ok_or(Error::MetadataDamaged)?;
                 snapshot.sealed = Some(kv.value.clone());
@@ -75,7 +71,7 @@ impl Snapshot {
         let checksum =
             snapshot.records.iter().fold(0, |sum, (name, value)| sum ^ checksum(name, value));
         if snapshot.sealed.is_none() && !snapshot.records.contains_key(WRITES) {
-            // The cluster is new, or has just been upgraded.
+            // The cluster is new.
             snapshot.term.checksum = checksum;
         }
         let is_intact = snapshot.term.checksum == checksum
