@@ -75,6 +75,7 @@ const ON_TOP: &[&str] = &[
     "judge",
     "my-kv",
     "my-raft",
+    "settings",
     "sim",
     "skeleton",
     "test-support",

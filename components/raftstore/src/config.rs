@@ -62,6 +62,7 @@ pub struct Config {
     /// How often a store deletes snapshots that are no longer needed.
     pub snapshot_gc_period: Period,
     /// Maximum time that a received snapshot waits for its installation. After it, the store deletes the snapshot.
+    #[serde(skip)]
     pub snapshot_age_max: Period,
     /// Maximum disk space of all snapshots of a store. Half of it is reserved for snapshots from other stores. Further
     /// snapshots must wait.
@@ -95,6 +96,7 @@ pub struct Config {
     pub lease_reads: bool,
     /// Whether followers learn the commit of a write from the next append or heartbeat. `false` means that the leader
     /// tells them immediately, which takes up to twice as many messages.
+    #[serde(skip)]
     pub defer_commit: bool,
 }
 

@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
 use server_common::listen_address;
-use util::settings::Retired;
 use util::units::{ByteSize, Period};
 
 use crate::{gc, schedule};
@@ -329,13 +328,6 @@ impl server_common::arguments::Config for Config {
          Without arguments, the scheduler listens on http://127.0.0.1:2379 and keeps its data in \
          ./default.tinyscheduler. Long flags may also be written with one dash: -data-dir=sched.";
     const VARIABLES: &'static str = "TINYSCHEDULER_";
-    const RETIRED: &'static [Retired] = &[
-        Retired::Renamed { from: "limits.calls", to: "limits.requests" },
-        Retired::Removed("meta.quota"),
-        Retired::Removed("meta.history"),
-        Retired::Removed("limits.watchers"),
-        Retired::Removed("limits.leases"),
-    ];
     type Flags = Flags;
 
     fn validate(&self) -> Vec<String> {

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
 use server_common::listen_address;
-use util::settings::Retired;
 use util::units::{ByteSize, Period};
 
 use crate::labels::Labels;
@@ -211,15 +210,6 @@ impl server_common::arguments::Config for Config {
          joins the cluster of the scheduler at 127.0.0.1:2379. Long flags may also be written with \
          one dash: -path=data.";
     const VARIABLES: &'static str = "TINYKV_";
-    const RETIRED: &'static [Retired] = &[
-        Retired::Renamed { from: "limits.calls", to: "limits.requests" },
-        Retired::Renamed { from: "hot-regions.calls", to: "hot-regions.qps-threshold" },
-        Retired::Renamed {
-            from: "raftstore.snapshots-at-once",
-            to: "raftstore.snapshot-concurrency",
-        },
-        Retired::Renamed { from: "raftstore.sleep-after", to: "raftstore.hibernate-after" },
-    ];
     type Flags = Flags;
 
     fn validate(&self) -> Vec<String> {

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
 use server_common::listen_address;
-use util::settings::Retired;
 use util::units::ByteSize;
 
 /// The settings of a gateway. Every field is a setting of the same name in kebab case.
@@ -87,8 +86,6 @@ impl server_common::arguments::Config for Config {
          Without arguments, the gateway listens on 127.0.0.1:2383, and connects to the cluster of the scheduler at \
          127.0.0.1:2379. Long flags may also be written with one dash: -addr=127.0.0.1:80.";
     const VARIABLES: &'static str = "TINYGATEWAY_";
-    const RETIRED: &'static [Retired] =
-        &[Retired::Renamed { from: "limits.calls", to: "limits.requests" }];
     type Flags = Flags;
 
     fn validate(&self) -> Vec<String> {

@@ -16,10 +16,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use util::flags::with_two_dashes;
 use util::log;
-use util::settings::{Origin, Retired, Settings, SettingsError};
+use util::settings::{Origin, Settings, SettingsError};
 
 /// The environment variable with which Go TinyKV sets the log level.
 pub const LOG_LEVEL: &str = "LOG_LEVEL";
+
+/// The settings of the previous version that no longer exist. A server ignores them with a warning.
+const REMOVED: &[&str] = &[
+    "log.queue",
+    "log.repeats.count",
+    "log.repeats.period",
+    "raftstore.defer-commit",
+    "raftstore.snapshot-age-max",
+];
 
 /// The settings of a binary. Every field is a setting of the same name in kebab case.
 pub trait Config: Default + Serialize + DeserializeOwned {
@@ -29,8 +38,6 @@ pub trait Config: Default + Serialize + DeserializeOwned {
     const ABOUT: &'static str;
     /// The prefix of the environment variables that are settings.
     const VARIABLES: &'static str;
-    /// The settings of earlier versions that no longer exist.
-    const RETIRED: &'static [Retired] = &[];
     /// The binary's own flags.
     type Flags: Flags;
 
@@ -182,7 +189,7 @@ pub fn read<C: Config>(
 ) -> Result<Action<C>, ArgumentsError> {
     let matches = command::<C>().try_get_matches_from(with_two_dashes(arguments))?;
     let CommandLine { command, own, common } = CommandLine::<C::Flags>::from_arg_matches(&matches)?;
-    let mut settings = Settings::defaults(&C::default()).with_retired(C::RETIRED);
+    let mut settings = Settings::defaults(&C::default()).with_removed(REMOVED);
     if let Some(path) = &common.config {
         settings.merge_file(path)?;
     }

@@ -78,6 +78,9 @@ pub fn entry<C: Config + 'static, E: Display>(
     for name in unknown {
         warn!(log.logger(), "unknown environment variable ignored"; "name" => name);
     }
+    for name in settings.ignored() {
+        warn!(log.logger(), "a setting no longer exists, and is ignored"; "name" => name);
+    }
     let about = About::new::<C>(settings, log.level().clone());
     let served = serve(&config, &about, log.logger());
     if let Some(arguments) = about.restart.get() {

@@ -18,7 +18,7 @@
 //! error that suggests the most similar name. Therefore every setting has a value; an empty text
 //! means that an optional value is not set.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -58,37 +58,6 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A setting of an earlier version that no longer exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retired {
-    /// The setting has another name now.
-    Renamed {
-        /// The old name.
-        from: &'static str,
-        /// The new name.
-        to: &'static str,
-    },
-    /// The feature of the setting with this name was removed.
-    Removed(&'static str),
-}
-
-impl Retired {
-    fn name(self) -> &'static str {
-        match self {
-            Retired::Renamed { from: name, .. } | Retired::Removed(name) => name,
-        }
-    }
-}
-
-impl fmt::Display for Retired {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Retired::Renamed { from, to } => write!(f, "the setting {from} is now called {to}"),
-            Retired::Removed(name) => write!(f, "the setting {name} no longer exists; remove it"),
-        }
-    }
-}
-
 /// Why settings cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
@@ -110,9 +79,6 @@ pub enum SettingsError {
         /// The most similar name that exists.
         nearest: Option<String>,
     },
-    /// A layer contains a setting of an earlier version.
-    #[error("{0} ({1})")]
-    Retired(Retired, Origin),
     /// A value is not valid for its setting.
     #[error("{name} cannot be {value} ({origin}): {reason}")]
     Unfit {
@@ -138,20 +104,27 @@ pub struct Settings {
     table: Table,
     /// The origin of every value that is not a default.
     origins: BTreeMap<String, Origin>,
-    retired: &'static [Retired],
+    removed: &'static [&'static str],
+    /// The removed settings that some layer has tried to set.
+    ignored: BTreeSet<String>,
 }
 
 impl Settings {
     /// Creates the settings with the defaults of `config`.
     pub fn defaults<T: Serialize>(config: &T) -> Settings {
         let table = Table::try_from(config).expect("a configuration is a table of plain values");
-        Settings { defaults: table.clone(), table, origins: BTreeMap::new(), retired: &[] }
+        Settings { defaults: table.clone(), table, ..Settings::default() }
     }
 
-    /// Rejects these settings with an error that says what has become of them.
+    /// Ignores these settings of earlier versions, so that an upgraded server starts with its old file.
     #[must_use]
-    pub fn with_retired(self, retired: &'static [Retired]) -> Settings {
-        Settings { retired, ..self }
+    pub fn with_removed(self, removed: &'static [&'static str]) -> Settings {
+        Settings { removed, ..self }
+    }
+
+    /// Returns the removed settings that were ignored.
+    pub fn ignored(&self) -> &BTreeSet<String> {
+        &self.ignored
     }
 
     /// Reads the settings of a file, which replace earlier values.
@@ -177,13 +150,8 @@ impl Settings {
         prefix: &str,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Vec<String>, SettingsError> {
-        let retired = self.retired.iter().map(|retired| retired.name().to_owned());
-        let names: BTreeMap<String, String> = self
-            .names()
-            .into_iter()
-            .chain(retired)
-            .map(|name| (variable(prefix, &name), name))
-            .collect();
+        let names: BTreeMap<String, String> =
+            self.names().into_iter().map(|name| (variable(prefix, &name), name)).collect();
         let mut unknown = Vec::new();
         for (variable, text) in variables {
             match names.get(&variable) {
@@ -251,8 +219,9 @@ impl Settings {
     }
 
     fn set_value(&mut self, name: &str, value: Value, origin: Origin) -> Result<(), SettingsError> {
-        if let Some(&retired) = self.retired.iter().find(|retired| retired.name() == name) {
-            return Err(SettingsError::Retired(retired, origin));
+        if self.removed.contains(&name) && origin != Origin::Change {
+            self.ignored.insert(name.to_owned());
+            return Ok(());
         }
         let Some(slot) = self.value_mut(name) else {
             let nearest = nearest(name, &self.names());
@@ -377,15 +346,11 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_setting_names_its_successor() {
-        let retired = &[Retired::Renamed { from: "old-name", to: "new-name" }];
-        let mut settings = Settings::default().with_retired(retired);
-        let variables = [("X_OLD_NAME".to_owned(), "1".to_owned())];
-        let error = settings.merge_environment("X_", variables).unwrap_err().to_string();
-        assert_eq!(
-            error,
-            "the setting old-name is now called new-name (from the environment: X_OLD_NAME)"
-        );
+    fn a_removed_setting_is_ignored_at_the_start() {
+        let mut settings = settings().with_removed(&["engine.old"]);
+        settings.merge_file(file("[engine]\nold = 3\n").path()).unwrap();
+        assert!(settings.ignored().contains("engine.old"));
+        assert!(settings.set("engine.old", "4", Origin::Change).is_err());
     }
 
     #[test]

@@ -59,8 +59,10 @@ pub struct Config {
     pub keys: Keys,
     /// Maximum number of log messages that wait to be written. Further messages are dropped, and a log line reports
     /// their number.
+    #[serde(skip)]
     pub queue: usize,
     /// How often the same message is written.
+    #[serde(skip)]
     pub repeats: RepeatLimit,
 }
 

@@ -19,20 +19,18 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use slog::{BorrowedKV, Drain, Level, OwnedKVList, Record, RecordLocation, RecordStatic};
 
 use crate::clock::{Clock, Instant};
 use crate::units::Period;
 
 /// How often a statement may log the same message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case", default, deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RepeatLimit {
-    /// How often the same message is logged within `repeats.period`. Further repeats are suppressed, and a log line
+    /// How often the same message is logged within `period`. Further repeats are suppressed, and a log line
     /// reports their number. `0` disables the limit.
     pub count: u64,
-    /// Length of the period for `repeats.count`. It begins with the first message.
+    /// Length of the period for `count`. It begins with the first message.
     pub period: Period,
 }
 
