@@ -18,17 +18,22 @@ use crate::limits::Limits;
 use crate::pipeline::timestamps::{Oracle, Timestamps};
 use crate::pipeline::{Command, Keys, Pipeline, Query, ReadPool, Response, View, YieldNow};
 use crate::raw::RawKv;
+use crate::txn::atomic::{Atomics, Groups};
+use crate::txn::pessimistic::Locks;
 use crate::txn::pushes::RejectedCommits;
 use crate::txn::recovery::{Recovery, Undecided, key_error, undecided};
 use crate::txn::{
     Atomic, CheckStatus, Commit, DeleteRange, Evaluated, Locker, ResolveLock, Rollback, TxnStatus,
     boundary,
 };
-use crate::watch::Watches;
+use crate::watch::{Watched, Watches};
 
 /// Executes requests on a storage.
 pub struct Kv {
     pub(crate) pipeline: Pipeline,
+    pub(crate) locks: Arc<Locks>,
+    groups: Groups,
+    watched: Arc<Watched>,
     recovery: Option<Arc<dyn Recovery>>,
     rejected_commits: RejectedCommits,
 }
@@ -36,8 +41,18 @@ pub struct Kv {
 impl Kv {
     /// Creates a `Kv`. A storage has only one, because another one would not know its latches.
     pub fn new(storage: Arc<dyn Storage>, limits: Limits) -> Self {
-        let pipeline = Pipeline::new(storage, limits);
-        Kv { pipeline, recovery: None, rejected_commits: RejectedCommits::default() }
+        let locks = Arc::new(Locks::new(limits.lock_waiters));
+        let watched = Arc::new(Watched::new(limits.change_waiters));
+        let observers = vec![Arc::clone(&locks) as _, Arc::clone(&watched) as _];
+        let pipeline = Pipeline::new(storage, limits, Arc::clone(&locks.table), observers);
+        Kv {
+            pipeline,
+            locks,
+            groups: Groups::default(),
+            watched,
+            recovery: None,
+            rejected_commits: RejectedCommits::default(),
+        }
     }
 
     /// Sets the source of timestamps, without which all transactions commit in two phases.
@@ -78,12 +93,12 @@ impl Kv {
 
     /// Returns the interface for pessimistic locks.
     pub fn locker(&self) -> Locker<'_> {
-        Locker(&self.pipeline)
+        Locker { pipeline: &self.pipeline, locks: &self.locks }
     }
 
     /// Returns the interface for watches.
     pub fn watches(&self) -> Watches<'_> {
-        Watches(&self.pipeline)
+        Watches { pipeline: &self.pipeline, watched: &self.watched }
     }
 
     /// Executes a request that reads.
@@ -110,7 +125,8 @@ impl Kv {
         context: impl Into<RequestContext<'a>>,
         atomic: Atomic,
     ) -> impl Future<Output = Result<Evaluated>> {
-        self.pipeline.atomic(context.into(), atomic)
+        let Kv { pipeline, locks, groups, .. } = self;
+        Atomics { pipeline, waits: &locks.waits, groups }.run(context.into(), atomic)
     }
 
     /// Returns a snapshot for reads at `version`, for callers such as the coprocessor.
@@ -219,8 +235,8 @@ impl Kv {
     /// Advances the time of all waiting requests by [`WAIT_TICK`](crate::WAIT_TICK). Returns the wait-for edges that may
     /// be part of a deadlock.
     pub fn tick(&self) -> Vec<WaitFor> {
-        self.pipeline.watched.tick(&**self.storage());
-        self.pipeline.waits.tick()
+        self.watched.tick(&**self.storage());
+        self.locks.waits.tick()
     }
 
     /// Returns a page of the replicas that have applied their whole log, have no lock, and are not about to write one

@@ -64,6 +64,7 @@ mod error;
 pub mod gc;
 mod kv;
 mod limits;
+mod lock_table;
 pub mod mvcc;
 pub mod pipeline;
 pub mod raw;

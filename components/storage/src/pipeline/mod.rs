@@ -11,6 +11,7 @@
 //! and its latches are held until its outcome is known.
 
 pub mod latches;
+mod observer;
 mod read_phase;
 mod request;
 pub(crate) mod timestamps;
@@ -25,6 +26,7 @@ use proto::Timestamp;
 use proto::kvrpcpb::Context;
 
 pub use self::latches::{Keys, LatchGuard, Latches};
+pub(crate) use self::observer::{Decided, Observer, WriteGuard};
 pub use self::read_phase::{DiskRead, ReadPool};
 use self::read_phase::{ReadExecutor, Source};
 pub use self::request::{Command, Decision, Latched, Outcome, Query, ReadPhase, Response, View};
@@ -35,10 +37,7 @@ use crate::backend::{Changes, Reader, Storage};
 use crate::budget::{Budget, RequestContext, Unlimited};
 use crate::error::{Abort, KeyError, Result};
 use crate::limits::Limits;
-use crate::txn::atomic::Groups;
-use crate::txn::pessimistic::waits::LockWaits;
-use crate::txn::{DeleteRange, LockTable};
-use crate::watch::Watched;
+use crate::lock_table::LockTable;
 
 /// The state that all requests to one storage share.
 pub(crate) struct Pipeline {
@@ -48,27 +47,25 @@ pub(crate) struct Pipeline {
     pub(crate) latches: Arc<Latches>,
     /// Raw keys have their own latches, because they are independent of transactional keys with the same bytes.
     pub(crate) raw_latches: Arc<Latches>,
-    pub(crate) locks: Arc<LockTable>,
-    pub(crate) waits: LockWaits,
-    pub(crate) groups: Groups,
-    pub(crate) watched: Watched,
+    observers: Vec<Arc<dyn Observer>>,
     reads: ReadExecutor,
 }
 
 impl Pipeline {
-    pub(crate) fn new(storage: Arc<dyn Storage>, limits: Limits) -> Self {
-        let locks = Arc::<LockTable>::default();
+    pub(crate) fn new(
+        storage: Arc<dyn Storage>,
+        limits: Limits,
+        locks: Arc<LockTable>,
+        observers: Vec<Arc<dyn Observer>>,
+    ) -> Self {
         Pipeline {
             storage,
             limits,
             oracle: Oracle::default(),
             latches: Latches::new(limits.waiting_commands),
             raw_latches: Latches::new(limits.waiting_commands),
-            waits: LockWaits::new(limits.lock_waiters),
-            groups: Groups::default(),
-            watched: Watched::new(limits.change_waiters),
-            reads: ReadExecutor::new(Arc::clone(&locks), limits),
-            locks,
+            observers,
+            reads: ReadExecutor::new(locks, limits),
         }
     }
 
@@ -127,14 +124,33 @@ impl Pipeline {
     ) -> Result<Response<C>> {
         let reader = self.storage.snapshot(context.region).await?;
         let (command, decision) = self.read_phase(command, &reader, context.budget).await?;
-        let unlocked = command.unlocks(&decision);
-        let mut writer = self.writer(context, &*reader, &latches);
+        let unlocks = command.unlocks(&decision);
+        let region = RegionId::new(context.region.region_id);
+        let mut writer = Writer {
+            reader: &*reader,
+            limits: &self.limits,
+            budget: context.budget,
+            changes: Changes::new(reader.term_epoch(), WriteBatch::new(), None),
+            storage: &*self.storage,
+            region,
+            latches: &latches,
+            oracle: &self.oracle,
+        };
         let Outcome { writes, response } = decision.finish(&command, &mut writer).await?;
-        let range_delete = writer.range_delete;
-        if C::MAY_RELEASE_LOCKS {
-            self.notify(&command, unlocked);
+        let mut changes = writer.changes;
+        changes.batch = writes;
+        changes.latches = Some(latches);
+        drop(reader);
+        let _guards = self.notify(&Decided {
+            region,
+            changes: &changes,
+            latched: &|| command.latches(),
+            may_release_locks: C::MAY_RELEASE_LOCKS,
+            unlocks,
+        });
+        if !changes.batch.is_empty() {
+            self.storage.write(context.region, changes).await?;
         }
-        self.write(context.region, reader, writes, latches, range_delete).await?;
         Ok(response)
     }
 
@@ -171,56 +187,8 @@ impl Pipeline {
         Ok(self.read_phase(read, reader, &Unlimited).await?.1)
     }
 
-    fn writer<'a>(
-        &'a self,
-        context: RequestContext<'a>,
-        reader: &'a dyn Reader,
-        latches: &'a LatchGuard,
-    ) -> Writer<'a> {
-        Writer {
-            reader,
-            limits: &self.limits,
-            budget: context.budget,
-            region: RegionId::new(context.region.region_id),
-            latches,
-            oracle: &self.oracle,
-            range_delete: None,
-        }
-    }
-
-    /// Releases the pessimistic locks of the transaction `unlocked` on latched keys, and wakes the waiters for the keys.
-    fn notify(&self, command: &impl Command, unlocked: Option<Timestamp>) {
-        let keys = || command.latches().into_lock_keys();
-        if let Some(start_ts) = unlocked {
-            // From here on the latches protect the keys. If the write fails, the locks are lost, which is safe.
-            self.locks.release(start_ts, Timestamp::MAX, keys);
-        }
-        self.waits.wake(keys);
-    }
-
-    /// Writes the changes that were computed from `reader`.
-    async fn write(
-        &self,
-        context: &Context,
-        reader: Arc<dyn Reader>,
-        batch: WriteBatch,
-        latches: LatchGuard,
-        range_delete: Option<(DeleteRange, Timestamp)>,
-    ) -> Result<()> {
-        if batch.is_empty() {
-            return Ok(());
-        }
-        let region = RegionId::new(context.region_id);
-        let mut changes = Changes::new(reader.term_epoch(), batch, Some(latches));
-        drop(reader);
-        let _wakes = if let Some((range, ts)) = range_delete {
-            changes.range_deleted_at = Some(ts);
-            changes.safe_point = Some(self.storage.safe_point());
-            Some(self.watched.before_range_delete(region, &range, ts))
-        } else {
-            self.watched.before_write(region, &changes.batch)
-        };
-        self.storage.write(context, changes).await
+    fn notify(&self, command: &Decided<'_>) -> Vec<WriteGuard<'_>> {
+        self.observers.iter().filter_map(|observer| observer.before_write(command)).collect()
     }
 
     /// Waits for the published commits that a read may have to see. The read takes its snapshot afterwards.

@@ -21,8 +21,7 @@ use crate::backend::{Pending, Reader};
 use crate::budget::Budget;
 use crate::error::Result;
 use crate::limits::Limits;
-use crate::txn::pessimistic::LockChange;
-use crate::txn::{LockTable, StagedLocks};
+use crate::lock_table::{LockChange, LockTable, StagedLocks};
 
 /// A read that may block its thread. It is pending only to yield, so it can be polled again immediately.
 pub type DiskRead = Pin<Box<dyn Future<Output = ()> + Send>>;

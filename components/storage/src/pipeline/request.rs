@@ -9,7 +9,7 @@ use crate::backend::Reader;
 use crate::budget::Budget;
 use crate::error::Result;
 use crate::limits::Limits;
-use crate::txn::StagedLocks;
+use crate::lock_table::StagedLocks;
 
 /// Everything that a request can access during its read phase. It gives no way to write.
 #[derive(Clone, Copy)]

@@ -9,11 +9,10 @@ use proto::Timestamp;
 
 use super::LatchGuard;
 use super::timestamps::Oracle;
-use crate::backend::Reader;
+use crate::backend::{Changes, Reader, Storage};
 use crate::budget::Budget;
 use crate::error::Result;
 use crate::limits::Limits;
-use crate::txn::DeleteRange;
 
 /// What a [`Decision`](super::Decision) can access.
 pub struct Writer<'a> {
@@ -23,8 +22,9 @@ pub struct Writer<'a> {
     pub(super) region: RegionId,
     pub(super) latches: &'a LatchGuard,
     pub(super) oracle: &'a Oracle,
-    /// The range that the write deletes, and the timestamp at which it does so.
-    pub(super) range_delete: Option<(DeleteRange, Timestamp)>,
+    pub(super) storage: &'a dyn Storage,
+    /// The coming write, still without its batch.
+    pub(crate) changes: Changes,
 }
 
 impl Writer<'_> {
@@ -54,11 +54,13 @@ impl Writer<'_> {
         Ok(self.oracle.expiry_time().await?.earliest_ms)
     }
 
-    /// Gives the write the timestamp of a range delete, so that no watch and no backup passes it.
-    pub(crate) async fn delete_range(&mut self, range: &DeleteRange) -> Result<()> {
+    /// Returns a timestamp for a write that belongs to no transaction, or `fallback` on a node without a scheduler.
+    pub(crate) async fn write_ts(&self, fallback: Timestamp) -> Result<Timestamp> {
         self.latches.publish(self.region, Timestamp::ZERO);
-        let now = self.oracle.next_or(range.version).await?;
-        self.range_delete = Some((range.clone(), now));
-        Ok(())
+        self.oracle.next_or(fallback).await
+    }
+
+    pub(crate) fn safe_point(&self) -> Timestamp {
+        self.storage.safe_point()
     }
 }

@@ -82,7 +82,7 @@ fn release(store: &Builder, start_ts: u64, for_update_ts: u64) {
 /// Returns the number of pessimistic locks of the transaction 10.
 fn lock_count(store: &Builder) -> usize {
     let reader = wait(store.kv.storage().snapshot(&Context::default())).unwrap();
-    crate::txn::StagedLocks::new(&store.kv.pipeline.locks)
+    crate::txn::StagedLocks::new(&store.kv.locks.table)
         .keys_of(&*reader, |ts| ts == 10.into())
         .len()
 }
@@ -330,8 +330,8 @@ fn a_lock_is_invalid_in_another_version_of_the_region_with_the_same_term() {
     };
     let lock =
         PessimisticLock { primary: K, start_ts: 10.into(), ttl: TTL, for_update_ts: 10.into() };
-    store.kv.pipeline.locks.put(&at(1), &K, lock.clone(), 0.into());
-    let locks = crate::txn::StagedLocks::new(&store.kv.pipeline.locks);
+    store.kv.locks.table.put(&at(1), &K, lock.clone(), 0.into());
+    let locks = crate::txn::StagedLocks::new(&store.kv.locks.table);
     assert_eq!(locks.get(&at(1), &K), Some(lock));
     assert_eq!(locks.get(&at(2), &K), None);
 }

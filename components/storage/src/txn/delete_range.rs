@@ -60,7 +60,9 @@ impl Decision<DeleteRange> for PendingDeletes {
         writer: &mut Writer<'_>,
     ) -> Result<Outcome<Deleted>> {
         if !self.0.writes.is_empty() {
-            writer.delete_range(range).await?;
+            // With this timestamp, no watch and no backup passes the range delete.
+            writer.changes.range_deleted_at = Some(writer.write_ts(range.version).await?);
+            writer.changes.safe_point = Some(writer.safe_point());
         }
         Ok(self.0)
     }

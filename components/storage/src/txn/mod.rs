@@ -52,6 +52,7 @@ pub mod heartbeat;
 pub mod one_phase;
 pub mod pessimistic;
 pub mod prewrite;
+pub mod prewrite_options;
 pub mod pushes;
 pub mod read_options;
 pub mod recovery;
@@ -75,7 +76,8 @@ pub use heartbeat::Heartbeat;
 pub use pessimistic::{
     AcquireLocks, Acquired, LockTable, Locker, Locking, PessimisticLock, ReleaseLocks, StagedLocks,
 };
-pub use prewrite::{Mutation, Prewrite, PrewriteOptions, Prewritten};
+pub use prewrite::{Mutation, Prewrite, Prewritten};
+pub use prewrite_options::PrewriteOptions;
 pub use read_options::ReadOptions;
 pub use resolve_lock::ResolveLock;
 pub use rollback::Rollback;

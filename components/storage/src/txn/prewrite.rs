@@ -8,17 +8,19 @@
 //! If one key has a conflict, nothing is written, and the response contains the conflicts of all
 //! keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use engine::WriteBatch;
 use proto::Timestamp;
 
-use super::async_commit::{AsyncCommit, EarlierLocks};
-use super::{Command, KEYS_PER_YIELD, Latched, Locking, Outcome, ReadPhase, View, check_write_ts};
+use super::async_commit::EarlierLocks;
+use super::{
+    Command, KEYS_PER_YIELD, Latched, Outcome, PrewriteOptions, ReadPhase, View, check_write_ts,
+};
 use crate::budget::Reservation;
-use crate::error::{Abort, AssertionFailed, Conflict, Error, KeyError, Locked, Result, Retryable};
+use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result, Retryable};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
 use crate::pipeline::{Decision, Writer, YieldNow};
@@ -39,32 +41,8 @@ pub struct Prewrite {
     /// The time to live of the locks in milliseconds, counted from the start of the transaction.
     /// After it, other clients may roll the transaction back.
     pub ttl: u64,
-    /// What TiKV's protocol adds.
+    /// What TiKV's protocol adds. The course does not use it.
     pub options: PrewriteOptions,
-}
-
-/// The options of a prewrite. The course uses the defaults.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PrewriteOptions {
-    /// Whether the request contains the whole transaction, and the store should commit it.
-    pub try_one_pc: bool,
-    /// Asks for an async commit.
-    pub async_commit: Option<AsyncCommit>,
-    /// The lowest timestamp for the commit. Unless it is zero, readers may push it.
-    pub min_commit_ts: Timestamp,
-    /// The highest timestamp for a one-phase or async commit. A client that sends zero has no limit, but cannot fall back to 2PC. It
-    /// gets an error instead.
-    pub max_commit_ts: Timestamp,
-    /// The newest timestamp at which the transaction has read under a pessimistic lock.
-    pub for_update_ts: Timestamp,
-    /// The pessimistic locks of the transaction.
-    pub locking: Locking,
-    /// The keys that a pessimistic transaction has not locked, and writes without a check for write conflicts.
-    pub unchecked: BTreeSet<Bytes>,
-    /// Keys for which the client asserts whether they have a value.
-    pub assertions: BTreeMap<Bytes, bool>,
-    /// See [`Lock::txn_size`].
-    pub txn_size: u64,
 }
 
 /// The result of a prewrite.
@@ -159,12 +137,7 @@ impl Command for Prewrite {
                 return Err(Error::invalid("the same key appears twice in a prewrite"));
             }
         }
-        if self.options.try_one_pc && !keys.contains(&self.primary) {
-            return Err(Error::invalid("a one-phase commit must contain its primary key"));
-        }
-        if let Some(async_commit) = &self.options.async_commit {
-            async_commit.check(limits)?;
-        }
+        self.check_options(limits, &keys)?;
         limits.check_prewrite(bytes)
     }
 
@@ -173,7 +146,7 @@ impl Command for Prewrite {
     }
 
     fn newest_ts(&self) -> Timestamp {
-        self.start_ts.max(self.options.for_update_ts).max(self.options.min_commit_ts)
+        self.start_ts.max(self.options.newest_ts())
     }
 
     fn lock_ttl(&mut self) -> Option<(Timestamp, &mut u64)> {
@@ -205,7 +178,7 @@ pub struct FreeKeys {
 }
 
 /// The result of checking a key for conflicts.
-enum KeyState {
+pub(super) enum KeyState {
     /// The key can be locked, with this time to live.
     Free(u64),
     /// An earlier attempt of this request has already written this lock.
@@ -287,14 +260,7 @@ impl Decision<Prewrite> for Checked {
                 return Ok(Outcome::unchanged(Prewritten::Rejected(rejected)));
             }
         };
-        let shortcut = if prewrite.options.try_one_pc {
-            prewrite.commit_in_one_phase(&free, writer).await?
-        } else if prewrite.options.async_commit.is_some() {
-            prewrite.lock_async(&free, writer).await?
-        } else {
-            None
-        };
-        if let Some(outcome) = shortcut {
+        if let Some(outcome) = prewrite.try_faster_commit(&free, writer).await? {
             return Ok(outcome);
         }
         let locks = prewrite.lock(&free, writer, None).await?;
@@ -346,15 +312,6 @@ impl Prewrite {
         Ok(self.check_assertion(txn, key)?.unwrap_or(KeyState::Free(admitted.ttl)))
     }
 
-    fn check_assertion(&self, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<Option<KeyState>> {
-        let Some(&asserted) = self.options.assertions.get(key) else { return Ok(None) };
-        let change = txn.reader().newest_change(key, Timestamp::MAX)?;
-        let exists = change.is_some_and(|(write, _)| write.kind == WriteKind::Put);
-        let newest = change.map(|(write, commit_ts)| (write.start_ts, commit_ts));
-        let failed = AssertionFailed { start_ts: self.start_ts, key: key.clone(), exists, newest };
-        Ok((exists != asserted).then_some(KeyState::Rejected(KeyError::AssertionFailed(failed))))
-    }
-
     /// Returns the error for a write conflict on a key.
     pub(super) fn conflict(&self, key: &Bytes, conflict_ts: Timestamp) -> KeyError {
         let key = key.clone();
@@ -388,12 +345,6 @@ impl Prewrite {
         }
     }
 
-    /// Returns whether a mutation takes a lock. Some clients list the keys that they only check among the secondary keys
-    /// of an async commit. Without locks on these, recovery would roll back an acknowledged transaction.
-    fn locks(&self, mutation: &Mutation) -> bool {
-        !mutation.only_checks() || self.options.async_commit.is_some()
-    }
-
     /// Returns the changes that lock the free keys. An async commit passes the timestamp that it has fetched.
     pub(super) async fn lock(
         &self,
@@ -413,18 +364,8 @@ impl Prewrite {
             let key = mutation.key();
             bytes += key.len() + self.primary.len();
             memory.grow_to(bytes)?;
-            let lock = Lock {
-                min_commit_ts: async_ts.unwrap_or(self.options.min_commit_ts),
-                is_async: async_ts.is_some(),
-                txn_size: self.options.txn_size,
-                ..self.prepare(writer.limits, &mut txn, mutation, ttl)
-            };
-            match &self.options.async_commit {
-                Some(it) if lock.is_async && *key == self.primary => {
-                    txn.put_primary_lock(&lock, &it.secondaries);
-                }
-                Some(_) | None => txn.put_lock(key, &lock),
-            }
+            let lock = self.prepare(writer.limits, &mut txn, mutation, ttl);
+            self.put_lock(&mut txn, key, lock, async_ts);
         }
         Ok(txn.into_writes())
     }

@@ -52,7 +52,10 @@ pub type WatchPage = std::result::Result<ChangesFound, HistoryLost>;
 
 /// Serves the requests of watches. [`Kv::watches`](crate::Kv::watches) returns it.
 #[derive(Clone, Copy)]
-pub struct Watches<'a>(pub(crate) &'a Pipeline);
+pub struct Watches<'a> {
+    pub(crate) pipeline: &'a Pipeline,
+    pub(crate) watched: &'a Watched,
+}
 
 impl Watches<'_> {
     /// Returns a page of the changes that a watch needs.
@@ -62,9 +65,9 @@ impl Watches<'_> {
         scan: ScanChanges,
     ) -> Result<WatchPage> {
         let context = context.into();
-        scan.check(&self.0.limits)?;
-        self.0.await_commits(context.region, scan.reads()).await?;
-        let reader = match self.0.snapshot_at(context.region, scan.since).await {
+        scan.check(&self.pipeline.limits)?;
+        self.pipeline.await_commits(context.region, scan.reads()).await?;
+        let reader = match self.pipeline.snapshot_at(context.region, scan.since).await {
             Ok(reader) => reader,
             Err(error) => {
                 let Some(KeyError::Abort(Abort::BelowSafePoint { safe_point, .. })) =
@@ -77,26 +80,30 @@ impl Watches<'_> {
         };
         let region = RegionId::new(context.region.region_id);
         // A watch that is catching up sends no waits, and will need the index. This read does not.
-        let _ = self.0.watched.open_index(region, reader.term_epoch(), &self.0.oracle).await;
-        let candidates = self.0.watched.candidates(region, reader.term_epoch(), &scan);
-        Ok(self.0.read_phase(WatchRead { scan, candidates }, &reader, context.budget).await?.1)
+        let _ = self.watched.open_index(region, reader.term_epoch(), &self.pipeline.oracle).await;
+        let candidates = self.watched.candidates(region, reader.term_epoch(), &scan);
+        Ok(self
+            .pipeline
+            .read_phase(WatchRead { scan, candidates }, &reader, context.budget)
+            .await?
+            .1)
     }
 
     /// Returns whether the range may have changed, or false after the timeout.
     pub async fn await_changes(self, context: &Context, request: AwaitChanges) -> Result<bool> {
-        self.0.limits.check_start(&request.start)?;
-        self.0.limits.check_start(&request.end)?;
-        let term_epoch = self.0.storage.snapshot(context).await?.term_epoch();
+        self.pipeline.limits.check_start(&request.start)?;
+        self.pipeline.limits.check_start(&request.end)?;
+        let term_epoch = self.pipeline.storage.snapshot(context).await?.term_epoch();
         let region = RegionId::new(context.region_id);
-        self.0.watched.open_index(region, term_epoch, &self.0.oracle).await?;
-        let mut wait = self.0.watched.register(region, term_epoch, &request)?;
+        self.watched.open_index(region, term_epoch, &self.pipeline.oracle).await?;
+        let mut wait = self.watched.register(region, term_epoch, &request)?;
         // A lock that this snapshot misses finds the waiter.
-        let reader = self.0.storage.snapshot(context).await?;
+        let reader = self.pipeline.storage.snapshot(context).await?;
         let AwaitChanges { start, end, since, .. } = request;
         let find_lock = move |view: &View<'_>| {
             Ok(view.reader.cursor(Cf::Lock, KeyRange::new(&start, &end))?.seek_to_first()?)
         };
-        let has_lock = self.0.look_up(&reader, find_lock).await?;
+        let has_lock = self.pipeline.look_up(&reader, find_lock).await?;
         drop(reader);
         wait.catch_up(since, has_lock);
         Ok((&mut wait.response).await.0)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::{Cf, KeyRange, Op, WriteBatch};
+use engine::{Cf, KeyRange, Op};
 use parking_lot::Mutex;
 use proto::RegionId;
 use proto::Timestamp;
@@ -15,8 +15,9 @@ use crate::backend::{Storage, TermEpoch};
 use crate::error::{RegionError, Result};
 use crate::mvcc::{Write, WriteKind, decode_user_key, split_key};
 use crate::pipeline::timestamps::Oracle;
+use crate::pipeline::{Decided, Latched, Observer, WriteGuard};
+use crate::txn::ScanChanges;
 use crate::txn::pessimistic::waits::WAIT_TICK;
-use crate::txn::{DeleteRange, ScanChanges};
 
 /// The memory of all indexes. Each region gets an equal share.
 const INDEX_BYTES_TOTAL: usize = 32 << 20;
@@ -171,34 +172,6 @@ impl Watched {
         watched.map(|it| it.recent.candidates(scan.since, scan.until, range)).unwrap_or_default()
     }
 
-    /// Adds the commits of a batch to the index. Drop the result after the write.
-    pub(crate) fn before_write(&self, region: RegionId, batch: &WriteBatch) -> Option<Wakes<'_>> {
-        if !self.state.lock().regions.contains_key(&region) {
-            return None;
-        }
-        let mut wakes = Wakes { watched: self, region, records: Vec::new(), locks: Vec::new() };
-        for op in batch.ops() {
-            if let Op::Put { cf: Cf::Write, key, value } = op {
-                wakes.records.extend(commit_of(key, value));
-            } else if let Op::Put { cf: Cf::Lock, key, .. } = op {
-                wakes.locks.push(key.clone());
-            }
-        }
-        Some(wakes.indexed())
-    }
-
-    /// Like [`Watched::before_write`], for a range delete with this timestamp.
-    pub(crate) fn before_range_delete(
-        &self,
-        region: RegionId,
-        range: &DeleteRange,
-        ts: Timestamp,
-    ) -> Wakes<'_> {
-        let key = Bytes::copy_from_slice(&range.start);
-        let records = vec![Record { ts, key, end: Some(Bytes::copy_from_slice(&range.end)) }];
-        Wakes { watched: self, region, records, locks: Vec::new() }.indexed()
-    }
-
     /// Ends the waits that are due, and those in regions that have a new leader or range.
     pub(crate) fn tick(&self, storage: &dyn Storage) {
         let mut state = self.state.lock();
@@ -218,6 +191,32 @@ impl Watched {
     }
 }
 
+impl Observer for Watched {
+    /// Adds the commits or the range delete of a command to the index.
+    fn before_write(&self, command: &Decided<'_>) -> Option<WriteGuard<'_>> {
+        let Decided { region, changes, .. } = *command;
+        let mut records = Vec::new();
+        let mut locks = Vec::new();
+        if let Some(ts) = changes.range_deleted_at
+            && let Latched::Range(start, end) = (command.latched)()
+        {
+            let key = Bytes::copy_from_slice(&start);
+            records.push(Record { ts, key, end: Some(Bytes::copy_from_slice(&end)) });
+        } else if changes.batch.is_empty() || !self.state.lock().regions.contains_key(&region) {
+            return None;
+        } else {
+            for op in changes.batch.ops() {
+                if let Op::Put { cf: Cf::Write, key, value } = op {
+                    records.extend(commit_of(key, value));
+                } else if let Op::Put { cf: Cf::Lock, key, .. } = op {
+                    locks.push(key.clone());
+                }
+            }
+        }
+        Some(Box::new(Wakes { watched: self, region, records, locks }.indexed()))
+    }
+}
+
 /// Returns the record for a put into the column family `write`, unless it changes no value.
 fn commit_of(key: &[u8], value: &[u8]) -> Option<Record> {
     let (user, ts) = split_key(key).ok()?;
@@ -226,7 +225,7 @@ fn commit_of(key: &[u8], value: &[u8]) -> Option<Record> {
 }
 
 /// A write in flight. Dropping it wakes the waiters that it concerns.
-pub(crate) struct Wakes<'a> {
+struct Wakes<'a> {
     watched: &'a Watched,
     region: RegionId,
     records: Vec<Record>,

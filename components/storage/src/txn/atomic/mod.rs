@@ -22,6 +22,7 @@ use self::command::Group;
 pub(crate) use self::groups::Groups;
 use self::groups::Member;
 use super::pessimistic::blocking_lock;
+use super::pessimistic::waits::LockWaits;
 use crate::budget::RequestContext;
 use crate::error::{RegionError, Result};
 use crate::pipeline::Pipeline;
@@ -65,15 +66,23 @@ impl Abandoned for Verdict {
     }
 }
 
-impl Pipeline {
+/// Executes atomic operations.
+#[derive(Clone, Copy)]
+pub(crate) struct Atomics<'a> {
+    pub(crate) pipeline: &'a Pipeline,
+    pub(crate) waits: &'a LockWaits,
+    pub(crate) groups: &'a Groups,
+}
+
+impl Atomics<'_> {
     /// Executes an atomic operation, and waits for the locks of transactions.
-    pub(crate) async fn atomic(
-        &self,
+    pub(crate) async fn run(
+        self,
         context: RequestContext<'_>,
         atomic: Atomic,
     ) -> Result<Evaluated> {
         let atomic = Arc::new(atomic);
-        self.admit(&mut Group(vec![Arc::clone(&atomic)])).await?;
+        self.pipeline.admit(&mut Group(vec![Arc::clone(&atomic)])).await?;
         let mut result = self.attempt(context, &atomic).await;
         let mut ticket = None;
         let mut queued_for: Option<Bytes> = None;
@@ -104,10 +113,12 @@ impl Pipeline {
         loop {
             let (reply, verdict) = Reply::new();
             let member = Member { atomic: Arc::clone(atomic), reply };
-            if let Some((latches, members)) = self.groups.form(&self.latches, member).await? {
+            if let Some((latches, members)) =
+                self.groups.form(&self.pipeline.latches, member).await?
+            {
                 let (group, replies): (Vec<_>, Vec<_>) =
                     members.into_iter().map(|member| (member.atomic, member.reply)).unzip();
-                match self.perform_latched(context, Group(group), latches).await {
+                match self.pipeline.perform_latched(context, Group(group), latches).await {
                     Ok(verdicts) => respond(replies, verdicts),
                     // Dropping the replies tells the others that their outcome is unknown, too.
                     Err(error) if error.is_undetermined() => return Err(error),

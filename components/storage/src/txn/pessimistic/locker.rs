@@ -1,5 +1,6 @@
 //! The requests for pessimistic locks, which may [wait](crate::txn::pessimistic::waits) for other transactions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,16 +10,48 @@ use proto::tinykvext::WaitFor;
 
 use crate::budget::RequestContext;
 use crate::error::{Error, KeyError, PessimisticallyLocked, Result};
-use crate::pipeline::{Command, Pipeline, YieldNow};
-use crate::txn::pessimistic::waits::Ticket;
-use crate::txn::{AcquireLocks, Acquired, KEYS_PER_YIELD, ReleaseLocks, ScanLocks, StagedLocks};
+use crate::pipeline::{Command, Decided, Observer, Pipeline, WriteGuard, YieldNow};
+use crate::txn::pessimistic::waits::{LockWaits, Ticket};
+use crate::txn::{
+    AcquireLocks, Acquired, KEYS_PER_YIELD, LockTable, ReleaseLocks, ScanLocks, StagedLocks,
+};
 
 /// The maximum wait. Only a client can detect that the holder of a lock has died.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
+/// The pessimistic locks of a store, and the requests that wait for locks of any kind.
+pub(crate) struct Locks {
+    pub(crate) table: Arc<LockTable>,
+    pub(crate) waits: LockWaits,
+}
+
+impl Locks {
+    pub(crate) fn new(waiters_max: usize) -> Self {
+        Locks { table: Arc::default(), waits: LockWaits::new(waiters_max) }
+    }
+}
+
+impl Observer for Locks {
+    /// Releases the pessimistic locks that a command ends, and wakes the waiters for its keys.
+    fn before_write(&self, command: &Decided<'_>) -> Option<WriteGuard<'_>> {
+        let keys = || (command.latched)().into_lock_keys();
+        if let Some(start_ts) = command.unlocks {
+            // From here on the latches protect the keys. If the write fails, the locks are lost, which is safe.
+            self.table.release(start_ts, Timestamp::MAX, keys);
+        }
+        if command.may_release_locks {
+            self.waits.wake(keys);
+        }
+        None
+    }
+}
+
 /// Takes and releases pessimistic locks. [`Kv::locker`](crate::Kv::locker) returns it.
 #[derive(Clone, Copy)]
-pub struct Locker<'a>(pub(crate) &'a Pipeline);
+pub struct Locker<'a> {
+    pub(crate) pipeline: &'a Pipeline,
+    pub(crate) locks: &'a Locks,
+}
 
 impl Locker<'_> {
     /// Takes pessimistic locks, and waits up to `timeout` for the locks of other transactions. After
@@ -30,8 +63,8 @@ impl Locker<'_> {
         timeout: Duration,
     ) -> Result<Vec<Acquired>> {
         let context = context.into();
-        let ticket = self.0.waits.ticket(command.start_ts, timeout.min(WAIT_MAX));
-        self.0.admit(&mut command).await?;
+        let ticket = self.locks.waits.ticket(command.start_ts, timeout.min(WAIT_MAX));
+        self.pipeline.admit(&mut command).await?;
         let mut may_wait = !timeout.is_zero();
         loop {
             if let Some(acquired) =
@@ -52,20 +85,20 @@ impl Locker<'_> {
         command: &AcquireLocks,
         ticket: Option<&Ticket<'_>>,
     ) -> Result<Option<Vec<Acquired>>> {
-        let _latches = self.0.latch(command.latches()).await?;
-        let reader = self.0.storage.snapshot(context.region).await?;
+        let _latches = self.pipeline.latch(command.latches()).await?;
+        let reader = self.pipeline.storage.snapshot(context.region).await?;
         // A locked key is left to the command, because the lock may belong to the same transaction.
-        let is_free = |key| StagedLocks::new(&self.0.locks).get(&*reader, key).is_none();
+        let is_free = |key| StagedLocks::new(&self.locks.table).get(&*reader, key).is_none();
         if let Some(ticket) = ticket
             && let Some(key) = command.keys.iter().find(|key| ticket.is_behind(key) && is_free(key))
         {
             ticket.enter(key, None)?;
-            self.0.waits.wake(|| command.keys.clone());
+            self.locks.waits.wake(|| command.keys.clone());
             return Ok(None);
         }
-        match self.0.read_phase(command.clone(), &reader, context.budget).await {
+        match self.pipeline.read_phase(command.clone(), &reader, context.budget).await {
             Ok((_, outcome)) => {
-                self.0.waits.wake(|| command.keys.clone());
+                self.locks.waits.wake(|| command.keys.clone());
                 Ok(Some(outcome.response))
             }
             Err(error) => {
@@ -84,29 +117,31 @@ impl Locker<'_> {
         context: &Context,
         scan: &ScanLocks,
     ) -> Result<Vec<PessimisticallyLocked>> {
-        let reader = self.0.storage.snapshot(context).await?;
-        Ok(self.0.locks.scan(&*reader, scan))
+        let reader = self.pipeline.storage.snapshot(context).await?;
+        Ok(self.locks.table.scan(&*reader, (&scan.start, &scan.end), scan.max_ts, scan.limit))
     }
 
     /// Releases the pessimistic locks of all transactions in a range. A lock may be lost at any time, so this needs no latches.
     pub fn release_range(self, start: &[u8], end: &[u8]) -> Result<()> {
-        self.0.limits.check_start(start)?;
-        self.0.limits.check_start(end)?;
-        self.0.locks.remove_range(start, end);
+        self.pipeline.limits.check_start(start)?;
+        self.pipeline.limits.check_start(end)?;
+        self.locks.table.remove_range(start, end);
         Ok(())
     }
 
     /// Releases any number of pessimistic locks; without keys, all that the transaction has in the region.
     pub async fn release(self, context: &Context, mut release: ReleaseLocks) -> Result<()> {
-        release.check(&self.0.limits)?;
-        self.0.waits.cancel(release.start_ts);
+        release.check(&self.pipeline.limits)?;
+        self.locks.waits.cancel(release.start_ts);
         if release.keys.is_empty() {
-            let reader = self.0.storage.snapshot(context).await?;
+            let reader = self.pipeline.storage.snapshot(context).await?;
             release.keys =
-                StagedLocks::new(&self.0.locks).keys_of(&*reader, |ts| ts == release.start_ts);
+                StagedLocks::new(&self.locks.table).keys_of(&*reader, |ts| ts == release.start_ts);
         }
         for keys in release.keys.chunks(KEYS_PER_YIELD) {
-            self.0.perform(context.into(), ReleaseLocks { keys: keys.to_vec(), ..release }).await?;
+            self.pipeline
+                .perform(context.into(), ReleaseLocks { keys: keys.to_vec(), ..release })
+                .await?;
             YieldNow::default().await;
         }
         Ok(())
@@ -114,12 +149,12 @@ impl Locker<'_> {
 
     /// Fails each waiter that is the youngest of a cycle. `others` are the edges of other stores.
     pub fn break_deadlocks(self, others: &[WaitFor]) {
-        self.0.waits.break_deadlocks(others);
+        self.locks.waits.break_deadlocks(others);
     }
 
     /// Returns the number of requests that wait for locks.
     pub fn waiters(self) -> usize {
-        self.0.waits.waiters()
+        self.locks.waits.waiters()
     }
 }
 

@@ -15,7 +15,6 @@
 mod acquire;
 mod locker;
 mod release;
-mod table;
 pub(crate) mod waits;
 
 use std::collections::BTreeMap;
@@ -23,12 +22,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proto::Timestamp;
 
+pub use crate::lock_table::{LockTable, PessimisticLock, StagedLocks};
 pub use acquire::{AcquireLocks, Acquired};
 pub use locker::Locker;
-pub(crate) use locker::blocking_lock;
+pub(crate) use locker::{Locks, blocking_lock};
 pub use release::ReleaseLocks;
-pub(crate) use table::LockChange;
-pub use table::{LockTable, PessimisticLock, StagedLocks};
 
 use super::{Mutation, Prewrite, View};
 use crate::error::{KeyError, Locked, PessimisticallyLocked, Retryable};

@@ -34,7 +34,7 @@ impl ReadPhase for ReleaseLocks {
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
         self.keys.iter().try_for_each(|key| view.reader.check(&encode_user_key(key)))?;
-        view.locks.release(self.clone());
+        view.locks.release(self.start_ts, self.for_update_ts, self.keys.clone());
         Ok(Outcome::unchanged(()))
     }
 }

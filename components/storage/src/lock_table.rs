@@ -1,4 +1,4 @@
-//! The pessimistic locks of a store.
+//! The pessimistic locks of a store. They are only in memory, and a read phase sees them beside its snapshot.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,9 @@ use parking_lot::{Mutex, MutexGuard};
 use proto::Timestamp;
 use proto::region::is_before_end;
 
-use super::ReleaseLocks;
 use crate::backend::Reader;
 use crate::error::PessimisticallyLocked;
 use crate::mvcc::encode_user_key;
-use crate::txn::ScanLocks;
 pub use crate::txn_types::PessimisticLock;
 
 /// The maximum size of all locks. Beyond it, the older locks are dropped. Rejecting new locks instead would let the
@@ -41,12 +39,12 @@ struct Entries {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub(super) lock: PessimisticLock,
+pub(crate) struct Entry {
+    pub(crate) lock: PessimisticLock,
     /// The transaction has seen the commits of the key up to this timestamp.
-    pub(super) checked_ts: Timestamp,
+    pub(crate) checked_ts: Timestamp,
     /// Whether the client has announced no write under this lock, although it announces each.
-    pub(super) is_for_read: bool,
+    pub(crate) is_for_read: bool,
     leadership: Leadership,
     /// [`Entries::added`] before this lock.
     position: u64,
@@ -80,7 +78,7 @@ pub(crate) enum LockChange {
     Put { key: Bytes, lock: PessimisticLock, checked_ts: Timestamp },
     SetForRead { key: Bytes, is_for_read: bool },
     Remove { key: Bytes },
-    Release(ReleaseLocks),
+    Release { start_ts: Timestamp, for_update_ts: Timestamp, keys: Vec<Bytes> },
 }
 
 impl<'a> StagedLocks<'a> {
@@ -93,7 +91,7 @@ impl<'a> StagedLocks<'a> {
         self.entry(reader, key).map(|entry| entry.lock)
     }
 
-    pub(super) fn entry(&self, reader: &dyn Reader, key: &[u8]) -> Option<Entry> {
+    pub(crate) fn entry(&self, reader: &dyn Reader, key: &[u8]) -> Option<Entry> {
         self.table
             .entries()
             .by_key
@@ -120,7 +118,7 @@ impl<'a> StagedLocks<'a> {
     }
 
     /// Stages a change of [`Entry::is_for_read`].
-    pub(super) fn set_for_read(&self, key: Bytes, is_for_read: bool) {
+    pub(crate) fn set_for_read(&self, key: Bytes, is_for_read: bool) {
         self.changes.lock().push(LockChange::SetForRead { key, is_for_read });
     }
 
@@ -130,8 +128,8 @@ impl<'a> StagedLocks<'a> {
     }
 
     /// Stages a [`LockTable::release`].
-    pub(crate) fn release(&self, release: ReleaseLocks) {
-        self.changes.lock().push(LockChange::Release(release));
+    pub(crate) fn release(&self, start_ts: Timestamp, for_update_ts: Timestamp, keys: Vec<Bytes>) {
+        self.changes.lock().push(LockChange::Release { start_ts, for_update_ts, keys });
     }
 
     pub(crate) fn into_changes(self) -> Vec<LockChange> {
@@ -150,8 +148,8 @@ impl LockTable {
                 LockChange::SetForRead { key, is_for_read } => {
                     self.entries().by_key.entry(key).and_modify(|it| it.is_for_read = is_for_read);
                 }
-                LockChange::Release(release) => {
-                    self.release(release.start_ts, release.for_update_ts, || release.keys);
+                LockChange::Release { start_ts, for_update_ts, keys } => {
+                    self.release(start_ts, for_update_ts, || keys);
                 }
                 LockChange::Remove { key } => drop(self.entries().remove(&key)),
             }
@@ -193,20 +191,26 @@ impl LockTable {
         }
     }
 
-    /// Returns the first valid locks that a scan asks for, in the region of `reader`.
-    pub(crate) fn scan(&self, reader: &dyn Reader, scan: &ScanLocks) -> Vec<PessimisticallyLocked> {
+    /// Returns the first valid locks in a range that began up to `max_ts`, in the region of `reader`.
+    pub(crate) fn scan(
+        &self,
+        reader: &dyn Reader,
+        (start, end): (&Bytes, &Bytes),
+        max_ts: Timestamp,
+        limit: usize,
+    ) -> Vec<PessimisticallyLocked> {
         let entries = self.entries();
-        let from_start = entries.by_key.range(scan.start.clone()..);
-        let inside = from_start.take_while(|(key, _)| is_before_end(key, &scan.end));
+        let from_start = entries.by_key.range(start.clone()..);
+        let inside = from_start.take_while(|(key, _)| is_before_end(key, end));
         let inside = inside.filter(|(key, _)| reader.check(&encode_user_key(key)).is_ok());
         let wanted = inside.filter(|(_, entry)| {
-            entry.leadership == Leadership::of(reader) && entry.lock.start_ts <= scan.max_ts
+            entry.leadership == Leadership::of(reader) && entry.lock.start_ts <= max_ts
         });
         let locks = wanted.map(|(key, entry)| PessimisticallyLocked {
             key: key.clone(),
             lock: entry.lock.clone(),
         });
-        locks.take(if scan.limit == 0 { usize::MAX } else { scan.limit }).collect()
+        locks.take(if limit == 0 { usize::MAX } else { limit }).collect()
     }
 
     pub(crate) fn remove_range(&self, start: &[u8], end: &[u8]) {
