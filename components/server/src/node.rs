@@ -285,7 +285,7 @@ impl Environment<'_> {
                 ..Default::default()
             });
         };
-        if repair::is_due(config) {
+        if scheduler.repair.problem().is_some() {
             report("repairs itself", true);
             let Environment { listener, security, limiter, .. } = self;
             let service = bounded(self.diagnostics.server(), Arc::clone(limiter));

@@ -32,7 +32,7 @@ use util::reply::Reply;
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::labels::Labels;
-use crate::repair;
+use crate::repair::{Confirmation, Repair};
 use crate::transport::{AddressFuture, CutOff, Resolver, TransportError};
 
 /// The pause between two attempts to connect to the scheduler.
@@ -45,7 +45,7 @@ pub(crate) struct SchedulerAdapter {
     pub(crate) stores: tinykv_client::Client,
     client_config: tinykv_client::Config,
     /// The state of the repair of corrupt files.
-    pub(crate) repair: repair::Status,
+    pub(crate) repair: Arc<Repair>,
     pub(crate) prober: Prober,
     heartbeats: RegionHeartbeats,
     router: Arc<Mutex<Option<Router>>>,
@@ -145,7 +145,7 @@ impl SchedulerAdapter {
             client,
             stores,
             client_config: config,
-            repair: repair::Status::default(),
+            repair: Repair::load(settings),
             prober: Prober::new(Arc::new(SystemClock)),
             status_address: OnceLock::new(),
             heartbeats,
@@ -271,11 +271,11 @@ impl SchedulerAdapter {
 
     /// Returns a function that lists the problems of this store.
     pub(crate) fn problems(&self) -> impl Fn() -> Vec<ServerProblem> + use<> {
-        let repair = self.repair.clone();
+        let repair = Arc::clone(&self.repair);
         let prober = self.prober.clone();
         let router = Arc::clone(&self.router);
         move || {
-            let unconfirmed = router.lock().as_ref().and_then(repair::Confirmation::problem);
+            let unconfirmed = router.lock().as_ref().and_then(Confirmation::problem);
             repair.problem().into_iter().chain(unconfirmed).chain(prober.problems()).collect()
         }
     }

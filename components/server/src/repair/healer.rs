@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use engine::{Damage, Engine};
 use proto::metapb::Region;
-use proto::tinykvext::ProblemKind;
 use raftstore::{Router, hash, state};
 use slog::{Logger, warn};
 use util::clock::{Clock as _, SystemClock};
 
 use super::purge_order::has_predecessor;
 use super::verify::Verifier;
-use super::{Blocked, READABLE, kv_path};
+use super::{Blocked, Event, Phase, kv_path};
 use crate::config::Config;
 use crate::error::NodeError;
 use crate::member::give_up_leadership;
@@ -65,7 +64,7 @@ impl Healer {
 
     /// Runs until the store stops, or has to restart.
     pub(crate) fn run(self) {
-        let reason = if self.scheduler.repair.problem().is_none() {
+        let reason = if self.scheduler.repair.phase() == Phase::Healthy {
             self.scrub_until_damaged();
             format!("corrupt files were found: {:?}", self.damage.entries())
         } else {
@@ -113,9 +112,9 @@ impl Healer {
 
     /// Returns when all replicas are readable, or the store stops.
     fn remove_unreadable(&self) -> Result<(), NodeError> {
-        let status = &self.scheduler.repair;
-        let has_failed = status.problem().is_some_and(|it| it.kind() == ProblemKind::RepairBlocked);
-        let mut delay = if has_failed { PURGE_RETRY } else { Duration::ZERO };
+        let repair = &self.scheduler.repair;
+        let mut delay =
+            if repair.phase() == Phase::Postponed { PURGE_RETRY } else { Duration::ZERO };
         let mut retry = RETRY_MIN;
         let mut readable = Vec::new();
         loop {
@@ -136,8 +135,8 @@ impl Healer {
             }
             retry = if blocked.is_none() { RETRY_MIN } else { (2 * retry).min(RETRY_MAX) };
             match blocked {
-                None | Some(Blocked::Changing(_)) => status.set_repairing(),
-                Some(reason) => status.set_blocked(&reason, &self.log),
+                None | Some(Blocked::Changing(_)) => repair.unblock(),
+                Some(reason) => repair.block(&reason, &self.log),
             }
             self.pause(retry);
         }
@@ -145,7 +144,7 @@ impl Healer {
             self.kv.scrub(&mut || !self.scheduler.is_closed())?;
         }
         if self.pause(delay) && self.await_other_stores()? {
-            self.damage.set_flag(READABLE);
+            repair.advance(Event::Done)?;
         }
         Ok(())
     }
@@ -159,10 +158,10 @@ impl Healer {
             match self.scheduler.run_until_closed(check) {
                 None => return Ok(false),
                 Some(Ok(true)) if SystemClock.now() < deadline => {
-                    self.scheduler.repair.set_repairing();
+                    self.scheduler.repair.unblock();
                 }
                 Some(Ok(_)) => return Ok(!self.scheduler.is_closed()),
-                Some(Err(reason)) => self.scheduler.repair.set_blocked(&reason, &self.log),
+                Some(Err(reason)) => self.scheduler.repair.block(&reason, &self.log),
             }
             self.pause(4 * RETRY_MIN);
         }

@@ -1,16 +1,10 @@
 //! Repairs a store whose kv engine has corrupt files. `docs/corruption.md` explains the design.
 //!
-//! ```text
-//!   healthy ── a read, a compaction or the scrub finds corruption ──► restart
-//!   damaged    serves; each unreadable replica is verified on the other stores, and then removed ──► restart
-//!   purge      drops the corrupt files before the peers start ──► healthy; the scheduler adds new peers
-//! ```
-//!
-//! The first restart empties the caches, which would hide what is unreadable, and clears the error after which RocksDB
-//! rejects all writes. The second one gives the purge an engine that nothing else uses.
+//! [`phase`] has the state machine. [`healer`] does the work of its phases while the store serves, and [`startup`] before.
 
 mod confirm;
 mod healer;
+mod phase;
 mod purge_order;
 mod snapshot_check;
 mod startup;
@@ -31,8 +25,9 @@ use slog::{Logger, warn};
 
 pub(crate) use self::confirm::Confirmation;
 pub(crate) use self::healer::Healer;
+use self::phase::{Event, Phase};
 pub(crate) use self::snapshot_check::SnapshotCheck;
-pub(crate) use self::startup::{is_due, prepare};
+pub(crate) use self::startup::prepare;
 pub(crate) use self::verify::Scrubber;
 use crate::config::Config;
 use crate::error::NodeError;
@@ -40,12 +35,6 @@ use crate::error::NodeError;
 /// The problems that a repair reports.
 pub(crate) const PROBLEMS: [ProblemKind; 2] =
     [ProblemKind::ReplicasDamaged, ProblemKind::RepairBlocked];
-
-/// The flag of a store that has started with its damage known.
-const STARTED: &str = "started";
-
-/// The flag of a store whose replicas are all readable.
-const READABLE: &str = "readable";
 
 fn kv_path(config: &Config) -> PathBuf {
     config.path.join(Layout::Kv.name())
@@ -68,38 +57,57 @@ enum Blocked {
     Request(#[from] tinykv_client::Error),
 }
 
-/// The state of the repair, for the heartbeats and for `status`. Clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct Status(Arc<Mutex<Option<ServerProblem>>>);
+/// The state of the repair.
+pub(crate) struct Repair {
+    store: PathBuf,
+    phase: Mutex<Phase>,
+    /// Why the work of the phase has to wait.
+    blocked: Mutex<Option<String>>,
+}
 
-impl Status {
+impl Repair {
+    pub(crate) fn load(config: &Config) -> Arc<Self> {
+        let phase = Mutex::new(Phase::load(&config.path));
+        Arc::new(Repair { store: config.path.clone(), phase, blocked: Mutex::default() })
+    }
+
+    fn phase(&self) -> Phase {
+        *self.phase.lock()
+    }
+
+    fn advance(&self, event: Event) -> std::io::Result<()> {
+        let next = self.phase().next(event);
+        next.save(&self.store)?;
+        *self.phase.lock() = next;
+        self.unblock();
+        Ok(())
+    }
+
     /// Returns `None` if the store is not damaged.
     pub(crate) fn problem(&self) -> Option<ServerProblem> {
-        self.0.lock().clone()
+        if let Some(reason) = &*self.blocked.lock() {
+            let text = format!("cannot repair its corrupt files: {reason}");
+            return Some(problem(ProblemKind::RepairBlocked, text));
+        }
+        let text = match self.phase() {
+            Phase::Healthy => return None,
+            Phase::Leaving | Phase::Forgotten => "cannot use its own records, and replaces itself",
+            Phase::Damaged
+            | Phase::Removing
+            | Phase::Readable
+            | Phase::Purging
+            | Phase::Postponed => "has corrupt files, and is repairing itself",
+        };
+        Some(problem(ProblemKind::ReplicasDamaged, text))
     }
 
-    fn set_repairing(&self) {
-        *self.0.lock() = Some(problem(
-            ProblemKind::ReplicasDamaged,
-            "has corrupt files, and is repairing itself",
-        ));
-    }
-
-    fn set_replacing(&self) {
-        let text = "cannot use its own records, and replaces itself";
-        *self.0.lock() = Some(problem(ProblemKind::ReplicasDamaged, text));
-    }
-
-    fn set_complete(&self) {
-        *self.0.lock() = None;
-    }
-
-    fn set_blocked(&self, reason: &dyn std::fmt::Display, log: &Logger) {
+    fn block(&self, reason: &dyn std::fmt::Display, log: &Logger) {
         warn!(log, "the repair has to wait"; "reason" => %reason);
-        *self.0.lock() = Some(problem(
-            ProblemKind::RepairBlocked,
-            format!("cannot repair its corrupt files: {reason}"),
-        ));
+        *self.blocked.lock() = Some(reason.to_string());
+    }
+
+    fn unblock(&self) {
+        *self.blocked.lock() = None;
     }
 }
 

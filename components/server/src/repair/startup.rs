@@ -14,21 +14,14 @@ use slog::{Logger, info, warn};
 use tokio::time::sleep;
 use util::shutdown::Stopping;
 
+use super::phase::{Event, FORGOTTEN, Phase};
 use super::verify::Verifier;
-use super::{Blocked, READABLE, STARTED, kv_path};
+use super::{Blocked, kv_path};
 use crate::config::Config;
 use crate::error::NodeError;
 use crate::scheduler_adapter::SchedulerAdapter;
 
-/// This file exists from when the scheduler has forgotten the store until its data is deleted.
-const FORGOTTEN: &str = "forgotten";
-
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-
-/// Returns whether the store must not start before [`prepare`].
-pub(crate) fn is_due(config: &Config) -> bool {
-    config.path.join(FORGOTTEN).exists() || !Damage::of(&kv_path(config)).is_empty()
-}
 
 /// Does the step of a repair that is due.
 pub(crate) fn prepare(
@@ -37,11 +30,25 @@ pub(crate) fn prepare(
     stopping: &Stopping,
     log: &Logger,
 ) -> Result<(), NodeError> {
-    if config.path.join(FORGOTTEN).exists() {
-        return Ok(delete_data(config)?);
+    if scheduler.repair.phase() != Phase::Forgotten {
+        purge_or_leave(config, scheduler, stopping, log)?;
     }
-    let damage = Damage::of(&kv_path(config));
-    scheduler.repair.set_repairing();
+    if scheduler.repair.phase() == Phase::Forgotten {
+        delete_data(config)?;
+        scheduler.repair.advance(Event::Done)?;
+        info!(log, "the repair is complete; the store joins under a new id");
+    }
+    Ok(())
+}
+
+/// Opens the damaged engine, and does the work of the phase to which that leads.
+fn purge_or_leave(
+    config: &Config,
+    scheduler: &SchedulerAdapter,
+    stopping: &Stopping,
+    log: &Logger,
+) -> Result<(), NodeError> {
+    let repair = &scheduler.repair;
     // Its lock keeps a second process away from the repair.
     let raft_path = config.path.join(Layout::Raft.name());
     let raft = Rocks::open(
@@ -53,25 +60,26 @@ pub(crate) fn prepare(
     )?;
     let opened = Purge::open(&kv_path(config), &config.engine)
         .and_then(|purge| read_local(purge.engine()).map(|()| purge));
-    // Writes fail only once if a compaction was the cause, because it no longer runs.
-    let writes_fail = damage.take_failed_write() && damage.take_flag(STARTED);
-    let reason = match opened {
-        Ok(_) if writes_fail => "its writes fail".to_owned(),
-        Ok(purge) => {
-            damage.set_flag(STARTED);
-            if damage.take_flag(READABLE) {
-                match run_purge(purge, scheduler, log) {
-                    Ok(()) => scheduler.repair.set_complete(),
-                    Err(error) => scheduler.repair.set_blocked(&error, log),
-                }
+    let has_failed_write = Damage::of(&kv_path(config)).take_failed_write();
+    match opened {
+        Ok(_) => repair.advance(Event::Opened { has_failed_write })?,
+        Err(ref error) if error.is_corrupt() => repair.advance(Event::Failed)?,
+        Err(error) => return Err(error.into()),
+    }
+    let reason = match (repair.phase(), opened) {
+        (Phase::Purging, Ok(purge)) => {
+            let purged = run_purge(purge, scheduler, log);
+            repair.advance(if purged.is_ok() { Event::Done } else { Event::Failed })?;
+            if let Err(error) = purged {
+                repair.block(&error, log);
             }
             return Ok(());
         }
-        Err(error) if error.is_corrupt() => error.to_string(),
-        Err(error) => return Err(error.into()),
+        (Phase::Leaving, Ok(_)) => "its writes fail".to_owned(),
+        (Phase::Leaving, Err(error)) => error.to_string(),
+        _ => return Ok(()),
     };
     warn!(log, "the store cannot run, and replaces itself once the others have verified its regions"; "reason" => &reason);
-    scheduler.repair.set_replacing();
     let epoch = state::store_epoch(&raft)?;
     let leave = async {
         tokio::select! {
@@ -82,14 +90,7 @@ pub(crate) fn prepare(
     match scheduler.run_until_closed(leave).flatten() {
         None => Ok(()),
         Some(false) => Err(NodeError::Unrepairable(reason)),
-        Some(true) => {
-            File::create(config.path.join(FORGOTTEN))?;
-            drop(raft);
-            delete_data(config)?;
-            scheduler.repair.set_complete();
-            info!(log, "the repair is complete; the store joins under a new id");
-            Ok(())
-        }
+        Some(true) => Ok(repair.advance(Event::Done)?),
     }
 }
 
@@ -147,7 +148,7 @@ async fn leave(scheduler: &SchedulerAdapter, epoch: StoreEpoch, log: &Logger) ->
             Ok(is_forgotten) => return is_forgotten,
             Err(reason) => {
                 let reason = format!("it cannot use its own records, and {reason}");
-                scheduler.repair.set_blocked(&reason, log);
+                scheduler.repair.block(&reason, log);
             }
         }
         sleep(RETRY_PAUSE).await;
