@@ -11,6 +11,7 @@ use bytes::Bytes;
 use codec::varint;
 use engine::{Cf, KeyRange, Op, WriteBatch};
 use prost::Message as _;
+use proto::Timestamp;
 use proto::raft_serverpb::{DeletedRange, DeletedRanges, RaftApplyState};
 use proto::region::is_before_end;
 
@@ -88,9 +89,9 @@ pub(crate) fn merge(state: &mut RaftApplyState, source: &RaftApplyState) {
 }
 
 /// Forgets where the deletes up to the safe point were. No watch can be that far behind.
-pub(crate) fn forget_until(state: &mut RaftApplyState, safe_point: u64) {
+pub(crate) fn forget_until(state: &mut RaftApplyState, safe_point: Timestamp) {
     let Some(DeletedRanges { floor, ranges }) = &mut state.deleted_ranges else { return };
-    let old = ranges.extract_if(.., |it| it.deleted_at <= safe_point);
+    let old = ranges.extract_if(.., |it| it.deleted_at <= safe_point.get());
     *floor = old.map(|it| it.deleted_at).fold(*floor, u64::max);
 }
 
@@ -179,7 +180,7 @@ mod tests {
                 let [first, _, last] = sorted(keys);
                 record(if is_source { &mut source } else { &mut state }, &range(&first, &last, ts));
             }
-            forget_until(&mut source, safe_point);
+            forget_until(&mut source, safe_point.into());
             merge(&mut state, &source);
             for &(keys, ts, _) in &deletes {
                 for key in sorted(keys) {

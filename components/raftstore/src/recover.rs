@@ -54,7 +54,7 @@ use engine::{Cf, Durability, Engines, WriteBatch};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::RaftLocalState;
 use proto::region::is_before_end;
-use proto::{RegionId, StoreId};
+use proto::{RegionId, StoreId, Timestamp};
 use raft::{Storage as _, StorageError};
 
 use crate::apply::{Applier, ApplyContext, last_written};
@@ -249,7 +249,7 @@ struct Kept<'a> {
 struct Replayed {
     region: Region,
     batch: WriteBatch,
-    safe_point: u64,
+    safe_point: Timestamp,
     /// The right parts of splits, from right to left.
     right_parts: Vec<Region>,
     /// The result of a merge, and its source.

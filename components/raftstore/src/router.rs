@@ -29,7 +29,7 @@ use engine::Engine;
 use parking_lot::RwLock;
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::{Fitness, RaftMessage};
-use proto::{PeerId, RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId, Timestamp};
 use util::clock::{Clock, Instant};
 use util::reply::Reply;
 use util::worker::Tasks;
@@ -411,13 +411,14 @@ impl Router {
 /// The interface for garbage collection.
 impl Router {
     /// Returns the [safe point](crate::safe_point). It holds for all snapshots that were taken before this call.
-    pub fn safe_point(&self) -> u64 {
-        self.0.safe_point.load(Ordering::SeqCst)
+    pub fn safe_point(&self) -> Timestamp {
+        self.0.safe_point.load(Ordering::SeqCst).into()
     }
 
     /// Raises the safe point in memory, and returns the new one. It never decreases.
-    pub fn raise_safe_point(&self, safe_point: u64) -> u64 {
-        self.0.safe_point.fetch_max(safe_point, Ordering::SeqCst).max(safe_point)
+    pub fn raise_safe_point(&self, safe_point: Timestamp) -> Timestamp {
+        let before = self.0.safe_point.fetch_max(safe_point.get(), Ordering::SeqCst);
+        safe_point.max(before.into())
     }
 
     /// Returns the locally applied data of a region, which may be stale.

@@ -15,6 +15,7 @@
 
 use engine::{Cf, Engine, WriteBatch};
 use prost::Message as _;
+use proto::Timestamp;
 use proto::eraftpb::Snapshot;
 use proto::raft_serverpb::RaftSnapshotData;
 
@@ -23,24 +24,24 @@ use crate::{keys, state};
 
 /// Adds a safe point to a batch. In a [`Command::Write`](crate::Command::Write), it raises the safe point of each store
 /// that applies the command.
-pub fn put(batch: &mut WriteBatch, safe_point: u64) {
-    batch.put(Cf::Local, keys::SAFE_POINT, safe_point.to_be_bytes().to_vec());
+pub fn put(batch: &mut WriteBatch, safe_point: Timestamp) {
+    batch.put(Cf::Local, keys::SAFE_POINT, safe_point.get().to_be_bytes().to_vec());
 }
 
 /// Returns the safe point in a record of the column family `local`, if it is one.
-pub(crate) fn parse(key: &[u8], value: &[u8]) -> Option<u64> {
+pub(crate) fn parse(key: &[u8], value: &[u8]) -> Option<Timestamp> {
     let bytes = value.try_into().ok()?;
-    (key == keys::SAFE_POINT).then_some(u64::from_be_bytes(bytes))
+    (key == keys::SAFE_POINT).then_some(u64::from_be_bytes(bytes).into())
 }
 
 /// Returns the safe point of the store that has built a snapshot.
-pub(crate) fn of_snapshot(snapshot: &Snapshot) -> u64 {
-    RaftSnapshotData::decode(snapshot.data.clone()).map_or(0, |data| data.safe_point)
+pub(crate) fn of_snapshot(snapshot: &Snapshot) -> Timestamp {
+    RaftSnapshotData::decode(snapshot.data.clone()).map_or(0, |data| data.safe_point).into()
 }
 
 /// Adds a safe point to the next batch for `kv`, unless another region has brought a higher one.
-pub(crate) fn raise(kv: &dyn Engine, batch: &mut WriteBatch, safe_point: u64) -> Result<()> {
-    if safe_point > 0 && safe_point > state::safe_point(kv)? {
+pub(crate) fn raise(kv: &dyn Engine, batch: &mut WriteBatch, safe_point: Timestamp) -> Result<()> {
+    if !safe_point.is_zero() && safe_point > state::safe_point(kv)? {
         put(batch, safe_point);
     }
     Ok(())

@@ -9,6 +9,7 @@ use std::time::Duration;
 use engine::{Cf, Durability, Engine, WriteBatch};
 use prost::Message;
 use proto::RegionId;
+use proto::Timestamp;
 use proto::eraftpb::{HardState, Snapshot};
 use proto::metapb::{Region, RegionEpoch, StoreEpoch};
 use proto::raft_serverpb::{
@@ -90,8 +91,8 @@ pub fn save_store_epoch(raft: &dyn Engine, epoch: StoreEpoch) -> Result<()> {
 }
 
 /// Returns the [safe point](crate::safe_point) on disk; zero on a new disk.
-pub fn safe_point(kv: &dyn Engine) -> Result<u64> {
-    let Some(bytes) = kv.get(Cf::Local, keys::SAFE_POINT)? else { return Ok(0) };
+pub fn safe_point(kv: &dyn Engine) -> Result<Timestamp> {
+    let Some(bytes) = kv.get(Cf::Local, keys::SAFE_POINT)? else { return Ok(Timestamp::ZERO) };
     let safe_point = crate::safe_point::parse(keys::SAFE_POINT, &bytes);
     safe_point.ok_or_else(|| Error::corrupt("safe point", RegionId::new(0), "it is not a number"))
 }

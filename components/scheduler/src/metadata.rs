@@ -31,6 +31,7 @@ use bytes::{Buf, Bytes};
 use engine::{Cf, Durability, Engine, KeyRange, WriteBatch};
 use prost::Message;
 use proto::RegionId;
+use proto::Timestamp;
 use proto::metapb::{Cluster, Region, Store};
 use proto::tinykvext::{Comparisons, Hold, TimeRecord, Token};
 
@@ -50,9 +51,9 @@ pub enum Record {
     /// The end of the reserved batch of ids.
     Ids(u64),
     /// The GC safe point. No transaction reads versions below it.
-    SafePoint(u64),
+    SafePoint(Timestamp),
     /// The highest safe point that a client has requested.
-    Requested(u64),
+    Requested(Timestamp),
     /// A service safe point.
     ServiceSafePoint(Hold),
     /// The cluster's id and its number of replicas.
@@ -109,10 +110,12 @@ impl Record {
     /// Returns the value of the record, or `None` for a removal.
     pub fn value(&self) -> Option<Bytes> {
         Some(match self {
-            Record::Timestamp(number)
-            | Record::Ids(number)
-            | Record::SafePoint(number)
-            | Record::Requested(number) => Bytes::copy_from_slice(&number.to_be_bytes()),
+            Record::Timestamp(number) | Record::Ids(number) => {
+                Bytes::copy_from_slice(&number.to_be_bytes())
+            }
+            Record::SafePoint(ts) | Record::Requested(ts) => {
+                Bytes::copy_from_slice(&ts.get().to_be_bytes())
+            }
             Record::ServiceSafePoint(point) => point.encode_to_vec().into(),
             Record::Time(time) => time.encode_to_vec().into(),
             Record::Setting(_, value) if value.is_empty() => return None,
@@ -138,9 +141,9 @@ pub struct Loaded {
     /// The end of the last batch of ids, or 0.
     pub ids: u64,
     /// The GC safe point.
-    pub safe_point: u64,
+    pub safe_point: Timestamp,
     /// The highest safe point that a client has requested.
-    pub requested: u64,
+    pub requested: Timestamp,
     /// The service safe points.
     pub service_safe_points: ServiceSafePoints,
     /// The cluster, if it has been bootstrapped.
@@ -167,8 +170,8 @@ impl Loaded {
             }
             COMPARISONS => self.comparisons = Comparisons::decode(value).map_err(|_| bad())?,
             IDS => self.ids = number()?,
-            SAFE_POINT => self.safe_point = number()?,
-            REQUESTED => self.requested = number()?,
+            SAFE_POINT => self.safe_point = number()?.into(),
+            REQUESTED => self.requested = number()?.into(),
             name if name.starts_with(SERVICE_SAFE_POINTS) => {
                 self.service_safe_points.insert(Hold::decode(value).map_err(|_| bad())?);
             }
@@ -382,7 +385,7 @@ mod tests {
         let cluster = Cluster { id: 123, max_peer_count: 3 };
         let mut all: Vec<Record> = stores.iter().cloned().map(Record::Store).collect();
         all.extend([Record::Cluster(cluster), Record::Timestamp(5), Record::Ids(6)]);
-        all.extend([Record::SafePoint(u64::MAX), Record::Requested(8)]);
+        all.extend([Record::SafePoint(Timestamp::MAX), Record::Requested(8.into())]);
         let hold = Hold { name: "b".to_owned(), timestamp: 7, ..Hold::default() };
         let mut service_safe_points = ServiceSafePoints::default();
         service_safe_points.insert(hold.clone());
@@ -396,14 +399,14 @@ mod tests {
         let cluster = Some(cluster);
         let timestamp = 5;
         let ids = 6;
-        let safe_point = u64::MAX;
+        let safe_point = Timestamp::MAX;
         let tokens = vec![token];
         let expected = Loaded {
             comparisons: Comparisons::default(),
             timestamp,
             ids,
             safe_point,
-            requested: 8,
+            requested: 8.into(),
             time: TimeRecord::default(),
             settings: [(MAX_REPLICAS.to_owned(), "3".to_owned())].into(),
             service_safe_points,

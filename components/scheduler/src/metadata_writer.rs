@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::StoreId;
+use proto::Timestamp;
 use proto::metapb::{Cluster, Store};
 use proto::tinykvext::{Comparison, Comparisons, Hold, StoreChange, Token};
 use server_common::{Failure, LiveSettings};
@@ -64,11 +65,11 @@ pub enum Task {
     PutSetting(String, String, Reply<Done<()>>),
     /// Requests a GC round up to this safe point, and returns the highest request that service safe points have
     /// allowed.
-    RequestSafePoint(u64, Reply<Done<u64>>),
+    RequestSafePoint(Timestamp, Reply<Done<Timestamp>>),
     /// Increases the GC safe point at the end of a round, and returns the resulting one.
-    UpdateSafePoint(u64, Reply<Done<u64>>),
+    UpdateSafePoint(Timestamp, Reply<Done<Timestamp>>),
     /// Sets a service safe point with this TTL in seconds, and returns the GC safe point.
-    SetServiceSafePoint(Hold, u64, Reply<Done<u64>>),
+    SetServiceSafePoint(Hold, u64, Reply<Done<Timestamp>>),
     /// Removes the service safe points with this name.
     RemoveServiceSafePoint(String, Reply<Done<()>>),
     /// Records whether the replicas of a range differ.
@@ -328,7 +329,7 @@ impl MetadataWriter {
     }
 
     /// Returns the highest safe point up to `wanted` that the service safe points allow.
-    fn allowed(&self, wanted: u64) -> Result<u64> {
+    fn allowed(&self, wanted: Timestamp) -> Result<Timestamp> {
         self.check_leader()?;
         self.state.core().cluster.meta()?;
         // The safe point never decreases, and older transactions cannot continue.
@@ -338,7 +339,7 @@ impl MetadataWriter {
         Ok(self.state.core().cluster.service_safe_points.limit(wanted, self.time().wall_ms / 1000))
     }
 
-    fn request_safe_point(&mut self, wanted: u64) -> Result<u64> {
+    fn request_safe_point(&mut self, wanted: Timestamp) -> Result<Timestamp> {
         let allowed = self.allowed(wanted)?;
         let known = self.state.core().cluster.requested_safe_point();
         if allowed > known {
@@ -348,7 +349,7 @@ impl MetadataWriter {
         Ok(allowed.max(known))
     }
 
-    fn update_safe_point(&mut self, wanted: u64) -> Result<u64> {
+    fn update_safe_point(&mut self, wanted: Timestamp) -> Result<Timestamp> {
         let allowed = self.allowed(wanted)?;
         let known = self.state.core().cluster.safe_point;
         if allowed > known {
@@ -378,7 +379,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    fn set_service_safe_point(&mut self, point: &Hold, seconds: u64) -> Result<u64> {
+    fn set_service_safe_point(&mut self, point: &Hold, seconds: u64) -> Result<Timestamp> {
         self.check_leader()?;
         let (safe_point, service_safe_points) = {
             let core = self.state.core();
@@ -387,7 +388,7 @@ impl MetadataWriter {
             let changed = core.cluster.service_safe_points.with(point.clone(), seconds, now)?;
             (core.cluster.safe_point, changed)
         };
-        if safe_point <= point.timestamp || seconds == 0 {
+        if safe_point.get() <= point.timestamp || seconds == 0 {
             let mut records = Vec::new();
             if let Some(own) = service_safe_points.get(point) {
                 // This undoes a higher safe point whose write had an unknown outcome. No store has received that one.

@@ -141,7 +141,7 @@ pub(crate) fn plan(
     let ends = (wall + SERVICE_SAFE_POINT_TTL).as_secs();
     let ahead = records_after(last_ms(inventories), last_id, wall);
     let others = [
-        Record::SafePoint(safe_point),
+        Record::SafePoint(safe_point.into()),
         Record::ServiceSafePoint(Hold { name, owner, timestamp: safe_point, ends }),
         Record::Cluster(cluster),
     ];

@@ -180,8 +180,8 @@ impl Tso {
     }
 
     /// Returns whether this scheduler or a predecessor can have issued this timestamp.
-    pub fn is_past(&self, timestamp: u64, time: Time) -> bool {
-        self.physical(time).is_some_and(|now| proto::Timestamp::new(timestamp).physical_ms() <= now)
+    pub fn is_past(&self, timestamp: proto::Timestamp, time: Time) -> bool {
+        self.physical(time).is_some_and(|now| timestamp.physical_ms() <= now)
     }
 
     /// Returns the current physical part in milliseconds, if there is a window. It may be ahead of the wall clock.

@@ -57,7 +57,6 @@ async fn heartbeat(
             |error| debug!(log, "cannot get the safe point from the scheduler"; "error" => %error),
         )
         .ok()
-        .map(Timestamp::new)
 }
 
 /// Runs GC until no region is due, or until the next heartbeat is due.

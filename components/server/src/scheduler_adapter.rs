@@ -14,7 +14,7 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::{HotRegion, RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
 use proto::tinykvext::{Comparison, GcStats, RecordsCopy, ServerProblem, WaitFor};
-use proto::{PeerId, RegionId, StoreId};
+use proto::{PeerId, RegionId, StoreId, Timestamp};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
 };
@@ -179,12 +179,12 @@ impl SchedulerAdapter {
     }
 
     /// Reports the progress of garbage collection, and returns the safe point of the cluster.
-    pub(crate) async fn gc_heartbeat(&self, stats: GcStats) -> Result<u64, SchedulerError> {
+    pub(crate) async fn gc_heartbeat(&self, stats: GcStats) -> Result<Timestamp, SchedulerError> {
         if self.cut_off.is_on() {
             return Err(cut_off());
         }
         let safe_point = self.client.gc_heartbeat(stats).await;
-        Ok(safe_point.map_err(|error| SchedulerError(error.to_string()))?.get())
+        safe_point.map_err(|error| SchedulerError(error.to_string()))
     }
 
     /// Reads the metadata of the scheduler, and caches the store addresses in it. Returns `None` if the scheduler does

@@ -24,5 +24,5 @@ pub use crate::assess::{Assessment, Level, Problem, assess};
 pub use crate::cluster::{Cluster, Region, Store, StoreState};
 pub use crate::garbage::describe_garbage;
 pub use crate::maintenance::{serve_blocker, stop_blocker};
-pub use crate::monitor::{Monitor, SCHEDULER_MAX, STORE_MAX, user_key};
+pub use crate::monitor::{Monitor, SCHEDULER_TIMEOUT, STORE_TIMEOUT, user_key};
 pub use crate::schedulers::describe as describe_schedulers;

@@ -22,10 +22,10 @@ use crate::progress;
 use crate::servers::Servers;
 
 /// Timeout of a request to the scheduler.
-pub const SCHEDULER_MAX: Duration = Duration::from_secs(2);
+pub const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout of a request to a store. A store that misses it, and then also fails its probe, is unresponsive.
-pub const STORE_MAX: Duration = Duration::from_millis(700);
+pub const STORE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The number of regions in one response of the scheduler.
 const PAGE: u32 = 1024;
@@ -133,7 +133,7 @@ impl Monitor {
         let mut cluster = Cluster { has_scheduler: true, is_complete: true, ..Cluster::default() };
         cluster.members = with_timeout(scheduler.member_statuses()).await?;
         if self.may_take_timestamps {
-            match timeout(SCHEDULER_MAX, scheduler.timestamp()).await {
+            match timeout(SCHEDULER_TIMEOUT, scheduler.timestamp()).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) if matches!(error.cause(), Cause::Rejected(_)) => {
                     self.may_take_timestamps = false;
@@ -179,7 +179,7 @@ impl Monitor {
     async fn check_stores(&mut self, cluster: &mut Cluster) {
         let admin = &self.admin;
         let responses =
-            cluster.stores.iter().map(|store| timeout(STORE_MAX, admin.responds(store.id)));
+            cluster.stores.iter().map(|store| timeout(STORE_TIMEOUT, admin.responds(store.id)));
         let responses = join_all(responses).await;
         let mut late = BTreeSet::new();
         for (store, response) in cluster.stores.iter_mut().zip(responses) {
@@ -217,7 +217,7 @@ impl Monitor {
 
 /// Returns the response of the scheduler, if it comes in time.
 async fn with_timeout<T>(response: impl Future<Output = Result<T>>) -> Option<T> {
-    timeout(SCHEDULER_MAX, response).await.ok()?.ok()
+    timeout(SCHEDULER_TIMEOUT, response).await.ok()?.ok()
 }
 
 /// Returns a store as the scheduler describes it, unless it has been removed.

@@ -28,7 +28,7 @@ pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
         records: state::metadata_copy(kv)?,
         regions: living.chain(installing).flatten().filter(|it| !it.is_uninitialized()).collect(),
         last_commit: last_commit(kv)?,
-        safe_point: state::safe_point(kv)?,
+        safe_point: state::safe_point(kv)?.get(),
         ident: Some(ident),
     };
     std::fs::write(file, inventory.encode_to_vec())

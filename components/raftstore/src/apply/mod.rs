@@ -32,7 +32,7 @@ use proto::eraftpb::Entry;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::{AdminCmdType, RaftCmdRequest};
 use proto::raft_serverpb::RaftApplyState;
-use proto::{RegionId, StoreId};
+use proto::{RegionId, StoreId, Timestamp};
 
 pub(crate) use conf_change::changed;
 pub(crate) use entry::{HEAD_BYTES_MAX, changes_region, encode_admin, encode_change_peer};
@@ -54,7 +54,7 @@ pub(crate) struct ApplyContext {
     /// The batch changes the state of a region, so it must be synced before anything depends on it.
     pub(crate) must_sync: bool,
     /// The highest [safe point](crate::safe_point) in the entries. It must be written with the batch.
-    pub(crate) safe_point: u64,
+    pub(crate) safe_point: Timestamp,
 }
 
 /// The result of one entry, for the clients that wait for it.

@@ -14,6 +14,7 @@
 use bytes::Bytes;
 use codec::varint;
 use engine::{Cf, Op, WriteBatch};
+use proto::Timestamp;
 use proto::raft_serverpb::DeletedRange;
 
 use super::entry::{self, WRITE};
@@ -116,7 +117,7 @@ struct Write<'a> {
     /// The changes of the region's data.
     changes: Vec<Change<'a>>,
     /// The highest [safe point](crate::safe_point) in the entry, or zero.
-    safe_point: u64,
+    safe_point: Timestamp,
     /// The [range deletes](range_deletes) of transactional keys in the entry.
     deleted_ranges: Vec<DeletedRange>,
 }
@@ -125,7 +126,7 @@ impl<'a> Write<'a> {
     fn decode(data: &'a Bytes) -> Option<Self> {
         let (version, mut rest) = entry::split_version(data)?;
         let mut changes = Vec::new();
-        let mut safe_point = 0;
+        let mut safe_point = Timestamp::ZERO;
         let mut deleted_ranges = Vec::new();
         while let Some(change) = Change::take(&mut rest) {
             if change.cf != Cf::Local {

@@ -16,7 +16,7 @@ use crate::{safe_point, state};
 fn collect(cluster: &mut Cluster, key: &'static str, to: u64) {
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Default, key);
-    safe_point::put(&mut batch, to);
+    safe_point::put(&mut batch, to.into());
     cluster.must(key, &Command::Write(batch));
     cluster.tick(3);
 }
@@ -24,7 +24,7 @@ fn collect(cluster: &mut Cluster, key: &'static str, to: u64) {
 /// Returns the safe points of a store in memory and on disk.
 fn safe_points(cluster: &Cluster, store: u64) -> [u64; 2] {
     let saved = state::safe_point(&*cluster.machines[&store].kv.engine).unwrap();
-    [cluster.process(store).unwrap().router.safe_point(), saved]
+    [cluster.process(store).unwrap().router.safe_point(), saved].map(proto::Timestamp::get)
 }
 
 #[test]

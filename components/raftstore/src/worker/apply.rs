@@ -244,7 +244,7 @@ impl ApplyWorker {
             Some((_, tombstone)) => state::removal(&*self.kv, tombstone.region_id(), tombstone)?,
             None => WriteBatch::new(),
         };
-        let raised = applying.snapshot.as_ref().map_or(0, safe_point::of_snapshot);
+        let raised = applying.snapshot.as_ref().map(safe_point::of_snapshot).unwrap_or_default();
         self.router.raise_safe_point(raised);
         safe_point::raise(&*self.kv, &mut batch, raised)?;
         batch.put(Cf::Local, keys::applying_state(region), applying.encode_to_vec());

@@ -129,7 +129,7 @@ impl RegionWorker {
         let key = SnapKey { region: id, term, index: applied.applied_index };
         debug!(self.log, "building a snapshot"; "region" => id.get(), "index" => key.index);
         let mut data = snapshot::build(&*kv, &*self.engines.kv, &region, key, &self.snapshots)?;
-        data.safe_point = state::safe_point(&*self.engines.kv)?;
+        data.safe_point = state::safe_point(&*self.engines.kv)?.get();
         data.range_deletes = applied.range_deletes;
         data.range_deleted_at = applied.range_deleted_at;
         data.deleted_ranges = applied.deleted_ranges;

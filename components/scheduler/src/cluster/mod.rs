@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use proto::metapb::{self, Region, StoreState};
 use proto::tinykvext::Comparisons;
-use proto::{RegionId, StoreId};
+use proto::{RegionId, StoreId, Timestamp};
 use util::clock::Instant;
 
 use crate::error::{Error, Result};
@@ -45,7 +45,7 @@ pub struct Cluster {
     /// The regions.
     pub regions: Regions,
     /// The GC safe point. No transaction reads versions below it.
-    pub safe_point: u64,
+    pub safe_point: Timestamp,
     /// The service safe points, which the GC safe point does not pass.
     pub service_safe_points: ServiceSafePoints,
     /// The GC rounds, which advance the safe point.
@@ -74,7 +74,7 @@ impl Cluster {
             meta: None,
             stores: Stores::default(),
             regions: Regions::default(),
-            safe_point: 0,
+            safe_point: Timestamp::ZERO,
             service_safe_points: ServiceSafePoints::default(),
             gc: Rounds::default(),
             tokens: Tokens::default(),

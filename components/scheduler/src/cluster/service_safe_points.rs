@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 
+use proto::Timestamp;
 use proto::tinykvext::Hold;
 use rpc::lease::LEASE_PREFIX;
 
@@ -77,8 +78,8 @@ impl ServiceSafePoints {
     }
 
     /// Returns the highest GC safe point up to `wanted` that passes no service safe point.
-    pub fn limit(&self, wanted: u64, now: u64) -> u64 {
-        self.valid(now).map(|point| point.timestamp).fold(wanted, u64::min)
+    pub fn limit(&self, wanted: Timestamp, now: u64) -> Timestamp {
+        self.valid(now).map(|point| point.timestamp.into()).fold(wanted, Timestamp::min)
     }
 
     /// Adds an entry that is on disk.
@@ -132,10 +133,13 @@ mod tests {
         let foreign = |timestamp| Hold { owner: "eve".to_owned(), ..at(timestamp) };
         let mut points = ServiceSafePoints::default().with(at(100), 10, 0).unwrap();
         for seconds in [0, 1] {
-            assert_eq!(points.with(foreign(100), seconds, 0).unwrap().limit(150, 5), 100);
+            assert_eq!(
+                points.with(foreign(100), seconds, 0).unwrap().limit(150.into(), 5).get(),
+                100
+            );
         }
         assert_eq!(
-            points.without("100").limit(150, 5),
+            points.without("100").limit(150.into(), 5).get(),
             150,
             "an administrator may remove any entry"
         );
@@ -153,11 +157,12 @@ mod tests {
             .unwrap()
             .with(at(120), 20, 0)
             .unwrap();
-        let limits = |points: &ServiceSafePoints| [9, 10, 20].map(|now| points.limit(150, now));
+        let limits =
+            |points: &ServiceSafePoints| [9, 10, 20].map(|now| points.limit(150.into(), now).get());
         assert_eq!(limits(&points), [100, 120, 150]);
-        assert_eq!(points.limit(90, 0), 90);
+        assert_eq!(points.limit(90.into(), 0).get(), 90);
         let wrong = ServiceSafePoints::default().with(at(100), 10, 2 * SECONDS_MAX).unwrap();
-        assert_eq!(wrong.limit(150, 0), 150, "the clock was two weeks ahead");
+        assert_eq!(wrong.limit(150.into(), 0).get(), 150, "the clock was two weeks ahead");
         assert_eq!(limits(&points.with(at(100), 0, 5).unwrap()), [120, 120, 150], "ended early");
         assert_eq!(limits(&points.with(at(100), 30, 5).unwrap()), [100, 100, 100], "prolonged");
     }

@@ -75,7 +75,7 @@ impl Driver {
     }
 
     /// Returns the target of a round that is due. It is zero if the safe point cannot advance.
-    fn due(&self) -> Option<u64> {
+    fn due(&self) -> Option<Timestamp> {
         self.state.check_leader().ok()?;
         let config = *self.state.gc_config();
         let time = self.state.time_of_day().earliest();
@@ -84,7 +84,7 @@ impl Driver {
         cluster.meta?;
         let target = cluster.gc.poll(&config, time.now, physical)?;
         let target = cluster.service_safe_points.limit(target, time.wall_ms / 1000);
-        Some(if target > cluster.safe_point { target } else { 0 })
+        Some(if target > cluster.safe_point { target } else { Timestamp::ZERO })
     }
 
     /// Asks all stores that send heartbeats for their replicas without locks.
@@ -112,14 +112,14 @@ impl Driver {
     }
 
     /// Begins or continues a round, and publishes its result.
-    async fn finish(&self, begun: &mut Option<Round>, target: u64) -> Result<(), Failure> {
+    async fn finish(&self, begun: &mut Option<Round>, target: Timestamp) -> Result<(), Failure> {
         let now = compose(self.state.take_timestamps(1)?);
         let admin = self.state.admin().await?;
         let round = if let Some(round) = begun {
             round
         } else {
-            let sweep = Sweep::new(now.min(Timestamp::new(target)));
-            let unlocked = if target == 0 {
+            let sweep = Sweep::new(now.min(target));
+            let unlocked = if target.is_zero() {
                 UnlockedReplicas::default()
             } else {
                 self.list_unlocked(&admin).await
@@ -127,13 +127,13 @@ impl Driver {
             begun.insert(Round { sweep, unlocked })
         };
         Box::pin(self.sweep(&admin, round, now)).await.inspect_err(|_| round.sweep.failed())?;
-        let wanted = round.sweep.max_version().get();
+        let wanted = round.sweep.max_version();
         let before = self.state.core().cluster.safe_point;
         let safe_point = record(&self.writer, |reply| Task::UpdateSafePoint(wanted, reply)).await?;
         self.state.core().cluster.gc.finished(safe_point > before);
-        debug!(self.logger, "round finished"; "safe-point" => safe_point);
+        debug!(self.logger, "round finished"; "safe-point" => %safe_point);
         let key = TINYSQL_KEY.into();
-        let value = safe_point.to_string().into();
+        let value = safe_point.get().to_string().into();
         let put = self.etcd.put(Request::new(PutRequest { key, value, ..PutRequest::default() }));
         // Stores reject old reads anyway, so a key space that is full or slow must not stop GC.
         if !matches!(tokio::time::timeout(RETRY, put).await, Ok(Ok(_))) {

@@ -72,7 +72,7 @@ impl Default for Config {
 #[derive(Debug, Default)]
 pub struct Rounds {
     /// The highest safe point that a client has requested.
-    requested: u64,
+    requested: Timestamp,
     /// Whether a request waits for the next round, and whether the running round serves one.
     is_asked: bool,
     is_serving: bool,
@@ -90,20 +90,20 @@ pub struct Rounds {
 
 impl Rounds {
     /// Returns the state of a new leader. It serves the request that the previous leader has left pending.
-    pub fn new(requested: u64, safe_point: u64, now: Instant) -> Self {
+    pub fn new(requested: Timestamp, safe_point: Timestamp, now: Instant) -> Self {
         let is_asked = requested > safe_point;
         Rounds { requested, is_asked, since: now, last: now, ..Rounds::default() }
     }
 
     /// Asks for a round.
-    pub fn request(&mut self, safe_point: u64) {
+    pub fn request(&mut self, safe_point: Timestamp) {
         self.requested = self.requested.max(safe_point);
         self.is_asked = true;
         self.error.clear();
     }
 
     /// Returns the target of a round, if one begins now. `physical` is the TSO's physical time.
-    pub fn poll(&mut self, config: &Config, now: Instant, physical: u64) -> Option<u64> {
+    pub fn poll(&mut self, config: &Config, now: Instant, physical: u64) -> Option<Timestamp> {
         // After a jump, all transactions look old, and all service safe points look expired.
         if let Some((then, before)) = self.polled.replace((now, physical))
             && physical.saturating_sub(before) > ms(now.since(then) + JUMP_MIN)
@@ -117,7 +117,7 @@ impl Rounds {
             self.last = now;
             self.stalls.round_began(now);
             let aged = Timestamp::from_physical_ms(physical.saturating_sub(ms(life_time)));
-            return Some(aged.get().max(self.requested));
+            return Some(aged.max(self.requested));
         }
         if self.is_serving {
             self.stalls.round_began(now);
@@ -149,7 +149,7 @@ impl Rounds {
 
 impl Cluster {
     /// Returns the safe point for the course's RPCs, which includes a request that no round has served yet.
-    pub fn requested_safe_point(&self) -> u64 {
+    pub fn requested_safe_point(&self) -> Timestamp {
         self.gc.requested.max(self.safe_point)
     }
 
@@ -158,7 +158,7 @@ impl Cluster {
         let Cluster { gc, safe_point, service_safe_points, .. } = self;
         let point = service_safe_points
             .valid(time.wall_ms / 1000)
-            .find(|point| point.timestamp <= *safe_point);
+            .find(|point| point.timestamp <= safe_point.get());
         let held_by = match (point, gc.progress.living) {
             (Some(point), _) => format!("the service safe point {} of {}", point.name, point.owner),
             _ if !gc.error.is_empty() => "an error; run `tinykv-ctl gc` to see it".to_owned(),
@@ -168,11 +168,11 @@ impl Cluster {
         let stores: Vec<GcStats> =
             self.stores.iter().filter_map(|store| gc.stats(store.id(), time.now)).collect();
         let sum = |of: fn(&GcStats) -> u64| stores.iter().map(of).fold(0, u64::saturating_add);
-        let age_ms = physical.saturating_sub(Timestamp::new(*safe_point).physical_ms());
+        let age_ms = physical.saturating_sub(safe_point.physical_ms());
         GcStatusResponse {
             header: None,
-            safe_point: *safe_point,
-            age_seconds: if *safe_point == 0 { 0 } else { age_ms / 1000 },
+            safe_point: safe_point.get(),
+            age_seconds: if safe_point.is_zero() { 0 } else { age_ms / 1000 },
             held_by,
             is_enabled: config.enabled,
             life_time_ms: ms(config.life_time.get()),
@@ -196,7 +196,7 @@ mod tests {
     fn poll(rounds: &mut Rounds, now: u64, ahead: u64) -> Option<u64> {
         let instant = Instant::from_start(Duration::from_secs(now));
         let target = rounds.poll(&Config::default(), instant, (now + ahead) * 1000);
-        target.map(|target| Timestamp::new(target).physical_ms() / 1000)
+        target.map(|target| target.physical_ms() / 1000)
     }
 
     #[test]
@@ -213,9 +213,9 @@ mod tests {
     fn disabled_gc_runs_only_on_request() {
         let off = Config { enabled: false, ..Config::default() };
         let late = Instant::from_start(Duration::from_hours(1));
-        let mut rounds = Rounds::new(7, 5, Instant::default());
-        assert_eq!([(); 2].map(|()| rounds.poll(&off, late, 1 << 40)), [Some(7), None]);
-        rounds.request(9);
-        assert_eq!([(); 2].map(|()| rounds.poll(&off, late, 1 << 40)), [Some(9), None]);
+        let mut rounds = Rounds::new(7.into(), 5.into(), Instant::default());
+        assert_eq!([(); 2].map(|()| rounds.poll(&off, late, 1 << 40)), [Some(7.into()), None]);
+        rounds.request(9.into());
+        assert_eq!([(); 2].map(|()| rounds.poll(&off, late, 1 << 40)), [Some(9.into()), None]);
     }
 }

@@ -186,7 +186,7 @@ impl SchedulerExt for Service {
             if core.cluster.stores.get(StoreId::new(stats.store_id)).is_some() {
                 core.cluster.gc.report(stats, now);
             }
-            Ok(core.cluster.safe_point)
+            Ok(core.cluster.safe_point.get())
         })?;
         Ok(Response::new(GcHeartbeatResponse { header: self.state.header(), safe_point }))
     }

@@ -49,7 +49,7 @@ impl Service {
     /// Returns the safe point in effect. A requested one would make clients reject reads that a service safe point
     /// still protects.
     fn safe_point(&self) -> Result<u64, Error> {
-        self.state.run_as_leader(|core| Ok(core.cluster.safe_point))
+        self.state.run_as_leader(|core| Ok(core.cluster.safe_point.get()))
     }
 
     /// Scatters regions. Returns the percentage for which this was possible.
@@ -320,7 +320,7 @@ impl Pd for Service {
         let hold = Hold { name, owner, timestamp: request.safe_point, ends: 0 };
         let seconds = u64::try_from(request.ttl).unwrap_or(0);
         let min_safe_point =
-            self.record(|reply| Task::SetServiceSafePoint(hold, seconds, reply)).await?;
+            self.record(|reply| Task::SetServiceSafePoint(hold, seconds, reply)).await?.get();
         let header = self.state.header();
         Ok(Response::new(UpdateServiceGcSafePointResponse { header, min_safe_point }))
     }

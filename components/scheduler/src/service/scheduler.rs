@@ -326,7 +326,7 @@ impl Scheduler for Service {
             .state
             .run_as_leader(|core| core.cluster.meta().map(|_| core.cluster.requested_safe_point()));
         let (header, safe_point) = self.header(found)?;
-        Ok(Response::new(GetGcSafePointResponse { header, safe_point }))
+        Ok(Response::new(GetGcSafePointResponse { header, safe_point: safe_point.get() }))
     }
 
     async fn update_gc_safe_point(
@@ -335,9 +335,13 @@ impl Scheduler for Service {
     ) -> RpcResult<UpdateGcSafePointResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        let done = self.record(|reply| Task::RequestSafePoint(request.safe_point, reply)).await;
+        let done =
+            self.record(|reply| Task::RequestSafePoint(request.safe_point.into(), reply)).await;
         let (header, new_safe_point) = self.header(done)?;
-        Ok(Response::new(UpdateGcSafePointResponse { header, new_safe_point }))
+        Ok(Response::new(UpdateGcSafePointResponse {
+            header,
+            new_safe_point: new_safe_point.get(),
+        }))
     }
 
     async fn get_operator(

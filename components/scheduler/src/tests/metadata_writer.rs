@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Engine, Faults, Faulty, Layout};
+use proto::Timestamp;
 use proto::metapb::{Peer, Region, Store, StoreState};
 use proto::schedulerpb::{Member, StoreStats};
 use proto::tinykvext::{Hold, StoreChange};
@@ -191,14 +192,17 @@ fn only_the_leader_persists_metadata() {
     assert_eq!(fixture.state.core().cluster.meta.unwrap().max_peer_count, 3);
     let again = fixture.ask(|reply| Task::PutStore(store(2), reply));
     assert!(matches!(again, Err(Error::StoreTombstone(id)) if id.get() == 2), "{again:?}");
-    assert_eq!(fixture.ask(|reply| Task::UpdateSafePoint(7, reply)).unwrap(), 7);
+    assert_eq!(
+        fixture.ask(|reply| Task::UpdateSafePoint(Timestamp::new(7), reply)).unwrap().get(),
+        7
+    );
 
     fixture.ask(Task::BecomeFollower).unwrap();
-    let rejected = fixture.ask(|reply| Task::UpdateSafePoint(9, reply));
+    let rejected = fixture.ask(|reply| Task::UpdateSafePoint(Timestamp::new(9), reply));
     assert!(matches!(rejected, Err(Error::NotLeader)), "{rejected:?}");
     assert!(fixture.state.core().cluster.meta.is_none(), "a follower has no state");
     fixture.ask(Task::BecomeLeader).unwrap();
-    assert_eq!(fixture.state.core().cluster.safe_point, 7);
+    assert_eq!(fixture.state.core().cluster.safe_point.get(), 7);
 }
 
 /// A store may fail between its registration and the start of its regions. If it were added to a region with one
@@ -258,15 +262,18 @@ fn a_safe_point_in_the_future_is_rejected() {
     let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };
     fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();
     let now = compose(fixture.state.take_timestamps(1).unwrap()).get();
-    assert_eq!(fixture.ask(|reply| Task::UpdateSafePoint(now, reply)).unwrap(), now);
-    let second = 1000 * proto::Timestamp::PER_MS;
+    assert_eq!(
+        fixture.ask(|reply| Task::UpdateSafePoint(Timestamp::new(now), reply)).unwrap().get(),
+        now
+    );
+    let second = 1000 * Timestamp::PER_MS;
     for future in [now + second, u64::MAX] {
-        let rejected = fixture.ask(|reply| Task::UpdateSafePoint(future, reply));
+        let rejected = fixture.ask(|reply| Task::UpdateSafePoint(Timestamp::new(future), reply));
         assert!(matches!(rejected, Err(Error::Invalid(_))), "{rejected:?}");
     }
     fixture.clock.advance(Duration::from_secs(1));
-    let moved = fixture.ask(|reply| Task::UpdateSafePoint(now + second, reply));
-    assert_eq!(moved.unwrap(), now + second);
+    let moved = fixture.ask(|reply| Task::UpdateSafePoint((now + second).into(), reply));
+    assert_eq!(moved.unwrap().get(), now + second);
 }
 
 #[test]
@@ -274,11 +281,17 @@ fn requested_safe_point_is_persisted_but_does_not_advance_the_gc_safe_point() {
     let mut fixture = Fixture::new();
     let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };
     fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();
-    assert_eq!(fixture.ask(|reply| Task::RequestSafePoint(7, reply)).unwrap(), 7);
+    assert_eq!(
+        fixture.ask(|reply| Task::RequestSafePoint(Timestamp::new(7), reply)).unwrap().get(),
+        7
+    );
     let fixture = fixture.crash();
     let cluster = &mut fixture.state.core().cluster;
-    assert_eq!(cluster.safe_point, 0);
-    assert_eq!(cluster.gc.poll(&crate::gc::Config::default(), fixture.clock.now(), 0), Some(7));
+    assert_eq!(cluster.safe_point.get(), 0);
+    assert_eq!(
+        cluster.gc.poll(&crate::gc::Config::default(), fixture.clock.now(), 0),
+        Some(7.into())
+    );
 }
 
 #[test]
@@ -287,11 +300,11 @@ fn gc_safe_point_does_not_pass_a_service_safe_point() {
     let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };
     fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();
     let raise = |fixture: &mut Fixture, wanted| {
-        fixture.ask(|reply| Task::UpdateSafePoint(wanted, reply)).unwrap()
+        fixture.ask(|reply| Task::UpdateSafePoint(Timestamp::new(wanted), reply)).unwrap().get()
     };
     let hold = |fixture: &mut Fixture, timestamp, seconds| {
         let hold = Hold { name: "backup".to_owned(), timestamp, ..Hold::default() };
-        fixture.ask(|reply| Task::SetServiceSafePoint(hold, seconds, reply)).unwrap()
+        fixture.ask(|reply| Task::SetServiceSafePoint(hold, seconds, reply)).unwrap().get()
     };
     assert_eq!((raise(&mut fixture, 10), hold(&mut fixture, 20, 60)), (10, 10));
     assert_eq!(raise(&mut fixture, 30), 20);
@@ -320,7 +333,7 @@ fn a_region_is_stored_without_its_leader() {
     let (reported, _) = fixture.state.core().region_heartbeat(region, now).unwrap();
     fixture.state.add_unsaved(&reported);
     fixture.writer.tick();
-    fixture.ask(|reply| Task::UpdateSafePoint(1, reply)).unwrap(); // syncs what came before
+    fixture.ask(|reply| Task::UpdateSafePoint(Timestamp::new(1), reply)).unwrap(); // syncs what came before
     let fixture = fixture.crash();
     let known = fixture
         .state

@@ -55,8 +55,12 @@ fn timestamps_and_ids_jump_past_all_known_values() {
     all[1].safe_point = 9;
     let Loaded { safe_point, service_safe_points, .. } = rebuilt(&all, &[]).unwrap();
     assert_eq!(
-        (safe_point, service_safe_points.limit(99, 86_400), service_safe_points.limit(99, 100_000)),
-        (9, 9, 99)
+        (
+            safe_point,
+            service_safe_points.limit(99.into(), 86_400),
+            service_safe_points.limit(99.into(), 100_000)
+        ),
+        (9.into(), 9.into(), 99.into())
     );
 }
 

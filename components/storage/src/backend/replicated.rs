@@ -123,7 +123,7 @@ impl Storage for Replicated {
             probe.record(RegionId::new(context.region_id), key);
         }
         if let Some(safe_point) = safe_point {
-            raftstore::safe_point::put(&mut batch, safe_point.get());
+            raftstore::safe_point::put(&mut batch, safe_point);
         }
         if let Some(ts) = range_deleted_at {
             raftstore::range_deletes::put_ts(&mut batch, ts.get());
@@ -159,11 +159,11 @@ impl Storage for Replicated {
     }
 
     fn safe_point(&self) -> Timestamp {
-        self.router.safe_point().into()
+        self.router.safe_point()
     }
 
     fn raise_safe_point(&self, safe_point: Timestamp) -> Pending<'_, Timestamp> {
-        let raised = self.router.raise_safe_point(safe_point.get());
-        Box::pin(std::future::ready(Ok(raised.into())))
+        let raised = self.router.raise_safe_point(safe_point);
+        Box::pin(std::future::ready(Ok(raised)))
     }
 }

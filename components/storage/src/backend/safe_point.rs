@@ -39,7 +39,7 @@ impl SafePoint {
         let raising = self.raising.lock();
         if safe_point > self.get() {
             let mut batch = WriteBatch::new();
-            raftstore::safe_point::put(&mut batch, safe_point.get());
+            raftstore::safe_point::put(&mut batch, safe_point);
             let written = self.engine.write(&batch, Durability::Synced);
             // After a failed write, the engine rejects all calls. So the error is the same as for
             // later calls.

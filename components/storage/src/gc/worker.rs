@@ -91,7 +91,7 @@ impl GcWorker {
     /// If a step fails or is dropped, its region continues after the other regions.
     pub async fn step(&mut self, safe_point: Timestamp, now: Instant) -> Result<Option<Duration>> {
         let router = self.storage.router();
-        let safe_point = Timestamp::new(router.raise_safe_point(safe_point.get()));
+        let safe_point = router.raise_safe_point(safe_point);
         if self.queue.is_empty() {
             self.regions.retain(|id, _| router.delegate(*id).as_ref().is_some_and(is_led));
             let due = self.led().filter(|delegate| self.is_due(delegate, safe_point, now));
@@ -140,11 +140,15 @@ impl GcWorker {
         let router = self.storage.router();
         let store_id = router.store().get();
         let safe_point = router.safe_point();
-        let mut stats =
-            GcStats { store_id, safe_point, removed: self.removed, ..GcStats::default() };
+        let mut stats = GcStats {
+            store_id,
+            safe_point: safe_point.get(),
+            removed: self.removed,
+            ..GcStats::default()
+        };
         for delegate in self.led() {
             stats.regions += 1;
-            stats.regions_pending += u64::from(self.is_due(&delegate, safe_point.into(), now));
+            stats.regions_pending += u64::from(self.is_due(&delegate, safe_point, now));
             if let Some(known) = self.regions.get(&delegate.region.region_id()) {
                 stats.live_bytes += known.counts.live_bytes;
                 stats.garbage_bytes += known.counts.garbage_bytes;

@@ -112,7 +112,7 @@ fn the_safe_point_is_written_with_the_first_deletes() {
     fixture.step(20);
     fixture.step(20);
     assert_eq!(fixture.kv.get(Cf::Write, &encode_key(&[0, 0], 10.into())).unwrap(), None);
-    assert_eq!(raftstore::state::safe_point(&*fixture.kv).unwrap(), 20);
+    assert_eq!(raftstore::state::safe_point(&*fixture.kv).unwrap().get(), 20);
     assert_eq!(fixture.gc_worker.stats(fixture.now).regions_pending, 1);
 }
 

@@ -11,7 +11,7 @@ use tinykv_client::Client;
 use tokio::time::timeout;
 
 use health::Region;
-use health::STORE_MAX;
+use health::STORE_TIMEOUT;
 
 /// The Raft state of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -70,7 +70,7 @@ pub(super) async fn peers(
             return None;
         }
         let after = last_seen.get(store).copied().unwrap_or_default();
-        timeout(STORE_MAX, admin.raft_messages(*store, region.id, after)).await.ok()?.ok()
+        timeout(STORE_TIMEOUT, admin.raft_messages(*store, region.id, after)).await.ok()?.ok()
     };
     let states = join_all(region.stores.iter().map(ask)).await;
     let peers = describe(region, &states);

@@ -16,7 +16,7 @@ use util::clock::{Clock as _, Instant, SystemClock};
 use super::heat::Heat;
 use super::load::{History, PERIOD};
 use super::parts::Parts;
-use health::{SCHEDULER_MAX, STORE_MAX};
+use health::{SCHEDULER_TIMEOUT, STORE_TIMEOUT};
 
 /// The per-region load that a recorder writes, and the heat map reads.
 pub(super) type SharedHeat = Arc<Mutex<Heat>>;
@@ -52,11 +52,11 @@ async fn record(client: Client, history: Arc<Mutex<History>>, heat: SharedHeat) 
     loop {
         period.tick().await;
         // While the scheduler does not respond, the stores are the same as before.
-        if let Ok(Ok(found)) = timeout(SCHEDULER_MAX, scheduler.stores(false)).await {
+        if let Ok(Ok(found)) = timeout(SCHEDULER_TIMEOUT, scheduler.stores(false)).await {
             stores = found.iter().map(proto::metapb::Store::store_id).collect();
         }
         let responses = stores.iter().map(async |store| {
-            let response = timeout(STORE_MAX, admin.store_load(*store)).await.ok()?.ok()?;
+            let response = timeout(STORE_TIMEOUT, admin.store_load(*store)).await.ok()?.ok()?;
             Some((SystemClock.now(), response))
         });
         let responses = join_all(responses).await;

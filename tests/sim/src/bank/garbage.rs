@@ -101,7 +101,8 @@ impl Environment {
 
     fn publish(&self, resolved: u64) {
         let mut garbage = self.garbage.borrow_mut();
-        let allowed = garbage.service_safe_points.limit(resolved, self.time.now().as_secs());
+        let allowed =
+            garbage.service_safe_points.limit(resolved.into(), self.time.now().as_secs()).get();
         self.update_counts(|counts| {
             counts.safe_points += u64::from(allowed > garbage.safe_point && !self.is_healed.get());
         });

@@ -180,7 +180,7 @@ impl Request {
                     let stores = cluster.stores.iter().map(|store| store.meta.id);
                     Ok(Confirmed {
                         is_bootstrapped: cluster.meta.is_some(),
-                        safe_point: cluster.safe_point,
+                        safe_point: cluster.safe_point.get(),
                         stores: stores.collect(),
                     })
                 });
@@ -202,17 +202,17 @@ impl Request {
                 Task::PutStore(store(id), Reply::from_fn(done))
             }
             RequestKind::RaiseSafePoint(wanted) => {
-                let done = move |Done(done): Done<u64>| {
+                let done = move |Done(done): Done<proto::Timestamp>| {
                     let mut confirmed = locked(&confirmed);
-                    confirmed.safe_point = confirmed.safe_point.max(done.unwrap_or(0));
+                    confirmed.safe_point = confirmed.safe_point.max(done.unwrap_or_default().get());
                 };
-                Task::UpdateSafePoint(wanted, Reply::from_fn(done))
+                Task::UpdateSafePoint(wanted.into(), Reply::from_fn(done))
             }
             RequestKind::RaiseSafePointToFuture(wanted) => {
-                let done = move |Done(done): Done<u64>| {
+                let done = move |Done(done): Done<proto::Timestamp>| {
                     assert!(done.is_err(), "the safe point {wanted} is in the future");
                 };
-                Task::UpdateSafePoint(wanted, Reply::from_fn(done))
+                Task::UpdateSafePoint(wanted.into(), Reply::from_fn(done))
             }
         };
         // If the queue is full, the change is not executed.
