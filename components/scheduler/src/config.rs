@@ -9,7 +9,8 @@ use server_common::arguments::{FlagValue, SecurityFlags};
 use server_common::listen_address;
 use util::units::{ByteSize, Period};
 
-use crate::{gc, schedule};
+use crate::cluster::gc;
+use crate::schedule;
 
 /// Maximum size of a message that the scheduler reads.
 pub const MESSAGE_BYTES_MAX: usize = 10 << 20;

@@ -3,27 +3,24 @@
 //! The scheduler issues timestamps and ids, knows the stores and regions, and moves peers and leaders between
 //! the stores. On the same port it serves the part of etcd's API in which TinySQL stores a few keys.
 //!
-//! ```text
-//!   stores                      clients, TinySQL                    etcdctl, TinySQL
-//!     | heartbeats  ^ commands    | timestamps, ids, regions          | keys
-//!     v             |             v                                   v
-//!   +--------------------- service (one function per RPC) -------------------------+
-//!   |                                                                              |
-//!   |  core: cluster -> schedule -> commands     tso, id        key_space          |
-//!   |        (gets the time as an argument)      (a window)     (or etcd)          |
-//!   |                                                                              |
-//!   |  tick_worker: ticks the core     metadata_writer: persists the metadata      |
-//!   +---------------------------------- engine ------------------------------------+
-//! ```
+//! | module | what it has |
+//! |---|---|
+//! | [`cluster`] | what is known about the stores and regions, and the GC safe point |
+//! | [`schedule`] | the rules that turn this state into operators, and operators into commands |
+//! | [`time`] | timestamps, ids, and the clock on which most machines agree |
+//! | [`metadata`] | what survives a restart, and the election of the scheduler that may write it |
+//! | [`service`] | one function for each RPC |
+//!
+//! [`node`] joins these five into a process.
 //!
 //! # Guarantees
 //!
 //! - A timestamp is greater than all earlier timestamps of all schedulers, and ids do not repeat. This also
-//!   holds after crashes, clock jumps and leader changes ([`tso`], [`id`], [`member`]).
+//!   holds after crashes, clock jumps and leader changes ([`time::tso`], [`time::id`], [`metadata::member`]).
 //! - An older heartbeat of a region never replaces a newer one ([`cluster::heartbeat`]).
 //! - An operator changes a region only if no other membership change has happened since the operator was
 //!   created. It never removes a peer that the majority needs ([`schedule::controller`]).
-//! - A change is on disk before the client gets a response ([`metadata_writer`], [`key_space`]).
+//! - A change is on disk before the client gets a response ([`metadata::writer`], [`metadata::key_space`]).
 //!
 //! # Durable state
 //!
@@ -41,37 +38,17 @@
 //!
 //! Placement rules for key ranges, and load-based scheduling of followers.
 
-mod backend;
 pub mod cluster;
-mod comparer;
 pub mod config;
-#[cfg(feature = "rocksdb")]
-pub mod console;
-pub mod core;
-pub mod endpoints;
-mod environment;
 pub mod error;
-pub mod etcd;
-pub mod gc;
-pub mod id;
-pub mod key_space;
-pub mod member;
 pub mod metadata;
-pub mod metadata_writer;
-pub mod metrics;
-mod monitor;
 pub mod node;
-pub mod rebuild;
 pub mod schedule;
 pub mod service;
-pub mod state;
-pub mod tick_worker;
 pub mod time;
-pub mod tso;
-pub mod waits;
 
-pub use environment::Environment;
 pub use error::{Error, Result};
+pub use node::environment::Environment;
 
 #[cfg(test)]
 mod tests;

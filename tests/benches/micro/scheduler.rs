@@ -6,9 +6,9 @@ use bytes::Bytes;
 use criterion::Criterion;
 use proto::metapb::{Cluster, Peer, Region, RegionEpoch, Store};
 use scheduler::cluster::region::RegionInfo;
-use scheduler::core::Core;
 use scheduler::schedule::config::Config;
-use scheduler::tso::{Time, Tso};
+use scheduler::schedule::core::Core;
+use scheduler::time::tso::{Time, Tso};
 use util::Rng;
 use util::clock::{Instant, SystemClock};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::schedulerpb::scheduler_client::SchedulerClient;
 use proto::schedulerpb::{GetMembersRequest, RequestHeader, TsoRequest};
-use scheduler::tso::compose;
+use scheduler::time::tso::compose;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::Status;

@@ -12,7 +12,7 @@ use proto::schedulerpb::scheduler_client::SchedulerClient;
 use proto::schedulerpb::{
     AllocIdRequest, BootstrapRequest, GetMembersRequest, GetStoreRequest, RequestHeader, TsoRequest,
 };
-use scheduler::tso::compose;
+use scheduler::time::tso::compose;
 use test_support::cluster::Process;
 use tonic::transport::{Channel, Endpoint};
 

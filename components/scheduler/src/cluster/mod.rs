@@ -1,9 +1,11 @@
 //! The known state of the cluster: its stores, its regions and its settings.
 //!
-//! This module uses no clock, disk or network. Functions such as [`Stores::registered`] compute a new record.
+//! Only the tasks of [`gc`] and `comparer` use a clock or the network. Functions such as [`Stores::registered`] compute a new record.
 //! The caller writes the record and then adds it to the cluster, so that memory is never ahead of the disk.
 
+pub(crate) mod comparer;
 pub(crate) mod differences;
+pub mod gc;
 pub mod heartbeat;
 pub mod lifecycle;
 pub mod majority;
@@ -13,6 +15,7 @@ pub mod service_safe_points;
 pub mod shortage;
 pub mod stores;
 pub mod tokens;
+pub mod waits;
 
 use std::time::Duration;
 
@@ -21,8 +24,8 @@ use proto::tinykvext::Comparisons;
 use proto::{RegionId, StoreId, Timestamp};
 use util::clock::Instant;
 
+use crate::cluster::gc::Rounds;
 use crate::error::{Error, Result};
-use crate::gc::Rounds;
 use regions::Regions;
 use service_safe_points::ServiceSafePoints;
 use stores::{Store, Stores};

@@ -16,7 +16,7 @@ use super::controller::{Command, Controller};
 use super::operator::{Kind, Operator, Priority};
 use super::{Context, hot};
 use crate::cluster::Cluster;
-use crate::id::Ids;
+use crate::time::id::Ids;
 use util::Rng;
 
 /// Number of regions that the patrol checks at a time. A million regions take about a quarter of an hour.

@@ -20,6 +20,7 @@ pub mod builder;
 pub mod config;
 pub mod controller;
 pub mod coordinator;
+pub mod core;
 pub mod drain;
 pub mod filter;
 mod fullness;
@@ -30,13 +31,14 @@ pub mod operator;
 mod placement;
 pub mod replica_checker;
 pub mod scatter;
+pub mod tick_worker;
 
 use proto::StoreId;
 use util::Rng;
 
 pub use crate::cluster::ClusterView;
 use crate::cluster::stores::Store;
-use crate::id::Ids;
+use crate::time::id::Ids;
 use config::Config;
 use controller::Controller;
 use filter::StoreRole;

@@ -21,7 +21,7 @@ use util::clock::Instant;
 use super::Service;
 use super::respond::RpcResult;
 use crate::cluster::stores::Store;
-use crate::metadata_writer::Task;
+use crate::metadata::writer::Task;
 
 /// Maximum size of a comparison: two encoded keys of the largest size, and a sentence.
 const COMPARISON_BYTES_MAX: usize = 24 << 10;

@@ -3,9 +3,11 @@
 //! The functions of a service only convert requests and responses, and make no decisions. One function per
 //! service checks the requests, and [`respond`] converts all errors.
 
-pub mod etcd;
+#[cfg(feature = "rocksdb")]
+pub mod console;
 pub mod extension;
 pub mod heartbeats;
+pub mod keys;
 pub mod limits;
 pub mod pd;
 pub mod respond;
@@ -26,9 +28,9 @@ use util::worker::Tasks;
 
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::error::{Error, Result};
-use crate::etcd::members::Members;
-use crate::metadata_writer::{Done, Task};
-use crate::state::{Message, State};
+use crate::metadata::replicated::members::Members;
+use crate::metadata::writer::{Done, Task};
+use crate::node::state::{Message, State};
 
 /// Maximum number of messages of a stream that wait for the client.
 pub const STREAM_QUEUE: usize = 1024;

@@ -36,8 +36,8 @@ use super::routing::{Lookup, probable_leader};
 use super::{ResponseStream, Service};
 use crate::cluster::region::RegionInfo;
 use crate::error::Error;
-use crate::metadata_writer::Task;
-use crate::state::State;
+use crate::metadata::writer::Task;
+use crate::node::state::State;
 
 /// The version of TiKV that stores appear to have. Below 4.0.0, the Java client resolves locks without status checks.
 const STORE_VERSION: &str = "5.0.0";

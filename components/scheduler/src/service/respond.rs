@@ -12,8 +12,8 @@ use server_common::limiter::Permit;
 use tonic::{Code, Status};
 
 use crate::error::Error;
-use crate::state::State;
-use crate::tso::TsoError;
+use crate::node::state::State;
+use crate::time::tso::TsoError;
 
 /// The result of a request.
 pub type RpcResult<T> = Result<tonic::Response<T>, Status>;

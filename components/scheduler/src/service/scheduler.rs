@@ -26,7 +26,7 @@ use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Regions;
 use crate::cluster::stores::Store;
 use crate::error::{Error, Result};
-use crate::metadata_writer::Task;
+use crate::metadata::writer::Task;
 
 /// Maximum number of regions in one response. The client continues at the end of the last region.
 const SCAN_MAX: usize = 10_000;

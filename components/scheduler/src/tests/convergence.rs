@@ -19,9 +19,9 @@ use util::units::Period;
 
 use super::fixture::{change_peer, conf_change};
 use crate::cluster::region::RegionInfo;
-use crate::core::Core;
 use crate::schedule::config::Config;
 use crate::schedule::controller::Command;
+use crate::schedule::core::Core;
 
 const SIZE_MIB: u64 = 96;
 const SECOND: Duration = Duration::from_secs(1);

@@ -14,11 +14,11 @@ use util::clock::Instant;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Load;
 use crate::cluster::stores::Store;
-use crate::core::Core;
 use crate::schedule::ClusterView;
 use crate::schedule::config::Config;
 use crate::schedule::controller::Command;
 use crate::schedule::coordinator::TickContext;
+use crate::schedule::core::Core;
 use crate::schedule::operator::{Kind, Operator, Step};
 
 /// The time at which every test starts. It is late enough for stores that have been down for a day.

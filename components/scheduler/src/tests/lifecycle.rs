@@ -15,7 +15,7 @@ use util::clock::Instant;
 
 use super::convergence::Simulation;
 use crate::cluster::stores::{DISCONNECTED_AFTER, Store};
-use crate::id::Ids;
+use crate::time::id::Ids;
 
 const CHANGES: [StoreChange; 4] =
     [StoreChange::Remove, StoreChange::Forget, StoreChange::Drain, StoreChange::Resume];

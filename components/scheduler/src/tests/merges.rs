@@ -10,9 +10,9 @@ use proto::{RegionId, StoreId};
 
 use super::fixture::{Fixture, done};
 use crate::cluster::region::RegionInfo;
-use crate::id::Ids;
 use crate::schedule::config::Config;
 use crate::schedule::controller::Command;
+use crate::time::id::Ids;
 
 const PAUSE: Duration = Duration::from_mins(10);
 

@@ -21,16 +21,16 @@ use util::shutdown::Stop;
 use util::worker::Runner;
 
 use crate::cluster::region::RegionInfo;
-use crate::core::Core;
 use crate::error::Error;
-use crate::member::{Lease, Membership};
 use crate::metadata::EngineMetadataStore;
-use crate::metadata_writer::{Done, MetadataWriter, Task};
-use crate::metrics::SchedulerMetrics;
+use crate::metadata::member::{Lease, Membership};
+use crate::metadata::writer::{Done, MetadataWriter, Task};
+use crate::node::metrics::SchedulerMetrics;
+use crate::node::state::State;
 use crate::schedule::config::Config;
-use crate::state::State;
-use crate::tick_worker::TickWorker;
-use crate::tso::{Tso, compose};
+use crate::schedule::core::Core;
+use crate::schedule::tick_worker::TickWorker;
+use crate::time::tso::{Tso, compose};
 
 /// A metadata writer without a thread.
 struct Fixture {
@@ -289,7 +289,7 @@ fn requested_safe_point_is_persisted_but_does_not_advance_the_gc_safe_point() {
     let cluster = &mut fixture.state.core().cluster;
     assert_eq!(cluster.safe_point.get(), 0);
     assert_eq!(
-        cluster.gc.poll(&crate::gc::Config::default(), fixture.clock.now(), 0),
+        cluster.gc.poll(&crate::cluster::gc::Config::default(), fixture.clock.now(), 0),
         Some(7.into())
     );
 }

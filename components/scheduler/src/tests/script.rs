@@ -42,10 +42,10 @@ use util::clock::Instant;
 
 use super::fixture::done;
 use crate::cluster::region::RegionInfo;
-use crate::core::Core;
-use crate::id::Ids;
 use crate::schedule::config::Config;
 use crate::schedule::controller::Command;
+use crate::schedule::core::Core;
+use crate::time::id::Ids;
 
 type Output = Result<String, Box<dyn Error>>;
 

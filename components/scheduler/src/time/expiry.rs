@@ -9,7 +9,7 @@ use proto::tinykvext::TimeRecord;
 use util::clock::Instant;
 
 use super::TimeOfDay;
-use crate::tso::ms;
+use crate::time::tso::ms;
 
 const WINDOW_MS: u64 = 1000;
 

@@ -1,16 +1,18 @@
-//! The time of a cluster, which no single machine decides.
+//! The time of a cluster, which no single machine decides, and its [ids](id).
 //!
 //! | clock | follows | may go back | runs ahead | used for |
 //! |---|---|---|---|---|
 //! | [time of day](ClockQuorum) | the wall clocks of most machines | with them | no | the other two; tokens, service safe points |
-//! | [timestamps](crate::tso) | the time of day | no | after each election and recovery | transactions |
+//! | [timestamps](crate::time::tso) | the time of day | no | after each election and recovery | transactions |
 //! | [expiry](ExpiryClock) | the time of day | no | by at most half a second | the TTL of raw keys |
 //!
 //! The [`History`] remembers how far timestamps were ahead, so that a user can name a time of day.
 
 mod expiry;
 mod history;
+pub mod id;
 mod quorum;
+pub mod tso;
 
 use proto::tinykvext::TimeRecord;
 

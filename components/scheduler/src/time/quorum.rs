@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use util::clock::Instant;
 
-use crate::tso::{Time, ms};
+use crate::time::tso::{Time, ms};
 
 /// After this time, a sample no longer counts.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);

@@ -9,8 +9,8 @@ use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest,
 use proto::mvccpb::KeyValue;
 use proto::schedulerpb::{AllocIdRequest, GetMembersRequest, TsoRequest};
 use scheduler::config::Config;
-use scheduler::endpoints::Endpoints;
-use scheduler::tso::compose;
+use scheduler::metadata::replicated::endpoints::Endpoints;
+use scheduler::time::tso::compose;
 use security::Security;
 use test_support::wait::repeat_until;
 use tonic::Code;

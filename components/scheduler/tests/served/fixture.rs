@@ -177,7 +177,7 @@ impl Fixture {
             sender.send(request).await.expect("the stream is open");
             let response = responses.message().await?.expect("one response per request");
             assert_eq!(response.count, each);
-            given.push(scheduler::tso::compose(response.timestamp.unwrap()).get());
+            given.push(scheduler::time::tso::compose(response.timestamp.unwrap()).get());
         }
         Ok(given)
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use proto::StoreId;
 use proto::metapb::{Peer, Region};
 use raftstore::Router;
-use scheduler::waits::WaitForGraph;
+use scheduler::cluster::waits::WaitForGraph;
 use server::recovery::ClusterRecovery;
 use server::service::Service;
 use slog::{Discard, Logger, o};

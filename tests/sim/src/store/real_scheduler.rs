@@ -1,4 +1,4 @@
-//! Runs the real scheduler, [`scheduler::core::Core`], with the simulated stores.
+//! Runs the real scheduler, [`scheduler::schedule::core::Core`], with the simulated stores.
 //!
 //! ```text
 //!   stores ── heartbeats ──► Scripted, which queues them ──► Core ── commands ──► stores
@@ -30,9 +30,9 @@ use proto::{RegionId, StoreId};
 use raftstore::{Admin, Header, RegionHeartbeat, state};
 use scheduler::cluster::region::RegionInfo;
 use scheduler::cluster::stores::DISCONNECTED_AFTER;
-use scheduler::core::Core;
 use scheduler::schedule::config::Config;
 use scheduler::schedule::controller::Command;
+use scheduler::schedule::core::Core;
 use test_support::stores::scheduler::Report;
 use test_support::stores::settings::whole_micros;
 use util::Rng;
@@ -162,7 +162,8 @@ impl RealScheduler {
             self.core.cluster.stores.put(metapb::Store { id, address, ..Default::default() }, now);
         }
         let (first, end) = IDS;
-        self.core.ids = scheduler::id::Ids::after(first + self.counts.disruptions[2] * 10_000);
+        self.core.ids =
+            scheduler::time::id::Ids::after(first + self.counts.disruptions[2] * 10_000);
         self.core.ids.extended(end);
     }
 

@@ -19,9 +19,9 @@ use util::reply::Reply;
 use util::worker::Tasks;
 
 use crate::error::Error;
-use crate::metadata_writer::{Done, Task};
-use crate::state::State;
-use crate::tso::compose;
+use crate::metadata::writer::{Done, Task};
+use crate::node::state::State;
+use crate::time::tso::compose;
 
 /// Ten days, which is longer than any clock of the simulation is ahead.
 const FAR: u64 = (1000 * 3600 * 24 * 10) * proto::Timestamp::PER_MS;

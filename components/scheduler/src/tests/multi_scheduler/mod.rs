@@ -1,6 +1,6 @@
 //! Several schedulers over one etcd. The leader can change at any moment, and one seed determines everything.
 //!
-//! The schedulers use the real metadata writer and the real [election](crate::etcd::candidate). The requests
+//! The schedulers use the real metadata writer and the real [election](crate::metadata::replicated::candidate). The requests
 //! of clients go through the same functions as those of the gRPC service. [`etcd`] is a model of etcd,
 //! and `served::failover` runs the same code on a real one. [`simulation`] delays and loses requests, and [`clients`]
 //! checks the responses.

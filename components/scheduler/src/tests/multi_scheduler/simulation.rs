@@ -25,14 +25,14 @@ use util::worker::{Inline, Tasks};
 
 use super::clients::Clients;
 use super::etcd::EtcdModel;
-use crate::core::Core;
-use crate::etcd::{Candidate, Etcd, EtcdClient, EtcdMetadataStore, RpcResult};
-use crate::member::Membership;
-use crate::metadata_writer::{MetadataWriter, Task};
-use crate::metrics::SchedulerMetrics;
+use crate::metadata::member::Membership;
+use crate::metadata::replicated::{Candidate, Etcd, EtcdClient, EtcdMetadataStore, RpcResult};
+use crate::metadata::writer::{MetadataWriter, Task};
+use crate::node::metrics::SchedulerMetrics;
+use crate::node::state::State;
 use crate::schedule::config::Config;
-use crate::state::State;
-use crate::tso::Tso;
+use crate::schedule::core::Core;
+use crate::time::tso::Tso;
 
 /// Number of schedulers.
 const SCHEDULERS: usize = 3;

@@ -17,8 +17,8 @@ use tokio::time::sleep;
 use util::units::Period;
 
 use crate::metadata::TIME_JUMP;
-use crate::state::State;
-use crate::tso::Time;
+use crate::node::state::State;
+use crate::time::tso::Time;
 
 /// The problems that [`describe`] reports, besides those of the probes.
 pub(crate) const PROBLEMS: [ProblemKind; 5] = [

@@ -14,14 +14,14 @@ use crate::cluster::Cluster;
 use crate::cluster::heartbeat::Accepted;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
+use crate::cluster::waits::WaitForGraph;
 use crate::error::{Error, Result};
-use crate::id::Ids;
 use crate::schedule::config::Config;
 use crate::schedule::controller::{Command, Controller};
 use crate::schedule::coordinator::{Coordinator, TickContext};
 use crate::schedule::operator::{Kind, Operator};
 use crate::schedule::{Context, merge_checker};
-use crate::waits::WaitForGraph;
+use crate::time::id::Ids;
 
 /// The cluster state, the operators, and the schedulers in PD's sense, such as balance-region.
 #[derive(Debug)]

@@ -19,7 +19,7 @@ use util::clock::Clock;
 use util::worker::{Alarm, Thread};
 
 use super::platform::{ShortPath, Tether};
-use crate::environment::Environment;
+use crate::node::environment::Environment;
 
 /// The name of the socket. etcd requires a port in it.
 const SOCKET: &str = "client:0";

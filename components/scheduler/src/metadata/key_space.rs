@@ -1,6 +1,6 @@
 //! The etcd keys of a single scheduler: a flat map without revisions, in memory and on disk.
 //!
-//! TinySQL and TiKV's clients read the GC safe point from here. The [service](crate::service::etcd) limits the number
+//! TinySQL and TiKV's clients read the GC safe point from here. The [service](crate::service::keys) limits the number
 //! and the size of the keys.
 
 use std::collections::BTreeMap;

@@ -18,7 +18,7 @@ use tonic::Code;
 
 use super::RpcResult;
 use crate::config;
-use crate::endpoints::Endpoints;
+use crate::metadata::replicated::endpoints::Endpoints;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -22,11 +22,11 @@ use super::registration::Registration;
 use super::snapshot::{Changes, Snapshot};
 use super::{Etcd, EtcdMetadataStore};
 use crate::error::{Error, Result};
-use crate::member::MetadataRead;
 use crate::metadata::Loaded;
-use crate::metadata_writer::Task;
+use crate::metadata::member::MetadataRead;
+use crate::metadata::writer::Task;
+use crate::node::state::State;
 use crate::service::{ask, record};
-use crate::state::State;
 
 /// How often a scheduler reads the metadata.
 const READ_INTERVAL: Duration = Duration::from_millis(150);

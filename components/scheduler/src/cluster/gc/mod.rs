@@ -42,7 +42,7 @@ use util::units::Period;
 use self::stall::Stalls;
 pub use self::unlocked::UnlockedReplicas;
 use crate::cluster::Cluster;
-use crate::tso::{Time, ms};
+use crate::time::tso::{Time, ms};
 
 /// Timestamps have jumped if they advance by this much more than the monotonic clock.
 const JUMP_MIN: Duration = Duration::from_secs(10);

@@ -11,7 +11,7 @@ use server_common::Failure;
 use tokio::sync::OwnedMutexGuard;
 use tonic::Status;
 
-use crate::key_space::{KeySpace, Pair};
+use crate::metadata::key_space::{KeySpace, Pair};
 
 /// The version of etcd whose API TinySQL's client speaks.
 const ETCD_VERSION: &str = "3.4.3";

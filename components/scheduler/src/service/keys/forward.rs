@@ -9,7 +9,7 @@ use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tonic::Status;
 
 use super::{EtcdError, RESPONSE_BYTES_PER_KEY, require};
-use crate::endpoints::Endpoints;
+use crate::metadata::replicated::endpoints::Endpoints;
 use crate::service::respond::RpcResult;
 
 /// Forwards requests to the schedulers' etcd.

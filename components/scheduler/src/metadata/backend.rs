@@ -9,16 +9,16 @@ use tokio::task::JoinSet;
 use util::Rng;
 
 use crate::config::Config;
-use crate::endpoints::Endpoints;
-use crate::environment::Environment;
 use crate::error::{Error, NodeError};
-use crate::etcd::maintenance::{self, Maintenance};
-use crate::etcd::members::Members;
-use crate::etcd::supervisor::Supervisor;
-use crate::etcd::{EtcdClient, GrpcEtcd, access, bootstrap};
-use crate::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END, KeySpace};
+use crate::metadata::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END, KeySpace};
+use crate::metadata::replicated::endpoints::Endpoints;
+use crate::metadata::replicated::maintenance::{self, Maintenance};
+use crate::metadata::replicated::members::Members;
+use crate::metadata::replicated::supervisor::Supervisor;
+use crate::metadata::replicated::{EtcdClient, GrpcEtcd, access, bootstrap};
 use crate::metadata::{Backend, EngineMetadataStore};
-use crate::service::etcd::Forwarder;
+use crate::node::environment::Environment;
+use crate::service::keys::Forwarder;
 
 /// Timeout of the scheduler's own requests to etcd. It may be long, because no failover waits for it.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(8);

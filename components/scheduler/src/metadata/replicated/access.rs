@@ -12,8 +12,8 @@ use security::Security;
 use tokio::task::JoinSet;
 
 use super::{CLUSTER_ID, key};
-use crate::endpoints::Endpoints;
 use crate::error::NodeError;
+use crate::metadata::replicated::endpoints::Endpoints;
 
 /// How long a member may take to respond to the check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! The thread that calls [`Core::tick`](crate::core::Core::tick) and sends the resulting commands.
+//! The thread that calls [`Core::tick`](crate::schedule::core::Core::tick) and sends the resulting commands.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use util::worker::Runner;
 
 use crate::cluster::Cluster;
 use crate::cluster::shortage::Shortage;
-use crate::state::State;
+use crate::node::state::State;
 
 /// Ticks the core while this scheduler is the leader.
 pub struct TickWorker {

@@ -21,14 +21,14 @@ use util::reply::{Abandoned, Reply};
 use util::worker::Runner;
 
 use crate::cluster::differences;
+use crate::cluster::gc::Rounds;
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
-use crate::gc::Rounds;
-use crate::id::Ids;
 use crate::metadata::{EngineMetadataStore, MAX_REPLICAS, MetadataStore, RECORDS_MAX, Record};
-use crate::state::State;
+use crate::node::state::State;
 use crate::time::LeaderTime;
-use crate::tso::Time;
+use crate::time::id::Ids;
+use crate::time::tso::Time;
 
 /// Number of ticks between two searches for empty stores and expired tokens: one second.
 const TICKS_PER_CHECK: u64 = 20;
@@ -244,7 +244,10 @@ impl MetadataWriter {
     }
 
     /// Computes the record of a store, writes it, and changes the core.
-    fn put(&mut self, make_record: impl FnOnce(&crate::core::Core) -> Result<Store>) -> Result<()> {
+    fn put(
+        &mut self,
+        make_record: impl FnOnce(&crate::schedule::core::Core) -> Result<Store>,
+    ) -> Result<()> {
         self.check_leader()?;
         let store = {
             let core = self.state.core();

@@ -18,11 +18,11 @@ use util::shutdown::Stopping;
 use util::worker::Tasks;
 
 use super::UnlockedReplicas;
-use crate::metadata_writer::Task;
-use crate::service::etcd::Etcd;
+use crate::metadata::writer::Task;
+use crate::node::state::State;
+use crate::service::keys::Etcd;
 use crate::service::record;
-use crate::state::State;
-use crate::tso::compose;
+use crate::time::tso::compose;
 
 /// How often the task checks whether a round is due.
 const POLL: Duration = Duration::from_millis(100);

@@ -18,8 +18,8 @@ use tonic::{Code, Status};
 
 use super::RpcResult;
 use crate::config::has_host;
-use crate::endpoints::Endpoints;
-use crate::state::State;
+use crate::metadata::replicated::endpoints::Endpoints;
+use crate::node::state::State;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 

@@ -14,7 +14,7 @@ use tonic::Response;
 use tonic::codegen::tokio_stream::once;
 
 use super::{Etcd, RpcResult};
-use crate::endpoints::Endpoints;
+use crate::metadata::replicated::endpoints::Endpoints;
 
 /// An etcd that is reached over the network.
 #[derive(Clone)]

@@ -40,8 +40,8 @@ use tonic::{Code, Request, Response, Status};
 pub use self::forward::Forwarder;
 pub use self::local::Local;
 use super::respond::RpcResult;
-use crate::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END};
-use crate::state::State;
+use crate::metadata::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END};
+use crate::node::state::State;
 
 /// The key that `etcdctl endpoint health` reads.
 const HEALTH: &[u8] = b"health";

@@ -1,5 +1,10 @@
 //! Starts, runs and stops a scheduler.
 
+pub(crate) mod environment;
+pub mod metrics;
+pub(crate) mod monitor;
+pub mod state;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,29 +25,28 @@ use util::metrics::Registry;
 use util::shutdown::Stopping;
 use util::worker::{Alarm, Tasks, Worker};
 
-use crate::backend::Metadata;
-use crate::comparer::Comparer;
+use crate::cluster::comparer::Comparer;
+use crate::cluster::gc::driver::Driver;
 use crate::config::Config;
-use crate::core::Core;
-use crate::environment::Environment;
 use crate::error::NodeError;
-use crate::etcd::bootstrap::Bootstrap;
-use crate::etcd::supervisor::Supervisor;
-use crate::etcd::{Candidate, EtcdMetadataStore, GrpcEtcd};
-use crate::gc::driver::Driver;
-use crate::key_space::KeySpace;
-use crate::member::{Lease, Membership, advertised_url, own_member};
+use crate::metadata::backend::Metadata;
+use crate::metadata::key_space::KeySpace;
+use crate::metadata::member::{Lease, Membership, advertised_url, own_member};
+use crate::metadata::replicated::bootstrap::Bootstrap;
+use crate::metadata::replicated::supervisor::Supervisor;
+use crate::metadata::replicated::{Candidate, EtcdMetadataStore, GrpcEtcd};
+use crate::metadata::writer::{MetadataWriter, Task};
 use crate::metadata::{EngineMetadataStore, MetadataStore};
-use crate::metadata_writer::{MetadataWriter, Task};
-use crate::metrics::SchedulerMetrics;
-use crate::monitor;
+use crate::node::environment::Environment;
+use crate::node::metrics::SchedulerMetrics;
+use crate::node::state::State;
+use crate::schedule::core::Core;
+use crate::schedule::tick_worker::{NoTask, TickWorker};
 use crate::service::Service;
-use crate::service::etcd::{Etcd, KeyStore, Local};
+use crate::service::keys::{Etcd, KeyStore, Local};
 use crate::service::limits::{self, LIMITS};
 use crate::service::status::SchedulerStatus;
-use crate::state::State;
-use crate::tick_worker::{NoTask, TickWorker};
-use crate::tso::Tso;
+use crate::time::tso::Tso;
 
 const TRANSPORT: Transport = Transport { streams: 4096, stream_window: 32 << 10 };
 
@@ -62,7 +66,7 @@ pub fn run<E: std::fmt::Display>(
     config: &Config,
     about: &server_common::About,
     logger: &Logger,
-    console: impl crate::console::Console<E>,
+    console: impl crate::service::console::Console<E>,
 ) -> Result<(), NodeError> {
     use engine::{Layout, OpenMode, Recovery, Rocks};
     use server_common::{Failure, async_runtime, listen_to_signals, stop_on_panic};
@@ -86,7 +90,7 @@ pub fn run<E: std::fmt::Display>(
         logger: logger.clone(),
     };
     if !config.rebuild.is_empty() {
-        return runtime.block_on(crate::rebuild::run(config, &environment));
+        return runtime.block_on(crate::metadata::rebuild::run(config, &environment));
     }
     let stopping = stop.stopping();
     // The start may wait for other schedulers without a limit.
@@ -111,8 +115,14 @@ pub fn run<E: std::fmt::Display>(
     let supervisor = running.supervisor.take();
     let own = running.service.state.membership.me().client_urls.concat();
     let security = running.security.clone();
-    let console =
-        crate::console::open(config, console, own, security, stop.stopping(), logger.clone())?;
+    let console = crate::service::console::open(
+        config,
+        console,
+        own,
+        security,
+        stop.stopping(),
+        logger.clone(),
+    )?;
     let (served, workers) = runtime.block_on(running.serve(&stopping, logger));
     // The runtime ends first. The queues of the workers then close, and their threads end.
     drop(runtime);

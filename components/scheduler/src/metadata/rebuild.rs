@@ -25,15 +25,15 @@ use proto::metapb::{Region, Store, StoreState};
 use proto::tinykvext::{Hold, Inventory, RecordsCopy};
 use slog::info;
 
-use crate::backend::Metadata;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Regions;
 use crate::config::Config;
-use crate::endpoints::first_listening;
-use crate::environment::Environment;
 use crate::error::{Error, NodeError, Result};
+use crate::metadata::backend::Metadata;
+use crate::metadata::replicated::endpoints::first_listening;
 use crate::metadata::{EngineMetadataStore, MetadataStore as _, Record, TIME_JUMP, records_after};
-use crate::tso::ms;
+use crate::node::environment::Environment;
+use crate::time::tso::ms;
 
 /// TTL of the new service safe point, long enough for the next daily backup to be incremental.
 const SERVICE_SAFE_POINT_TTL: Duration = Duration::from_hours(25);

@@ -3,8 +3,8 @@
 //! | part | thread | access |
 //! |---|---|---|
 //! | requests and streams | gRPC | read the core, take timestamps and ids, handle heartbeats |
-//! | [`metadata_writer`](crate::metadata_writer) | its own | persists metadata, and then updates the core |
-//! | [`tick_worker`](crate::tick_worker) | its own | ticks the core, sends commands |
+//! | [`metadata_writer`](crate::metadata::writer) | its own | persists metadata, and then updates the core |
+//! | [`tick_worker`](crate::schedule::tick_worker) | its own | ticks the core, sends commands |
 //!
 //! A thread never waits for the disk or the network while it holds a lock.
 
@@ -23,15 +23,15 @@ use tonic::Status;
 use util::Rng;
 use util::clock::Clock;
 
+use crate::cluster::gc;
 use crate::cluster::heartbeat::Accepted;
-use crate::core::Core;
 use crate::error::{Error, Result};
-use crate::gc;
-use crate::member::Membership;
-use crate::metrics::SchedulerMetrics;
+use crate::metadata::member::Membership;
+use crate::node::metrics::SchedulerMetrics;
 use crate::schedule::controller::Command;
+use crate::schedule::core::Core;
+use crate::time::tso::{Time, Tso, TsoError};
 use crate::time::{ClockQuorum, LeaderTime, TimeOfDay};
-use crate::tso::{Time, Tso, TsoError};
 use proto::metapb::Region;
 
 /// Maximum number of regions that wait to be written. A region beyond the limit is written after a later

@@ -23,6 +23,13 @@
 //! can find regions before all leaders have sent a heartbeat. A region that is lost in a crash returns with its
 //! next heartbeat.
 
+pub(crate) mod backend;
+pub mod key_space;
+pub mod member;
+pub mod rebuild;
+pub mod replicated;
+pub mod writer;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +44,7 @@ use proto::tinykvext::{Comparisons, Hold, TimeRecord, Token};
 
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
-use crate::tso::ms;
+use crate::time::tso::ms;
 
 /// A metadata record.
 #[derive(Clone, Debug, PartialEq)]
