@@ -113,6 +113,7 @@ fn clone_repository() -> TempDir {
         "cmd",
         "components",
         "docs",
+        "layers",
         "lib",
         "proto",
         "tests",

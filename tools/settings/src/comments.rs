@@ -14,7 +14,7 @@ pub(crate) type Fields = BTreeMap<String, Vec<String>>;
 /// Returns the fields of all structs that can be deserialized.
 pub(crate) fn read() -> Result<Vec<Fields>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut paths = ["components", "lib"].map(|name| root.join(name)).to_vec();
+    let mut paths = ["components", "layers", "lib"].map(|name| root.join(name)).to_vec();
     let mut structs = Vec::new();
     while let Some(path) = paths.pop() {
         if path.is_dir() {

@@ -20,6 +20,7 @@ const COPIED: &[&str] = &[
     "cmd/tinyscheduler-server.rs",
     "components",
     "docs",
+    "layers",
     "lib",
     "proto",
     "rustfmt.toml",

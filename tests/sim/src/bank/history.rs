@@ -68,7 +68,7 @@ pub(super) struct History {
     pub(super) reads: Vec<Read>,
     pub(super) watched: Vec<Watched>,
     /// What the clients of the etcd layer have seen.
-    pub(super) claims: Vec<super::etcd::Claim>,
+    pub(super) claims: Vec<super::gateway::Claim>,
     pub(super) counts: Counts,
     /// The first violation that a client has observed.
     pub(super) violation: Option<Violation>,

@@ -45,8 +45,8 @@ mod course;
 mod cycles;
 mod dependencies;
 mod environment;
-mod etcd;
 mod garbage;
+mod gateway;
 mod history;
 mod hostile;
 mod link;
@@ -69,7 +69,7 @@ use util::units::ByteSize;
 
 use self::application::Application;
 use self::environment::{Environment, Owner};
-use self::etcd::Gateway;
+use self::gateway::Gateway;
 use self::history::History;
 use self::rules::{Archive, Records};
 use self::watcher::Watcher;
@@ -154,7 +154,7 @@ pub fn play(
     let mut bank = Bank::new(scenario, seed, lines).map_err(|violation| info.failure(violation))?;
     bank.workload = workload;
     if workload == Workload::Etcd {
-        bank.simulation.split_keys = etcd::split_keys();
+        bank.simulation.split_keys = gateway::split_keys();
     }
     let verdict = outcome::catch_panic(&STORES, || bank.run());
     bank.environment.end();
@@ -387,7 +387,7 @@ impl Bank {
         let mut history: History = self.environment.history.take();
         let archive = std::mem::take(&mut self.archive);
         let (committed, rolled_back) = if self.workload == Workload::Etcd {
-            etcd::verify(&history.claims, archive.changes())?;
+            gateway::verify(&history.claims, archive.changes())?;
             (archive.committed() as u64, 0)
         } else {
             archive.verify(&mut history, self.workload)?

@@ -2,7 +2,7 @@
 
 macro_rules! console {
     ($name:literal) => {
-        include_str!(concat!("../../../../lib/gateway/console/", $name))
+        include_str!(concat!("../../../../layers/gateway/console/", $name))
     };
 }
 

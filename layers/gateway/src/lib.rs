@@ -12,7 +12,7 @@
 pub mod config;
 mod console;
 mod data;
-mod etcd;
+mod etcd_port;
 mod guard;
 mod login;
 mod problem;
@@ -25,7 +25,7 @@ use tinykv_client::Client;
 pub use config::Config;
 pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
 pub use console::serve_playground;
-pub use etcd::serve_etcd;
+pub use etcd_port::serve_etcd;
 pub use server::{GatewayError, run, serve_console};
 
 /// Returns all routes of a cluster's gateway.

@@ -22,7 +22,7 @@ use util::clock::SystemClock;
 use util::shutdown::{Stop, Stopping};
 
 use crate::config::Config;
-use crate::etcd::serve_etcd;
+use crate::etcd_port::serve_etcd;
 use crate::guard::{Guard, guard};
 use crate::login;
 use crate::tokens::Tokens;
