@@ -77,7 +77,7 @@ hint: skeleton ## the next of three hints for a function; FOR=Raft::campaign
 skeleton: compiler
 	@$(CARGO) build -p skeleton $$([ ! -e $(SKELETON) ] || echo --quiet)
 
-## Check (docs/testing.md)
+## Check (docs/internals/testing.md)
 
 .PHONY: lint fix audit test test-binaries test-all test-long test-docs test-course test-clients test-etcd test-etcd-layer e2e chaos matrix model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
@@ -153,7 +153,7 @@ test-etcd: packages ## the schedulers with the current etcd; needs Go
 	ETCD="$(abspath $(TARGET_DIR))/current/etcd" $(TEST) --test binaries --test served -- supervised:: failover:: forward::
 test-etcd-layer: $(if $(BIN),,build) ## etcd, Kubernetes, Patroni; ONLY=part BIN=directory QUICK=1
 	BIN="$(BIN)" QUICK="$(QUICK)" tests/etcd-layer/run $(ONLY)
-e2e-hosts: ## docs/operations, in namespaces; needs root
+e2e-hosts: ## docs/operate, in namespaces; needs root
 	@tests/e2e/hosts/run
 	@$(MAKE) --no-print-directory deb
 	@scripts/system-packages mmdebstrap:mmdebstrap
@@ -167,7 +167,7 @@ fuzz:
 	FUZZ_CASES=$(FUZZ_CASES) PROPTEST_CASES=$(FUZZ_CASES) $(TEST) --release --lib --test served \
 		$(addprefix -p ,tinykv tinykv-codec raft coprocessor server-common server scheduler) -- fuzzed_
 
-## Simulate (docs/simulation.md)
+## Simulate (docs/internals/simulation.md)
 
 SIMULATE = $(CARGO) run --release --bin simulate --
 option = $(if $($(2)),--$(1) $($(2)))
@@ -188,7 +188,7 @@ simulate-raft:
 check-raft:
 	$(SIMULATE) check-raft $(call option,seconds,SECONDS)
 
-## Measure (docs/performance.md)
+## Measure (docs/operate/performance.md)
 
 .PHONY: bench bench-clients bench-cluster bench-scenarios bench-micro
 bench: bench-micro bench-cluster bench-scenarios ## all benchmarks

@@ -1,5 +1,5 @@
 # Prometheus rules for one TinyKV cluster, whose stores and schedulers are the targets of the job "tinykv".
-# docs/operations/alarms.md says what to do about each alert.
+# docs/operate/alarms.md says what to do about each alert.
 groups:
   - name: tinykv
     rules:

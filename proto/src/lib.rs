@@ -39,7 +39,7 @@
 //! - **Zero means absent**, in all packages except `tipb`: a number, string or byte field with the
 //!   value zero is not written, and a missing field decodes as zero. Message fields are different:
 //!   `Some` of an empty message is written, with length zero. In `tipb`, an `Option` shows whether
-//!   a field is present, and a field without `Option` is always written. `docs/wire.md` describes
+//!   a field is present, and a field without `Option` is always written. `docs/use/wire.md` describes
 //!   the rules, and the tests contain examples.
 //! - **An enum is an `i32`** in a message, so that unknown values are preserved.
 //!   `message.msg_type()` returns the enum, and its first value if the number is unknown.

@@ -112,7 +112,7 @@ impl Region {
     }
 }
 
-// Learners; see `docs/learners.md`.
+// Learners; see `docs/internals/learners.md`.
 impl Region {
     /// Returns whether the peer with this id does not vote yet.
     pub fn is_learner(&self, peer: u64) -> bool {
@@ -136,7 +136,7 @@ impl Region {
     }
 }
 
-// Merges; see `docs/merges.md`.
+// Merges; see `docs/internals/merges.md`.
 impl Region {
     /// Returns whether both regions have their peers on the same stores.
     pub fn is_on_same_stores_as(&self, other: &Region) -> bool {

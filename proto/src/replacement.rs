@@ -1,4 +1,4 @@
-//! A *replacement* swaps one voter of a region for another by joint consensus; see `docs/learners.md`.
+//! A *replacement* swaps one voter of a region for another by joint consensus; see `docs/internals/learners.md`.
 //!
 //! ```text
 //!   change                          stage      voters               learner

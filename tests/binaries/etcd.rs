@@ -37,7 +37,7 @@ async fn connect(cluster: &Cluster) -> (Layer, Client) {
     (Layer::new(client.clone(), Member::default()), client.with_reserved_keys())
 }
 
-/// Returns a stored key of a lease. `docs/etcd-layer.md` lists them.
+/// Returns a stored key of a lease. `docs/internals/etcd-layer.md` lists them.
 fn stored(kind: &str, lease: i64, suffix: &str) -> Vec<u8> {
     [RESERVED_PREFIX, kind.as_bytes(), &lease.to_be_bytes(), suffix.as_bytes()].concat()
 }

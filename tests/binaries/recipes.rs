@@ -1,4 +1,4 @@
-//! The recipes of docs/recipes.md, with concurrent callers on a real cluster.
+//! The recipes of docs/use/recipes.md, with concurrent callers on a real cluster.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -85,7 +85,7 @@ async fn the_recipes_work_with_concurrent_callers() {
 
 #[test]
 fn the_page_shows_this_code() {
-    let page = include_str!("../../docs/recipes.md");
+    let page = include_str!("../../docs/use/recipes.md");
     let blocks: Vec<_> =
         page.split("```rust\n").skip(1).filter_map(|it| it.split("```").next()).collect();
     assert_eq!(blocks.len(), 3);

@@ -1,4 +1,4 @@
-//! The course's tests of clusters: lessons 2B, 2C, 3B and 5. `docs/course.md` says which test is which.
+//! The course's tests of clusters: lessons 2B, 2C, 3B and 5. `docs/course/go-course.md` says which test is which.
 //!
 //! Every test is written once and runs on two backends, see [`runner`]: in simulated time, where a
 //! minute of faults takes a moment and can be replayed from its seed, and on real threads and disks.

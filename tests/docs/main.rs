@@ -1,4 +1,4 @@
-//! Follows docs/client.md and docs/tutorial.md as a new user does, and compares the output with the text.
+//! Follows docs/use/client.md and docs/use/tutorial.md as a new user does, and compares the output with the text.
 //!
 //! The tests take commands, programs and output from the fenced blocks of the documents. They change one thing: the
 //! address of the scheduler, because each test has a cluster of its own on free ports.
@@ -14,7 +14,7 @@ use test_support::cluster::Playground;
 fn the_first_program_runs_as_it_is_written() {
     let playground = Playground::start(&["--stores", "1"]);
     let newcomer = Newcomer::new(&playground.scheduler);
-    let page = newcomer.read("docs/client.md");
+    let page = newcomer.read("docs/use/client.md");
     let [create, program, run, output] = blocks(&page, "Write a program");
     newcomer.run(&newcomer.repository(), create);
     let project = newcomer.directory("fruits");

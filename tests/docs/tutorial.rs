@@ -17,7 +17,7 @@ const PAUSE_MS: u64 = 500;
 fn the_tutorial_runs_as_it_is_written() {
     let mut playground = Playground::start(&[]);
     let mut newcomer = Newcomer::new(&playground.scheduler);
-    let text = newcomer.read("docs/tutorial.md");
+    let text = newcomer.read("docs/use/tutorial.md");
     let bank = newcomer.directory("bank");
     let main = bank.join("src/main.rs");
 

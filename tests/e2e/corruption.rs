@@ -364,7 +364,7 @@ async fn two_copies_of_a_hole_do_not_outvote_the_last_good_replica() {
     })
     .await;
 
-    // As docs/corruption.md says.
+    // As docs/operate/corruption.md says.
     let region = fixture.client.region_id(b"key").await.unwrap();
     fixture.cluster.ctl(&format!("transfer-leader {region} {good}")).success();
     for index in [0, 1] {

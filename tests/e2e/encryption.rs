@@ -89,7 +89,7 @@ async fn all_certificates_are_replaced_under_load_and_no_write_fails() {
 
     let load = Load::start(&fixture.client);
     load.wait_for_writes(50).await;
-    // As docs/security.md says. Each server trusts both CAs before it sees a certificate of the new one.
+    // As docs/operate/security.md says. Each server trusts both CAs before it sees a certificate of the new one.
     let authority = certificates.authority.rotate(SystemClock.wall()).unwrap();
     load.wait_for_writes(50).await;
     let certificates = Certificates::of(directory.path(), authority, Role::Client);

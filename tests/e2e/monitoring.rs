@@ -89,7 +89,7 @@ async fn every_query_finds_its_metrics_and_killed_servers_raise_alerts() {
             prometheus.finds(selector).await;
         }
         let name = format!("| `{}` |", rule["name"].as_str().unwrap());
-        assert!(include_str!("../../docs/operations/alarms.md").contains(&name), "{name}");
+        assert!(include_str!("../../docs/operate/alarms.md").contains(&name), "{name}");
     }
 
     fixture.cluster.kill_store(2);

@@ -1,4 +1,4 @@
-//! Checks `docs/course.md`: every test that it names exists, and it names every test of the course's lessons once.
+//! Checks `docs/course/go-course.md`: every test that it names exists, and it names every test of the course's lessons once.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ fn check_exists(row: &Row<'_>, sources: &BTreeMap<&str, &str>) -> Option<String>
         let text = sources.get(path.as_str()).copied().unwrap_or_default();
         text.contains(&format!("fn {name}("))
     });
-    (!is_there).then(|| format!("docs/course.md: there is no test {}", row.ours))
+    (!is_there).then(|| format!("docs/course/go-course.md: there is no test {}", row.ours))
 }
 
 /// A name in lower case and without separators.
@@ -107,19 +107,19 @@ fn check_ported(rows: &[Row<'_>], module: &str, label: &str, tests: &[&str]) -> 
         let ours = format!("{module}::{name}");
         let named: Vec<_> = rows.iter().filter(|row| row.ours == ours).collect();
         let [row] = named[..] else {
-            complaints.push(format!("docs/course.md: {} rows name {ours}", named.len()));
+            complaints.push(format!("docs/course/go-course.md: {} rows name {ours}", named.len()));
             continue;
         };
         let theirs = plain(row.theirs.strip_suffix(label).unwrap_or_default());
         if theirs.is_empty() || !format!("test{}", plain(name)).starts_with(&theirs) {
-            complaints.push(format!("docs/course.md: is {} really {ours}?", row.theirs));
+            complaints.push(format!("docs/course/go-course.md: is {} really {ours}?", row.theirs));
         }
     }
     complaints
 }
 
 fn document() -> File {
-    let mut found = files(&["docs/course.md"]);
+    let mut found = files(&["docs/course/go-course.md"]);
     found.pop().expect("the document is there")
 }
 

@@ -45,7 +45,7 @@
 //!   order of a hash map. The caller determines when a request is cancelled ([`Cancellation`]).
 //!
 //! The responses equal those of Go TinyKV byte for byte, except where Go TinyKV is
-//! clearly wrong. `docs/coprocessor.md` lists these cases.
+//! clearly wrong. `docs/internals/coprocessor.md` lists these cases.
 //!
 //! # What is left out
 //!

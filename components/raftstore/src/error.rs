@@ -145,7 +145,7 @@ pub enum Error {
     #[error(
         "the log of region {region} ends at entry {last_index}, but this store has acknowledged entry {acknowledged}, so \
          its data directory is an older copy; run `tinykv-ctl store forget` for this store, and start it \
-         on an empty directory (see docs/operations/recover.md)"
+         on an empty directory (see docs/operate/recover.md)"
     )]
     LostEntries {
         /// The region.

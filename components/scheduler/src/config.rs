@@ -305,7 +305,7 @@ impl Config {
         );
         require(
             !is_https || self.etcd_security().is_on(),
-            "peer-urls with https need etcd.ca, etcd.certificate and etcd.key; see docs/security.md",
+            "peer-urls with https need etcd.ca, etcd.certificate and etcd.key; see docs/operate/security.md",
         );
     }
 
@@ -373,7 +373,7 @@ impl server_common::arguments::Config for Config {
         require(
             to_etcd.is_on() || !self.etcd_endpoints.iter().any(is_https),
             "etcd-endpoints with https need etcd.ca, etcd.certificate and etcd.key, from a \
-             certificate authority that only etcd uses; see docs/security.md",
+             certificate authority that only etcd uses; see docs/operate/security.md",
         );
         require(self.lost.is_empty() || !self.rebuild.is_empty(), "lost needs rebuild");
         require(self.lease >= Period::secs(1), "lease must be at least 1s");

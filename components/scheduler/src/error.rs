@@ -32,7 +32,7 @@ pub enum Error {
     #[error(
         "the data directory is an older copy of that of store {0}, and lacks votes and writes that the store has \
          acknowledged; start the store on its current directory, or if that is lost, run `tinykv-ctl store forget {0}` and \
-         start on an empty directory (see docs/operations/recover.md)"
+         start on an empty directory (see docs/operate/recover.md)"
     )]
     StoreOutdated(StoreId),
     /// There is no region with this id, or at this key.
@@ -58,7 +58,7 @@ pub enum Error {
     #[error("the scheduler's metadata cannot be written: {0}")]
     Metadata(String),
     /// The metadata in etcd does not match its checksum.
-    #[error("the metadata in etcd is corrupt; see docs/operations/recover.md")]
+    #[error("the metadata in etcd is corrupt; see docs/operate/recover.md")]
     MetadataDamaged,
     /// The storage engine failed.
     #[error(transparent)]
@@ -90,7 +90,7 @@ pub enum NodeError {
     /// A file in the scheduler's own directory is corrupt.
     #[error(
         "{0}; if other schedulers run, run `tinykv-ctl members replace NAME`, move the data directory away, and start this \
-         scheduler with -join; otherwise rebuild the metadata, as docs/operations/recover.md explains"
+         scheduler with -join; otherwise rebuild the metadata, as docs/operate/recover.md explains"
     )]
     Corrupt(String),
     /// The data cannot be used.
@@ -126,7 +126,7 @@ pub enum NodeError {
     #[error(
         "the etcd at {0} serves everybody who has a certificate of this cluster, so a viewer could \
          make itself an administrator; let etcd require certificates of a separate CA, \
-         and set etcd.ca, etcd.certificate and etcd.key (see docs/security.md)"
+         and set etcd.ca, etcd.certificate and etcd.key (see docs/operate/security.md)"
     )]
     EtcdExposed(String),
     /// An error while serving, after which the state would be uncertain.

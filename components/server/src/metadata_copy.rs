@@ -15,7 +15,7 @@ use crate::error::NodeError;
 use crate::scheduler_adapter::SchedulerAdapter;
 
 const OUTDATED: &str = "the timestamps of the scheduler have gone back, so its metadata is outdated; \
-                        stop it, and rebuild them (see docs/operations/recover.md)";
+                        stop it, and rebuild them (see docs/operate/recover.md)";
 
 pub(crate) struct Copier {
     kv: Arc<dyn Engine>,

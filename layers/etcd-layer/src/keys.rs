@@ -1,4 +1,4 @@
-//! Where the layer stores what. `docs/etcd-layer.md` has the table.
+//! Where the layer stores what. `docs/internals/etcd-layer.md` has the table.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use proto::mvccpb::KeyValue;

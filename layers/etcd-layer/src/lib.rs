@@ -8,7 +8,7 @@
 //!
 //! A [`Layer`] takes etcd's requests and returns its responses. It has no state of its own, so any number of them can
 //! serve one cluster. It has no sockets either: the gateway serves it, and the simulator runs it too.
-//! `docs/etcd-layer.md` explains each rule.
+//! `docs/internals/etcd-layer.md` explains each rule.
 
 mod error;
 mod keys;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The binary `tinykv-gateway` runs a [`server`](run): `server_common` accepts connections, and `guard` decides whether
-//! a client may make a request. docs/http.md describes the interface.
+//! a client may make a request. docs/use/http.md describes the interface.
 
 pub mod config;
 mod console;

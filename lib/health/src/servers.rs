@@ -113,15 +113,15 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ),
         ProblemKind::ReplicasDiffer => (
             "Reads of these keys may be wrong. The scheduler removes no replica of them.",
-            "Keep all data directories, and run `tinykv-ctl check`. docs/corruption.md explains how to choose a replica.",
+            "Keep all data directories, and run `tinykv-ctl check`. docs/operate/corruption.md explains how to choose a replica.",
         ),
         ProblemKind::ReplicasUnconfirmed => (
             "This is normal after an upgrade from 0.4.0. It serves a region once the other replicas have confirmed it.",
-            "Restart no other store meanwhile. If the number does not fall, see docs/corruption.md.",
+            "Restart no other store meanwhile. If the number does not fall, see docs/operate/corruption.md.",
         ),
         ProblemKind::RepairBlocked => (
             "Reads of the corrupt blocks may fail.",
-            "Keep all data directories. docs/corruption.md has the steps for each reason.",
+            "Keep all data directories. docs/operate/corruption.md has the steps for each reason.",
         ),
         ProblemKind::MetadataDamaged => (
             "It cannot lead.",
@@ -142,7 +142,7 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
             "Synchronize the clocks of all machines, with NTP.",
         ),
         ProblemKind::TimestampsAhead => (
-            "Most clocks were wrong once, and keys with a TTL may have expired early; see docs/operations/alarms.md.",
+            "Most clocks were wrong once, and keys with a TTL may have expired early; see docs/operate/alarms.md.",
             "",
         ),
         ProblemKind::RestartLoop => ("It may stop again.", "Its log says why."),

@@ -129,7 +129,7 @@ impl StoresServerSessions for DiscardSessions {
 /// takes longer than the rest of a handshake. Every implementation of TLS 1.3 supports one of the other groups.
 #[expect(
     deprecated,
-    reason = "the alternative needs cmake; docs/security.md says what it would add"
+    reason = "the alternative needs cmake; docs/operate/security.md says what it would add"
 )]
 pub(crate) fn provider() -> CryptoProvider {
     let mut provider = ring::default_provider();

@@ -41,7 +41,7 @@ fn malformed_region_fails_to_decode() {
     }
 }
 
-/// This is a known difference from Go, which does not check strings; docs/wire.md gives the reason.
+/// This is a known difference from Go, which does not check strings; docs/use/wire.md gives the reason.
 #[test]
 fn a_string_that_is_not_utf_8_is_an_error() {
     assert!(Store::decode(b"\x12\x02h\xff".as_slice()).is_err());

@@ -1,4 +1,4 @@
-//! Runs the examples of docs/http.md, and compares what they print with the text.
+//! Runs the examples of docs/use/http.md, and compares what they print with the text.
 
 use std::path::Path;
 use std::process::Command;
@@ -34,7 +34,7 @@ fn run(command: &mut Command) -> String {
 #[test]
 fn the_examples_print_what_the_document_says() {
     let fixture = Fixture::start(&[]);
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/http.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/use/http.md");
     let document = std::fs::read_to_string(path).expect("the document exists");
     let document = document.replace(DOCUMENTED, &fixture.address);
 

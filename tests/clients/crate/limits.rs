@@ -1,4 +1,4 @@
-//! What docs/compatibility.md says about the crate.
+//! What docs/use/compatibility.md says about the crate.
 
 use std::fmt::Debug;
 

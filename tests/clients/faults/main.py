@@ -1,4 +1,4 @@
-"""Runs each client under faults, reads every acknowledged write, and compares the result with docs/compatibility.md.
+"""Runs each client under faults, reads every acknowledged write, and compares the result with docs/use/compatibility.md.
 
 A writer is a process with one client in one mode. It begins a transaction and prints `ready`. Then it reads a line of keys, writes
 each key with itself as the value, and prints `ok` or `failed`. Each fault gets new writers, whose caches know only the first region.
@@ -16,7 +16,7 @@ from urllib.request import urlopen
 
 CACHE = Path(os.environ["CACHE"])
 CLUSTER = Path(os.environ["CLUSTER"])
-PAGE = (Path(__file__).resolve().parents[3] / "docs/compatibility.md").read_text()
+PAGE = (Path(__file__).resolve().parents[3] / "docs/use/compatibility.md").read_text()
 MODES = ["optimistic", "pessimistic", "async", "raw"]
 CLIENTS = {
     "ours, over HTTP": ([sys.executable, "writer.py"], ["http"]),

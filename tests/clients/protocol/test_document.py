@@ -1,4 +1,4 @@
-"""The tables of docs/compatibility.md are true."""
+"""The tables of docs/use/compatibility.md are true."""
 
 import os
 import re
@@ -10,7 +10,7 @@ import grpc
 
 from protos import OURS, ROOT, SCHEDULER, THEIRS, call, only_region
 
-PAGE = (ROOT / "docs/compatibility.md").read_text()
+PAGE = (ROOT / "docs/use/compatibility.md").read_text()
 
 
 def rows(heading):

@@ -1,7 +1,7 @@
 //! Hostile clients against real processes: a scheduler and a store with the defaults for 2 GiB of memory.
 //!
 //! While each attack runs, well-behaved clients read and write. They must be served all the time, the memory of both
-//! processes must stay below the bound of `docs/configuration.md`, and after the attacks everything must be as before.
+//! processes must stay below the bound of `docs/operate/configuration.md`, and after the attacks everything must be as before.
 //! The table shows the throughput of the well-behaved clients in the second half of each attack.
 //!
 //! Without the variable `ABUSE` the attacks are short. `make abuse` gives each attack more time, and then also

@@ -1,4 +1,4 @@
-"""Follows docs/operations: a cluster on three machines loses its data, its machines, and gets new ones."""
+"""Follows docs/operate: a cluster on three machines loses its data, its machines, and gets new ones."""
 
 import re
 import shutil
@@ -11,11 +11,11 @@ from pages import Failure, Page, commands, replace
 
 START = time.monotonic()
 
-BACKUP = Page("docs/backup.md")
-THREE = Page("docs/operations/three-machines.md")
-DRILL = Page("docs/operations/drill.md")
-CHANGE = Page("docs/operations/change-machines.md")
-RECOVER = Page("docs/operations/recover.md")
+BACKUP = Page("docs/operate/backup.md")
+THREE = Page("docs/operate/three-machines.md")
+DRILL = Page("docs/operate/drill.md")
+CHANGE = Page("docs/operate/change-machines.md")
+RECOVER = Page("docs/operate/recover.md")
 
 SERVERS = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 COMMANDS_MAX = 12
@@ -75,7 +75,7 @@ def install_wrongly(own, server):
 
 def renew_certificates(network, own):
     """All certificates are new afterwards, and an edited setting survives."""
-    step = read(Page("docs/security.md"), "Replace certificates")
+    step = read(Page("docs/operate/security.md"), "Replace certificates")
     settings = "/etc/tinykv/tinykv-server.toml"
     own.run("cp bundles/admin/certificate.pem old.pem")
     own.run(step.code("tinykv-ctl setup --renew"))

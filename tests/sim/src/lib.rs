@@ -2,7 +2,7 @@
 //!
 //! One generator of random numbers makes all decisions, for example which message is lost, which
 //! disk is slow and which machine crashes. The generator starts from one seed, so a run of millions
-//! of steps can be replayed exactly, and the seed describes a failure. `docs/simulation.md`
+//! of steps can be replayed exactly, and the seed describes a failure. `docs/internals/simulation.md`
 //! explains how to replay a seed, and how to add a property or a fault.
 //!
 //! [`raft`] simulates the Raft core alone, [`store`] simulates whole stores, and [`bank`] runs

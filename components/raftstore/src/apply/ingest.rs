@@ -11,7 +11,7 @@
 //!
 //! These steps are not atomic. Between them, and after a crash there, the data is *one entry ahead* of the applied
 //! index. That is safe: the entry is committed, values precede their commit records, and applying it again changes
-//! nothing. See `docs/decisions/0008-ingest-from-the-log.md`.
+//! nothing. See `docs/internals/decisions/0008-ingest-from-the-log.md`.
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Op, WriteBatch};

@@ -1,4 +1,4 @@
-//! The log entries of a merge. `docs/merges.md` explains the protocol.
+//! The log entries of a merge. `docs/internals/merges.md` explains the protocol.
 //!
 //! ```text
 //! source, the right region    Prepare ──► frozen ─────► Seal, or Rollback

@@ -232,7 +232,7 @@ mod tests {
         prop::collection::vec((0..Cf::DATA.len(), bytes(80), prop::option::of(bytes(200))), 0..20)
     }
 
-    /// docs/data-format.md shows this entry.
+    /// docs/internals/data-format.md shows this entry.
     #[test]
     fn the_format_on_disk_is_as_documented() {
         let mut batch = WriteBatch::new();

@@ -1,5 +1,5 @@
 //! When a peer may hibernate. A hibernated peer gets no ticks, and handles everything else as usual, so Raft does not
-//! know of hibernation. `docs/hibernation.md` explains the protocol.
+//! know of hibernation. `docs/internals/hibernation.md` explains the protocol.
 //!
 //! ```text
 //!   leader    no commands ── heartbeat, sleep_index 7 ──┐        ┌──► all have agreed: hibernates

@@ -1,4 +1,4 @@
-//! Promoting learners. `docs/learners.md` explains why.
+//! Promoting learners. `docs/internals/learners.md` explains why.
 //!
 //! Under load a learner always lacks the newest entries. So the leader sets it a goal: the present commit index, and a
 //! response to the next heartbeat, which shows whether the snapshot is installed. A learner that reaches a goal

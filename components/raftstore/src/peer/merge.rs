@@ -1,5 +1,5 @@
 //! The part of one peer in a merge. The [raft worker](crate::worker::raft) chooses the steps, because they depend
-//! on two peers. `docs/merges.md` explains the protocol.
+//! on two peers. `docs/internals/merges.md` explains the protocol.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Moves the leaders away from a store that is unfit or almost full.
 //!
 //! Such a store still sends heartbeats, which prevent an election, so it has to transfer its leaders itself. The server
-//! decides whether the store is fit (`docs/fitness.md`). Each Raft message carries that verdict, so that the transfers
+//! decides whether the store is fit (`docs/operate/fitness.md`). Each Raft message carries that verdict, so that the transfers
 //! need no scheduler, from which the store may be cut off.
 
 use std::collections::{BTreeMap, BTreeSet};

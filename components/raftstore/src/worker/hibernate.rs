@@ -1,4 +1,4 @@
-//! Decides which peers get ticks, and wakes hibernated ones. `docs/hibernation.md` explains the protocol.
+//! Decides which peers get ticks, and wakes hibernated ones. `docs/internals/hibernation.md` explains the protocol.
 //!
 //! A peer that has changed counts as awake. The next tick hibernates it again if it is still idle. So other code need
 //! not know which peers are hibernated.

@@ -1,4 +1,4 @@
-//! Driving merges. `docs/merges.md` explains the protocol.
+//! Driving merges. `docs/internals/merges.md` explains the protocol.
 //!
 //! A store looks at its own peers of the source and the target after each step, and at each tick. If one of them
 //! leads, it proposes the step that is due. A repeated step has no effect, so the store remembers no proposals.

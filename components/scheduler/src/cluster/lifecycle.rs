@@ -193,7 +193,7 @@ impl Cluster {
         let differing = self.regions.on_store(id).find(|region| self.differs(&region.meta));
         let Some(region) = differing else { return Ok(()) };
         Err(reject(format!(
-            "the replicas of {} differ, and store {id} may have the last good one; see docs/corruption.md, \
+            "the replicas of {} differ, and store {id} may have the last good one; see docs/operate/corruption.md, \
              or give that replica up with `remove-peer`",
             name(region)
         )))

@@ -1,4 +1,4 @@
-//! The tests of lesson 3C. `docs/course.md` lists the course's names.
+//! The tests of lesson 3C. `docs/course/go-course.md` lists the course's names.
 
 mod heartbeats {
     use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Repairs a store whose kv engine has corrupt files. `docs/corruption.md` explains the design.
+//! Repairs a store whose kv engine has corrupt files. `docs/operate/corruption.md` explains the design.
 //!
 //! [`phase`] has the state machine. [`healer`] does the work of its phases while the store serves, and [`startup`] before.
 

@@ -1,4 +1,4 @@
-//! The differences between client libraries. `docs/compatibility.md` records what each version sends.
+//! The differences between client libraries. `docs/use/compatibility.md` records what each version sends.
 //!
 //! The service chooses the dialect once for each RPC or stream, by its `user-agent`. [`Dialect::Generic`] is safe for
 //! every client, and the others only avoid aborts.

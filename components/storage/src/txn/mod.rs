@@ -21,7 +21,7 @@
 //! This protocol provides *snapshot isolation*: a transaction reads the state at one timestamp, and
 //! of two concurrent transactions that write the same key, one fails. It does not provide
 //! serializability: if two transactions each read what the other one writes, both may commit (write
-//! skew). `docs/transactions.md` explains each rule with a counter-example.
+//! skew). `docs/internals/transactions.md` explains each rule with a counter-example.
 //!
 //! # Requests
 //!

@@ -1,4 +1,4 @@
-//! The store's part of a watch. `docs/watch.md` describes the protocol.
+//! The store's part of a watch. `docs/use/watch.md` describes the protocol.
 //!
 //! A client reads the changes of its range at a new timestamp, which is an ordinary read ([`ScanChanges`]). This module
 //! tells the client when to read ([`AwaitChanges`]), and makes the read cheap (`recent`). Waiters are only hints: a

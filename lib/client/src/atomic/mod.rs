@@ -1,4 +1,4 @@
-//! Operations on transactional keys without a transaction. `docs/atomic.md` explains why they are correct.
+//! Operations on transactional keys without a transaction. `docs/internals/atomic.md` explains why they are correct.
 //!
 //! ```text
 //!   get       one request; at a lock, an ordinary read

@@ -1,4 +1,4 @@
-//! Checks that nothing has changed in the ranges that a transaction has read. `docs/transactions.md` explains each rule.
+//! Checks that nothing has changed in the ranges that a transaction has read. `docs/internals/transactions.md` explains each rule.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Watches a range of transactional keys. `docs/watch.md` explains why this is correct.
+//! Watches a range of transactional keys. `docs/use/watch.md` explains why this is correct.
 //!
 //! ```text
 //!   Watch ─┐                       ┌─ waits    until a leader reports a change

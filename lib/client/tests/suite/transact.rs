@@ -12,7 +12,7 @@ use crate::mock_cluster::{Fault, MockCluster, short_timeouts};
 
 type AppError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Increments a counter, as in `docs/client.md`.
+/// Increments a counter, as in `docs/use/client.md`.
 async fn visit(client: &Client, runs: &AtomicUsize) -> tinykv_client::Result<u64> {
     client
         .transact(async |txn| {

@@ -209,7 +209,7 @@ fn no_majority(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
         format!("{}, and a region needs a majority of its replicas.", absence(cluster, &needed));
     if needed.len() > 1 && all_are(cluster, &needed, StoreState::Repairing) {
         let advice = "Stores that cannot use their own records wait for that majority for ever. Then keep their \
-                      directories, and follow docs/operations/recover.md.";
+                      directories, and follow docs/operate/recover.md.";
         return Some(assessment(Level::Action, title, cause, advice));
     }
     let text = format!("{cause} The data is back when these stores are.");
@@ -462,7 +462,7 @@ fn restart(cluster: &Cluster, absent: &[StoreId]) -> String {
     absent.retain(|store| !all_are(cluster, &[*store], StoreState::Repairing));
     let absent = absent.as_slice();
     if absent.is_empty() {
-        return "Let the repair run. If it is blocked, see docs/corruption.md.".to_owned();
+        return "Let the repair run. If it is blocked, see docs/operate/corruption.md.".to_owned();
     }
     let failed = cluster.stores.iter().find(|it| absent.contains(&it.id) && !it.failure.is_empty());
     if let Some(Store { id, address, failure, .. }) = failed {

@@ -1,4 +1,4 @@
-//! Decides whether a store or a scheduler is fit to lead. `docs/fitness.md` explains the rules.
+//! Decides whether a store or a scheduler is fit to lead. `docs/operate/fitness.md` explains the rules.
 //!
 //! ```text
 //!   a timer, a synced write, an uncached read, a timestamp ──► Judge ──► fit, or unfit because ...

@@ -62,7 +62,7 @@ async fn every_file_is_replaced_under_load() {
     std::fs::write(&store.key, key).unwrap();
     serve().await;
 
-    // A new CA, in the order of docs/security.md.
+    // A new CA, in the order of docs/operate/security.md.
     let now = fixture.clock.wall();
     fixture.ca = fixture.ca.rotate(now).unwrap();
     serve().await;

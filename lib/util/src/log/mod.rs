@@ -2,7 +2,7 @@
 //!
 //! There is no global logger. A process opens one [`Log`], and passes its `slog` logger to its
 //! constructors. Each owner adds its identity once, with `logger.new(o!("region" => id))`, and does
-//! not repeat it in its messages. `docs/logging.md` describes the field names and levels.
+//! not repeat it in its messages. `docs/operate/logging.md` describes the field names and levels.
 //!
 //! A message passes five steps. The first four run on the thread that logs, and are fast. The last
 //! one writes the message on a thread of its own, so that a slow terminal does not block others:

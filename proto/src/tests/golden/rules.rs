@@ -24,7 +24,7 @@ fn unknown_enum_value_is_preserved() {
     is_written_as(negative, &[b"\x08", MINUS_ONE]);
 }
 
-/// This is a known difference from Go, which would write the fields back; docs/wire.md gives the
+/// This is a known difference from Go, which would write the fields back; docs/use/wire.md gives the
 /// reason.
 #[test]
 fn unknown_fields_are_skipped_and_dropped() {

@@ -28,7 +28,7 @@ fn required_fields_are_always_written() {
     is_read_from(Error { code: 1, msg: String::new() }, &[b"\x08\x01"]);
     is_read_from(Chunk::default(), &[]);
     is_read_from(DagRequest::default(), &[b"\x20\x00"]);
-    // Go's decoder would reject these two messages; docs/wire.md describes the difference.
+    // Go's decoder would reject these two messages; docs/use/wire.md describes the difference.
     is_read_from(InUnionMetadata { in_union: false }, &[]);
     is_read_from(CompareInMetadata { has_null: false, consts: None }, &[]);
 }

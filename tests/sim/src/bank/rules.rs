@@ -40,8 +40,10 @@ static APART: Property = Property {
     source: "snapshot isolation, second rule: the first committer wins",
 };
 
-static ONCE: Property =
-    Property { name: "an atomic operation is applied at most once", source: "docs/atomic.md" };
+static ONCE: Property = Property {
+    name: "an atomic operation is applied at most once",
+    source: "docs/internals/atomic.md",
+};
 
 static LEFT: Property = Property {
     name: "every value belongs to a put, and no lock is left",
@@ -53,7 +55,7 @@ static READABLE: Property =
 
 static KEPT: Property = Property {
     name: "only garbage and deleted ranges are removed",
-    source: "docs/transactions.md",
+    source: "docs/internals/transactions.md",
 };
 
 /// All commit and rollback records that were ever on a disk.

@@ -18,7 +18,7 @@ use crate::store::Property;
 
 pub(super) static WATCHED: Property = Property {
     name: "a watch delivers each committed transaction once, as a whole, and in order",
-    source: "docs/watch.md",
+    source: "docs/use/watch.md",
 };
 
 /// An application; see the [module](self).

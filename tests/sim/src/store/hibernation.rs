@@ -10,7 +10,7 @@ use super::{Property, Verdict};
 
 static PROPERTY: Property = Property {
     name: "a follower hibernates only while it gets heartbeats from the store of its leader",
-    source: "docs/hibernation.md",
+    source: "docs/internals/hibernation.md",
 };
 
 /// The number of election timeouts for which the store is cut off.

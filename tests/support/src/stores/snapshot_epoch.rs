@@ -11,7 +11,7 @@ use crate::property::{Property, Verdict};
 
 static PROPERTY: Property = Property {
     name: "a snapshot is sent only in the epoch that it contains",
-    source: "docs/regions.md, A snapshot",
+    source: "docs/internals/regions.md, A snapshot",
 };
 
 /// Checks a message with a snapshot.

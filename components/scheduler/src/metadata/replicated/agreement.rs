@@ -47,7 +47,7 @@ impl Agreement {
         if let Some((url, _)) = others.iter().find(|(_, it)| ![NONE, self.creation].contains(it)) {
             return Ok(Some(format!(
                 "{url} has agreed to an earlier cluster, whose data this scheduler does not have; mount its old \
-                 data directory, or rebuild the metadata as docs/operations/recover.md says"
+                 data directory, or rebuild the metadata as docs/operate/recover.md says"
             )));
         }
         let Some((url, _)) = others.iter().find(|(_, it)| *it == NONE) else { return Ok(None) };

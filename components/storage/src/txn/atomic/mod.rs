@@ -5,7 +5,7 @@
 //!        ^------------------------- a key is locked ------------------'
 //! ```
 //!
-//! `docs/atomic.md` explains each rule.
+//! `docs/internals/atomic.md` explains each rule.
 
 mod command;
 mod groups;

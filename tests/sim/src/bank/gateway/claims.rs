@@ -12,7 +12,7 @@ use super::MUTEX;
 use crate::bank::Verdict;
 use crate::store::Property;
 
-const SOURCE: &str = "docs/etcd-layer.md";
+const SOURCE: &str = "docs/internals/etcd-layer.md";
 
 static SERIAL: Property = Property {
     name: "a Txn takes effect at its revision, between its start and its end",

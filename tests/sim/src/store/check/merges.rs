@@ -8,7 +8,7 @@ use super::{Property, Verdict};
 
 static PROPERTY: Property = Property {
     name: "a sealed merge is never rolled back, and its source never returns",
-    source: "docs/merges.md",
+    source: "docs/internals/merges.md",
 };
 
 /// The version of each source that any store has sealed.

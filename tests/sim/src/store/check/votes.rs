@@ -7,7 +7,7 @@ use raftstore::Admin;
 use super::{Property, Verdict};
 
 pub(crate) static PROPERTY: Property =
-    Property { name: "no move changes the number of votes", source: "docs/learners.md" };
+    Property { name: "no move changes the number of votes", source: "docs/internals/learners.md" };
 
 /// Checks that a simple conf change brings a region closer to its number of `replicas`.
 pub(crate) fn check(region: &Region, command: &Admin, replicas: usize) -> Verdict {

@@ -7,7 +7,7 @@
 //!
 //! A waiter holds no latch and no snapshot. When it is woken, it executes its command again. So a
 //! wrong wake-up only costs time, and the isolation of transactions does not depend on this module.
-//! `docs/lock-waits.md` has the rules, the limits, and what is left out.
+//! `docs/internals/lock-waits.md` has the rules, the limits, and what is left out.
 
 mod deadlock;
 mod queues;
