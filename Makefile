@@ -152,7 +152,7 @@ test-etcd: packages ## the schedulers with the current etcd; needs Go
 	scripts/current-etcd "$(abspath $(TARGET_DIR))/current/etcd"
 	ETCD="$(abspath $(TARGET_DIR))/current/etcd" $(TEST) --test binaries --test served -- supervised:: failover:: forward::
 test-etcd-layer: $(if $(BIN),,build) ## etcd, Kubernetes, Patroni; ONLY=part BIN=directory QUICK=1
-	BIN="$(BIN)" QUICK="$(QUICK)" tests/etcd-layer/run $(ONLY)
+	BIN="$(BIN)" QUICK="$(QUICK)" tests/clients/etcd-layer/run $(ONLY)
 e2e-hosts: ## docs/operate, in namespaces; needs root
 	@tests/e2e/hosts/run
 	@$(MAKE) --no-print-directory deb

@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tests/clients/go/go.mod
+          go-version-file: tests/clients/tikv/go/go.mod
       - uses: mamba-org/setup-micromamba@v2
       - run: |
           git config --global --add safe.directory '*'

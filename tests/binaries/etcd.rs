@@ -1,4 +1,4 @@
-//! The etcd layer on a real cluster, stopped at points that a client cannot choose. `tests/etcd-layer` has the tests with clients.
+//! The etcd layer on a real cluster, stopped at points that a client cannot choose. `tests/clients/etcd-layer` has the tests with clients.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -18,7 +18,7 @@ need() {
 crate_directory() {
     need cargo Rust
     cargo metadata --quiet --locked --format-version 1 --filter-platform host-tuple \
-        --manifest-path "$ROOT/tests/clients/faults/rust/Cargo.toml" | grep -o '[^"]*/tikv-client-[0-9.]*/Cargo.toml' | sed 's,/Cargo.toml$,,'
+        --manifest-path "$ROOT/tests/clients/tikv/faults/rust/Cargo.toml" | grep -o '[^"]*/tikv-client-[0-9.]*/Cargo.toml' | sed 's,/Cargo.toml$,,'
 }
 
 # install_python_packages REQUIREMENTS: installs them into the virtual environment $CACHE/python.

@@ -30,10 +30,10 @@ const PORTED: [(&str, &str, &str, usize); 19] = [
     ("components/storage/src/tests/project4b.rs", "storage::tests::project4b", "4B", 24),
     ("components/storage/src/tests/project4c.rs", "storage::tests::project4c", "4C", 22),
     ("components/storage/src/tests/unlabelled.rs", "storage::tests::unlabelled", "", 4),
-    ("tests/course/project2b.rs", "course::project2b", "2B", 11),
-    ("tests/course/project2c.rs", "course::project2c", "2C", 6),
-    ("tests/course/project3b.rs", "course::project3b", "3B", 16),
-    ("tests/course/unlabelled.rs", "course::unlabelled", "", 1),
+    ("tests/course/clusters/project2b.rs", "course::project2b", "2B", 11),
+    ("tests/course/clusters/project2c.rs", "course::project2c", "2C", 6),
+    ("tests/course/clusters/project3b.rs", "course::project3b", "3B", 16),
+    ("tests/course/clusters/unlabelled.rs", "course::unlabelled", "", 1),
     ("components/raftstore/src/tests/course_storage.rs", "raftstore::tests::course_storage", "", 5),
     ("components/raftstore/src/tests/course_util.rs", "raftstore::tests::course_util", "", 4),
     ("components/raftstore/src/tests/course_workers.rs", "raftstore::tests::course_workers", "", 2),
@@ -73,7 +73,8 @@ fn paths(ours: &str) -> Vec<String> {
     let mut modules: Vec<&str> = ours.split("::").collect();
     modules.pop();
     let directory = match modules.remove(0) {
-        name @ ("course" | "binaries") => format!("tests/{name}"),
+        "course" => "tests/course/clusters".to_owned(),
+        "binaries" => "tests/binaries".to_owned(),
         "served" => "components/scheduler/tests/served".to_owned(),
         name => format!("components/{name}/src"),
     };
@@ -182,7 +183,7 @@ fn the_checks_of_the_course_can_fail() {
         named("| a/b_test.go: TestA, TestB (x) | `y::test_c` |\nTestD\n| TestA | none: no |"),
         3
     );
-    let with = |text| BTreeMap::from([("tests/course/project2b.rs", text)]);
+    let with = |text| BTreeMap::from([("tests/course/clusters/project2b.rs", text)]);
     assert_eq!(check_exists(&found[0], &with("#[test]\nfn a() {}")), None);
     assert!(check_exists(&found[0], &with("#[test]\nfn b() {}")).is_some());
     assert_eq!(tests("#[test]\nfn a() {}\nfn helper() {}\n#[test]\nfn b() {}"), ["a", "b"]);

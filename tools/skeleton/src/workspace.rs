@@ -27,8 +27,9 @@ const COPIED: &[&str] = &[
     "scripts/c++",
     "scripts/first-build",
     "scripts/system-packages",
-    "tests/course",
-    "tests/judge",
+    "tests/course/clusters",
+    "tests/course/lessons",
+    "tests/course/judge",
     "tests/support",
     "tools/backup",
     "tools/ctl",
@@ -105,7 +106,7 @@ fn fill(directory: &Path) -> Result<()> {
 
 /// Returns the version and the dependencies from our manifest, without the crates that are not in `directory`.
 fn shared_manifest(directory: &Path) -> Result<String> {
-    let ours = read(&root().join("Cargo.toml"))?.replace("tests/my-", "components/my-");
+    let ours = read(&root().join("Cargo.toml"))?.replace("tests/course/my-", "components/my-");
     let lines = ours.lines().skip_while(|line| *line != "[workspace.package]");
     let lines = lines.take_while(|line| !line.starts_with("[workspace.lints"));
     let is_there = |line: &&str| {

@@ -90,7 +90,7 @@ struct Backtrace {
 impl Backtrace {
     fn line(&mut self, place: String) -> Option<String> {
         let is_support =
-            ["tests/support", "tests/judge/src"].iter().any(|it| place.starts_with(it))
+            ["tests/support", "tests/course/judge/src"].iter().any(|it| place.starts_with(it))
                 || place.contains("fixture.rs");
         if is_support || place == self.last_place {
             return None;
