@@ -1,4 +1,4 @@
-# Three schedulers and three stores on one machine, without encryption. Load the image of `make image` first.
+# Three schedulers and three stores on one machine, without encryption. Load the image of `make package FORMAT=image` first.
 #
 #   docker compose --file compose.yml up --detach
 #   docker compose --file compose.yml exec store1 tinykv-ctl --scheduler=172.28.0.11:2379,172.28.0.12:2379,172.28.0.13:2379 status

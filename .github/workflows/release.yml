@@ -21,7 +21,7 @@ jobs:
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: |
           git config --global --add safe.directory '*'
-          make package deb image
+          for format in tar deb image; do make package FORMAT=$format; done
           cp packaging/compose.yml target/packages/
       - uses: actions/upload-artifact@v4
         with:

@@ -26,7 +26,7 @@ jobs:
           git config --global --add safe.directory '*'
           rustup component add clippy rustfmt
           apt-get update && apt-get install --yes python3-venv default-jdk-headless maven
-      - run: make test-all
+      - run: make test SUITE=all
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

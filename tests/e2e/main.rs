@@ -1,4 +1,4 @@
-//! Targeted tests on clusters of real processes. `make e2e` runs them. Random faults under load are in `tests/faults/chaos`.
+//! Targeted tests on clusters of real processes. `make test SUITE=e2e` runs them. Random faults under load are in `tests/faults/chaos`.
 //!
 //! The simulation runs many more histories, but it leaves out the real binaries, their sockets, their disks and the
 //! system's clock.

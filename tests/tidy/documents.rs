@@ -113,8 +113,13 @@ fn check_commands(file: &File, makefile: &str) -> Vec<String> {
     for (line, code) in code(&file.text) {
         let is_there = if let Some(words) = code.strip_prefix("make ") {
             let names = words.split(['#', '>']).next().unwrap_or_default().split(' ');
-            let mut names = names.filter(|name| !name.is_empty() && !name.contains('='));
-            names.all(|name| is_target(name) || name.contains('<'))
+            names.filter(|name| !name.is_empty()).all(|name| match name.split_once('=') {
+                Some(("SUITE" | "FORMAT", variant)) => {
+                    [" =", "\n"].iter().any(|end| makefile.contains(&format!(".{variant}{end}")))
+                }
+                Some(_) => true,
+                None => is_target(name) || name.contains('<'),
+            })
         } else if let Some(words) = code.strip_prefix("bin/") {
             let name = words.split(' ').next().unwrap_or_default();
             name.is_empty() || programs.contains(&name)
@@ -149,7 +154,9 @@ fn no_link_is_broken() {
 #[test]
 fn every_command_exists() {
     let makefile = read("Makefile").expect("the file exists");
-    assert_none(files(&[".md"]).iter().flat_map(|f| check_commands(f, &makefile)));
+    // The changelog also has the commands of earlier versions.
+    let pages = files(&[".md"]).into_iter().filter(|file| file.path != "CHANGELOG.md");
+    assert_none(pages.flat_map(|file| check_commands(&file, &makefile)));
 }
 
 /// The book omits a page that is not in its table of contents.

@@ -1,6 +1,6 @@
 //! Measures the time of single calls, crate by crate, for contributors who change one of them.
 //!
-//! `make bench-micro` runs all benchmarks. `make bench-micro ONLY=raft` runs those with `raft` in
+//! `make bench SUITE=micro` runs all benchmarks. `make bench SUITE=micro ONLY=raft` runs those with `raft` in
 //! their name, and `QUICK=1` measures for a shorter time. Criterion saves the results, so the next
 //! run prints the change. The times depend on the machine. The other benchmarks in `tests/benches`
 //! compare a crate with other implementations.

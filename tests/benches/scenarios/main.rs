@@ -14,7 +14,7 @@
 //! | [`transactions`] | transactions, compared with raw puts; many processes on two keys | throughput, latency and fairness |
 //! | [`watches`] | watches of a few keys and of many regions, compared with etcd | latency, transactions/s, cores |
 //!
-//! `make bench-scenarios` runs them. Each one starts its own clusters from this build, and deletes their data. The
+//! `make bench SUITE=scenarios` runs them. Each one starts its own clusters from this build, and deletes their data. The
 //! clusters have the default settings, unless the scenario needs others. In most scenarios, stores send heartbeats
 //! every second, so that new regions get their replicas within seconds. A missed target is a line of the
 //! report and not an error, because the reason may be the machine.

@@ -215,7 +215,7 @@ async fn imports_and_restores_are_ingested_unless_commands_must_be_small() {
 fn build_without_s3_says_how_to_enable_it() {
     let (status, _, error) =
         run("127.0.0.1:1", Path::new("."), "ctl restore s3://bucket/monday --check");
-    assert!(status == 1 && error.contains("`make s3` builds it"), "{error}");
+    assert!(status == 1 && error.contains("`make S3=1` builds it"), "{error}");
 }
 
 #[test]

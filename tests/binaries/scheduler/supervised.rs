@@ -1,4 +1,4 @@
-//! Schedulers that run their own etcd. `make test-etcd` repeats these tests with its current version.
+//! Schedulers that run their own etcd. `make test SUITE=current-etcd` repeats these tests with its current version.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

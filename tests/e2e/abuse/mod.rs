@@ -4,7 +4,7 @@
 //! processes must stay below the bound of `docs/operate/configuration.md`, and after the attacks everything must be as before.
 //! The table shows the throughput of the well-behaved clients in the second half of each attack.
 //!
-//! Without the variable `ABUSE` the attacks are short. `make abuse` gives each attack more time, and then also
+//! Without the variable `ABUSE` the attacks are short. `make test SUITE=abuse` gives each attack more time, and then also
 //! compares the throughput during the attacks.
 
 mod attacks;
@@ -112,7 +112,7 @@ fn attackers() -> Runtime {
 }
 
 #[cfg(target_os = "linux")]
-#[expect(clippy::print_stdout, reason = "`make abuse` shows this table")]
+#[expect(clippy::print_stdout, reason = "`make test SUITE=abuse` shows this table")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hostile_clients_cannot_exhaust_memory_or_starve_others() {
     let seconds = std::env::var("ABUSE").ok().map(|seconds| seconds.parse::<u64>().unwrap());

@@ -28,7 +28,7 @@ fn start_driver() -> Option<(Driver, String)> {
     let mut command = Command::new("chromedriver");
     command.env("TMPDIR", directory.path());
     let spawned = command.arg("--port=0").stdout(Stdio::piped()).spawn();
-    let mut driver = spawned.expect("`make browser` installs chromedriver");
+    let mut driver = spawned.expect("`make test SUITE=browser` installs chromedriver");
     let mut output = BufReader::new(driver.stdout.as_mut().expect("the pipe was requested"));
     let mut line = String::new();
     while output.read_line(&mut line).expect("the output is text") > 0 {

@@ -1,6 +1,6 @@
 //! Uses the console as people do: in a browser, with its pages and buttons.
 //!
-//! `make browser` runs it with Debian's chromium.
+//! `make test SUITE=browser` runs it with Debian's chromium.
 
 mod driver;
 mod large;

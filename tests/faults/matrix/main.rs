@@ -71,7 +71,7 @@ fn run_matrix<C: Display + Sync>(
             });
             println!("{name}: {}", outcome.as_deref().unwrap_or("FAILED"));
             if outcome.is_none() {
-                failed.lock().push(format!("make matrix SEED={seed} ONLY='{name}'"));
+                failed.lock().push(format!("make test SUITE=matrix SEED={seed} ONLY='{name}'"));
             }
         }
     };

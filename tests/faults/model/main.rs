@@ -78,7 +78,7 @@ fn run_all(seeds: Vec<u64>) -> BTreeMap<&'static str, u64> {
             let attempt = || runtime.unwrap().block_on(Box::pin(run(seed, &history)));
             if let Err(panic) = catch_unwind(AssertUnwindSafe(attempt)) {
                 let reason = panic.downcast_ref::<String>().map_or("see above", String::as_str);
-                let replay = format!("replay with: make model SEED={seed}");
+                let replay = format!("replay with: make test SUITE=model SEED={seed}");
                 failures.lock().push(format!("{}\n{reason}\n{replay}", history.text()));
             }
             for case in history.into_cases() {

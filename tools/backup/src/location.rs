@@ -103,7 +103,7 @@ impl Location {
         #[cfg(not(feature = "s3"))]
         Err(Error::rejected(
             "this binary was built without S3",
-            "`make s3` builds it with S3, as the packages contain it",
+            "`make S3=1` builds it with S3, as the packages contain it",
         ))
     }
 

@@ -1,4 +1,4 @@
-//! The files of the lessons match the sources. `make lint` runs this; `make test-course` also compiles the lessons.
+//! The files of the lessons match the sources. `make lint` runs this; `make test SUITE=course` also compiles the lessons.
 
 use std::collections::BTreeSet;
 use std::fs;

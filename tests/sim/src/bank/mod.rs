@@ -149,7 +149,7 @@ pub fn play(
         Workload::Dependencies { .. } => "serializable",
         Workload::Etcd => "etcd",
     };
-    let replay = format!("make simulate-{target} {}SEED={seed}", scenario.settings());
+    let replay = format!("make simulate OF={target} {}SEED={seed}", scenario.settings());
     let info = RunInfo { seed, replay, noun: "store", lines };
     let mut bank = Bank::new(scenario, seed, lines).map_err(|violation| info.failure(violation))?;
     bank.workload = workload;

@@ -70,7 +70,7 @@ pub fn run(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
 /// Runs `seed` once. Unless `lines` is zero, the run is recorded, and gets an HTML trace.
 pub fn play(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
     let others = if steps == STEPS { String::new() } else { format!(" STEPS={steps}") };
-    let replay = format!("make simulate-raft SEED={seed}{others}");
+    let replay = format!("make simulate OF=raft SEED={seed}{others}");
     let info = RunInfo { seed, replay, noun: "node", lines };
     let mut simulation =
         Simulation::new(seed, steps, lines).map_err(|violation| info.failure(violation))?;
