@@ -82,9 +82,9 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
         let timestamp = client.timestamp().await.unwrap();
         if *stop == Stop::Stopped {
             site.process(*host).terminate();
-            site.process(*host).wait();
+            site.process_mut(*host).wait();
         }
-        site.processes.remove(host);
+        site.kill(*host);
 
         let intact = data.with_extension("intact");
         copy(&data, &intact);
@@ -118,7 +118,7 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
 async fn start(site: &mut Site, host: Host) -> bool {
     site.spawn(host);
     until("the server serves or exits", async || {
-        let has_exited = site.process(host).exit_status().is_some();
+        let has_exited = site.process_mut(host).exit_status().is_some();
         let log = site.process(host).log();
         if has_exited {
             expect_advice(&log);
@@ -146,7 +146,7 @@ async fn check_store(site: &Site, host: Host, client: &Client, ledger: &Ledger, 
     }
     until("the store serves all data", async || {
         // The raft engine may find a corrupt block only after the start.
-        let log = site.processes[&host].log();
+        let log = site.process(host).log();
         if log.contains("cannot serve") {
             expect_advice(&log);
             return Ok(());

@@ -199,15 +199,15 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, _: &mut Rng) -> String {
         assert!(started.elapsed() < Duration::from_secs(9), "a timeout covers the whole call");
     }
     for store in STORES.iter().filter(|store| !named.contains(store)) {
-        assert!(!site.processes[store].log().contains("is unfit"), "{store} has no fault");
+        assert!(!site.process(*store).log().contains("is unfit"), "{store} has no fault");
     }
 
     *site.network.router.rule.lock() = None;
     // A store may stop if it cannot open a file. etcd 3.4 never accepts a TLS connection again after that error.
     if matches!(cell.fault, Fault::Server(NoDescriptors))
-        && (cell.server.0 != Store || site.process(server).exit_status().is_some())
+        && (cell.server.0 != Store || site.process_mut(server).exit_status().is_some())
     {
-        site.processes.remove(&server);
+        site.kill(server);
         site.spawn(server);
     }
     expect_health(&client).await;
@@ -234,7 +234,7 @@ impl Shortage {
         host: Host,
         checks: impl Future<Output = T>,
     ) -> T {
-        let own = (party != Etcd).then(|| site.processes[&host].id());
+        let own = (party != Etcd).then(|| site.process(host).id());
         let ids: Vec<u32> =
             own.into_iter().chain((party != Store).then(|| site.etcd_of(host))).collect();
         let pids = || ids.iter().map(|id| Pid::from_raw(id.cast_signed()).unwrap());
@@ -339,7 +339,8 @@ fn expect_only_known_links(site: &Site) {
             LINKS.iter().filter(|(from, _)| *from != Anyone && from.hosts().contains(&link.from));
         assert!(rows.any(|(_, to)| accepts(*to, link.to, link.port)), "the matrix lacks {link:?}");
     }
-    for (host, process) in &site.processes {
+    for host in servers() {
+        let process = site.process(host);
         let table = |name| {
             std::fs::read_to_string(format!("/proc/{}/net/{name}", process.id()))
                 .unwrap_or_default()
@@ -351,7 +352,7 @@ fn expect_only_known_links(site: &Site) {
             {
                 let port = u16::from_str_radix(port, 16).unwrap();
                 assert!(
-                    LINKS.iter().any(|(_, to)| accepts(*to, *host, port)),
+                    LINKS.iter().any(|(_, to)| accepts(*to, host, port)),
                     "the matrix lacks {host}:{port}"
                 );
             }

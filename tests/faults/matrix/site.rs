@@ -1,16 +1,15 @@
 //! Three schedulers and three stores, each on a host of its own, so that a fault hits exactly one link or server.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use launcher::Process;
+use launcher::{Process, Server};
 use rpc::Cluster as _;
 use tempfile::TempDir;
-use test_support::cluster::{DiskFault, Finished, binary};
+use test_support::cluster::{Cluster, DiskFault, Finished, binary};
 use tinykv_client::{Client, Config};
 use tokio::time::{Instant, sleep};
 
@@ -51,7 +50,7 @@ pub(crate) struct Template(TempDir);
 impl Template {
     pub(crate) async fn create() -> Self {
         let mut site = Site::new("template");
-        let home = site.home.path();
+        let home = site.cluster.home();
         DiskFault::library(home);
         let mut setup = Command::new(binary("tinykv-ctl"));
         setup.arg("setup").args(servers().map(|host| host.to_string()));
@@ -68,12 +67,12 @@ impl Template {
         site.ctl("split b").await.success();
         requests::fill(&client).await;
         // A start writes the memtables to files.
-        site.processes.clear();
+        servers().for_each(|host| site.kill(host));
         site.boot().await;
-        site.processes.clear();
+        servers().for_each(|host| site.kill(host));
         site.set_etcd_flags("");
         let template = Template(TempDir::new().unwrap());
-        copy(site.home.path(), template.0.path());
+        copy(site.cluster.home(), template.0.path());
         template
     }
 
@@ -96,40 +95,61 @@ fn settings_of(host: Host) -> String {
     format!("bundles/{host}/{}.toml", binary_of(host))
 }
 
+fn command_of(host: Host, network: &Network, home: &Path) -> Command {
+    let mut command = network.command(host, &binary(binary_of(host)));
+    command.arg(format!("-config={}", settings_of(host)));
+    if STORES.contains(&host) {
+        command.arg(format!("-path={}", home.join(data_name(host)).display()));
+    } else {
+        command.arg(format!("-data-dir={}", home.join(data_name(host)).display()));
+        command.arg(format!("--set=etcd.binary={}", home.join("etcd").display()));
+    }
+    command
+}
+
+fn position(host: Host) -> usize {
+    usize::from(host.0) - 1
+}
+
 fn data_name(host: Host) -> String {
     format!("data{}", host.0)
 }
 
 /// A running cluster. After a panic, dropping it saves the logs.
 pub(crate) struct Site {
-    pub(crate) processes: BTreeMap<Host, Process>,
+    cluster: Cluster,
     pub(crate) network: Network,
-    home: TempDir,
     name: String,
 }
 
 impl Site {
     fn new(name: &str) -> Self {
         let home = TempDir::new().unwrap();
-        fs::create_dir(home.path().join("logs")).unwrap();
+        let network = Network::enter(APPLICATION);
+        let mut schedulers =
+            Server::schedulers(home.path(), SCHEDULERS.len(), "https", &[]).unwrap();
+        let mut stores =
+            STORES.map(|host| Server::store(home.path(), data_name(host), "", &[]).unwrap());
+        for (server, host) in schedulers.iter_mut().chain(&mut stores).zip(servers()) {
+            server.use_command(&command_of(host, &network, home.path()));
+        }
         Site {
-            processes: BTreeMap::new(),
-            network: Network::enter(APPLICATION),
-            home,
+            cluster: Cluster::of(home, schedulers, stores.into()),
+            network,
             name: name.to_owned(),
         }
     }
 
     pub(crate) async fn start(template: &Template, name: &str) -> Self {
         let mut site = Site::new(name);
-        copy(template.0.path(), site.home.path());
+        copy(template.0.path(), site.cluster.home());
         site.boot().await;
         site
     }
 
     fn set_etcd_flags(&self, flags: &str) {
         let etcd = test_support::etcd::binary("etcd");
-        let script = self.home.path().join("etcd");
+        let script = self.cluster.home().join("etcd");
         fs::write(&script, format!("#!/bin/sh\nexec '{}' \"$@\" {flags}\n", etcd.display()))
             .unwrap();
         fs::set_permissions(script, Permissions::from_mode(0o700)).unwrap();
@@ -143,40 +163,36 @@ impl Site {
     }
 
     pub(crate) fn spawn(&mut self, host: Host) {
-        let home = self.home.path();
-        let mut command = self.network.command(host, &binary(binary_of(host)));
-        command.arg(format!("-config={}", settings_of(host)));
-        if STORES.contains(&host) {
-            command.arg(format!("-path={}", self.data_of(host).display()));
-        } else {
-            command.arg(format!("-data-dir={}", self.data_of(host).display()));
-            command.arg(format!("--set=etcd.binary={}", home.join("etcd").display()));
-        }
+        let mut command = self.cluster.server(position(host)).command();
+        let home = self.cluster.home();
         command.current_dir(home).env("LD_PRELOAD", home.join("preload.so"));
-        let log = File::options()
-            .read(true)
-            .create(true)
-            .append(true)
-            .open(home.join(format!("logs/{host}")));
-        self.processes.insert(host, Process::start(&mut command, log.unwrap()).unwrap());
+        self.cluster.server(position(host)).start(&mut command).unwrap();
     }
 
-    pub(crate) fn process(&mut self, host: Host) -> &mut Process {
-        self.processes.get_mut(&host).unwrap()
+    pub(crate) fn kill(&mut self, host: Host) {
+        self.cluster.server(position(host)).process = None;
+    }
+
+    pub(crate) fn process(&self, host: Host) -> &Process {
+        self.cluster.servers().nth(position(host)).unwrap().process.as_ref().unwrap()
+    }
+
+    pub(crate) fn process_mut(&mut self, host: Host) -> &mut Process {
+        self.cluster.server(position(host)).process.as_mut().unwrap()
     }
 
     pub(crate) fn etcd_of(&self, host: Host) -> u32 {
-        let log = self.processes[&host].log();
+        let log = self.process(host).log();
         let (_, rest) = log.rsplit_once("etcd started, pid: ").unwrap();
         rest.lines().next().unwrap().parse().unwrap()
     }
 
     pub(crate) fn data_of(&self, host: Host) -> PathBuf {
-        self.home.path().join(data_name(host))
+        self.cluster.home().join(data_name(host))
     }
 
     pub(crate) async fn connect(&self) -> Outcome<Client> {
-        let file = |name| self.home.path().join(format!("bundles/admin/{name}.pem"));
+        let file = |name| self.cluster.home().join(format!("bundles/admin/{name}.pem"));
         let config =
             Config::default().with_certificates(file("ca"), file("certificate"), file("key"))?;
         let addresses = SCHEDULERS.map(|host| format!("{host}:2379")).join(",");
@@ -185,7 +201,10 @@ impl Site {
 
     pub(crate) async fn ctl(&self, line: &str) -> Finished {
         let mut command = self.network.command(ADMIN, &binary("tinykv-ctl"));
-        command.arg("--bundle=bundles/admin").args(line.split(' ')).current_dir(self.home.path());
+        command
+            .arg("--bundle=bundles/admin")
+            .args(line.split(' '))
+            .current_dir(self.cluster.home());
         tokio::task::spawn_blocking(move || Finished::run(&mut command)).await.unwrap()
     }
 }
@@ -195,7 +214,7 @@ impl Drop for Site {
         if std::thread::panicking() {
             let name = self.name.replace(|it: char| !it.is_alphanumeric(), "-");
             let logs = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("matrix-{name}"));
-            copy(&self.home.path().join("logs"), &logs);
+            copy(&self.cluster.home().join("logs"), &logs);
             println!("the logs are in {}", logs.display());
         }
     }

@@ -35,7 +35,8 @@ pub struct Server {
     /// The process, if it was started. `None` kills the process.
     pub process: Option<Process>,
     binary: PathBuf,
-    address_flag: &'static str,
+    /// `None` if the arguments are complete.
+    address_flag: Option<&'static str>,
     arguments: Vec<String>,
 }
 
@@ -113,9 +114,17 @@ impl Server {
             status_address: String::new(),
             process: None,
             binary,
-            address_flag,
+            address_flag: Some(address_flag),
             arguments,
         })
+    }
+
+    /// Starts exactly the program and the arguments of this command from now on.
+    pub fn use_command(&mut self, command: &Command) {
+        self.binary = command.get_program().into();
+        self.arguments =
+            command.get_args().map(|argument| argument.display().to_string()).collect();
+        self.address_flag = None;
     }
 
     /// Starts the binary of the same name in this directory from now on, such as an earlier version.
@@ -128,7 +137,9 @@ impl Server {
     /// Returns the command that [`start`](Self::start) expects. The caller may change its environment.
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
-        command.arg(format!("{}{}", self.address_flag, self.address)).args(&self.arguments);
+        command.args(&self.arguments);
+        let Some(address_flag) = self.address_flag else { return command };
+        command.arg(format!("{address_flag}{}", self.address));
         command.args(["--status-addr", ANY_PORT]);
         // Several schedulers would want the same port. It is not a flag, because earlier versions do not know it.
         command.env("TINYSCHEDULER_HTTP_ADDR", "");

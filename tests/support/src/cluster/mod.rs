@@ -91,6 +91,25 @@ impl Cluster {
         cluster
     }
 
+    /// Returns a cluster of servers that the caller has configured. They do not run yet.
+    pub fn of(home: TempDir, schedulers: Vec<Server>, stores: Vec<Server>) -> Self {
+        Cluster { settings: Settings::default(), schedulers, address: String::new(), stores, home }
+    }
+
+    /// Returns the schedulers, and then the stores.
+    pub fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.schedulers.iter().chain(&self.stores)
+    }
+
+    /// Returns the server with this position in [`servers`](Self::servers).
+    pub fn server(&mut self, position: usize) -> &mut Server {
+        self.schedulers
+            .iter_mut()
+            .chain(&mut self.stores)
+            .nth(position)
+            .expect("a server of this cluster")
+    }
+
     /// Returns the scheduler's address, such as `127.0.0.1:1234`, or a list of them.
     pub fn address(&self) -> &str {
         &self.address
@@ -103,22 +122,19 @@ impl Cluster {
 
     /// Returns the name and the whole log of each server.
     pub fn logs(&self) -> impl Iterator<Item = (&str, String)> {
-        let servers = self.schedulers.iter().chain(&self.stores);
-        servers.map(|server| {
+        self.servers().map(|server| {
             (server.name.as_str(), std::fs::read_to_string(&server.log).unwrap_or_default())
         })
     }
 
     /// Returns the name and the process id of each server that was started.
     pub fn process_ids(&self) -> Vec<(String, u32)> {
-        let servers = self.schedulers.iter().chain(&self.stores);
-        servers.filter_map(|it| Some((it.name.clone(), it.process.as_ref()?.id()))).collect()
+        self.servers().filter_map(|it| Some((it.name.clone(), it.process.as_ref()?.id()))).collect()
     }
 
     /// Returns the addresses of the status pages of all servers.
     pub fn status_addresses(&self) -> Vec<&str> {
-        let servers = self.schedulers.iter().chain(&self.stores);
-        servers.map(|server| server.status_address.as_str()).collect()
+        self.servers().map(|server| server.status_address.as_str()).collect()
     }
 
     /// Replaces the variables for all binaries that are started from now on.
