@@ -12,8 +12,6 @@ pub mod files;
 pub mod fuzz;
 pub mod property;
 pub mod registers;
-#[cfg(feature = "rounds")]
-pub mod rounds;
 pub mod rules;
 #[cfg(feature = "safety")]
 pub mod safety;
