@@ -1,4 +1,4 @@
-//! The Raft core, driven in the same way as in `raft-bench` and `gate`.
+//! The Raft core, driven in the same way as in `gate`.
 
 use criterion::{Criterion, Throughput};
 use raft::{Config, MemoryStorage, RawNode};

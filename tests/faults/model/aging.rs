@@ -132,7 +132,7 @@ fn succeeded<T: Default + PartialEq + std::fmt::Debug>(response: &T) -> Attempt<
     if *response == T::default() { Ok(()) } else { Err(format!("{response:?}").into()) }
 }
 
-/// Fixed steps, so that the mutants are caught regardless of the seed.
+/// Fixed steps, so that these cases run regardless of the seed.
 #[tokio::test]
 async fn gc_range_deletes_and_merges_preserve_keys_and_backups() {
     let history = History::new();

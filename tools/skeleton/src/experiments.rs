@@ -1,4 +1,4 @@
-//! Turns the recorded runs of the handouts' experiments into pages. `make test SUITE=course ONLY=experiments RECORDS=docs/course/experiments` records them.
+//! Turns the recorded runs of the handouts' experiments into pages. `tests/mutants/README.md` says how to record them.
 
 #[path = "../../../tests/support/src/trace/shell.rs"]
 mod shell;

@@ -3,7 +3,7 @@
 //! | part | thread | access |
 //! |---|---|---|
 //! | requests and streams | gRPC | read the core, take timestamps and ids, handle heartbeats |
-//! | [`metadata_writer`](crate::metadata::writer) | its own | persists metadata, and then updates the core |
+//! | [`metadata::writer`](crate::metadata::writer) | its own | persists metadata, and then updates the core |
 //! | [`tick_worker`](crate::schedule::tick_worker) | its own | ticks the core, sends commands |
 //!
 //! A thread never waits for the disk or the network while it holds a lock.
