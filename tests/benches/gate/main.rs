@@ -6,7 +6,6 @@
 //! recorded as well. `GATE=accept` in the environment records the new counts.
 
 mod allocations;
-mod load;
 mod plans;
 mod store;
 mod trio;
@@ -20,7 +19,7 @@ use proto::kvrpcpb::Context;
 use storage::{Changes, Standalone, Storage, Unlimited};
 use util::Rng;
 
-use load::{ENTRY_BYTES, Group, Wire};
+use trio::{ENTRY_BYTES, Wire};
 
 #[global_allocator]
 static ALLOCATOR: allocations::Counting = allocations::Counting;

@@ -8,7 +8,24 @@ use proto::eraftpb;
 use raft::{Config, Index, MemoryStorage, Message, RawNode};
 use slog::Logger;
 
-use crate::load::{ENTRY_BYTES, Group, Traffic, Wire};
+/// Bytes in one entry.
+pub(crate) const ENTRY_BYTES: usize = 128;
+
+/// How messages get from node to node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wire {
+    /// As structs.
+    Moved,
+    /// As bytes.
+    Encoded,
+}
+
+/// The messages and `Ready`s of a run.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) messages: u64,
+    pub(crate) readys: u64,
+}
 
 /// Three nodes.
 pub(crate) struct Trio {
@@ -90,8 +107,10 @@ impl Node {
     }
 }
 
-impl Group for Trio {
-    fn run(&mut self, entries: usize, batch: usize) -> u64 {
+impl Trio {
+    /// Proposes `entries` entries, `batch` at a time, and waits after each batch until all three nodes have applied it.
+    /// Returns the applied bytes.
+    pub(crate) fn run(&mut self, entries: usize, batch: usize) -> u64 {
         let before: u64 = self.nodes.iter().map(|node| node.applied_bytes).sum();
         for _ in 0..entries / batch {
             for _ in 0..batch {
@@ -106,7 +125,7 @@ impl Group for Trio {
         self.nodes.iter().map(|node| node.applied_bytes).sum::<u64>() - before
     }
 
-    fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> Traffic {
         self.traffic
     }
 }

@@ -12,8 +12,6 @@ mod storage;
 mod tls;
 mod wire;
 
-#[path = "../gate/load.rs"]
-mod load;
 #[path = "../gate/trio.rs"]
 mod trio;
 

@@ -4,8 +4,8 @@ use criterion::{Criterion, Throughput};
 use raft::{Config, MemoryStorage, RawNode};
 use slog::Logger;
 
-use crate::load::{ENTRY_BYTES, Group, Wire};
 use crate::trio::Trio;
+use crate::trio::{ENTRY_BYTES, Wire};
 
 /// The number of entries in each iteration, independent of the size of the batches.
 const ENTRIES: usize = 256;

@@ -28,14 +28,13 @@ const SCHEDULER: [&str; 6] = [
     "schedule.max-store-disconnect-time=1s",
 ];
 
-const STORE: [&str; 7] = [
+const STORE: [&str; 6] = [
     "raftstore.tick=50ms",
     "raftstore.election-ticks=8",
     "raftstore.region-heartbeat-period=400ms",
     "raftstore.store-heartbeat-period=300ms",
     "raftstore.leader-missing-period=2s",
     "raftstore.inbox-size=1024",
-    "log.queue=512",
 ];
 
 /// The number of lines of each server's log in the report of a failure.

@@ -120,9 +120,7 @@ impl Rocks {
         }
     }
 
-    /// Returns the database itself, for benchmarks that compare this engine with RocksDB.
-    #[doc(hidden)]
-    pub fn db(&self) -> &DB {
+    pub(crate) fn db(&self) -> &DB {
         &self.opened.db
     }
 
