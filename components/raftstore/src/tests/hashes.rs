@@ -54,17 +54,16 @@ fn hash_detects_a_diverged_replica() {
 }
 
 #[test]
-fn a_store_computes_one_hash_at_a_time() {
+fn a_store_skips_a_hash_if_eight_are_waiting() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.at(2).is_region_paused = true;
-    let (first, _) = hashes(&mut cluster);
-    let (second, _) = hashes(&mut cluster);
+    let [.., eighth, ninth] = [(); 9].map(|()| hashes(&mut cluster).0);
     cluster.at(2).is_region_paused = false;
     cluster.settle();
     let at = |store| cluster.process(store).unwrap().raft.peers[FIRST].hash.unwrap().index;
-    assert_eq!((at(1), at(2)), (second, first));
-    assert_eq!(mark::hits("a hash is requested while another is computed"), 1);
+    assert_eq!((at(1), at(2)), (ninth, eighth));
+    assert_eq!(mark::hits("too many hashes are requested"), 1);
 }
 
 #[test]

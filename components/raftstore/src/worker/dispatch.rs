@@ -7,6 +7,10 @@ use crate::context::Outgoing;
 use crate::metrics::{Gauges, number};
 use crate::task::{ApplyTask, RegionTask, SchedulerTask};
 
+/// Maximum number of unfinished hashes. Several stores compare at once after an upgrade, and each would wait in vain for
+/// a hash that is skipped. But every hash keeps an engine snapshot, and delays the checks of region sizes.
+const HASHES_MAX: usize = 8;
+
 /// The queues of the other workers.
 pub struct Workers {
     /// The queue of the apply worker.
@@ -21,13 +25,13 @@ pub struct Workers {
 pub(super) struct Dispatcher {
     workers: Workers,
     reports: SchedulerOutbox,
-    /// The region worker is computing a hash.
-    is_hashing: bool,
+    /// The number of hashes that the region worker has not finished.
+    hashes: usize,
 }
 
 impl Dispatcher {
     pub(super) fn new(workers: Workers) -> Self {
-        Dispatcher { workers, reports: SchedulerOutbox::default(), is_hashing: false }
+        Dispatcher { workers, reports: SchedulerOutbox::default(), hashes: 0 }
     }
 
     /// Offers the tasks in `out`. Those that must be executed stay there until their queue has room. Returns the
@@ -46,7 +50,7 @@ impl Dispatcher {
                 task @ (RegionTask::Install(_) | RegionTask::DeleteLog { .. }) => {
                     out.region.push(task);
                 }
-                RegionTask::Hash { .. } => self.is_hashing = false,
+                RegionTask::Hash { .. } => self.end_hash(),
                 task @ (RegionTask::BuildSnapshot(_)
                 | RegionTask::CheckSize { .. }
                 | RegionTask::CheckSnapshot { .. }
@@ -60,15 +64,15 @@ impl Dispatcher {
         dropped
     }
 
-    /// Returns whether a hash may be computed now. Only one is computed at a time, because any client may request
-    /// hashes, and other tasks must not wait for them.
+    /// Returns whether there is room for another hash.
     pub(super) fn begin_hash(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_hashing, true)
+        let has_room = self.hashes < HASHES_MAX;
+        self.hashes += usize::from(has_room);
+        has_room
     }
 
     pub(super) fn end_hash(&mut self) {
-        assert!(self.is_hashing, "one hash is computed at a time");
-        self.is_hashing = false;
+        self.hashes -= 1;
     }
 
     /// Publishes the lengths of the queues.

@@ -253,8 +253,8 @@ impl Admin {
         self.requests.run("compare the replicas", hash).await
     }
 
-    /// Like [`hash_replicas`](Self::hash_replicas), but tries a second time unless the replicas are equal. A store skips
-    /// a hash while it computes another one, and a store that replays its log after a power cut may differ for a moment.
+    /// Like [`hash_replicas`](Self::hash_replicas), but tries a second time unless the replicas are equal. A store keeps
+    /// only a region's last hash, and a store that replays its log after a power cut may differ for a moment.
     pub async fn compare_replicas(
         &self,
         start: &[u8],

@@ -40,7 +40,7 @@ impl RaftWorker {
                 if self.dispatcher.begin_hash() {
                     self.out.region.push(RegionTask::Hash { index, data });
                 } else {
-                    util::mark!("a hash is requested while another is computed");
+                    util::mark!("too many hashes are requested");
                 }
             }
             Completion::Hashed { region, found } => {
