@@ -72,9 +72,9 @@ impl Confirmation {
             }
         }
         self.mark.clear();
-        router.unconfirmed().write().clear();
+        let left = std::mem::take(&mut *router.unconfirmed().write());
         if !self.ranges.is_empty() {
-            info!(log, "all replicas are confirmed"; "regions" => self.ranges.len());
+            info!(log, "the store serves all its replicas"; "unconfirmed" => left.len());
         }
     }
 }
@@ -83,16 +83,12 @@ impl Confirmation {
 async fn confirm(admin: &Admin, router: &Router, range: &Region) -> Result<(), Blocked> {
     let mut start = range.start_key.clone();
     loop {
-        let hashed = admin.compare_replicas(&start, &mut BTreeSet::new()).await?;
-        if let Some(difference) = hashed.comparison().filter(|_| hashed.differs()) {
-            // A scheduler of version 0.4.0 keeps no such record.
-            let _ = admin.scheduler().put_comparison(&difference).await;
-        }
-        if !is_confirmed(&hashed, router.store()) {
-            // The eviction of leaders needs a store that has confirmed all its regions, and there may be none.
-            let own = router.delegate(hashed.region.region_id());
-            if let Some(led) = own.filter(|it| it.leader == Some(it.peer) && hashed.differs()) {
-                give_up_leadership(router, &led);
+        // A replica that needs a snapshot has no hash, and gets no snapshot before the confirmation.
+        let is_enough = |hashed: &Hashed| is_confirmed(hashed, router.store());
+        let hashed = admin.hash_replicas_until(&start, &mut BTreeSet::new(), is_enough).await?;
+        if !is_enough(&hashed) {
+            if hashed.differs() {
+                Box::pin(report_difference(admin, router, &start)).await?;
             }
             return Err(Blocked::Unverified(hashed.region.id));
         }
@@ -101,6 +97,20 @@ async fn confirm(admin: &Admin, router: &Router, range: &Region) -> Result<(), B
         }
         start = hashed.region.end_key;
     }
+}
+
+/// Compares again, because a replica may differ for a moment while it replays its log. Fails if the difference remains.
+async fn report_difference(admin: &Admin, router: &Router, start: &[u8]) -> Result<(), Blocked> {
+    let hashed = admin.hash_replicas(start, &mut BTreeSet::new()).await?;
+    let Some(difference) = hashed.comparison().filter(|_| hashed.differs()) else { return Ok(()) };
+    // A scheduler of version 0.4.0 keeps no such record.
+    let _ = admin.scheduler().put_comparison(&difference).await;
+    // The eviction of leaders needs a store that has confirmed all its regions, and there may be none.
+    let own = router.delegate(hashed.region.region_id());
+    if let Some(led) = own.filter(|it| it.leader == Some(it.peer)) {
+        give_up_leadership(router, &led);
+    }
+    Err(Blocked::Differing(hashed.region.id))
 }
 
 fn is_confirmed(hashed: &Hashed, own: StoreId) -> bool {

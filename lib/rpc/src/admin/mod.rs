@@ -218,25 +218,36 @@ impl Admin {
         start: &[u8],
         unresponsive: &mut BTreeSet<StoreId>,
     ) -> Result<Hashed> {
+        self.hash_replicas_until(start, unresponsive, |_| false).await
+    }
+
+    /// Like [`hash_replicas`](Self::hash_replicas), but stops waiting for further hashes once the caller has enough.
+    pub async fn hash_replicas_until(
+        &self,
+        start: &[u8],
+        unresponsive: &mut BTreeSet<StoreId>,
+        is_enough: impl Fn(&Hashed) -> bool,
+    ) -> Result<Hashed> {
         let hash = async |operation: &mut Operation| {
             let request = ComputeHashRequest { context: None };
             let (response, region) = self.requests.send(operation, start, &request).await?;
             check_error(response.error)?;
             let region = Region::clone(&region);
             let index = response.index;
-            let mut replicas: Vec<_> = region.peers.iter().map(|peer| (*peer, None)).collect();
+            let replicas = region.peers.iter().map(|peer| (*peer, None)).collect();
+            let mut hashed = Hashed { region, index, replicas };
             // These stores respond, but have no replica of this region yet, or already have the hash of a later entry.
             let mut lacking = BTreeSet::new();
             // A replica that is created from a snapshot now never applies this log entry.
             let until = self.requests.clock.now() + self.requests.config.operation_total / 2;
             loop {
                 let mut is_complete = true;
-                for (peer, hash) in replicas.iter_mut().filter(|(_, hash)| hash.is_none()) {
+                for (peer, hash) in hashed.replicas.iter_mut().filter(|(_, hash)| hash.is_none()) {
                     let store = peer.on_store();
                     if unresponsive.contains(&store) || lacking.contains(&store) {
                         continue;
                     }
-                    match self.try_region_state(store, region.region_id()).await {
+                    match self.try_region_state(store, hashed.region.region_id()).await {
                         Ok(state) if state.hash_index == index => *hash = Some(state.hash),
                         Ok(state) if state.hash_index > index => drop(lacking.insert(store)),
                         Ok(_) | Err(Failure::Busy(_)) => is_complete = false,
@@ -244,8 +255,8 @@ impl Admin {
                         Err(_) => drop(unresponsive.insert(store)),
                     }
                 }
-                if is_complete || self.requests.clock.now() > until {
-                    return Ok(Hashed { region, index, replicas });
+                if is_complete || is_enough(&hashed) || self.requests.clock.now() > until {
+                    return Ok(hashed);
                 }
                 self.requests.pause(operation, Reason::Region).await?;
             }
