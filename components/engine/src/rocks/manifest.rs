@@ -12,6 +12,7 @@
 //! is therefore no sign of damage. It remains after a crash during the start, or after version 0.4.0 has run.
 //! But it proves nothing either, so the engine then counts as [unconfirmed](super::Unconfirmed).
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -24,6 +25,7 @@ use crate::{Error, Result};
 const SIDE_FILE: &str = "SYNCED-MANIFEST";
 
 /// The tags in a version edit.
+const LAST_SEQUENCE: u64 = 4;
 const DELETED_FILE: u64 = 6;
 const COLUMN_FAMILY: u64 = 200;
 
@@ -119,9 +121,29 @@ pub(super) fn verify(directory: &Path) -> Result<bool> {
     Err(Error::Corrupt { path: directory.to_owned(), reason })
 }
 
-/// Returns the number of the current MANIFEST.
-pub(super) fn number(directory: &Path) -> Result<u64> {
-    current(directory).map(|(_, number)| number).map_err(unreadable(directory))
+/// What the check of the WAL needs to know about the current MANIFEST.
+pub(super) struct Summary {
+    pub(super) number: u64,
+    /// The last sequence number of each edit. Among them are those that ingestions have taken.
+    pub(super) sequences: BTreeSet<u64>,
+}
+
+pub(super) fn summary(directory: &Path) -> Result<Summary> {
+    let (path, number) = current(directory).map_err(unreadable(directory))?;
+    let mut sequences = BTreeSet::new();
+    records::read(&path, |_, edit| sequences.extend(last_sequence(edit)))?;
+    Ok(Summary { number, sequences })
+}
+
+/// In the edit of an ingestion, all fields up to this one are numbers.
+fn last_sequence(mut edit: &[u8]) -> Option<u64> {
+    loop {
+        let tag = codec::varint::decode_uvarint(&mut edit).ok()?;
+        let value = codec::varint::decode_uvarint(&mut edit).ok()?;
+        if tag == LAST_SEQUENCE {
+            return Some(value);
+        }
+    }
 }
 
 /// Returns the path and the number of the MANIFEST that the file `CURRENT` names.

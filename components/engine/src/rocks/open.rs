@@ -181,7 +181,7 @@ impl Attempt<'_> {
     /// Replays the WAL into memory. Fails if it ends before the synced position.
     pub(super) fn open_read_only(&self, options: &Options) -> Result<DB> {
         let synced_position = synced::read(self.path)?;
-        let manifest = manifest::number(self.path)?;
+        let manifest = manifest::summary(self.path)?;
         let wal = self.read_wal()?;
         let mut options = options.clone();
         // Without this option, RocksDB crashes in this mode if the MANIFEST tracks any WAL file.
@@ -189,7 +189,7 @@ impl Attempt<'_> {
         let db = DB::open_cf_descriptors_read_only(&options, self.path, self.descriptors(), false)
             .map_err(|error| on_open(self.path, &error))?;
         let first_live = db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP).ok().flatten();
-        let gap = first_live.and_then(|first_live| wal.end_before_gap(first_live, manifest));
+        let gap = first_live.and_then(|first_live| wal.end_before_gap(first_live, &manifest));
         let reached = db.latest_sequence_number().min(gap.unwrap_or(u64::MAX));
         if reached >= synced_position {
             return Ok(db);

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Buf as _;
 
+use super::manifest::Summary;
 use super::records::{self, PREDECESSOR};
 use crate::Result;
 
@@ -22,6 +23,7 @@ struct WalFile {
     predecessor: Option<(u64, u64)>,
     /// The size, if all records are readable.
     whole_size: Option<u64>,
+    first_sequence: Option<u64>,
     last_sequence: u64,
 }
 
@@ -48,6 +50,7 @@ impl Wal {
                 } else if let (Ok(first), Ok(count)) =
                     (record.try_get_u64_le(), record.try_get_u32_le())
                 {
+                    file.first_sequence = file.first_sequence.or((count > 0).then_some(first));
                     file.last_sequence = first.saturating_add(count.into()).saturating_sub(1);
                 }
             })?;
@@ -58,21 +61,27 @@ impl Wal {
     }
 
     /// Returns the last sequence number before the first gap in the files. Those below `first_live` are obsolete.
-    ///
-    /// A start creates a WAL file just before its MANIFEST, whose number is `manifest`.
-    pub(super) fn end_before_gap(&self, first_live: u64, manifest: u64) -> Option<u64> {
-        // Version 0.4.0 describes no predecessors, so the oldest file is checked by its number. As long as that is the
-        // file of the last start, `first_live` may lie below it.
+    pub(super) fn end_before_gap(&self, first_live: u64, manifest: &Summary) -> Option<u64> {
+        // A start creates a WAL file just before its MANIFEST. As long as that is the oldest file, `first_live` may lie
+        // below it.
         let (&oldest, _) = self.0.range(first_live..).next()?;
-        if oldest > first_live.max(manifest) {
+        if oldest > first_live.max(manifest.number) {
             return Some(0);
         }
         let mut reached = 0;
-        for (_, file) in self.0.range(first_live..) {
-            if let Some((number, size)) = file.predecessor
-                && number >= first_live
-                && self.0.get(&number).is_none_or(|before| before.whole_size != Some(size))
-            {
+        for (&number, file) in self.0.range(first_live..) {
+            let continues = match (file.predecessor, file.first_sequence) {
+                (Some((before, size)), _) => {
+                    before < first_live
+                        || self.0.get(&before).is_some_and(|it| it.whole_size == Some(size))
+                }
+                // Version 0.4.0 describes no predecessors. But only an ingestion takes a sequence number that the WAL lacks.
+                (None, Some(first)) if number > oldest => {
+                    (reached..first).skip(1).all(|skipped| manifest.sequences.contains(&skipped))
+                }
+                (None, _) => true,
+            };
+            if !continues {
                 return Some(reached);
             }
             reached = reached.max(file.last_sequence);

@@ -271,6 +271,40 @@ fn a_missing_beginning_is_noticed_in_the_files_of_the_previous_version() {
 }
 
 #[test]
+fn a_gap_in_the_wal_of_the_previous_version_is_told_from_ingestions() {
+    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
+    history.engine = None;
+    let [live, sst, damaged] = ["live", "sst", "damaged"].map(|name| history.path(name));
+    let options = Options::default();
+    let db = DB::open_cf(&options, &live, Cf::ALL.map(Cf::name)).unwrap();
+    let mut writer = rocksdb::SstFileWriter::create(&options);
+    writer.open(&sst).unwrap();
+    writer.put("key", "ingested").unwrap();
+    writer.finish().unwrap();
+    for ingestions in [2, 1, 0] {
+        let mut batch = rocksdb::WriteBatch::default();
+        batch.put_cf(db.cf_handle(Cf::Local.name()).unwrap(), "key", "value");
+        batch.put("key", "value");
+        db.write(batch).unwrap();
+        (0..ingestions).for_each(|_| db.ingest_external_file(vec![&sst]).unwrap());
+    }
+    let synced = db.latest_sequence_number().to_le_bytes();
+    drop(db);
+    fs::write(live.join("SYNCED"), [&synced[..], &crc32fast::hash(&synced).to_le_bytes()].concat())
+        .unwrap();
+
+    files::copy(&live, &damaged);
+    assert!(history.check("no damage"));
+    let logs = &files::list(&live)["*.log"];
+    assert_eq!(logs.len(), 3);
+    for log in logs {
+        files::copy(&live, &damaged);
+        fs::write(damaged.join(log), "").unwrap();
+        assert!(!history.check("an emptied file"), "{log:?}");
+    }
+}
+
+#[test]
 fn a_tool_does_not_read_an_engine_that_has_lost_synced_writes() {
     let home = TempDir::new().unwrap();
     let config = Config::default();
