@@ -70,19 +70,17 @@ impl Wal {
         }
         let mut reached = 0;
         for (&number, file) in self.0.range(first_live..) {
-            let continues = match (file.predecessor, file.first_sequence) {
-                (Some((before, size)), _) => {
-                    before < first_live
-                        || self.0.get(&before).is_some_and(|it| it.whole_size == Some(size))
+            if let Some((before, size)) = file.predecessor {
+                let whole_size = self.0.get(&before).and_then(|it| it.whole_size);
+                if before >= first_live && whole_size != Some(size) {
+                    return Some(reached);
                 }
-                // Version 0.4.0 describes no predecessors. But only an ingestion takes a sequence number that the WAL lacks.
-                (None, Some(first)) if number > oldest => {
-                    (reached..first).skip(1).all(|skipped| manifest.sequences.contains(&skipped))
+            } else if let Some(first) = file.first_sequence.filter(|_| number > oldest) {
+                // Version 0.4.0 describes no predecessors, but only an ingestion takes a sequence number that the WAL
+                // lacks. RocksDB would continue after any other gap, so no part of such a log can be used.
+                if (reached..first).skip(1).any(|skipped| !manifest.sequences.contains(&skipped)) {
+                    return Some(0);
                 }
-                (None, _) => true,
-            };
-            if !continues {
-                return Some(reached);
             }
             reached = reached.max(file.last_sequence);
         }
