@@ -65,7 +65,11 @@ impl Phase {
             (Purging, Failed) => Postponed,
             (Leaving, Done) => Forgotten,
             (Purging | Forgotten, Done) => Healthy,
-            _ => unreachable!("{event:?} cannot happen in the phase {self:?}"),
+            (Healthy | Purging | Postponed | Leaving | Forgotten, Opened { .. })
+            | (Healthy | Damaged | Readable, Done)
+            | (Healthy | Postponed | Leaving | Forgotten, Failed) => {
+                unreachable!("{event:?} cannot happen in the phase {self:?}")
+            }
         }
     }
 

@@ -66,8 +66,8 @@ fn purge_or_leave(
         Err(ref error) if error.is_corrupt() => repair.advance(Event::Failed)?,
         Err(error) => return Err(error.into()),
     }
-    let reason = match (repair.phase(), opened) {
-        (Phase::Purging, Ok(purge)) => {
+    let reason = match opened {
+        Ok(purge) if repair.phase() == Phase::Purging => {
             let purged = run_purge(purge, scheduler, log);
             repair.advance(if purged.is_ok() { Event::Done } else { Event::Failed })?;
             if let Err(error) = purged {
@@ -75,9 +75,9 @@ fn purge_or_leave(
             }
             return Ok(());
         }
-        (Phase::Leaving, Ok(_)) => "its writes fail".to_owned(),
-        (Phase::Leaving, Err(error)) => error.to_string(),
-        _ => return Ok(()),
+        Ok(_) if repair.phase() == Phase::Leaving => "its writes fail".to_owned(),
+        Err(error) => error.to_string(),
+        Ok(_) => return Ok(()),
     };
     warn!(log, "the store cannot run, and replaces itself once the others have verified its regions"; "reason" => &reason);
     let epoch = state::store_epoch(&raft)?;
