@@ -446,3 +446,23 @@ async fn a_hole_in_files_without_a_proof_is_not_served() {
     let marks = [0, 1, 2].map(|index| fixture.cluster.data_of(index).join("kv/UNCONFIRMED"));
     until("no marks", async || !marks.iter().any(|mark| mark.exists())).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_single_replica_with_unknown_files_waits_for_the_administrator() {
+    let mut fixture = Fixture::with(Cluster::start(1, &quick())).await;
+    fixture.client.raw().put("key", "value").await.unwrap();
+    fixture.cluster.stop_store(0);
+    let kv = fixture.cluster.data_of(0).join("kv");
+    fs::remove_file(kv.join("SYNCED-MANIFEST")).unwrap();
+    fs::write(kv.join("000900.sst"), "ingested").unwrap();
+
+    fixture.cluster.start_store(0);
+    fixture.wait_for_problem("replicas-unconfirmed").await;
+    let rejected = fixture.cluster.ctl("raw get key --timeout 3s").result().unwrap_err();
+    assert!(rejected.contains("not confirmed"), "{rejected}");
+    assert!(kv.join("000900.unknown").exists());
+
+    fs::remove_file(kv.join("UNCONFIRMED")).unwrap();
+    let value = eventually("a read", async || fixture.client.raw().get("key").await.ok()).await;
+    assert_eq!(value.unwrap(), "value");
+}

@@ -237,7 +237,7 @@ impl Member {
         }
         info!(self.log, "transferring leaders to other stores"; "regions" => led.len());
         for delegate in &led {
-            give_up_leadership(router, delegate);
+            give_up_leadership(router, delegate.region.region_id());
         }
         let clock = SystemClock;
         let deadline = clock.now() + TRANSFER_TIMEOUT;
@@ -268,10 +268,11 @@ fn led_regions(router: &Router) -> impl Iterator<Item = ReadDelegate> {
     router.delegates().into_iter().filter(is_led)
 }
 
-/// Begins to transfer the leadership of a region to any other voter.
-pub(crate) fn give_up_leadership(router: &Router, delegate: &ReadDelegate) {
-    let others = delegate.region.voters().filter(|peer| **peer != delegate.peer);
-    transfer_leader(router, delegate.clone(), others.copied().collect());
+/// Begins to transfer the leadership of a region to any other voter, if this store leads it.
+pub(crate) fn give_up_leadership(router: &Router, region: RegionId) {
+    let Some(led) = router.delegate(region).filter(|it| it.leader == Some(it.peer)) else { return };
+    let others = led.region.voters().filter(|peer| **peer != led.peer).copied().collect();
+    transfer_leader(router, led, others);
 }
 
 /// Transfers the leadership to the last of the peers, or to the one before it if the command fails.

@@ -37,6 +37,7 @@ const KINDS: &[(&str, Format)] = &[
     ("SYNCED", Format::Pages),
     ("SYNCED-MANIFEST", Format::Pages),
     ("UNCONFIRMED", Format::Pages),
+    ("*.unknown", Format::Pages),
     // A store or a scheduler.
     ("starts", Format::Pages),
     ("RESERVE", Format::Pages),

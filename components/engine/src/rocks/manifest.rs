@@ -12,7 +12,7 @@
 //! is therefore no sign of damage. It remains after a crash during the start, or after version 0.4.0 has run.
 //! But it proves nothing either, so the engine then counts as [unconfirmed](super::Unconfirmed).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -25,9 +25,13 @@ use crate::{Error, Result};
 const SIDE_FILE: &str = "SYNCED-MANIFEST";
 
 /// The tags in a version edit.
+const LOG_NUMBER: u64 = 2;
 const LAST_SEQUENCE: u64 = 4;
 const DELETED_FILE: u64 = 6;
 const COLUMN_FAMILY: u64 = 200;
+
+/// The tags of the numbers with which an edit begins.
+const NUMBERS: [u64; 6] = [LOG_NUMBER, 9, 3, 203, 10, LAST_SEQUENCE];
 
 /// The beginning of a MANIFEST.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -104,46 +108,58 @@ impl SyncedManifest {
     }
 }
 
-/// Fails if the MANIFEST has lost something that was synced. Returns `false` if the side file cannot tell.
-pub(super) fn verify(directory: &Path) -> Result<bool> {
+/// What a start needs to know about the current MANIFEST.
+#[derive(Default)]
+pub(super) struct Summary {
+    pub(super) number: u64,
+    /// Whether the side file describes an older MANIFEST, and so cannot tell if this one is complete.
+    pub(super) is_unproved: bool,
+    /// The last sequence number of each flush, by the number of the WAL file that was begun for it.
+    pub(super) flushes: BTreeMap<u64, u64>,
+    /// The sequence numbers that ingestions may have taken.
+    ingestions: BTreeSet<u64>,
+}
+
+impl Summary {
+    fn add(&mut self, mut edit: &[u8]) {
+        // The fields of an edit have a fixed order, and those that matter here come before the first string.
+        let mut next = || codec::varint::decode_uvarint(&mut edit).ok();
+        let fields = std::iter::from_fn(|| next().zip(next()));
+        let numbers: BTreeMap<u64, u64> =
+            fields.take_while(|(tag, _)| NUMBERS.contains(tag)).collect();
+        let sequence = numbers.get(&LAST_SEQUENCE).copied();
+        match numbers.get(&LOG_NUMBER) {
+            Some(&wal) => self.flushes.extend(sequence.map(|sequence| (wal, sequence))),
+            None => self.ingestions.extend(sequence),
+        }
+    }
+
+    /// Returns the sequence number after the ingestions that directly follow this one. The WAL has no record of them.
+    pub(super) fn skip_ingestions(&self, mut sequence: u64) -> u64 {
+        while self.ingestions.contains(&(sequence + 1)) {
+            sequence += 1;
+        }
+        sequence
+    }
+}
+
+/// Fails if the MANIFEST has lost something that was synced.
+pub(super) fn verify(directory: &Path) -> Result<Summary> {
     let synced @ [number, length, _] = SideFile::read(&directory.join(SIDE_FILE))?;
     let (manifest, mut prefix) = Prefix::open(directory).map_err(unreadable(directory))?;
     prefix.extend(manifest.take(length)).map_err(unreadable(directory))?;
     if prefix.number > number || prefix.fields() == synced {
         let (path, _) = current(directory).map_err(unreadable(directory))?;
-        records::read(&path, |_, _| ())?;
-        return Ok(prefix.number == number);
+        let is_unproved = prefix.number > number;
+        let mut summary = Summary { number: prefix.number, is_unproved, ..Summary::default() };
+        records::read(&path, |_, edit| summary.add(edit))?;
+        return Ok(summary);
     }
     let reason = format!(
         "synced writes are lost: the first {length} bytes of MANIFEST-{number:06} had been confirmed, and are \
          missing or have changed; nothing was deleted"
     );
     Err(Error::Corrupt { path: directory.to_owned(), reason })
-}
-
-/// What the check of the WAL needs to know about the current MANIFEST.
-pub(super) struct Summary {
-    pub(super) number: u64,
-    /// The last sequence number of each edit. Among them are those that ingestions have taken.
-    pub(super) sequences: BTreeSet<u64>,
-}
-
-pub(super) fn summary(directory: &Path) -> Result<Summary> {
-    let (path, number) = current(directory).map_err(unreadable(directory))?;
-    let mut sequences = BTreeSet::new();
-    records::read(&path, |_, edit| sequences.extend(last_sequence(edit)))?;
-    Ok(Summary { number, sequences })
-}
-
-/// In the edit of an ingestion, all fields up to this one are numbers.
-fn last_sequence(mut edit: &[u8]) -> Option<u64> {
-    loop {
-        let tag = codec::varint::decode_uvarint(&mut edit).ok()?;
-        let value = codec::varint::decode_uvarint(&mut edit).ok()?;
-        if tag == LAST_SEQUENCE {
-            return Some(value);
-        }
-    }
 }
 
 /// Returns the path and the number of the MANIFEST that the file `CURRENT` names.

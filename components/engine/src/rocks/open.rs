@@ -26,9 +26,10 @@ use rocksdb::{
 };
 
 use super::failure::on_open;
+use super::manifest::{Summary, SyncedManifest};
 use super::orphans::Candidates;
 use super::synced::{self, SyncedPosition};
-use super::wal::{self, Wal};
+use super::wal::{self, Reach, Wal};
 use super::{Damage, Opened, Rocks, Unconfirmed, directory, manifest, options, physical_name};
 use crate::{Config, Engines, Error, Layout, Result};
 
@@ -112,13 +113,13 @@ impl<'a> Opener<'a> {
         recovery: Recovery,
     ) -> Result<Rocks> {
         let exists = directory::prepare(path, layout, mode)?;
-        let is_proved = !exists || manifest::verify(path)?;
-        if !is_proved && recovery == Recovery::PointInTime {
+        let manifest = if exists { manifest::verify(path)? } else { Summary::default() };
+        if manifest.is_unproved && recovery == Recovery::PointInTime {
             Unconfirmed::of(path).set()?;
         }
         let is_damaged = recovery == Recovery::PointInTime && !Damage::of(path).is_empty();
         let candidates = Candidates::list(path);
-        let attempt = Attempt { opener: self, path, layout, recovery, is_damaged };
+        let attempt = Attempt { opener: self, path, layout, recovery, manifest, is_damaged };
         let (db, options) = match attempt.open(attempt.options(), exists) {
             Err(error) if is_damaged && error.is_corrupt() => attempt.open_despite_tables()?,
             result => result?,
@@ -137,6 +138,7 @@ pub(super) struct Attempt<'a> {
     pub(super) path: &'a Path,
     pub(super) layout: Layout,
     pub(super) recovery: Recovery,
+    pub(super) manifest: Summary,
     /// A compaction that reads a corrupt file would make RocksDB reject all writes.
     pub(super) is_damaged: bool,
 }
@@ -144,7 +146,7 @@ pub(super) struct Attempt<'a> {
 impl Attempt<'_> {
     fn open(&self, options: Options, checks_wal: bool) -> Result<(DB, Options)> {
         if checks_wal {
-            self.check_synced_position(&options)?;
+            self.prepare_recovery(&options)?;
         }
         let db = DB::open_cf_descriptors(&options, self.path, self.descriptors());
         Ok((db.map_err(|error| on_open(self.path, &error))?, options))
@@ -161,27 +163,36 @@ impl Attempt<'_> {
         self.open(options, false)
     }
 
-    /// Fails if synced writes are missing, without changing anything.
-    fn check_synced_position(&self, options: &Options) -> Result<()> {
+    /// Fails if synced writes are missing, and then changes nothing.
+    fn prepare_recovery(&self, options: &Options) -> Result<()> {
         if synced::read(self.path)? == 0 {
             // An interrupted creation may have left out a column family, which only a writer can add.
             return self.read_wal().map(drop);
         }
-        self.open_read_only(options).map(drop)
+        let (db, gap) = self.open_read_only(options)?;
+        // An ingestion counts only with the write that follows it, so without writes no unknown file matters.
+        let may_lack_tables = self.manifest.is_unproved && self.recovery == Recovery::PointInTime;
+        if may_lack_tables && self.read_wal()?.has_writes() {
+            Unconfirmed::of(self.path).keep_unknown_tables(&db)?;
+            // If the recovery is interrupted, the next start must not take its files for unknown ones.
+            SyncedManifest::open(self.path)?;
+        }
+        let removed = gap.map_or(Ok(()), |gap| wal::remove_from(self.path, gap));
+        removed
+            .map_err(|source| Error::io(self.path, "removing the unsynced end of the WAL", source))
     }
 
     fn read_wal(&self) -> Result<Wal> {
         match self.recovery {
-            Recovery::PointInTime => Wal::read(self.path),
             // The write that begins a new file is synced, so the synced position is beyond every flush.
-            Recovery::Strict => Ok(Wal::default()),
+            Recovery::Strict if !self.manifest.is_unproved => Ok(Wal::default()),
+            Recovery::Strict | Recovery::PointInTime => Wal::read(self.path),
         }
     }
 
-    /// Replays the WAL into memory. Fails if it ends before the synced position.
-    pub(super) fn open_read_only(&self, options: &Options) -> Result<DB> {
+    /// Replays the WAL into memory. Fails if it lacks synced writes, and returns a gap among the unsynced ones.
+    pub(super) fn open_read_only(&self, options: &Options) -> Result<(DB, Option<u64>)> {
         let synced_position = synced::read(self.path)?;
-        let manifest = manifest::summary(self.path)?;
         let wal = self.read_wal()?;
         let mut options = options.clone();
         // Without this option, RocksDB crashes in this mode if the MANIFEST tracks any WAL file.
@@ -189,14 +200,19 @@ impl Attempt<'_> {
         let db = DB::open_cf_descriptors_read_only(&options, self.path, self.descriptors(), false)
             .map_err(|error| on_open(self.path, &error))?;
         let first_live = db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP).ok().flatten();
-        let gap = first_live.and_then(|first_live| wal.end_before_gap(first_live, &manifest));
-        let reached = db.latest_sequence_number().min(gap.unwrap_or(u64::MAX));
-        if reached >= synced_position {
-            return Ok(db);
+        let reach = first_live.and_then(|first_live| wal.reach(first_live, &self.manifest));
+        // In version 0.4.0, a last flush or ingestion can raise RocksDB's sequence number beyond a log that has lost its end.
+        let reach = reach.filter(|it| it.gap.is_some() || self.manifest.is_unproved);
+        let Reach { sequence, gap } = reach.unwrap_or(Reach { sequence: u64::MAX, gap: None });
+        let reached = db.latest_sequence_number().min(sequence);
+        // RocksDB syncs the closed files before a flush.
+        let is_gap_synced =
+            gap.is_some_and(|gap| self.manifest.flushes.range(gap..).next().is_some());
+        if reached >= synced_position && !is_gap_synced {
+            return Ok((db, gap));
         }
         let reason = format!(
-            "synced writes are lost: the log can be read up to number {reached}, but number \
-             {synced_position} had been confirmed; nothing was deleted"
+            "synced writes are lost: the log can be read only up to number {reached}; nothing was deleted"
         );
         Err(Error::Corrupt { path: self.path.to_owned(), reason })
     }

@@ -22,6 +22,9 @@ pub(super) const PREDECESSOR: u8 = 130;
 /// The types in a recycled file, whose headers are longer.
 const RECYCLED: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
+/// Such a header ends with the number of its file, which tells new records from the remains of the file's earlier use.
+const NUMBER_BYTES: usize = 4;
+
 /// Why the reading of a file has ended.
 #[derive(Debug, PartialEq)]
 enum End {
@@ -63,9 +66,10 @@ fn checksum(kind: u8, payload: &[u8]) -> [u8; 4] {
 }
 
 /// Calls `visit` with the type and content of each record up to the first unreadable one, and returns whether all were readable. Fails if RocksDB
-/// must not read the file. A recycled file counts as unreadable from its start.
+/// must not read the file.
 pub(super) fn read(path: &Path, visit: impl FnMut(u8, &[u8])) -> Result<bool> {
-    let end = File::open(path).and_then(|file| parse(file, visit));
+    let number = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok());
+    let end = File::open(path).and_then(|file| parse(file, number.unwrap_or(0), visit));
     match end.map_err(|source| Error::io(path, "reading the records", source))? {
         End::Whole => Ok(true),
         End::Broken => Ok(false),
@@ -76,32 +80,37 @@ pub(super) fn read(path: &Path, visit: impl FnMut(u8, &[u8])) -> Result<bool> {
     }
 }
 
-fn parse(mut file: impl Read, mut visit: impl FnMut(u8, &[u8])) -> io::Result<End> {
+fn parse(mut file: impl Read, number: u64, mut visit: impl FnMut(u8, &[u8])) -> io::Result<End> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
     let mut record = Vec::new();
-    let mut is_first = true;
+    let mut first_kind = None;
     let mut has_zeros = false;
     while file.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut block)? > 0 {
         let mut rest = block.as_slice();
         while let Some((header, body)) = rest.split_first_chunk::<HEADER_BYTES>() {
             let [expected @ .., low, high, kind] = *header;
-            let length = usize::from(u16::from_le_bytes([low, high]));
+            let is_recycled = RECYCLED.contains(first_kind.get_or_insert(kind));
+            let own_number = &number.to_le_bytes()[..if is_recycled { NUMBER_BYTES } else { 0 }];
+            let length = own_number.len() + usize::from(u16::from_le_bytes([low, high]));
+            if body.len() < own_number.len() {
+                break;
+            }
             if kind == 0 && length == 0 && record.is_empty() {
                 has_zeros = true;
                 break;
             }
             if (has_zeros && matches!(kind, FULL | FIRST))
-                || (!is_first && RECYCLED.contains(&kind))
+                || (!is_recycled && RECYCLED.contains(&kind))
             {
                 return Ok(End::Misleading);
             }
-            let payload = body.get(..length);
-            let Some(payload) = payload.filter(|it| !has_zeros && checksum(kind, it) == expected)
-            else {
+            let checked =
+                body.get(..length).filter(|it| !has_zeros && checksum(kind, it) == expected);
+            let Some(payload) = checked.and_then(|it| it.strip_prefix(own_number)) else {
                 return Ok(End::Broken);
             };
-            is_first = false;
             record.extend(payload);
+            let kind = if is_recycled { kind.wrapping_sub(LAST) } else { kind };
             if !matches!(kind, FIRST | MIDDLE) {
                 visit(kind, &record);
                 record.clear();
@@ -133,7 +142,7 @@ mod tests {
             (0..3).for_each(|_| append(&mut content, &[1; RECORD - HEADER_BYTES]));
             harm(&mut content);
             let mut count = 0;
-            assert_eq!(parse(content.as_slice(), |_, _| count += 1).unwrap(), end);
+            assert_eq!(parse(content.as_slice(), 0, |_, _| count += 1).unwrap(), end);
             assert_eq!(count, readable);
         }
     }

@@ -1,10 +1,11 @@
-//! Finds out where the replay of the kv engine's WAL ends if a closed file is damaged or missing.
+//! Finds out how far the WAL goes without a gap.
 //!
-//! RocksDB stops there, but does not say so. It reports the sequence number of the last flush, which may be a later one.
-//! It could track the files in its MANIFEST, as it does for the raft engine, but version 0.4.0 crashes on such a kv engine.
+//! RocksDB does not report such a gap, and in the files of version 0.4.0 it even replays what follows. It could track the
+//! kv engine's files in its MANIFEST, as it does for the raft engine, but version 0.4.0 crashes on such a kv engine.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Buf as _;
@@ -17,6 +18,13 @@ use crate::Result;
 #[derive(Default)]
 pub(super) struct Wal(BTreeMap<u64, WalFile>);
 
+/// How far the log goes without a gap.
+pub(super) struct Reach {
+    pub(super) sequence: u64,
+    /// The number of the first file after the gap, if there is one.
+    pub(super) gap: Option<u64>,
+}
+
 #[derive(Default)]
 struct WalFile {
     /// The number and the size that the file before had when this one was begun.
@@ -24,7 +32,7 @@ struct WalFile {
     /// The size, if all records are readable.
     whole_size: Option<u64>,
     first_sequence: Option<u64>,
-    last_sequence: u64,
+    last_sequence: Option<u64>,
 }
 
 /// Returns the paths of the WAL files in a directory, by their numbers.
@@ -38,7 +46,6 @@ pub(super) fn list(dir: &Path) -> BTreeMap<u64, PathBuf> {
 }
 
 impl Wal {
-    /// Reads the files of an engine that does not recycle them.
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let mut files = BTreeMap::new();
         for (number, path) in list(dir) {
@@ -47,11 +54,11 @@ impl Wal {
                 if kind == PREDECESSOR {
                     file.predecessor =
                         record.try_get_u64_le().ok().zip(record.try_get_u64_le().ok());
-                } else if let (Ok(first), Ok(count)) =
+                } else if let (Ok(first), Ok(count @ 1..)) =
                     (record.try_get_u64_le(), record.try_get_u32_le())
                 {
-                    file.first_sequence = file.first_sequence.or((count > 0).then_some(first));
-                    file.last_sequence = first.saturating_add(count.into()).saturating_sub(1);
+                    file.first_sequence = file.first_sequence.or(Some(first));
+                    file.last_sequence = first.saturating_add(count.into()).checked_sub(1);
                 }
             })?;
             file.whole_size = fs::metadata(path).ok().filter(|_| is_whole).map(|about| about.len());
@@ -60,30 +67,44 @@ impl Wal {
         Ok(Wal(files))
     }
 
-    /// Returns the last sequence number before the first gap in the files. Those below `first_live` are obsolete.
-    pub(super) fn end_before_gap(&self, first_live: u64, manifest: &Summary) -> Option<u64> {
+    pub(super) fn has_writes(&self) -> bool {
+        self.0.values().any(|file| file.first_sequence.is_some())
+    }
+
+    /// Follows the log to the first file that does not continue it. The files below `first_live` are obsolete.
+    pub(super) fn reach(&self, first_live: u64, manifest: &Summary) -> Option<Reach> {
+        let mut files = self.0.range(first_live..);
+        let (&oldest, first_file) = files.next()?;
         // A start creates a WAL file just before its MANIFEST. As long as that is the oldest file, `first_live` may lie
         // below it.
-        let (&oldest, _) = self.0.range(first_live..).next()?;
         if oldest > first_live.max(manifest.number) {
-            return Some(0);
+            return Some(Reach { sequence: 0, gap: Some(oldest) });
         }
-        let mut reached = 0;
-        for (&number, file) in self.0.range(first_live..) {
-            if let Some((before, size)) = file.predecessor {
-                let whole_size = self.0.get(&before).and_then(|it| it.whole_size);
-                if before >= first_live && whole_size != Some(size) {
-                    return Some(reached);
-                }
-            } else if let Some(first) = file.first_sequence.filter(|_| number > oldest) {
-                // Version 0.4.0 describes no predecessors, but only an ingestion takes a sequence number that the WAL
-                // lacks. RocksDB would continue after any other gap, so no part of such a log can be used.
-                if (reached..first).skip(1).any(|skipped| !manifest.sequences.contains(&skipped)) {
-                    return Some(0);
-                }
+        let flushed = manifest.flushes.range(..=oldest).map(|(_, sequence)| *sequence).max();
+        let mut sequence =
+            manifest.skip_ingestions(first_file.last_sequence.or(flushed).unwrap_or(0));
+        for (&number, file) in files {
+            if !self.continues(file, sequence) {
+                return Some(Reach { sequence, gap: Some(number) });
             }
-            reached = reached.max(file.last_sequence);
+            sequence = manifest.skip_ingestions(file.last_sequence.unwrap_or(sequence));
         }
-        None
+        Some(Reach { sequence, gap: None })
     }
+
+    fn continues(&self, file: &WalFile, reached: u64) -> bool {
+        match file.predecessor {
+            Some((before, size)) => self.0.get(&before).and_then(|it| it.whole_size) == Some(size),
+            // Version 0.4.0 describes no predecessors.
+            None => file.first_sequence.is_none_or(|first| first <= reached + 1),
+        }
+    }
+}
+
+/// Removes the files from this number on, so that the log ends at a gap.
+pub(super) fn remove_from(dir: &Path, first: u64) -> io::Result<()> {
+    for path in list(dir).split_off(&first).values().rev() {
+        fs::remove_file(path)?;
+    }
+    File::open(dir)?.sync_all()
 }

@@ -120,6 +120,15 @@ impl History {
         files::copy(&self.path("live"), &self.path(name));
     }
 
+    /// Makes a damaged copy that has the MANIFEST of another copy, and no note about it, as after version 0.4.0.
+    fn copy_unproved(&self, source: &str) {
+        self.copy_to("damaged");
+        let damaged = self.path("damaged");
+        let manifest = &files::list(&damaged)["MANIFEST-*"][0];
+        fs::copy(self.path(source).join(manifest), damaged.join(manifest)).unwrap();
+        fs::remove_file(damaged.join("SYNCED-MANIFEST")).unwrap();
+    }
+
     /// Opens the damaged copy, and returns whether it serves all values.
     fn check(&self, case: &str) -> bool {
         let before = data_files(&self.path("damaged"));
@@ -288,7 +297,7 @@ fn a_gap_in_the_wal_of_the_previous_version_is_told_from_ingestions() {
         db.write(batch).unwrap();
         (0..ingestions).for_each(|_| db.ingest_external_file(vec![&sst]).unwrap());
     }
-    // A gap after the synced position would leave a hole, too.
+    // RocksDB has synced the closed files for its flushes, although the synced position does not say so.
     let synced = 1_u64.to_le_bytes();
     drop(db);
     fs::write(live.join("SYNCED"), [&synced[..], &crc32fast::hash(&synced).to_le_bytes()].concat())
@@ -302,6 +311,59 @@ fn a_gap_in_the_wal_of_the_previous_version_is_told_from_ingestions() {
         files::copy(&live, &damaged);
         fs::write(damaged.join(log), "").unwrap();
         assert!(!history.check("an emptied file"), "{log:?}");
+    }
+}
+
+#[test]
+fn a_power_cut_under_the_previous_version_loses_only_the_end_of_the_wal() {
+    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
+    history.run(Step::Write);
+    history.engine = None;
+    let [live, damaged] = ["live", "damaged"].map(|name| history.path(name));
+    let db = DB::open_cf(&Options::default(), &live, Cf::ALL.map(Cf::name)).unwrap();
+    db.put("before", "value").unwrap();
+    files::copy(&live, &damaged);
+    db.put("lost", "value").unwrap();
+    db.flush().unwrap();
+    db.put("after", "value").unwrap();
+    let newer = files::list(&live).remove("*.log").unwrap().pop().unwrap();
+    fs::copy(live.join(&newer), damaged.join(&newer)).unwrap();
+
+    assert!(history.check("a power cut"), "the engine recovers by itself");
+    let engine = history.open("damaged").unwrap();
+    let exists = |key: &str| engine.get(Cf::Default, key.as_bytes()).unwrap().is_some();
+    assert_eq!(["before", "lost", "after"].map(exists), [true, false, false]);
+}
+
+#[test]
+fn an_ingestion_that_an_unproved_manifest_has_lost_is_noticed() {
+    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
+    history.run(Step::Write);
+    history.run(Step::Flush);
+    history.copy_to("older");
+    history.run(Step::Ingest);
+    let damaged = history.path("damaged");
+    for (source, is_noticed) in [("live", false), ("older", true)] {
+        history.copy_unproved(source);
+        for _start in 0..2 {
+            drop(history.open("damaged").unwrap());
+            assert_eq!(Unconfirmed::of(&damaged).has_unknown_tables(), is_noticed);
+        }
+    }
+}
+
+#[test]
+fn a_gap_between_recycled_files_is_noticed_without_a_proof() {
+    use Step::{Flush, FlushLocks, Write};
+    let mut history = History::new(Layout::Kv, Recovery::Strict);
+    history.run(Write);
+    history.copy_to("older");
+    for step in [FlushLocks, Write, Flush, Write] {
+        history.run(step);
+    }
+    for (source, serves) in [("live", true), ("older", false)] {
+        history.copy_unproved(source);
+        assert_eq!(history.check(source), serves);
     }
 }
 

@@ -39,8 +39,10 @@ impl Confirmation {
     pub(crate) fn open(config: &Config, kv: &Arc<dyn Engine>) -> raftstore::Result<Self> {
         let mark = Unconfirmed::of(&kv_path(config));
         let mut ranges = if mark.is_set() { state::live_regions(&**kv)? } else { Vec::new() };
-        // A single replica has nothing to be compared with.
-        ranges.retain(|region| region.peers.len() > 1);
+        // A single replica has nothing to be compared with, so it is held back only if there is a sign of a loss.
+        if !mark.has_unknown_tables() {
+            ranges.retain(|region| region.peers.len() > 1);
+        }
         Ok(Confirmation { mark, ranges })
     }
 
@@ -81,6 +83,9 @@ impl Confirmation {
 
 /// Compares the regions that now cover a range, which may have split or merged since the start.
 async fn confirm(admin: &Admin, router: &Router, range: &Region) -> Result<(), Blocked> {
+    if range.peers.len() == 1 {
+        return Err(Blocked::OnlyReplica(range.id));
+    }
     let mut start = range.start_key.clone();
     loop {
         // A replica that needs a snapshot has no hash, and gets no snapshot before the confirmation.
@@ -106,10 +111,7 @@ async fn report_difference(admin: &Admin, router: &Router, start: &[u8]) -> Resu
     // A scheduler of version 0.4.0 keeps no such record.
     let _ = admin.scheduler().put_comparison(&difference).await;
     // The eviction of leaders needs a store that has confirmed all its regions, and there may be none.
-    let own = router.delegate(hashed.region.region_id());
-    if let Some(led) = own.filter(|it| it.leader == Some(it.peer)) {
-        give_up_leadership(router, &led);
-    }
+    give_up_leadership(router, hashed.region.region_id());
     Err(Blocked::Differing(hashed.region.id))
 }
 

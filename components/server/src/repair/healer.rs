@@ -179,11 +179,7 @@ impl Healer {
                 Ok(_) => readable.push(region),
                 Err(raftstore::Error::Engine(error)) if error.is_corrupt() => {
                     warn!(self.log, "a replica is damaged"; "region" => region.id, "error" => %error);
-                    let mut led =
-                        self.router.delegates().into_iter().filter(|it| it.leader == Some(it.peer));
-                    if let Some(delegate) = led.find(|it| it.region.id == region.id) {
-                        give_up_leadership(&self.router, &delegate);
-                    }
+                    give_up_leadership(&self.router, region.region_id());
                     unreadable.push(region);
                 }
                 Err(error) => return Err(error.into()),

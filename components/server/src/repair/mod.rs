@@ -47,6 +47,11 @@ enum Blocked {
     Unverified(u64),
     #[error("the replicas of region {0} differ, and this store may have the last good one")]
     Differing(u64),
+    #[error(
+        "region {0} has no other replica, and the MANIFEST lacked the files kv/*.unknown; that is normal if the store \
+         was killed or lost power, and you can then delete kv/UNCONFIRMED; otherwise restore a backup"
+    )]
+    OnlyReplica(u64),
     #[error("region {0} is changing")]
     Changing(u64),
     #[error("store {0} is down")]
