@@ -6,9 +6,6 @@
 //!
 //! | command | output |
 //! |---|---|
-//! | `int 7`, `uint 7`, `float 1.5`, `bytes ab`, and all but `float` with `-desc` | the encoding that sorts |
-//! | `float-bits 7ff8000000000001` | the sortable encoding of a float with these bits |
-//! | `varint 7`, `uvarint 7`, `comparable 7`, `compact ab` | the short encodings |
 //! | `key 1 "'ab'" null`, `value 1 "'ab'"` | datums |
 //! | `record 41 1`, `index-prefix 41 1`, `index 41 1 10 handle=4` | keys |
 //! | `handle 5` | a handle as the value of an entry |
@@ -21,7 +18,6 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use codec::{bytes, number, varint};
 use goldenscript::{Argument, ArgumentConsumer, Command, Context, Runner};
 
 use super::fixture::format_datum;
@@ -108,23 +104,7 @@ fn encoded(name: &str, arguments: &mut ArgumentConsumer<'_>) -> Vec<u8> {
     }
     let first = next(arguments);
     let int = || first.parse::<i64>().expect("a signed integer");
-    let uint = || first.parse::<u64>().expect("an unsigned integer");
     match name {
-        "int" => number::encode_i64(&mut out, int()),
-        "int-desc" => number::encode_i64_desc(&mut out, int()),
-        "uint" => number::encode_u64(&mut out, uint()),
-        "uint-desc" => number::encode_u64_desc(&mut out, uint()),
-        "float" => number::encode_f64(&mut out, first.parse().expect("a float")),
-        "float-bits" => {
-            let bits = u64::from_str_radix(&first, 16).expect("64 bits");
-            number::encode_f64(&mut out, f64::from_bits(bits));
-        }
-        "bytes" => bytes::encode(&mut out, first.as_bytes()),
-        "bytes-desc" => bytes::encode_desc(&mut out, first.as_bytes()),
-        "varint" => varint::encode_varint(&mut out, int()),
-        "uvarint" => varint::encode_uvarint(&mut out, uint()),
-        "comparable" => varint::encode_comparable(&mut out, int()),
-        "compact" => varint::encode_compact(&mut out, first.as_bytes()),
         "record" => out = table::record_key(int(), next(arguments).parse().unwrap()),
         "index-prefix" => out = table::index_prefix(int(), next(arguments).parse().unwrap()),
         "handle" => out.extend_from_slice(&int().to_be_bytes()),
