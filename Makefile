@@ -22,7 +22,7 @@ endef
 RELEASED := --release -p tinykv
 # With these, all libraries have the same features as in `make test`, which then compiles none of them again. The playground
 # needs neither jemalloc nor the load generator.
-AS_TESTED := --no-default-features --features coprocessor/testing,tinykv-codec/testing,tinykv-security/testing
+AS_TESTED := --no-default-features --features coprocessor/testing,tinykv-security/testing
 
 # Runs the variant $(2) of a target. Its commands are in the variable $(1).$(2).
 variants = $(sort $(patsubst $(1).%,%,$(filter $(1).%,$(.VARIABLES))))

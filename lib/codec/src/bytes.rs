@@ -19,8 +19,6 @@
 //! Two strings either differ within a group, which then decides the order, or one of them ends
 //! earlier, and then its marker is smaller. No encoding is a prefix of another, so a comparison
 //! reaches the bytes after a string only if the strings are equal.
-//!
-//! The descending encoding is the complement of every byte, so it sorts in the opposite order.
 
 use crate::error::{Error, Result};
 
@@ -31,100 +29,71 @@ pub(crate) const ENCODED_GROUP: usize = GROUP + 1;
 /// The marker of all groups except the last one. The markers of last groups are smaller.
 pub(crate) const MARKER: u8 = 0xff;
 
-/// Every encoded byte is combined with one of these by *exclusive or*.
-const ASCENDING: u8 = 0x00;
-#[cfg(any(test, feature = "testing"))]
-const DESCENDING: u8 = 0xff;
-
-/// Returns the size of the encoding of a string with `len` bytes, ascending or descending.
+/// Returns the size of the encoding of a string with `len` bytes.
 pub const fn encoded_len(len: usize) -> usize {
     (len / GROUP + 1) * ENCODED_GROUP
 }
 
 /// Appends `value`. The encodings sort like the strings.
 pub fn encode(out: &mut Vec<u8>, value: &[u8]) {
-    encode_with::<ASCENDING>(out, value);
-}
-
-/// Appends `value`. The encodings sort in the opposite order of the strings.
-#[cfg(any(test, feature = "testing"))]
-pub fn encode_desc(out: &mut Vec<u8>, value: &[u8]) {
-    encode_with::<DESCENDING>(out, value);
-}
-
-/// Decodes a string that [`encode`] has written, and advances `input`.
-pub fn decode(input: &mut &[u8]) -> Result<Vec<u8>> {
-    let mut out = Vec::new();
-    decode_with::<ASCENDING>(input, &mut out)?;
-    Ok(out)
-}
-
-/// Decodes a string that [`encode_desc`] has written, and advances `input`.
-#[cfg(any(test, feature = "testing"))]
-pub fn decode_desc(input: &mut &[u8]) -> Result<Vec<u8>> {
-    let mut out = Vec::new();
-    decode_with::<DESCENDING>(input, &mut out)?;
-    Ok(out)
-}
-
-/// Like [`decode`], but appends the string to `out`, so that a loop can reuse the buffer.
-pub fn decode_into(input: &mut &[u8], out: &mut Vec<u8>) -> Result<()> {
-    decode_with::<ASCENDING>(input, out)
-}
-
-/// Returns a string that [`encode`] has written in its encoded form, and advances `input`. The
-/// function checks the whole encoding.
-pub fn take<'a>(input: &mut &'a [u8]) -> Result<&'a [u8]> {
-    let (encoded, _) = take_with::<ASCENDING>(input)?;
-    Ok(encoded)
-}
-
-fn encode_with<const FLIP: u8>(out: &mut Vec<u8>, value: &[u8]) {
     // The function reserves all space first. The loop copies groups of a fixed length, so the
     // compiler can use one instruction for each and need not check the capacity.
     let start = out.len();
-    out.resize(start + encoded_len(value.len()), FLIP);
+    out.resize(start + encoded_len(value.len()), 0);
     let (groups, tail) = value.as_chunks::<GROUP>();
     let (slots, _) = out[start..].as_chunks_mut::<ENCODED_GROUP>();
     let (last, slots) = slots.split_last_mut().expect("an encoding has at least one group");
 
     for (group, [bytes @ .., marker]) in groups.iter().zip(slots) {
-        *bytes = flip::<FLIP>(*group);
-        *marker = MARKER ^ FLIP;
+        *bytes = *group;
+        *marker = MARKER;
     }
-    for (byte, slot) in tail.iter().zip(last.iter_mut()) {
-        *slot = byte ^ FLIP;
-    }
-    last[GROUP] = (MARKER - padding(tail.len())) ^ FLIP;
+    last[..tail.len()].copy_from_slice(tail);
+    last[GROUP] = MARKER - padding(tail.len());
 }
 
-fn decode_with<const FLIP: u8>(input: &mut &[u8], out: &mut Vec<u8>) -> Result<()> {
-    let (encoded, padding) = take_with::<FLIP>(input)?;
+/// Decodes a string that [`encode`] has written, and advances `input`.
+pub fn decode(input: &mut &[u8]) -> Result<Vec<u8>> {
+    let mut out = Vec::new();
+    decode_into(input, &mut out)?;
+    Ok(out)
+}
+
+/// Like [`decode`], but appends the string to `out`, so that a loop can reuse the buffer.
+pub fn decode_into(input: &mut &[u8], out: &mut Vec<u8>) -> Result<()> {
+    let (encoded, padding) = take_groups(input)?;
     let (slots, _) = encoded.as_chunks::<ENCODED_GROUP>();
     let start = out.len();
     out.resize(start + slots.len() * GROUP, 0);
     let (groups, _) = out[start..].as_chunks_mut::<GROUP>();
     for (group, [bytes @ .., _marker]) in groups.iter_mut().zip(slots) {
-        *group = flip::<FLIP>(*bytes);
+        *group = *bytes;
     }
     out.truncate(out.len() - usize::from(padding));
     Ok(())
 }
 
+/// Returns a string that [`encode`] has written in its encoded form, and advances `input`. The
+/// function checks the whole encoding.
+pub fn take<'a>(input: &mut &'a [u8]) -> Result<&'a [u8]> {
+    let (encoded, _) = take_groups(input)?;
+    Ok(encoded)
+}
+
 /// Returns the encoded string at the start of `input` and the length of its padding, and advances
 /// `input`.
-fn take_with<'a, const FLIP: u8>(input: &mut &'a [u8]) -> Result<(&'a [u8], u8)> {
+fn take_groups<'a>(input: &mut &'a [u8]) -> Result<(&'a [u8], u8)> {
     let (slots, _) = input.as_chunks::<ENCODED_GROUP>();
     for (index, slot) in slots.iter().enumerate() {
-        let marker = slot[GROUP] ^ FLIP;
+        let marker = slot[GROUP];
         if marker == MARKER {
             continue;
         }
         let padding = MARKER - marker;
         let Some(used) = GROUP.checked_sub(usize::from(padding)) else {
-            return Err(Error::Marker(slot[GROUP]));
+            return Err(Error::Marker(marker));
         };
-        if slot[used..GROUP].iter().any(|byte| byte ^ FLIP != 0) {
+        if slot[used..GROUP].iter().any(|byte| *byte != 0) {
             return Err(Error::Padding);
         }
         let (encoded, rest) = input.split_at((index + 1) * ENCODED_GROUP);
@@ -137,10 +106,6 @@ fn take_with<'a, const FLIP: u8>(input: &mut &'a [u8]) -> Result<(&'a [u8], u8)>
 /// Returns the number of zeros in a last group that has `used` bytes of the string.
 fn padding(used: usize) -> u8 {
     u8::try_from(GROUP - used).expect("a group has eight bytes")
-}
-
-fn flip<const FLIP: u8>(group: [u8; GROUP]) -> [u8; GROUP] {
-    (u64::from_ne_bytes(group) ^ u64::from_ne_bytes([FLIP; GROUP])).to_ne_bytes()
 }
 
 #[cfg(test)]
@@ -163,8 +128,6 @@ mod tests {
             assert_eq!(decode(&mut input), Err(error), "{bytes:?}");
             assert_eq!(take(&mut input), Err(error), "{bytes:?}");
             assert_eq!(input, bytes);
-            let complement: Vec<u8> = bytes.iter().map(|byte| !byte).collect();
-            assert!(decode_desc(&mut complement.as_slice()).is_err(), "{bytes:?}");
         }
     }
 
@@ -172,7 +135,7 @@ mod tests {
     fn decode_into_appends_and_leaves_suffix() {
         let mut key = b"t".to_vec();
         encode(&mut key, b"abcdefgh");
-        encode_desc(&mut key, b"ij");
+        encode(&mut key, b"ij");
         key.push(9);
 
         let mut input = &key[1..];
@@ -180,7 +143,7 @@ mod tests {
         let mut out = b"> ".to_vec();
         assert_eq!(decode_into(&mut input, &mut out), Ok(()));
         assert_eq!(out, b"> abcdefgh");
-        assert_eq!(decode_desc(&mut input), Ok(b"ij".to_vec()));
+        assert_eq!(decode(&mut input), Ok(b"ij".to_vec()));
         assert_eq!(input, [9]);
     }
 }

@@ -19,9 +19,6 @@ pub enum Error {
     /// The number does not fit into 64 bits.
     #[error("value larger than 64 bits")]
     Overflow,
-    /// An order-preserving number has more bytes than necessary, so it would not sort correctly.
-    #[error("value not in its shortest form")]
-    NotShortest,
     /// The length of a byte string is negative.
     #[error("negative length {0}")]
     NegativeLength(i64),

@@ -16,13 +16,10 @@
 //! | values | encoding | size | sorts | example |
 //! |---|---|---|---|---|
 //! | byte strings | [`bytes::encode`] | (n/8 + 1) · 9 | as bytes | `"abc"` → `6162630000000000fa` |
-//! | byte strings | `bytes::encode_desc` | (n/8 + 1) · 9 | backwards | `"abc"` → `9e9d9cffffffffff05` |
 //! | unsigned integers | [`number::encode_u64`] | 8 | as numbers | `1` → `0000000000000001` |
 //! | unsigned integers | [`number::encode_u64_desc`] | 8 | backwards | `1` → `fffffffffffffffe` |
 //! | signed integers | [`number::encode_i64`] | 8 | as numbers | `-1` → `7fffffffffffffff` |
-//! | signed integers | `number::encode_i64_desc` | 8 | backwards | `-1` → `8000000000000000` |
 //! | floating point | [`number::encode_f64`] | 8 | as numbers | `1.5` → `bff8000000000000` |
-//! | signed integers | `varint::encode_comparable` | 1 to 9 | as numbers | `256` → `f90100` |
 //! | unsigned integers | [`varint::encode_uvarint`] | 1 to 10 | no | `300` → `ac02` |
 //! | signed integers | [`varint::encode_varint`] | 1 to 10 | no | `-65` → `8101` |
 //! | byte strings | [`varint::encode_compact`] | n + 1 to 10 | no | `"abc"` → `06616263` |

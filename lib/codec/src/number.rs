@@ -1,8 +1,8 @@
 //! Numbers with a fixed size of eight bytes, whose encodings sort like the numbers.
 //!
 //! Unsigned integers start with the most significant byte. The encoding of a signed integer inverts
-//! the sign bit, so negative numbers sort before the others. The descending encodings are the
-//! complement of every byte. Timestamps in keys use them, so the newest version of a key comes
+//! the sign bit, so negative numbers sort before the others. The descending encoding is the
+//! complement of every byte. Timestamps in keys use it, so the newest version of a key comes
 //! first.
 //!
 //! The bits of floating point numbers sort correctly if the numbers are positive, and in the
@@ -48,18 +48,6 @@ pub fn decode_i64(input: &mut &[u8]) -> Result<i64> {
     decode_u64(input).map(|bits| (bits ^ SIGN).cast_signed())
 }
 
-/// Appends `value`. The encodings sort in the opposite order of the numbers.
-#[cfg(any(test, feature = "testing"))]
-pub fn encode_i64_desc(out: &mut Vec<u8>, value: i64) {
-    encode_i64(out, !value);
-}
-
-/// Decodes a number that [`encode_i64_desc`] has written, and advances `input`.
-#[cfg(any(test, feature = "testing"))]
-pub fn decode_i64_desc(input: &mut &[u8]) -> Result<i64> {
-    decode_i64(input).map(|value| !value)
-}
-
 /// Appends `value`. The encodings sort like the numbers.
 pub fn encode_f64(out: &mut Vec<u8>, value: f64) {
     let bits = value.to_bits();
@@ -92,7 +80,6 @@ mod tests {
         assert_eq!(decode_u64(&mut input), Err(Error::Truncated));
         assert_eq!(decode_u64_desc(&mut input), Err(Error::Truncated));
         assert_eq!(decode_i64(&mut input), Err(Error::Truncated));
-        assert_eq!(decode_i64_desc(&mut input), Err(Error::Truncated));
         assert_eq!(decode_f64(&mut input), Err(Error::Truncated));
         assert_eq!(input, bytes);
     }

@@ -5,10 +5,6 @@
 //!   than necessary, like Go's `encoding/binary`.
 //! - *varint*: like uvarint, but signed. Numbers with a small magnitude need few bytes, because
 //!   0, -1, 1, -2, ... are written as 0, 1, 2, 3, ... (zig-zag).
-//! - *comparable varint*: an order-preserving number of one to nine bytes. The numbers 0 to 239
-//!   have one byte, which is the number plus 8. Otherwise the first byte contains the sign and the
-//!   number of bytes that follow, so that longer encodings sort farther from zero. Only the
-//!   shortest encoding is valid, because equal numbers must have equal encodings.
 //! - *compact bytes*: a varint with the length, and then the bytes. They do not sort. Values use
 //!   them, because their size matters and their order does not.
 
@@ -99,67 +95,6 @@ pub fn decode_compact<'a>(input: &mut &'a [u8]) -> Result<&'a [u8]> {
     Ok(value)
 }
 
-/// First bytes from `00` to `07` mean that eight to one bytes of a negative number follow.
-const SINGLE_MIN: u8 = 0x08;
-/// First bytes from `f8` to `ff` mean that one to eight bytes of a number above 239 follow.
-const SINGLE_MAX: u8 = 0xf7;
-
-/// Returns the size of the encoding of `encode_comparable`, 1 to 9.
-pub fn comparable_len(value: i64) -> usize {
-    if single(value).is_some() { 1 } else { 1 + significant_bytes(value) }
-}
-
-/// Appends `value` in as few bytes as possible. The encodings sort like the numbers.
-#[cfg(any(test, feature = "testing"))]
-pub fn encode_comparable(out: &mut Vec<u8>, value: i64) {
-    if let Some(byte) = single(value) {
-        out.push(byte);
-        return;
-    }
-    let count = significant_bytes(value);
-    let tag = u8::try_from(count).expect("at most eight bytes are significant");
-    out.push(if value < 0 { SINGLE_MIN - tag } else { SINGLE_MAX + tag });
-    out.extend_from_slice(&value.to_be_bytes()[8 - count..]);
-}
-
-/// Decodes a number that `encode_comparable` has written, and advances `input`.
-#[cfg(any(test, feature = "testing"))]
-pub fn decode_comparable(input: &mut &[u8]) -> Result<i64> {
-    let (first, rest) = input.split_first().ok_or(Error::Truncated)?;
-    // `fill` is the value of the leading bytes that are not written.
-    let (count, fill) = match *first {
-        ..SINGLE_MIN => (SINGLE_MIN - first, 0xff),
-        SINGLE_MIN..=SINGLE_MAX => {
-            *input = rest;
-            return Ok(i64::from(first - SINGLE_MIN));
-        }
-        _ => (first - SINGLE_MAX, 0x00),
-    };
-    let count = usize::from(count);
-    let (written, rest) = rest.split_at_checked(count).ok_or(Error::Truncated)?;
-    let mut bytes = [fill; 8];
-    bytes[8 - count..].copy_from_slice(written);
-    let value = i64::from_be_bytes(bytes);
-    if (value < 0) != (fill == 0xff) {
-        return Err(Error::Overflow);
-    }
-    if comparable_len(value) != 1 + count {
-        return Err(Error::NotShortest);
-    }
-    *input = rest;
-    Ok(value)
-}
-
-/// Returns the encoding of a number that needs only one byte.
-fn single(value: i64) -> Option<u8> {
-    u8::try_from(value).ok()?.checked_add(SINGLE_MIN).filter(|byte| *byte <= SINGLE_MAX)
-}
-
-/// Returns the number of bytes that the magnitude of `value` needs.
-fn significant_bytes(value: i64) -> usize {
-    (64 - value.unsigned_abs().leading_zeros() as usize).div_ceil(8)
-}
-
 fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)).cast_unsigned()
 }
@@ -206,24 +141,6 @@ mod tests {
         for (bytes, error) in cases {
             let mut input = bytes;
             assert_eq!(decode_compact(&mut input), Err(error), "{bytes:x?}");
-            assert_eq!(input, bytes);
-        }
-    }
-
-    #[test]
-    fn a_comparable_varint_has_one_form_only() {
-        let cases: [(&[u8], Error); 7] = [
-            (b"", Error::Truncated),
-            (b"\xf9\x01", Error::Truncated),
-            (b"\xf8\xef", Error::NotShortest),
-            (b"\xf9\x00\xff", Error::NotShortest),
-            (b"\x06\xff\x01", Error::NotShortest),
-            (b"\xff\x80\0\0\0\0\0\0\0", Error::Overflow),
-            (b"\x00\x7f\0\0\0\0\0\0\0", Error::Overflow),
-        ];
-        for (bytes, error) in cases {
-            let mut input = bytes;
-            assert_eq!(decode_comparable(&mut input), Err(error), "{bytes:x?}");
             assert_eq!(input, bytes);
         }
     }

@@ -47,14 +47,6 @@ golden!(
 );
 
 golden!(
-    signed_integers_descending,
-    number::encode_i64_desc,
-    number::decode_i64_desc,
-    |_| number::ENCODED_LEN,
-    [(1, "7ffffffffffffffe"), (-1, "8000000000000000"),]
-);
-
-golden!(
     unsigned_integers_ascending,
     number::encode_u64,
     number::decode_u64,
@@ -115,27 +107,6 @@ golden!(
 );
 
 golden!(
-    comparable_varints,
-    varint::encode_comparable,
-    varint::decode_comparable,
-    varint::comparable_len,
-    [
-        (0, "08"),
-        (1, "09"),
-        (239, "f7"),
-        (240, "f8f0"),
-        (255, "f8ff"),
-        (256, "f90100"),
-        (65_536, "fa010000"),
-        (-1, "07ff"),
-        (-255, "0701"),
-        (-256, "06ff00"),
-        (i64::MAX, "ff7fffffffffffffff"),
-        (i64::MIN, "008000000000000000"),
-    ]
-);
-
-golden!(
     byte_strings_ascending,
     bytes::encode,
     bytes::decode,
@@ -147,14 +118,6 @@ golden!(
         (b"12345678", "3132333435363738ff0000000000000000f7"),
         (b"123456789", "3132333435363738ff3900000000000000f8"),
     ]
-);
-
-golden!(
-    byte_strings_descending,
-    bytes::encode_desc,
-    bytes::decode_desc,
-    |value: &[u8]| bytes::encoded_len(value.len()),
-    [(b"abc", "9e9d9cffffffffff05"),]
 );
 
 golden!(

@@ -90,7 +90,6 @@ proptest! {
     fn byte_strings_round_trip(value in strings()) {
         let len = bytes::encoded_len(value.len());
         check_round_trip(value.clone(), len, |out, v| bytes::encode(out, v), bytes::decode);
-        check_round_trip(value.clone(), len, |out, v| bytes::encode_desc(out, v), bytes::decode_desc);
         let len = varint::compact_len(value.len());
         check_round_trip(value, len, |out, v| varint::encode_compact(out, v), |input| {
             varint::decode_compact(input).map(<[u8]>::to_vec)
@@ -108,13 +107,8 @@ proptest! {
     #[test]
     fn signed_integers_round_trip(value in integers()) {
         check_round_trip(value, 8, |out, v| number::encode_i64(out, *v), number::decode_i64);
-        check_round_trip(value, 8, |out, v| number::encode_i64_desc(out, *v), number::decode_i64_desc);
         let len = varint::varint_len(value);
         check_round_trip(value, len, |out, v| varint::encode_varint(out, *v), varint::decode_varint);
-        let len = varint::comparable_len(value);
-        check_round_trip(value, len, |out, v| varint::encode_comparable(out, *v), |input| {
-            varint::decode_comparable(input)
-        });
     }
 
     #[test]
@@ -130,8 +124,6 @@ proptest! {
             let order = left.cmp(other);
             let of = |value: &[u8]| encoded(|out| bytes::encode(out, value));
             compares(order, of(&left), of(other));
-            let of = |value: &[u8]| encoded(|out| bytes::encode_desc(out, value));
-            compares(order.reverse(), of(&left), of(other));
         }
     }
 
@@ -147,10 +139,6 @@ proptest! {
     fn signed_integers_preserve_order(left in integers(), right in integers()) {
         let of = |value| encoded(|out| number::encode_i64(out, value));
         compares(left.cmp(&right), of(left), of(right));
-        let of = |value| encoded(|out| number::encode_i64_desc(out, value));
-        compares(right.cmp(&left), of(left), of(right));
-        let of = |value| encoded(|out| varint::encode_comparable(out, value));
-        compares(left.cmp(&right), of(left), of(right));
     }
 
     #[test]
@@ -165,7 +153,6 @@ proptest! {
         survives(&bytes, number::decode_u64);
         survives(&bytes, number::decode_u64_desc);
         survives(&bytes, number::decode_i64);
-        survives(&bytes, number::decode_i64_desc);
         survives(&bytes, number::decode_f64);
         survives(&bytes, varint::decode_uvarint);
         survives(&bytes, varint::decode_varint);
@@ -176,12 +163,6 @@ proptest! {
     fn order_preserving_encodings_have_one_form_only(bytes in almost()) {
         if let Some((value, len)) = survives(&bytes, bytes::decode) {
             prop_assert_eq!(encoded(|out| bytes::encode(out, &value)), &bytes[..len]);
-        }
-        if let Some((value, len)) = survives(&bytes, bytes::decode_desc) {
-            prop_assert_eq!(encoded(|out| bytes::encode_desc(out, &value)), &bytes[..len]);
-        }
-        if let Some((value, len)) = survives(&bytes, varint::decode_comparable) {
-            prop_assert_eq!(encoded(|out| varint::encode_comparable(out, value)), &bytes[..len]);
         }
     }
 
