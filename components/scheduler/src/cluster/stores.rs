@@ -41,8 +41,6 @@ pub struct Store {
     /// The time when the scheduler learned of the store. Before the first heartbeat, the down time counts from
     /// here. Otherwise a scheduler would consider all stores down when it starts.
     pub known_since: Instant,
-    /// Whether the balance-leader scheduler must ignore the store.
-    pub is_blocked: bool,
     /// The load, from the heartbeats of the regions.
     pub load: Load,
     /// The time without a heartbeat after which the store is disconnected.
@@ -61,7 +59,6 @@ impl Store {
             stats: None,
             last_heartbeat: None,
             known_since: now,
-            is_blocked: false,
             load: Load::default(),
             disconnected_after: DISCONNECTED_AFTER,
             learner_unresponsive_at: None,
@@ -213,24 +210,6 @@ impl Stores {
                 self.by_id.insert(id, Store { disconnected_after, ..Store::new(meta, now) });
             }
         }
-    }
-
-    /// Makes the balance-leader scheduler ignore a store, until [`unblock`](Stores::unblock).
-    #[cfg(test)]
-    pub(crate) fn block(&mut self, id: StoreId) -> Result<()> {
-        let store = self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?;
-        if store.is_blocked {
-            return Err(Error::invalid(format!("store {id} is blocked already")));
-        }
-        store.is_blocked = true;
-        Ok(())
-    }
-
-    /// Ends the effect of [`block`](Stores::block).
-    #[cfg(test)]
-    pub(crate) fn unblock(&mut self, id: StoreId) -> Result<()> {
-        self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?.is_blocked = false;
-        Ok(())
     }
 
     /// Checks a registration, and returns the new record of the store. The caller writes the record and then

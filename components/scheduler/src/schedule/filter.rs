@@ -1,11 +1,11 @@
 //! Store filters: decide which stores may be the source or the target of an operator.
 //!
-//! | | removed | leaving | drained | down for long | disconnected | no heartbeat since the start | busy | blocked |
-//! |---|---|---|---|---|---|---|---|---|
-//! | loses a leader | no | | | no | no | | | no |
-//! | gets a leader | no | no | no | no | no | no | no | no |
-//! | loses a peer | no | | | no | | | no | |
-//! | gets a peer | no | no | no | no | no | no | no | |
+//! | | removed | leaving | drained | down for long | disconnected | no heartbeat since the start | busy |
+//! |---|---|---|---|---|---|---|---|
+//! | loses a leader | no | | | no | no | | |
+//! | gets a leader | no | no | no | no | no | no | no |
+//! | loses a peer | no | | | no | | | no |
+//! | gets a peer | no | no | no | no | no | no | no |
 //!
 //! A store that is not fit gets no leader. It still gets peers, or repairs would stop when all disks are slow.
 //! An almost full store gets neither.
@@ -37,10 +37,8 @@ impl StoreRole {
         let can_get =
             !is_dead && !is_leaving && store.has_recent_heartbeat(now) && !store.is_busy();
         match self {
-            StoreRole::LeaderSource => !is_dead && !store.is_disconnected(now) && !store.is_blocked,
-            StoreRole::LeaderTarget => {
-                can_get && !store.is_blocked && !store.is_slow() && store.has_space()
-            }
+            StoreRole::LeaderSource => !is_dead && !store.is_disconnected(now),
+            StoreRole::LeaderTarget => can_get && !store.is_slow() && store.has_space(),
             StoreRole::PeerSource => !is_dead && !store.is_busy(),
             // A store stops when its disk is full.
             StoreRole::PeerTarget => can_get && store.has_space(),

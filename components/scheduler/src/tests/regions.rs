@@ -199,23 +199,14 @@ fn a_region_knows_the_roles_of_its_peers() {
 }
 
 #[test]
-fn a_store_is_blocked_and_unblocked() {
+fn stores_are_found_by_id() {
     let mut stores = Stores::default();
     for id in 1..=10 {
-        assert!(stores.get(StoreId::new(id)).is_none() && stores.block(StoreId::new(id)).is_err());
+        assert!(stores.get(StoreId::new(id)).is_none());
         let store = metapb::Store { id, ..metapb::Store::default() };
         stores.put(store.clone(), Instant::default());
         assert_eq!(stores.get(StoreId::new(id)).map(|known| &known.meta), Some(&store));
         assert_eq!(stores.len() as u64, id);
-        assert!(
-            stores.block(StoreId::new(id)).is_ok()
-                && stores.get(StoreId::new(id)).unwrap().is_blocked
-        );
-        assert!(stores.block(StoreId::new(id)).is_err());
-        assert!(
-            stores.unblock(StoreId::new(id)).is_ok()
-                && !stores.get(StoreId::new(id)).unwrap().is_blocked
-        );
     }
 }
 
