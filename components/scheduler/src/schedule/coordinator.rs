@@ -46,16 +46,6 @@ pub enum Balance {
     Regions,
 }
 
-impl Balance {
-    /// Returns the name of the scheduler, as in PD and Go TinyKV.
-    pub fn name(self) -> &'static str {
-        match self {
-            Balance::Leaders => "balance-leader-scheduler",
-            Balance::Regions => "balance-region-scheduler",
-        }
-    }
-}
-
 /// A balance scheduler, and the time of its next run.
 #[derive(Debug)]
 pub struct Balancer {
@@ -111,7 +101,7 @@ impl Balancer {
 /// Runs the patrol and the balancers.
 #[derive(Debug)]
 pub struct Coordinator {
-    balancers: Vec<Balancer>,
+    balancers: [Balancer; 2],
     patrol_due: Instant,
     patrol_from: Bytes,
     hot_due: Instant,
@@ -138,7 +128,7 @@ impl Coordinator {
         let all = [Balance::Regions, Balance::Leaders];
         let balancers = all.map(|balance| Balancer::new(balance, config, now));
         let patrol_from = Bytes::new();
-        Coordinator { balancers: balancers.into(), patrol_due: now, patrol_from, hot_due: now }
+        Coordinator { balancers, patrol_due: now, patrol_from, hot_due: now }
     }
 
     /// Lets the patrol and all balancers run in the next tick, whatever their old intervals were.
@@ -147,18 +137,6 @@ impl Coordinator {
         for balancer in &mut self.balancers {
             *balancer = Balancer::new(balancer.balance, config, now);
         }
-    }
-
-    /// Returns the names of the balancers.
-    pub fn balancers(&self) -> Vec<&'static str> {
-        self.balancers.iter().map(|balancer| balancer.balance.name()).collect()
-    }
-
-    /// Removes a balancer. Returns whether it existed.
-    pub fn remove(&mut self, name: &str) -> bool {
-        let before = self.balancers.len();
-        self.balancers.retain(|balancer| balancer.balance.name() != name);
-        self.balancers.len() < before
     }
 
     /// Runs the schedulers that are due, and returns the commands for the leaders.

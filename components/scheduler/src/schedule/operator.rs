@@ -22,7 +22,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
 use proto::metapb::RegionEpoch;
@@ -182,22 +181,6 @@ impl fmt::Display for Kind {
         let flags = Kind::FLAGS.iter().filter(|(kind, _)| self.contains(*kind));
         let names: Vec<&str> = flags.map(|(_, name)| *name).collect();
         if names.is_empty() { f.write_str("unknown") } else { f.write_str(&names.join(",")) }
-    }
-}
-
-/// The name of a flag is unknown.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown flag name: {0}")]
-pub struct UnknownKind(String);
-
-impl FromStr for Kind {
-    type Err = UnknownKind;
-
-    fn from_str(text: &str) -> Result<Self, UnknownKind> {
-        text.split(',').try_fold(Kind::default(), |kind, name| {
-            let found = Kind::FLAGS.iter().find(|(_, known)| *known == name);
-            found.map(|(more, _)| kind.union(*more)).ok_or_else(|| UnknownKind(name.to_owned()))
-        })
     }
 }
 

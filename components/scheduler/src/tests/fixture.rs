@@ -30,7 +30,7 @@ pub(super) const SIZE: u64 = 10;
 pub(super) struct Fixture {
     pub(super) core: Core,
     pub(super) now: Instant,
-    config: Config,
+    pub(super) config: Config,
     next_peer: u64,
 }
 

@@ -79,14 +79,9 @@ fn an_operator_skips_complete_steps_and_has_a_timeout() {
 }
 
 #[test]
-fn kind_round_trips_through_text() {
+fn kind_is_shown_as_its_flags() {
     assert_eq!(Kind::LEADER.union(Kind::REPLICA).to_string(), "leader,replica");
     assert_eq!(Kind::default().to_string(), "unknown");
-    let all = Kind::BALANCE.union(Kind::REGION).union(Kind::LEADER);
-    assert_eq!("balance,region,leader".parse(), Ok(all));
-    assert_eq!("leader,region".parse(), Ok(Kind::LEADER.union(Kind::REGION)));
-    let error = "foobar".parse::<Kind>().unwrap_err();
-    assert_eq!(error.to_string(), "unknown flag name: foobar");
 }
 
 #[test]

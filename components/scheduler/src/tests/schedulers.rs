@@ -261,7 +261,7 @@ mod coordinator {
         fixture.put_new(1, &[2, 3, 4]);
         let command = next(&mut fixture).unwrap();
         assert_moves(fixture.core.controller.get(RegionId::new(1)).cloned(), Kind::BALANCE, 4, 1);
-        assert!(fixture.core.coordinator.remove("balance-region-scheduler"));
+        fixture.config.region_schedule_limit = 0;
         assert!(is_add_on(&command, 1), "{command:?}");
         let joined = done(&fixture.known(1), &command.message);
         let command = fixture.dispatch(&joined).unwrap();
@@ -276,7 +276,6 @@ mod coordinator {
         let command = next(&mut fixture).unwrap();
         assert_transfers(fixture.core.controller.get(RegionId::new(2)).cloned(), 4, 2);
         assert!(is_transfer_to(&command, 2), "{command:?}");
-        assert!(fixture.core.coordinator.remove("balance-leader-scheduler"));
         let led = done(&fixture.known(2), &command.message);
         assert!(fixture.dispatch(&led).is_none());
     }
@@ -390,18 +389,6 @@ mod coordinator {
         leaderless_regions(&mut fixture, (1..=10).map(|id| (id, [1, 2, 3])));
         assert!(!fixture.core.cluster.is_prepared(fixture.now));
         assert!(fixture.core.cluster.is_prepared(fixture.now + Duration::from_mins(6)));
-    }
-
-    #[test]
-    fn remove_scheduler() {
-        let mut fixture = Fixture::new(3);
-        assert_eq!(fixture.core.coordinator.balancers().len(), 2);
-        for name in ["balance-leader-scheduler", "balance-region-scheduler"] {
-            assert!(
-                fixture.core.coordinator.remove(name) && !fixture.core.coordinator.remove(name)
-            );
-        }
-        assert!(fixture.core.coordinator.balancers().is_empty());
     }
 
     #[test]
