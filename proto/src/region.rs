@@ -69,11 +69,6 @@ impl Region {
         self.start_key <= key && is_before_end(key, &self.end_key)
     }
 
-    /// Returns whether the region contains a whole range. An empty end of the range is infinite.
-    pub fn contains_range(&self, start: &[u8], end: &[u8]) -> bool {
-        self.start_key <= start && ends_within(end, &self.end_key)
-    }
-
     /// Returns whether the region contains a key, and the key is not its first one. A region can be
     /// split at such a key.
     pub fn contains_inside(&self, key: &[u8]) -> bool {
@@ -263,22 +258,21 @@ mod tests {
 
     #[test]
     fn an_empty_end_is_infinite_on_both_sides_of_a_comparison() {
-        for (range, other, contains, overlaps) in [
-            (("", ""), ("", ""), true, true),
-            (("", ""), ("b", "d"), true, true),
-            (("b", "d"), ("", ""), false, true),
-            (("b", "d"), ("b", "d"), true, true),
-            (("b", "d"), ("c", ""), false, true),
-            (("b", "d"), ("a", "b"), false, false),
-            (("b", "d"), ("a", "c"), false, true),
-            (("b", "d"), ("d", ""), false, false),
-            (("b", ""), ("c", ""), true, true),
-            (("b", ""), ("", "b"), false, false),
+        for (range, other, overlaps) in [
+            (("", ""), ("", ""), true),
+            (("", ""), ("b", "d"), true),
+            (("b", "d"), ("", ""), true),
+            (("b", "d"), ("b", "d"), true),
+            (("b", "d"), ("c", ""), true),
+            (("b", "d"), ("a", "b"), false),
+            (("b", "d"), ("a", "c"), true),
+            (("b", "d"), ("d", ""), false),
+            (("b", ""), ("c", ""), true),
+            (("b", ""), ("", "b"), false),
         ] {
             let region = region(range.0, range.1);
             let start = other.0.as_bytes();
             let end = other.1.as_bytes();
-            assert_eq!(region.contains_range(start, end), contains, "{other:?} in {range:?}");
             assert_eq!(region.overlaps(start, end), overlaps, "{other:?} and {range:?}");
         }
     }

@@ -60,15 +60,6 @@ impl<T: Abandoned> Reply<T> {
         self.deliver(response);
     }
 
-    /// Returns whether a receiver may still wait. If not, the caller can skip the work.
-    pub fn is_awaited(&self) -> bool {
-        match &self.0 {
-            Some(Receiver::Waiter(sender) | Receiver::Through(_, sender)) => !sender.is_closed(),
-            Some(Receiver::Function(_)) => true,
-            None => false,
-        }
-    }
-
     fn deliver(&mut self, response: T) {
         match self.0.take() {
             // An error means that the receiver has gone, which it may do.
@@ -92,7 +83,7 @@ impl<T: Abandoned> Drop for Reply<T> {
 
 impl<T: Abandoned> fmt::Debug for Reply<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_awaited() { "Reply(awaited)" } else { "Reply(abandoned)" })
+        f.write_str("Reply(..)")
     }
 }
 
@@ -196,11 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn is_awaited_is_false_after_receiver_is_dropped() {
+    fn responding_to_a_dropped_receiver_does_not_panic() {
         let (reply, response) = Reply::<Outcome>::new();
-        assert!(reply.is_awaited());
         drop(response);
-        assert!(!reply.is_awaited());
         reply.respond(Outcome::Done(5));
     }
 }

@@ -101,7 +101,7 @@ fn two_regions_become_one_without_a_tick() {
     prepare(&mut cluster);
     assert_eq!(mark::hits("a merge is committed"), 3);
     let merged = cluster.scheduler.heartbeats().pop().unwrap().region;
-    assert!(merged.contains_range(b"", b"") && merged.merge.is_none());
+    assert!(merged.start_key.is_empty() && merged.end_key.is_empty() && merged.merge.is_none());
     assert!(merged.epoch().version > old.epoch.version + 1);
     let rejected = cluster.ask(2, old, put("x", "late")).unwrap().unwrap_err();
     assert_eq!(rejected, RegionError::NotFound { region: RegionId::new(2) });

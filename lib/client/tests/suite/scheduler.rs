@@ -86,8 +86,6 @@ async fn stores_regions_and_the_safe_point_are_stored() {
     let found = || async { client.region(b"z").await.unwrap() };
     let found = repeat_until(found, Option::is_some).await.unwrap();
     assert_eq!((&found.region, found.leader), (&right, Some(right.peers[0])));
-    let before = client.prev_region(b"z").await.unwrap().unwrap();
-    assert_eq!(before.region, left);
     assert_eq!(client.region_by_id(RegionId::new(3)).await.unwrap().unwrap().region, right);
     assert_eq!(client.region_by_id(RegionId::new(99)).await.unwrap(), None);
     let all = client.scan_regions(b"", b"", 0).await.unwrap();

@@ -188,16 +188,6 @@ impl SchedulerClient {
         found(asked.await)
     }
 
-    /// Returns the region before the one that contains a key.
-    pub async fn prev_region(&self, key: &[u8]) -> Result<Option<RegionAndLeader>> {
-        let asked = self.call("find a region", |mut leader| async move {
-            let request =
-                GetRegionRequest { header: leader.header, region_key: Bytes::copy_from_slice(key) };
-            leader.stub.get_prev_region(request).await
-        });
-        found(asked.await)
-    }
-
     /// Returns a region by its id.
     pub async fn region_by_id(&self, id: RegionId) -> Result<Option<RegionAndLeader>> {
         let asked = self.call("find a region", |mut leader| async move {

@@ -131,12 +131,8 @@ mod tests {
     fn dropped_reply_is_delivered_as_abandoned() {
         let (delivery, giving) = Delivery::<Outcome>::new(1);
         let (reply, mut response) = delivery.reply();
-        assert!(reply.is_awaited());
         drop(reply);
         step(Box::pin(giving).as_mut());
         assert_eq!(response.try_take(), Some(Outcome::Unknown));
-        let (reply, response) = delivery.reply();
-        drop(response);
-        assert!(!reply.is_awaited());
     }
 }
