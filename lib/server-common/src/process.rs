@@ -1,5 +1,8 @@
 //! Metrics of the process: memory, file descriptors, threads, CPU time.
 
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
 use util::metrics::{FloatGauge, Gauge, Registry, Unit};
 
 /// The metrics. They are updated when a client reads them.
@@ -38,22 +41,10 @@ impl Process {
             let count = open.count().saturating_sub(1);
             self.descriptors.set(i64::try_from(count).unwrap_or(i64::MAX));
         }
-        if let Ok(stat) = std::fs::read_to_string("/proc/self/stat")
-            && let Some(seconds) = cpu_seconds(&stat)
-        {
-            self.seconds.set(seconds);
+        if let Ok(used) = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)) {
+            self.seconds.set(used.as_secs_f64());
         }
     }
-}
-
-/// Returns the CPU time in user and kernel mode, from a line in the format of `/proc/self/stat`. Its unit is
-/// 10 milliseconds.
-fn cpu_seconds(stat: &str) -> Option<f64> {
-    // The name of the executable is in parentheses, and may itself contain parentheses and spaces.
-    let (_, rest) = stat.rsplit_once(") ")?;
-    let mut fields = rest.split(' ').skip(11);
-    let mut ticks = || fields.next()?.parse::<u32>().ok();
-    Some((f64::from(ticks()?) + f64::from(ticks()?)) / 100.0)
 }
 
 #[cfg(test)]
@@ -68,8 +59,6 @@ mod tests {
         process.measure();
         assert!(process.threads.get() >= 1 && process.descriptors.get() >= 3);
         assert!(process.resident.get() > 1 << 20);
-        let stat = "7 (a) b) S 1 1 1 0 -1 4194304 90 0 0 0 150 50 0 0 20 0 9 0 1";
-        assert_eq!(cpu_seconds(stat), Some(2.0));
-        assert_eq!(cpu_seconds("7"), None);
+        assert!(process.seconds.get() > 0.0);
     }
 }
