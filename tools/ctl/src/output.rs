@@ -159,6 +159,8 @@ fn grid(table: &Table) -> String {
             && cells().all(|cell| matches!(cell, Cell::Number(_) | Cell::Empty));
         let texts: Vec<String> = once((*name).to_owned()).chain(cells().map(Cell::text)).collect();
         let width = texts.iter().map(|text| text.chars().count()).max().unwrap_or_default();
+        // The formatter panics at a larger width.
+        let width = width.min(u16::MAX.into());
         for (line, text) in lines.iter_mut().zip(texts) {
             let _ = if is_numeric {
                 write!(line, "{text:>width$}  ")
@@ -193,6 +195,13 @@ impl<K: Serialize, V: Serialize, I: Iterator<Item = (K, V)> + Clone> Serialize f
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_table_can_have_a_large_value() {
+        let value = "v".repeat(70_000);
+        let table = Table { columns: &["value"], rows: vec![vec![Cell::Text(value.clone())]] };
+        assert_eq!(grid(&table), format!("value\n{value}\n"));
+    }
 
     fn sample() -> Output {
         let peers = Table {
