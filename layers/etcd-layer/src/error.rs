@@ -1,5 +1,7 @@
 //! The errors of the layer. Clients of etcd recognise an error by its text, so those that etcd has too must not change.
 
+use std::time::Duration;
+
 use tinykv_client::error::Cause;
 
 /// The result of a request.
@@ -46,6 +48,10 @@ pub enum Error {
     /// The cluster did not respond in time, or the response is lost. A write may have succeeded.
     #[error("etcdserver: request timed out")]
     Unavailable(#[source] Box<Error>),
+    #[error(
+        "no progress for {0:?}; this gateway may be cut off from a store or from the scheduler"
+    )]
+    Stalled(Duration),
     /// Other requests have kept changing a range that this one compares or deletes.
     #[error(
         "tinykv: the keys of this request change too often; nothing was written, try a smaller range: {0}"

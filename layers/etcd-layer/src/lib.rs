@@ -40,8 +40,9 @@ use crate::revision::revision;
 /// Maximum size of a request, as in etcd by default.
 pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
 
-/// How often a request that waits checks that the cluster can be reached.
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A watch that makes no progress for this long ends, because its client tries another gateway only after an error. An
+/// idle watch makes progress every ten seconds.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The ids in the headers of the responses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -126,14 +127,12 @@ impl<E: Environment> Layer<E> {
         Ok(self.header(now))
     }
 
-    /// Ends when the scheduler cannot be reached. A client that waits for changes must then try another gateway, which it
-    /// does only after an error.
-    async fn cut_off(&self) -> Error {
-        loop {
-            self.client.sleep(PROBE_INTERVAL).await;
-            if let Err(error) = self.client.timestamp().await {
-                return error.into();
-            }
+    /// Cancels some work after a timeout.
+    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Result<T> {
+        tokio::select! {
+            biased;
+            result = work => Ok(result),
+            () = self.client.sleep(timeout) => Err(Error::Stalled(timeout).with_unknown_outcome()),
         }
     }
 

@@ -1,6 +1,5 @@
 //! Locks and elections. The *candidates* are the keys under a name, and the one that was created first wins.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,7 +25,7 @@ use tokio::sync::oneshot;
 use crate::keys::{self, Span};
 use crate::memory::UNLIMITED;
 use crate::revision::timestamp;
-use crate::{Error, Layer, Result};
+use crate::{Error, Layer, Result, STALL_TIMEOUT};
 
 /// The TTL of the lease that a request without one gets, as in etcd.
 const DEFAULT_TTL: i64 = 60;
@@ -179,14 +178,8 @@ impl<E: Environment> Layer<E> {
 
     /// Returns the timestamp of the next change, or `None` if changes are lost.
     async fn await_change(&self, watch: &mut Watch<E>) -> Result<Option<Timestamp>> {
-        let mut cut_off = pin!(self.cut_off());
         loop {
-            let next = tokio::select! {
-                biased;
-                next = watch.recv() => next,
-                error = &mut cut_off => return Err(error),
-            };
-            match next {
+            match self.within(STALL_TIMEOUT, watch.recv()).await? {
                 Ok(event) if event.changes.is_empty() => {}
                 Ok(event) => return Ok(Some(event.at)),
                 Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => return Ok(None),

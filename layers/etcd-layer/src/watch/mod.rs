@@ -69,7 +69,6 @@ struct WatchStream<E> {
     is_progress_requested: bool,
     barrier: Option<Barrier>,
     responses: VecDeque<WatchResponse>,
-    cut_off: BoxFuture<'static, Error>,
 }
 
 impl<E: Environment> Layer<E> {
@@ -81,9 +80,7 @@ impl<E: Environment> Layer<E> {
         requests: impl Stream<Item = WatchRequest> + Send + 'static,
         acquire_slot: impl Fn() -> Option<S> + Send + 'static,
     ) -> BoxStream<'static, Result<WatchResponse>> {
-        let layer = self.clone();
         let stream = WatchStream {
-            cut_off: Box::pin(async move { layer.cut_off().await }),
             layer: self.clone(),
             requests: Some(requests.boxed()),
             watchers: BTreeMap::new(),
@@ -122,7 +119,7 @@ impl<E: Environment> WatchStream<E> {
                         self.on_update(id, update, rest)?;
                     }
                 }
-                error = &mut self.cut_off => return Err(error),
+                else => return Ok(None),
             }
             if let Some(barrier) = self.barrier.as_ref().filter(|it| it.behind.is_empty()) {
                 self.responses.push_back(self.response(NO_WATCHER, barrier.at));

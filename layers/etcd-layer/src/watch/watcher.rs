@@ -11,7 +11,7 @@ use tinykv_client::{Environment, ProgressRequests, Timestamp, Watch};
 
 use crate::keys::{self, Span};
 use crate::revision::revision;
-use crate::{Error, Layer, Result};
+use crate::{Error, Layer, Result, STALL_TIMEOUT};
 
 /// What a watcher reports. Its stream must drop it after any but the first kind.
 pub(super) enum Update {
@@ -79,7 +79,7 @@ impl<E: Environment> Watcher<E> {
             let watch = watch.with_progress_requests(self.progress.clone());
             if self.prev_kv { watch.with_previous() } else { watch }
         });
-        match watch.recv().await {
+        match self.layer.within(STALL_TIMEOUT, watch.recv()).await? {
             Ok(event) => {
                 self.position = event.at;
                 Ok(Update::Revision { at: event.at, events: self.events(&event)? })

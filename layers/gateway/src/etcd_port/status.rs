@@ -33,7 +33,7 @@ fn code(error: &Error) -> Code {
         Error::SessionExpired | Error::NotLeader | Error::NoLeader | Error::LeaderMissing => {
             Code::Unknown
         }
-        Error::Unavailable(_) => Code::Unavailable,
+        Error::Unavailable(_) | Error::Stalled(_) => Code::Unavailable,
         Error::Contended(_) => Code::Aborted,
         Error::Limit(_) => Code::ResourceExhausted,
         Error::Malformed(_) => Code::DataLoss,
