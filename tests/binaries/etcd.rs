@@ -1,8 +1,7 @@
 //! The etcd layer on a real cluster, stopped at points that a client cannot choose. `tests/clients/etcd-layer` has the tests with clients.
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
@@ -125,23 +124,10 @@ enum Fault {
 }
 
 /// A region that does not respond.
-#[derive(Default)]
 struct Outage {
-    /// The outage begins when this is set.
-    region: OnceLock<u64>,
+    region: u64,
     /// The requests wait for this.
     end: SetOnce<()>,
-    /// The number of requests that were not canceled at once.
-    long_waits: AtomicUsize,
-}
-
-impl Outage {
-    async fn wait(&self) {
-        if timeout(Duration::from_millis(250), self.end.wait()).await.is_err() {
-            self.long_waits.fetch_add(1, Ordering::Relaxed);
-            self.end.wait().await;
-        }
-    }
 }
 
 struct Faulty(Network, Fault);
@@ -187,8 +173,8 @@ impl Environment for Faulty {
     ) -> Result<R::Response, Failure> {
         match &self.1 {
             Fault::Latency(latency) => self.sleep(*latency).await,
-            Fault::Outage(outage) if outage.region.get() == Some(&context.region_id) => {
-                outage.wait().await;
+            Fault::Outage(outage) if outage.region == context.region_id => {
+                outage.end.wait().await;
             }
             Fault::Outage(_) | Fault::Gap => {}
         }
@@ -225,7 +211,7 @@ async fn blocked_revokes_do_not_stop_the_expiry_of_a_large_lease() {
         layer.put(PutRequest { key, lease: 1, ..PutRequest::default() }, UNLIMITED).await.unwrap();
     }
 
-    // No timeout frees a revoker, and the reads of the large lease take more than a second.
+    // No timeout of the client frees a revoker, and the reads of the large lease take more than a second.
     let hour = Duration::from_hours(1);
     let config = Config { operation_total: hour, transact_total: hour, ..Config::default() };
     let expiring = faulty_layer(&client, config, Fault::Latency(Duration::from_millis(100)));
@@ -258,37 +244,8 @@ async fn a_put_is_executed_again_whoever_finishes_the_revoke_of_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn leases_overtake_a_backlog_of_locked_ones() {
-    const BLOCKED: usize = 400;
-    const HEALTHY: usize = 30;
-    let cluster = Cluster::start(1, &Settings::default());
-    let (layer, client) = connect(&cluster).await;
-    let mut holder = client.begin().await.unwrap();
-    let mut attachments = Vec::new();
-    for id in (1000..).take(BLOCKED) {
-        grant_with_key(&layer, id, 2).await;
-        attachments.push(stored("a", id, &id.to_string()));
-    }
-    holder.lock_keys(attachments).await.unwrap();
-    for id in (1..).take(HEALTHY) {
-        grant_with_key(&layer, id, 4).await;
-    }
-
-    let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
-    let check = async {
-        until("the expiry", async || leases().await == BLOCKED).await;
-        let attempted = usize::try_from(layer.stats().expired).unwrap() - HEALTHY;
-        assert!(attempted < BLOCKED, "all blocked leases came first");
-    };
-    tokio::select! {
-        never = Box::pin(layer.run(drop)) => match never {},
-        () = Box::pin(check) => {}
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn leases_wait_for_their_unavailable_region_without_a_revoker() {
-    const BLOCKED: usize = 300;
+async fn leases_in_an_unavailable_region_only_delay_the_others() {
+    const BLOCKED: usize = 40;
     let cluster = Cluster::start(1, &Settings::default());
     let (layer, client) = connect(&cluster).await;
     split(&client, "2").await;
@@ -298,23 +255,16 @@ async fn leases_wait_for_their_unavailable_region_without_a_revoker() {
     }
     grant_with_key(&layer, 1, 3).await;
     let region = client.region_id(&record("2")).await.unwrap();
-    let outage = Arc::new(Outage { region: region.get().into(), ..Outage::default() });
+    let outage = Arc::new(Outage { region: region.get(), end: SetOnce::new() });
     let expiring = faulty_layer(&client, Config::default(), Fault::Outage(Arc::clone(&outage)));
 
     let has_warned = Cell::new(false);
-    let on_warning = |warning| {
-        if matches!(warning, Warning::RegionUnavailable(it) if it == region) {
-            has_warned.set(true);
-        }
-    };
+    let on_warning = |warning| has_warned.set(matches!(warning, Warning::RevokeFailed(_)));
     let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
     let check = async {
         until("the expiry", async || !exists(&layer, "1").await).await;
         until("the warning", async || has_warned.get()).await;
         assert_eq!(leases().await, BLOCKED);
-        // Each blocked lease had its turn, but only those before the probe have stalled.
-        let waits = outage.long_waits.load(Ordering::Relaxed);
-        assert!(waits < BLOCKED / 2, "{waits} requests have waited for the region");
         outage.end.set(()).unwrap();
         until("the deferred revokes", async || leases().await == 0).await;
     };
@@ -322,32 +272,6 @@ async fn leases_wait_for_their_unavailable_region_without_a_revoker() {
         never = Box::pin(expiring.run(on_warning)) => match never {},
         () = Box::pin(check) => {}
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn no_lease_waits_for_the_unavailable_half_of_its_former_region() {
-    let cluster = Cluster::start(1, &Settings::default());
-    let (layer, client) = connect(&cluster).await;
-    split(&client, "1").await;
-    split(&client, "3").await;
-    grant_with_key(&layer, 1, 6).await;
-    grant_with_key(&layer, 2, 2).await;
-    let outage = Arc::new(Outage::default());
-    let expiring = faulty_layer(&client, Config::default(), Fault::Outage(Arc::clone(&outage)));
-    // This caches the region before its split.
-    assert!(exists(&expiring, "2").await);
-    let former = client.region_id(&record("2")).await.unwrap();
-    split(&client, "2").await;
-    assert!(exists(&layer, "2").await);
-    let unavailable = client.region_id(&record("2")).await.unwrap();
-    assert_ne!(unavailable, former);
-    outage.region.set(unavailable.get()).unwrap();
-
-    tokio::select! {
-        never = Box::pin(expiring.run(drop)) => match never {},
-        () = until("the expiry", async || !exists(&layer, "1").await) => {}
-    }
-    assert!(exists(&layer, "2").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -26,14 +26,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join3;
-use proto::RegionId;
 use proto::etcdserverpb::ResponseHeader;
 use tinykv_client::{Client, Environment, Network, Timestamp};
 use tokio::sync::RwLock;
 
 pub use crate::error::{Error, Result};
 use crate::kv::Intents;
-use crate::lease::Finishers;
 pub use crate::memory::Budget;
 use crate::revision::revision;
 
@@ -67,8 +65,8 @@ pub struct Stats {
 pub enum Warning {
     /// An attempt of the [repair](Layer::repair) after a recovery has failed.
     RepairFailed(Error),
-    /// Expired leases wait for this region.
-    RegionUnavailable(RegionId),
+    /// An attempt to revoke an expired lease has failed.
+    RevokeFailed(Error),
 }
 
 /// Serves etcd's requests. Leases expire only while some layer executes [`run`](Self::run).
@@ -76,7 +74,6 @@ pub struct Layer<E = Network> {
     client: Client<E>,
     member: Member,
     leases: Arc<LeaseCounts>,
-    finishers: Arc<Finishers>,
     intents: Arc<Intents>,
     /// The task of each candidate for a lock shares this until it has won or withdrawn.
     candidates: Arc<RwLock<()>>,
@@ -94,7 +91,6 @@ impl<E> Clone for Layer<E> {
             client: self.client.clone(),
             member: self.member,
             leases: Arc::clone(&self.leases),
-            finishers: Arc::clone(&self.finishers),
             intents: Arc::clone(&self.intents),
             candidates: Arc::clone(&self.candidates),
         }
@@ -108,7 +104,6 @@ impl<E: Environment> Layer<E> {
             client: client.with_reserved_keys(),
             member,
             leases: Arc::default(),
-            finishers: Arc::default(),
             intents: Arc::default(),
             candidates: Arc::default(),
         }

@@ -11,8 +11,10 @@ pub(super) const STEP_MAX: Duration = Duration::from_millis(500);
 /// Covers the rounding of the TTL in the response to a keep-alive.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// After a failed revoke, the holder gets at most this long to renew. Its own writes have probably failed, too.
-const RETRY_MAX: Duration = Duration::from_secs(10);
+/// The timeout of an attempt to revoke a lease, and the pause after a failed one. Both double with each failure, so that a
+/// large lease gets the time that it needs, and a blocked one leaves time to the others.
+const PATIENCE_MIN: Duration = Duration::from_secs(5);
+const PATIENCE_MAX: Duration = Duration::from_mins(2);
 
 /// The last renewal of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,15 +25,11 @@ pub(super) struct Renewal {
     pub(super) ttl: Duration,
 }
 
-/// Which of the due leases a revoker prefers. Without a lease of that kind, it takes another.
 #[derive(Clone, Copy)]
-pub(super) enum Priority {
-    /// The first attempt with the oldest deadline, so that each lease gets one.
-    Oldest,
-    /// The first attempt with the latest deadline, so that a backlog does not delay the leases that expire after it.
-    Latest,
-    /// The oldest retry.
-    Retry,
+struct Wait {
+    renewal: Renewal,
+    deadline: Duration,
+    patience: Duration,
 }
 
 /// The deadlines of all leases, in *available time*: the time during which this process could read the renewals.
@@ -40,11 +38,9 @@ pub(super) struct Deadlines {
     available: Duration,
     /// The renewals are known up to this timestamp.
     known_until: Timestamp,
-    leases: BTreeMap<i64, (Renewal, Duration)>,
-    /// The leases by their deadline, until the first attempt to revoke them.
+    leases: BTreeMap<i64, Wait>,
+    /// The leases by their deadline, except for those that are being revoked.
     queue: BTreeSet<(Duration, i64)>,
-    /// The same for closed leases, and for those whose revoke has failed.
-    retries: BTreeSet<(Duration, i64)>,
 }
 
 impl Deadlines {
@@ -58,7 +54,7 @@ impl Deadlines {
     }
 
     pub(super) fn oldest_renewal(&self) -> Option<Timestamp> {
-        self.leases.values().map(|(renewal, _)| renewal.version).min()
+        self.leases.values().map(|wait| wait.renewal.version).min()
     }
 
     /// Starts the wait for a lease, unless this renewal is known.
@@ -70,14 +66,14 @@ impl Deadlines {
     pub(super) fn resume(&mut self, renewal: Renewal, waited: Duration) {
         if !self.is_known(renewal) {
             // The current step may have begun before the renewal.
-            self.schedule(renewal, STEP_MAX + (renewal.ttl + GRACE).saturating_sub(waited));
+            let left = STEP_MAX + (renewal.ttl + GRACE).saturating_sub(waited);
+            self.schedule(renewal, left, PATIENCE_MIN);
         }
     }
 
     pub(super) fn remove(&mut self, lease: i64) {
-        if let Some((_, deadline)) = self.leases.remove(&lease) {
+        if let Some(Wait { deadline, .. }) = self.leases.remove(&lease) {
             self.queue.remove(&(deadline, lease));
-            self.retries.remove(&(deadline, lease));
         }
     }
 
@@ -85,7 +81,6 @@ impl Deadlines {
     pub(super) fn retain(&mut self, found: &BTreeSet<i64>) {
         self.leases.retain(|lease, _| found.contains(lease));
         self.queue.retain(|(_, lease)| found.contains(lease));
-        self.retries.retain(|(_, lease)| found.contains(lease));
     }
 
     /// Ends a step that has taken this long, and has read the renewals up to a timestamp.
@@ -94,40 +89,28 @@ impl Deadlines {
         self.known_until = known_until;
     }
 
-    /// Returns an expired lease. It is not returned again before [`retry`](Self::retry).
-    pub(super) fn pop_expired(&mut self, priority: Priority) -> Option<Renewal> {
-        loop {
-            let lease = self.pop_due(priority)?;
-            let (renewal, _) = self.leases[&lease];
+    /// Returns an expired lease, and the timeout for its revoke. It is not returned again before [`retry`](Self::retry).
+    pub(super) fn pop_expired(&mut self) -> Option<(Renewal, Duration)> {
+        while self.queue.first()?.0 <= self.available {
+            let (_, lease) = self.queue.pop_first()?;
+            let Wait { renewal, patience, .. } = self.leases[&lease];
             let age_ms =
                 self.known_until.physical_ms().saturating_sub(renewal.version.physical_ms());
             let missing = (renewal.ttl + GRACE).saturating_sub(Duration::from_millis(age_ms));
             if missing.is_zero() {
-                return Some(renewal);
+                return Some((renewal, patience));
             }
-            self.schedule(renewal, missing);
+            self.schedule(renewal, missing, patience);
         }
+        None
     }
 
-    fn pop_due(&mut self, priority: Priority) -> Option<i64> {
-        let due = ..=(self.available, i64::MAX);
-        let mut first_attempts = self.queue.range(due);
-        let retry = self.retries.range(due).next();
-        let next = *match priority {
-            Priority::Oldest => first_attempts.next().or(retry),
-            Priority::Latest => first_attempts.next_back().or(retry),
-            Priority::Retry => retry.or(first_attempts.next()),
-        }?;
-        self.queue.remove(&next);
-        self.retries.remove(&next);
-        Some(next.1)
-    }
-
-    /// Schedules another attempt after a failed revoke, unless the lease has changed since.
+    /// Schedules another attempt after a failed revoke, unless the lease has changed since. The pause also lets the holder
+    /// renew, whose own writes have probably failed, too.
     pub(super) fn retry(&mut self, renewal: Renewal) {
         if self.is_known(renewal) {
-            let entry = self.set_deadline(renewal, STEP_MAX + renewal.ttl.min(RETRY_MAX));
-            self.retries.insert(entry);
+            let patience = self.leases[&renewal.lease].patience;
+            self.schedule(renewal, patience, PATIENCE_MAX.min(2 * patience));
         }
     }
 
@@ -142,22 +125,14 @@ impl Deadlines {
     }
 
     fn is_known(&self, renewal: Renewal) -> bool {
-        self.leases.get(&renewal.lease).is_some_and(|(known, _)| *known == renewal)
+        self.leases.get(&renewal.lease).is_some_and(|wait| wait.renewal == renewal)
     }
 
-    fn schedule(&mut self, renewal: Renewal, wait: Duration) {
-        let entry = self.set_deadline(renewal, wait);
-        let is_closed = renewal.ttl.is_zero();
-        let queue = if is_closed { &mut self.retries } else { &mut self.queue };
-        queue.insert(entry);
-    }
-
-    /// Returns the entry for one of the queues.
-    fn set_deadline(&mut self, renewal: Renewal, wait: Duration) -> (Duration, i64) {
+    fn schedule(&mut self, renewal: Renewal, after: Duration, patience: Duration) {
         self.remove(renewal.lease);
-        let deadline = self.available + wait;
-        self.leases.insert(renewal.lease, (renewal, deadline));
-        (deadline, renewal.lease)
+        let deadline = self.available + after;
+        self.leases.insert(renewal.lease, Wait { renewal, deadline, patience });
+        self.queue.insert((deadline, renewal.lease));
     }
 }
 
@@ -173,7 +148,7 @@ mod tests {
         let expires = |step: &u64| {
             let now = Timestamp::from_physical_ms(step * cluster_ms);
             deadlines.step(Duration::from_millis(local_ms), now);
-            deadlines.pop_expired(Priority::Oldest).is_some()
+            deadlines.pop_expired().is_some()
         };
         (1..1000).find(expires).expect("the lease expires")
     }
@@ -222,35 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn each_priority_takes_all_due_leases_in_its_order() {
-        let lease = |lease, ttl| Renewal { lease, ttl: Duration::from_secs(ttl), ..RENEWAL };
-        for (priority, expected) in [
-            (Priority::Oldest, [3, 4, 2, 1]),
-            (Priority::Latest, [4, 3, 2, 1]),
-            (Priority::Retry, [2, 1, 3, 4]),
-        ] {
-            let mut deadlines = Deadlines::default();
-            deadlines.renew(lease(1, 2));
-            steps(&mut deadlines, 250, 250);
-            deadlines.retry(lease(1, 2));
-            deadlines.renew(lease(2, 0));
-            deadlines.renew(lease(3, 3));
-            deadlines.renew(lease(4, 4));
-            deadlines.renew(lease(5, 60));
-            let later = Timestamp::from_physical_ms(3_600_000);
-            (0..20).for_each(|_| deadlines.step(STEP_MAX, later));
-            let order = std::iter::from_fn(|| deadlines.pop_expired(priority)).map(|it| it.lease);
-            assert_eq!(order.collect::<Vec<_>>(), expected);
-        }
-    }
-
-    #[test]
     fn a_failed_revoke_is_retried_unless_the_lease_is_gone() {
         let mut deadlines = with_lease();
         steps(&mut deadlines, 250, 250);
-        assert_eq!(deadlines.pop_expired(Priority::Oldest), None);
-        deadlines.retry(RENEWAL);
-        assert_eq!(steps(&mut deadlines, 250, 3_600_000), 42);
+        assert_eq!(deadlines.pop_expired(), None);
+        for pause in [20, 40] {
+            deadlines.retry(RENEWAL);
+            assert_eq!(steps(&mut deadlines, 250, 3_600_000), pause);
+        }
         deadlines.remove(RENEWAL.lease);
         deadlines.retry(RENEWAL);
         assert_eq!(deadlines.len(), 0);

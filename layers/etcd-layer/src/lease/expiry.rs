@@ -1,23 +1,18 @@
 //! Watches the renewals, and revokes the leases whose [deadline](super::deadlines) has passed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::{join_all, join4};
-use futures_util::stream::poll_fn;
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::TryStreamExt as _;
+use futures_util::future::{join_all, join3};
 use parking_lot::Mutex;
-use proto::RegionId;
 use tinykv_client::{Atomic, Environment, Event, ProgressRequests, Timestamp};
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::Notify;
 
 use super::checkpoint::Checkpoint;
-use super::deadlines::{Deadlines, Priority, Renewal, STEP_MAX};
-use super::outages::Outages;
+use super::deadlines::{Deadlines, Renewal, STEP_MAX};
 use crate::{Layer, Result, Warning, keys};
 
 /// The pause between two steps, and after an error.
@@ -26,17 +21,8 @@ const STEP: Duration = Duration::from_millis(250);
 /// The pause between two writes of the checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The number of revokers in each pool. A backlog must leave room for the requests of clients.
-const REVOKERS: usize = 12;
-
-/// A revoke that makes no progress for this long has stalled. Its keys may be locked, or in an unavailable region.
-const STALL: Duration = Duration::from_millis(500);
-
-/// The number of stalled revokes that may continue in each pool. Its other revokers must stay free for the other leases.
-const STALLED_MAX: usize = REVOKERS / 2;
-
-/// The number of regions that may wait for the start of their probes. The next stall reports any other one again.
-const SUSPECTS_MAX: usize = 256;
+/// Maximum number of concurrent revokes. A backlog must leave room for the requests of clients.
+const REVOKERS: usize = 32;
 
 /// A version of the checkpoint, and the available time of this process that it may include.
 #[derive(Clone, Copy)]
@@ -45,48 +31,19 @@ struct Counted {
     until: Duration,
 }
 
-/// Why a revoke is canceled.
-#[derive(PartialEq, Eq)]
-enum Canceled {
-    /// It needs an unavailable region. The probe of that region will retry it.
-    Deferred,
-    /// It has stalled while too many others have.
-    Stalled,
-}
-
-/// The revokers with one priority. A blocked revoke takes far longer than a healthy one, so taking turns at the same
-/// revokers would leave little time for the healthy ones.
-struct Pool {
-    priority: Priority,
-    stalled: Semaphore,
-}
-
 struct Expiry<'a, E> {
     layer: &'a Layer<E>,
     deadlines: Mutex<Deadlines>,
     has_stepped: Notify,
-    outages: Outages,
-    /// The regions to probe, each with one of its keys.
-    suspects: mpsc::Sender<(RegionId, Bytes)>,
 }
 
 impl<E: Environment> Layer<E> {
     /// Expires leases until the future is dropped. Any number of layers may do this at the same time.
     pub(crate) async fn expire_leases(&self, warn: impl Fn(Warning)) -> Infallible {
-        let (suspects, to_probe) = mpsc::channel(SUSPECTS_MAX);
-        let expiry = Expiry {
-            layer: self,
-            deadlines: Mutex::default(),
-            has_stepped: Notify::new(),
-            outages: Outages::default(),
-            suspects,
-        };
-        let pools = [Priority::Oldest, Priority::Latest, Priority::Retry]
-            .map(|priority| Pool { priority, stalled: Semaphore::new(STALLED_MAX) });
-        let revokers = (0..REVOKERS).flat_map(|_| &pools);
-        let revokers = join_all(revokers.map(|pool| expiry.revoke_expired(pool)));
-        let probes = expiry.probe_suspects(to_probe, warn);
-        join4(expiry.observe(), expiry.keep_checkpoint(), revokers, probes).await.0
+        let expiry =
+            Expiry { layer: self, deadlines: Mutex::default(), has_stepped: Notify::new() };
+        let revokers = join_all((0..REVOKERS).map(|_| expiry.revoke_expired(&warn)));
+        join3(expiry.observe(), expiry.keep_checkpoint(), revokers).await.0
     }
 }
 
@@ -193,86 +150,24 @@ impl<E: Environment> Expiry<'_, E> {
         Ok(executed.failed.is_none().then_some(counted))
     }
 
-    async fn revoke_expired(&self, pool: &Pool) {
+    async fn revoke_expired(&self, warn: impl Fn(Warning)) {
         loop {
-            let expired = self.deadlines.lock().pop_expired(pool.priority);
-            let Some(renewal) = expired else {
+            let expired = self.deadlines.lock().pop_expired();
+            let Some((renewal, timeout)) = expired else {
                 self.has_stepped.notified().await;
                 continue;
             };
-            let (on_read, reads) = watch::channel(Vec::new());
-            let needs_retry = tokio::select! {
-                biased;
-                result = Box::pin(self.revoke(renewal, &on_read)) => result.is_err(),
-                why = Box::pin(self.supervise(pool, renewal, reads)) => why == Canceled::Stalled,
-            };
-            if needs_retry {
+            if let Err(error) =
+                self.layer.within(timeout, Box::pin(self.revoke(renewal))).await.flatten()
+            {
+                warn(Warning::RevokeFailed(error));
                 self.deadlines.lock().retry(renewal);
             }
         }
-    }
-
-    /// Follows the reads of a revoke, and ends if that must be canceled.
-    async fn supervise(
-        &self,
-        pool: &Pool,
-        renewal: Renewal,
-        mut reads: watch::Receiver<Vec<Bytes>>,
-    ) -> Canceled {
-        let mut regions = BTreeMap::new();
-        loop {
-            let keys = reads.borrow_and_update().clone();
-            regions.clear();
-            tokio::select! {
-                biased;
-                Ok(()) = reads.changed() => {}
-                () = self.defer(renewal, keys, &mut regions) => return Canceled::Deferred,
-                () = self.layer.client.sleep(STALL) => break,
-            }
-        }
-        for suspect in regions {
-            let _ = self.suspects.try_send(suspect);
-        }
-        match pool.stalled.try_acquire() {
-            Ok(_permit) => pending().await,
-            Err(_) => Canceled::Stalled,
-        }
-    }
-
-    /// Notes the regions of some keys, and ends if the lease now waits for one of them.
-    async fn defer(
-        &self,
-        renewal: Renewal,
-        keys: Vec<Bytes>,
-        regions: &mut BTreeMap<RegionId, Bytes>,
-    ) {
-        for key in keys {
-            let Ok(region) = self.layer.client.region_id(&key).await else { continue };
-            if self.outages.defer(renewal, region) {
-                return;
-            }
-            regions.insert(region, key);
-        }
-        pending::<()>().await;
-    }
-
-    async fn probe_suspects(
-        &self,
-        mut suspects: mpsc::Receiver<(RegionId, Bytes)>,
-        warn: impl Fn(Warning),
-    ) {
-        let warn = &warn;
-        let probe = |(region, key)| async move {
-            let on_outage = || warn(Warning::RegionUnavailable(region));
-            for renewal in self.outages.probe(&self.layer.client, (region, key), on_outage).await {
-                self.deadlines.lock().retry(renewal);
-            }
-        };
-        poll_fn(|context| suspects.poll_recv(context)).for_each_concurrent(None, probe).await;
     }
 
     /// Revokes a lease unless it has another renewal.
-    async fn revoke(&self, expired: Renewal, on_read: &watch::Sender<Vec<Bytes>>) -> Result<()> {
+    async fn revoke(&self, expired: Renewal) -> Result<()> {
         let Renewal { lease, version, ttl } = expired;
         if !ttl.is_zero() {
             let unchanged = Atomic::new().if_version(keys::renewal(lease), version);
@@ -285,8 +180,7 @@ impl<E: Environment> Expiry<'_, E> {
             }
             self.layer.leases.expired.fetch_add(1, Ordering::Relaxed);
         }
-        let on_read = |keys| drop(on_read.send_replace(keys));
-        self.layer.finish_revoke_with(lease, on_read).await.map(drop)
+        self.layer.finish_revoke(lease).await.map(drop)
     }
 }
 

@@ -3,8 +3,6 @@
 mod checkpoint;
 mod deadlines;
 mod expiry;
-mod finishers;
-mod outages;
 mod repair;
 mod revoke;
 
@@ -18,7 +16,6 @@ use proto::etcdserverpb::{
 use tinykv_client::{Atomic, Environment};
 use util_core::clock::Instant;
 
-pub(crate) use self::finishers::Finishers;
 pub(crate) use self::revoke::CLOSED;
 use crate::memory::{Budget, Memory};
 use crate::revision::revision;

@@ -1,7 +1,5 @@
 //! Ends a lease in two steps: close it for attachments and renewals, and then delete its keys at one revision.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use proto::etcdserverpb::{LeaseRevokeRequest, LeaseRevokeResponse};
 use tinykv_client::{Atomic, Environment, Options, Timestamp, Transaction};
@@ -13,9 +11,6 @@ pub(crate) const CLOSED: &str = "0";
 
 /// The number of records in one read. Each may have a value of the maximum size.
 const RECORDS_STEP: usize = 32;
-
-/// The longest wait for another attempt to finish a revoke. That one may belong to a stream that its client does not read.
-const FINISHER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl<E: Environment> Layer<E> {
     /// Deletes a lease with its keys.
@@ -50,31 +45,12 @@ impl<E: Environment> Layer<E> {
     ///
     /// No key can join the lease any more, and one that leaves it is a write conflict. So this needs no validation.
     pub(crate) async fn finish_revoke(&self, lease: i64) -> Result<Option<Timestamp>> {
-        tokio::select! {
-            biased;
-            () = self.finishers.wait(lease) => {}
-            () = self.client.sleep(FINISHER_WAIT_MAX) => {}
-        }
-        self.finish_revoke_with(lease, drop).await
-    }
-
-    /// The same without a wait for another attempt. Passes the keys of each read of attachments or records to `on_read` first.
-    pub(super) async fn finish_revoke_with(
-        &self,
-        lease: i64,
-        on_read: impl Fn(Vec<Bytes>) + Clone,
-    ) -> Result<Option<Timestamp>> {
-        let _finisher = self.finishers.register(lease);
         let finish = async move |txn: &mut Transaction<E>| -> Result<()> {
             if txn.get(keys::renewal(lease)).await?.is_none_or(|ttl| ttl != CLOSED) {
                 return Ok(());
             }
-            on_read(vec![keys::attachments(lease).start]);
-            let attachments = txn.scan(keys::attachments(lease)).await?;
-            for step in attachments.chunks(RECORDS_STEP) {
-                let records = delete_attachments(txn, step)?;
-                on_read(records.clone());
-                delete_records(txn, lease, records).await?;
+            for step in txn.scan(keys::attachments(lease)).await?.chunks(RECORDS_STEP) {
+                delete_keys(txn, lease, step).await?;
             }
             Ok(txn.delete(keys::renewal(lease))?)
         };
@@ -83,24 +59,16 @@ impl<E: Environment> Layer<E> {
     }
 }
 
-/// Returns the keys of their records.
-fn delete_attachments<E: Environment>(
+async fn delete_keys<E: Environment>(
     txn: &mut Transaction<E>,
+    lease: i64,
     attachments: &[(Bytes, Bytes)],
-) -> Result<Vec<Bytes>> {
+) -> Result<()> {
     let mut records = Vec::new();
     for (attachment, _) in attachments {
         records.push(keys::record(&keys::key_of_attachment(attachment)));
         txn.delete(attachment.clone())?;
     }
-    Ok(records)
-}
-
-async fn delete_records<E: Environment>(
-    txn: &mut Transaction<E>,
-    lease: i64,
-    records: Vec<Bytes>,
-) -> Result<()> {
     for (stored, record) in txn.batch_get(records).await? {
         // A restore may have replaced the key, and has left its attachment.
         if keys::decode(&stored, record, Timestamp::ZERO).is_ok_and(|pair| pair.lease == lease) {

@@ -94,9 +94,9 @@ pub async fn serve_etcd(
             warn!(logger, "cannot repair etcd's leases after a recovery, so they may not expire; trying again";
                 "error" => with_sources(&error));
         }
-        Warning::RegionUnavailable(region) => {
-            warn!(logger, "a region does not respond, so etcd's leases with keys in it expire late";
-                "region" => region.get());
+        Warning::RevokeFailed(error) => {
+            warn!(logger, "cannot revoke one of etcd's leases, so it expires late; trying again";
+                "error" => with_sources(&error));
         }
     };
     let served = tokio::select! {
