@@ -22,6 +22,10 @@ impl Timestamp {
     /// The number of timestamps in a millisecond.
     pub const PER_MS: u64 = 1 << LOGICAL_BITS;
 
+    /// A request for up to this many timestamps gets logical parts below this number. So they fit into the 12 bits that
+    /// a revision of etcd's API has for them, and leave one value free.
+    pub const SMALL_REQUEST_MAX: u32 = 4095;
+
     /// How far the timestamp of a request may be ahead of the scheduler's clock. A store rejects a later one.
     pub const AHEAD_MAX_MS: u64 = 1000;
 

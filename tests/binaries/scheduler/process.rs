@@ -128,7 +128,7 @@ async fn timestamps_catch_up_after_a_pause() {
     let after = running.timestamps(1).await[0];
     assert!(after > before);
     let ms = (after >> 18) - (before >> 18);
-    assert!(u128::from(ms) + used >= 2_990, "the end of the old window, or later: {ms}");
+    assert!(u128::from(ms) + used >= 2_926, "the reserve of the old window, or later: {ms}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

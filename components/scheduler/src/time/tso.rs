@@ -25,16 +25,17 @@
 //!   clock was set back, or when the predecessor's window ends in the future. If timestamps stopped advancing
 //!   instead, locks would never expire, because their age is computed from timestamps.
 //! - If the logical part of a millisecond is used up, timestamps move to the next millisecond, ahead of the
-//!   clock. The physical part then stalls until the clock has caught up, and no lock expires. Therefore a request for
-//!   many timestamps is rejected at `AHEAD_MS_MAX`. A small request (`SMALL_REQUEST_MAX`) is always served,
-//!   because small requests cannot use up timestamps faster than time passes.
+//!   clock. The physical part then stalls until the clock has caught up, and no lock expires. Therefore requests are
+//!   rejected at about `AHEAD_MS_MAX`. A smaller request may go a little further, so larger ones cannot starve it.
+//! - A millisecond counts as used up after [4,095](proto::Timestamp::SMALL_REQUEST_MAX) timestamps. A larger request gets
+//!   a millisecond of its own.
 //!
 //! # Invariants
 //!
 //! - **Within the window:** every timestamp is before the end of the saved window.
 //! - **Monotonic timestamps:** every timestamp is greater than all earlier ones.
 //! - **Monotonic window:** the end of the window never moves back.
-//! - **Bounded drift:** large requests move timestamps at most `AHEAD_MS_MAX` ahead of the clock.
+//! - **Bounded drift:** requests move timestamps at most `AHEAD_MS_MAX` + 18 ms ahead of the clock.
 //!
 //! # What is left out
 //!
@@ -49,12 +50,12 @@ use util::clock::{Clock, Instant};
 /// Number of timestamps in a millisecond, which is also the maximum for one request.
 pub const LOGICAL_MAX: u64 = proto::Timestamp::PER_MS;
 
-/// How far a burst of large requests may move timestamps ahead of the clock, in milliseconds.
+/// How far a burst of the largest requests may move timestamps ahead of the clock, in milliseconds.
 const AHEAD_MS_MAX: u64 = 50;
 
-/// Requests up to this size are served in every burst. It would take 256,000 of them per second to move
-/// timestamps ahead of the clock.
-const SMALL_REQUEST_MAX: u64 = 1024;
+/// Timestamps stop following the clock this long before the end of their window. Small requests live on these
+/// milliseconds while a save is slow.
+const RESERVE_MS: u64 = 64;
 
 /// A save that takes longer was stalled, and says nothing about the next one.
 const SAVE_TIME_MAX: Duration = Duration::from_secs(4);
@@ -99,7 +100,7 @@ pub enum TsoError {
     /// The window is used up, and the next one is not on disk yet.
     #[error("the timestamp window cannot be persisted fast enough")]
     Exhausted,
-    /// A burst of large requests has moved timestamps too far ahead of the clock.
+    /// A burst of requests has moved timestamps too far ahead of the clock.
     #[error("too many timestamps requested; try again, or request fewer")]
     TooFast,
 }
@@ -121,6 +122,8 @@ struct Window {
     logical: u64,
     /// The first physical part after the window.
     end: u64,
+    /// The latest time that a request has brought. That of a request which has waited for the lock may be much older.
+    latest_ms: u64,
     /// A monotonic time and the physical part at that time. Timestamps advance from here if the wall clock is
     /// behind.
     anchor: (Instant, u64),
@@ -145,7 +148,13 @@ impl Tso {
     pub fn opened(&mut self, saved: u64, end: u64, time: Time) {
         let start = saved.max(time.wall_ms).min(end);
         assert!(start <= end, "a window must not end before it starts");
-        self.window = Some(Window { physical: start, logical: 0, end, anchor: (time.now, start) });
+        self.window = Some(Window {
+            physical: start,
+            logical: 0,
+            end,
+            latest_ms: start,
+            anchor: (time.now, start),
+        });
     }
 
     /// Returns the end of the next window, if it is time to save one.
@@ -189,7 +198,7 @@ impl Tso {
         self.window.as_ref().map(|window| window.current_ms(time).max(window.physical))
     }
 
-    /// Returns for how long the next window has been overdue. Meanwhile only the numbers of one millisecond are left.
+    /// Returns for how long the next window has been overdue. Meanwhile only the numbers of the reserve are left.
     pub fn overdue(&self, time: Time) -> Duration {
         let overdue_ms = self.window.as_ref().map(|it| it.current_ms(time).saturating_sub(it.end));
         Duration::from_millis(overdue_ms.unwrap_or(0))
@@ -210,7 +219,8 @@ impl Tso {
         if count > LOGICAL_MAX {
             return Err(TsoError::TooMany);
         }
-        self.window.as_mut().ok_or(TsoError::Closed)?.take(count, time)
+        let reserve_ms = RESERVE_MS.min(self.ahead_ms.div_ceil(4));
+        self.window.as_mut().ok_or(TsoError::Closed)?.take(count, reserve_ms, time)
     }
 }
 
@@ -222,31 +232,32 @@ impl Window {
         time.wall_ms.max(physical.saturating_add(ms(time.now.since(moment))))
     }
 
-    fn take(&mut self, count: u64, time: Time) -> Result<Timestamp, TsoError> {
+    fn take(&mut self, count: u64, reserve_ms: u64, time: Time) -> Result<Timestamp, TsoError> {
         let before = (self.physical, self.logical);
         let is = self.current_ms(time);
         if time.wall_ms >= is {
             self.anchor = (time.now, time.wall_ms);
         }
-        let physical = is.min(self.end.saturating_sub(1));
+        self.latest_ms = self.latest_ms.max(is);
+        let physical = is.min(self.end.saturating_sub(reserve_ms));
         if physical > self.physical {
             self.physical = physical;
             self.logical = 0;
         }
-        if self.physical >= self.end {
+        let small = u64::from(proto::Timestamp::SMALL_REQUEST_MAX);
+        let fits = self.logical + count <= count.max(small);
+        let (physical, logical) =
+            if fits { (self.physical, self.logical) } else { (self.physical + 1, 0) };
+        if physical >= self.end {
             return Err(TsoError::Exhausted);
         }
-        if self.logical + count > LOGICAL_MAX {
-            if count > SMALL_REQUEST_MAX && self.physical >= is.saturating_add(AHEAD_MS_MAX) {
-                return Err(TsoError::TooFast);
-            }
-            if self.physical + 1 >= self.end {
-                return Err(TsoError::Exhausted);
-            }
-            self.physical += 1;
-            self.logical = 0;
+        if physical.saturating_sub(self.latest_ms)
+            > AHEAD_MS_MAX + u64::from((LOGICAL_MAX / count).ilog2())
+        {
+            return Err(TsoError::TooFast);
         }
-        self.logical += count;
+        self.physical = physical;
+        self.logical = logical + count;
         assert!(self.physical < self.end, "{} must be before {}", self.physical, self.end);
         assert!(
             (self.physical, self.logical) > before,
@@ -312,8 +323,9 @@ mod tests {
     fn timestamps_follow_a_clock_jump_only_to_the_end_of_the_window() {
         let mut tso = open(0, at(0, 1_000));
         let day = at(10, 86_400_000);
-        assert_eq!(parts(tso.take(1, day)), (3_999, 0));
-        assert_eq!(parts(tso.take(1, day)), (3_999, 1));
+        assert_eq!(parts(tso.take(1, day)), (3_936, 0));
+        assert_eq!(parts(tso.take(1, day)), (3_936, 1));
+        assert_eq!(std::iter::from_fn(|| tso.take(1 << 18, day).ok()).count(), 63);
         assert_eq!(tso.take(1 << 18, day), Err(TsoError::Exhausted));
         let end = tso.next_window(day).unwrap();
         assert_eq!(end, 86_403_000);
@@ -333,9 +345,25 @@ mod tests {
         assert_eq!(tso.take(1 << 18, at(0, 1_000)), Err(TsoError::TooFast));
         assert_eq!(parts(tso.take(1, at(0, 1_000))), (1_051, 0), "small requests are still served");
         while let Ok(timestamp) = tso.take(1 << 10, at(0, 1_000)) {
-            assert!(timestamp.physical < 4_000);
+            assert!(timestamp.physical <= 1_058);
         }
-        assert_eq!(tso.take(1, at(0, 1_000)), Err(TsoError::Exhausted));
+        assert!(tso.take(1, at(0, 1_000)).is_ok());
+    }
+
+    #[test]
+    fn small_requests_get_small_counters_and_stay_close_to_the_clock() {
+        let mut tso = open(0, at(0, 1_000));
+        for count in [1, 10_000, 1, 4095, 7, 4096, 3000, 3000].repeat(100) {
+            let Ok(given) = tso.take(count, at(0, 1_000)) else { continue };
+            assert!(given.logical < count.max(4095).into() && given.physical <= 1_068, "{given:?}");
+        }
+    }
+
+    #[test]
+    fn a_request_with_an_old_time_is_no_burst() {
+        let mut tso = open(0, at(0, 1_000));
+        tso.take(1, at(500, 1_500)).unwrap();
+        assert_eq!(parts(tso.take(1, at(0, 1_000))), (1_500, 1));
     }
 
     /// For a minute, a client requests the maximum every tenth of a millisecond.
@@ -359,7 +387,7 @@ mod tests {
         let mut tso = open(0, at(0, u64::MAX));
         assert_eq!(tso.take(1, at(0, u64::MAX)), Err(TsoError::Exhausted));
         assert_eq!(tso.next_window(at(0, u64::MAX)), None);
-        let mut tso = open(PHYSICAL_END - 5, at(0, 0));
+        let mut tso = open(PHYSICAL_END - 1, at(0, 0));
         let last = tso.take(1, at(100, 0)).unwrap();
         assert_eq!(compose(last).get(), u64::MAX - (LOGICAL_MAX - 1));
     }

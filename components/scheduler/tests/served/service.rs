@@ -366,8 +366,8 @@ async fn disk_failure_stops_the_scheduler_within_the_saved_window() {
     let request = UpdateGcSafePointRequest { header: fixture.header(), safe_point: 5 };
     assert!(fixture.client.update_gc_safe_point(request).await.is_err());
     clock.advance(Duration::from_mins(1));
-    // The scheduler issues the rest of the window, and then rejects.
-    let late = fixture.timestamps(2, 1 << 18).await;
+    // The scheduler issues the last 64 ms of the window, and then rejects.
+    let late = fixture.timestamps(65, 1 << 18).await;
     assert!(late.is_err(), "the window is used up, and no other can be saved: {late:?}");
     let reason = || async { fixture.failure.reason().map(str::to_owned) };
     repeat_until(reason, Option::is_some).await;

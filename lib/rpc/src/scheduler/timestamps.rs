@@ -32,8 +32,9 @@ use crate::backoff::{Backoff, Reason};
 use crate::error::Cause;
 use proto::Timestamp;
 
-/// Maximum number of callers in the queue, and the number of timestamps at which a request is full.
-const BATCH_MAX: u32 = 10_000;
+/// Maximum number of callers in the queue, and the number of timestamps at which a request is full. No caller asks for
+/// more than this, so the request stays small.
+const BATCH_MAX: u32 = Timestamp::SMALL_REQUEST_MAX / 2;
 
 /// The last of some consecutive timestamps, and the expiry clock when it was issued.
 type Issued = (Timestamp, Option<ExpiryTime>);
