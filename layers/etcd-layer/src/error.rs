@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use tinykv_client::Timestamp;
 use tinykv_client::error::Cause;
 
 /// The result of a request.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a request has failed. Nothing is written, except after [`Unavailable`](Error::Unavailable).
+/// Why a request has failed. Nothing is written, except after [`Unavailable`](Error::Unavailable) and
+/// [`NoRevision`](Error::NoRevision).
 #[derive(Clone, Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts say it")]
 pub enum Error {
@@ -52,6 +54,12 @@ pub enum Error {
         "no progress for {0:?}; this gateway may be cut off from a store or from the scheduler"
     )]
     Stalled(Duration),
+    #[error(
+        "tinykv: the timestamp {0} has no revision; upgrade all schedulers and stores, and check their clocks"
+    )]
+    NoRevision(Timestamp),
+    #[error("tinykv: this revision is from version 0.4.0; restart the client")]
+    OutdatedRevision,
     /// Other requests have kept changing a range that this one compares or deletes.
     #[error(
         "tinykv: the keys of this request change too often; nothing was written, try a smaller range: {0}"

@@ -4,7 +4,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use proto::mvccpb::KeyValue;
 use tinykv_client::{Entry, KeyRange, RESERVED_PREFIX, Timestamp};
 
-use crate::revision::revision;
+use crate::revision::{revision, timestamp};
 use crate::{Error, Result};
 
 /// Maximum size of a key. Its attachment must fit into a key of the store.
@@ -12,7 +12,8 @@ const KEY_BYTES_MAX: usize = 8000;
 
 /// The first byte after the prefix.
 const ATTACHMENT: &[u8] = b"a";
-const CHECKPOINT: &[u8] = b"c";
+const OUTDATED_CHECKPOINT: &[u8] = b"c";
+const CHECKPOINT: &[u8] = b"d";
 const FLOOR: &[u8] = b"f";
 const INTENT: &[u8] = b"i";
 const RECORD: &[u8] = b"k";
@@ -23,7 +24,7 @@ const REPAIR: &[u8] = b"r";
 const OPEN: &[u8] = b"o";
 const RENEWAL: &[u8] = b"r";
 
-/// The create revision, the version and the lease, which come before the value.
+/// The create timestamp, the version and the lease, which come before the value.
 const HEADER_BYTES: usize = 24;
 
 fn join(parts: &[&[u8]]) -> Bytes {
@@ -42,6 +43,11 @@ pub(crate) fn check_len(key: &[u8]) -> Result<()> {
 
 pub(crate) fn checkpoint() -> Bytes {
     join(&[CHECKPOINT])
+}
+
+/// Only version 0.4.0 writes this key.
+pub(crate) fn outdated_checkpoint() -> Bytes {
+    join(&[OUTDATED_CHECKPOINT])
 }
 
 pub(crate) fn floor() -> Bytes {
@@ -143,7 +149,7 @@ impl Span {
 /// Returns the record of a pair. Its own revision is not known before the commit, so it is stored as zero.
 pub(crate) fn encode(pair: &KeyValue) -> Bytes {
     let mut record = Vec::with_capacity(HEADER_BYTES + pair.value.len());
-    record.put_i64(if pair.version == 1 { 0 } else { pair.create_revision });
+    record.put_u64(if pair.version == 1 { 0 } else { timestamp(pair.create_revision).get() });
     record.put_i64(pair.version);
     record.put_i64(pair.lease);
     record.put_slice(&pair.value);
@@ -157,10 +163,10 @@ pub(crate) fn decode(stored: &Bytes, mut record: Bytes, at: Timestamp) -> Result
         return Err(Error::malformed(&key));
     }
     let mod_revision = revision(at);
-    let create_revision = match record.get_i64() {
+    let create_revision = match record.get_u64() {
         0 => mod_revision,
         // A restored record comes from a cluster whose clock may be ahead.
-        stored => stored.min(mod_revision),
+        stored => revision(Timestamp::new(stored)).min(mod_revision),
     };
     let version = record.get_i64();
     let lease = record.get_i64();
@@ -216,9 +222,9 @@ mod tests {
         };
         let stored = record(&pair.key);
         assert_eq!(stored, b"\xfftinykv-etcd/kkey"[..]);
-        let encoded = b"\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x07value";
+        let encoded = b"\x06\x33\x09\x47\xd0\x00\x00\x05\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x07value";
         assert_eq!(encode(&pair), encoded[..]);
-        assert_eq!(decode(&stored, encode(&pair), Timestamp::new(9)).unwrap(), pair);
+        assert_eq!(decode(&stored, encode(&pair), timestamp(9)).unwrap(), pair);
         assert!(decode(&stored, "short".into(), Timestamp::new(9)).is_err());
     }
 }

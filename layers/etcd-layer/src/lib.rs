@@ -17,7 +17,7 @@ mod lease;
 mod lock;
 mod memory;
 pub mod restore;
-mod revision;
+pub mod revision;
 mod watch;
 
 use std::convert::Infallible;
@@ -33,7 +33,6 @@ use tokio::sync::RwLock;
 pub use crate::error::{Error, Result};
 use crate::kv::Intents;
 pub use crate::memory::Budget;
-use crate::revision::revision;
 
 /// Maximum size of a request, as in etcd by default.
 pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
@@ -41,6 +40,9 @@ pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
 /// A watch that makes no progress for this long ends, because its client tries another gateway only after an error. An
 /// idle watch makes progress every ten seconds.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A gateway of version 0.4.0 writes its checkpoint every two seconds. After this long without one, it has stopped.
+const OUTDATED_SILENCE_MS: u64 = 10_000;
 
 /// The ids in the headers of the responses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -119,7 +121,7 @@ impl<E: Environment> Layer<E> {
     pub async fn status(&self) -> Result<ResponseHeader> {
         let now = self.client.timestamp().await?;
         self.floor().await?;
-        Ok(self.header(now))
+        self.header(now)
     }
 
     /// Cancels some work after a timeout.
@@ -132,10 +134,23 @@ impl<E: Environment> Layer<E> {
     }
 
     /// Returns the header of a response at a timestamp.
-    pub fn header(&self, at: Timestamp) -> ResponseHeader {
+    fn header(&self, at: Timestamp) -> Result<ResponseHeader> {
+        Ok(self.header_of(revision::exact(at)?))
+    }
+
+    /// Returns the header of a response at a revision.
+    pub fn header_of(&self, revision: i64) -> ResponseHeader {
         let Member { cluster_id, member_id } = self.member;
         // Each region has its own term. Clients only check that this one does not decrease.
-        ResponseHeader { cluster_id, member_id, revision: revision(at), raft_term: 1 }
+        ResponseHeader { cluster_id, member_id, revision, raft_term: 1 }
+    }
+
+    /// Returns whether a gateway of version 0.4.0 is running, which shows while leases exist. A client that compared its
+    /// revisions with ours could take a lock that another client holds.
+    pub async fn has_outdated_peer(&self) -> Result<bool> {
+        let now = self.client.timestamp().await?;
+        let written = self.client.get(keys::outdated_checkpoint()).await?;
+        Ok(written.is_some_and(|it| it.version.plus_ms(OUTDATED_SILENCE_MS) > now))
     }
 
     /// Returns the current figures.

@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 
 use crate::keys::{self, Span};
 use crate::memory::UNLIMITED;
-use crate::revision::timestamp;
+use crate::revision::{exact, timestamp};
 use crate::{Error, Layer, Result, STALL_TIMEOUT};
 
 /// The TTL of the lease that a request without one gets, as in etcd.
@@ -203,7 +203,7 @@ impl<E: Environment> Observer<E> {
                 Some(watch) => self.layer.await_change(watch).await?,
                 None => None,
             };
-            let revision = changed_at.map_or(0, crate::revision::revision);
+            let revision = changed_at.map_or(Ok(0), exact)?;
             let response = match self.layer.leader_at(&self.name, revision).await {
                 Err(Error::Compacted) => {
                     self.watch = None;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tinykv_client::{Client, RESERVED_PREFIX, Result, Timestamp, Transaction};
 
 use crate::keys;
-use crate::revision::{raise_floor, revision};
+use crate::revision::raise_floor;
 
 /// What becomes of a pair of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub async fn write(txn: &mut Transaction, key: &Bytes, value: Option<&Bytes>) ->
 /// Compacts all revisions so far. A client that knows one from before the restore would otherwise miss deletes.
 pub async fn compact(client: &Client) -> Result<()> {
     let now = client.timestamp().await?;
-    raise_floor(&client.clone().with_reserved_keys(), revision(now)).await.map(drop)
+    raise_floor(&client.clone().with_reserved_keys(), now).await.map(drop)
 }
 
 #[cfg(test)]

@@ -1,5 +1,16 @@
-//! Revisions are timestamps. Those below the floor or the GC safe point are compacted.
+//! Revisions are timestamps in a shorter form. Those below the floor or the GC safe point are compacted.
+//!
+//! Many clients keep a revision in a double, which has 53 bits:
+//!
+//! ```text
+//!   timestamp   46 bits: milliseconds since 1970    18 bits: counter
+//!   revision    41 bits: milliseconds since 2024    12 bits: counter
+//! ```
+//!
+//! The scheduler gives our clients and stores only counters below 4,095. That last counter of a revision stands for the
+//! whole rest of its millisecond, in which version 0.4.0 may have committed.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use proto::etcdserverpb::{CompactionRequest, CompactionResponse};
@@ -8,30 +19,55 @@ use tinykv_client::{Client, Environment, Timestamp};
 
 use crate::{Error, Layer, Result, keys};
 
-/// Returns the revision of a timestamp.
-pub(crate) fn revision(at: Timestamp) -> i64 {
-    i64::try_from(at.get()).unwrap_or(i64::MAX)
+/// The start of 2024, in milliseconds since 1970. Revisions stay below 2⁵³ until 2093.
+pub const EPOCH_MS: u64 = 1_704_067_200_000;
+
+const LAST_COUNTER: u64 = Timestamp::SMALL_REQUEST_MAX as u64;
+const PER_MS: u64 = LAST_COUNTER + 1;
+
+/// The revisions of version 0.4.0, which were whole timestamps.
+pub(crate) const OUTDATED: Range<i64> = 1 << 58..1 << 61;
+
+/// Returns the first revision that includes a timestamp.
+pub fn revision(at: Timestamp) -> i64 {
+    let Some(ms) = at.physical_ms().checked_sub(EPOCH_MS) else { return 1 };
+    (ms * PER_MS + at.logical().min(LAST_COUNTER)).cast_signed().max(1)
 }
 
-/// Returns the timestamp of a revision. A negative one is before all.
-pub(crate) fn timestamp(revision: i64) -> Timestamp {
-    Timestamp::new(u64::try_from(revision).unwrap_or(0))
+/// Returns the last timestamp that a revision includes.
+pub fn timestamp(revision: i64) -> Timestamp {
+    let Ok(revision @ 1..) = u64::try_from(revision) else { return Timestamp::ZERO };
+    let start = Timestamp::from_physical_ms(EPOCH_MS + revision / PER_MS);
+    match revision % PER_MS {
+        LAST_COUNTER => start.plus_ms(1).prev(),
+        counter => Timestamp::new(start.get().saturating_add(counter)),
+    }
+}
+
+/// Returns the revision that ends at a timestamp. With any other one, a client that resumes there would miss commits.
+pub(crate) fn exact(at: Timestamp) -> Result<i64> {
+    let revision = revision(at);
+    if timestamp(revision) == at { Ok(revision) } else { Err(Error::NoRevision(at)) }
 }
 
 /// Raises the floor. Returns the commit timestamp, or `None` if the floor is that high already.
 pub(crate) async fn raise_floor<E: Environment>(
     client: &Client<E>,
-    to: i64,
+    to: Timestamp,
 ) -> tinykv_client::Result<Option<Timestamp>> {
     let raise = async move |txn: &mut tinykv_client::Transaction<E>| {
         let floor = txn.get(keys::floor()).await?;
         // A malformed floor is replaced.
-        let floor = floor.and_then(|floor| keys::number(b"", &floor).ok());
+        let floor = floor.and_then(|floor| parse_floor(&floor).ok());
         if floor < Some(to) { txn.put(keys::floor(), to.to_string()) } else { Ok(()) }
     };
     let ((), committed) =
         client.transact_committed(tinykv_client::Options::default(), raise).await?;
     Ok(committed.at())
+}
+
+fn parse_floor(value: &[u8]) -> Result<Timestamp> {
+    Ok(Timestamp::new(keys::number(&keys::floor(), value)?.max(0).cast_unsigned()))
 }
 
 impl<E: Environment> Layer<E> {
@@ -43,14 +79,16 @@ impl<E: Environment> Layer<E> {
         if timestamp(request.revision) > self.client.timestamp().await? {
             return Err(Error::FutureRevision);
         }
-        let at = raise_floor(&self.client, request.revision).await?.ok_or(Error::Compacted)?;
-        Ok(CompactionResponse { header: Some(self.header(at)) })
+        let at = raise_floor(&self.client, timestamp(request.revision))
+            .await?
+            .ok_or(Error::Compacted)?;
+        Ok(CompactionResponse { header: Some(self.header(at)?) })
     }
 
     /// Returns the revision of the last Compact.
     pub(crate) async fn floor(&self) -> Result<i64> {
         let floor = self.client.get(keys::floor()).await?;
-        floor.map_or(Ok(0), |floor| keys::number(&floor.key, &floor.value))
+        floor.map_or(Ok(0), |floor| parse_floor(&floor.value).map(revision))
     }
 
     pub(crate) async fn safe_point(&self) -> Result<Timestamp> {
@@ -81,5 +119,26 @@ impl<E: Environment> Layer<E> {
             Ok(_) => error,
             Err(unavailable) => unavailable,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revisions_fit_into_a_double_and_keep_the_order_of_timestamps() {
+        let start = Timestamp::from_physical_ms(EPOCH_MS + (1 << 41) - 2);
+        let first = revision(start);
+        let cases = [(0, 0, true), (4094, 4094, true), (4095, 4095, false), (9000, 4095, false)];
+        let ends = [(Timestamp::PER_MS - 1, 4095, true), (Timestamp::PER_MS, 4096, true)];
+        for (counter, offset, is_exact) in cases.into_iter().chain(ends) {
+            let at = Timestamp::new(start.get() + counter);
+            assert_eq!((revision(at) - first, exact(at).is_ok()), (offset, is_exact));
+            assert!(timestamp(revision(at) - 1) < at && at <= timestamp(revision(at)));
+            assert!(revision(at) < 1 << 53 && OUTDATED.contains(&at.get().cast_signed()));
+        }
+        assert!(exact(Timestamp::from_physical_ms(EPOCH_MS - 1)).is_err());
+        assert!(timestamp(i64::MAX) > start && timestamp(-1).is_zero());
     }
 }

@@ -28,7 +28,7 @@ use self::execute::Execution;
 use self::intent::Attempts;
 pub(crate) use self::intent::Intents;
 use crate::memory::{Budget, Memory};
-use crate::{Error, Layer, Result};
+use crate::{Error, Layer, Result, revision};
 
 impl<E: Environment> Layer<E> {
     /// Reads a range. A serializable read is linearizable, too.
@@ -37,7 +37,7 @@ impl<E: Environment> Layer<E> {
         let memory = Memory::new(budget);
         let now = self.client.timestamp().await?;
         let mut response = Execution::new(self, now, &memory).range(&request).await?;
-        response.header = Some(self.header(now));
+        response.header = Some(self.header(now)?);
         Ok(response)
     }
 
@@ -112,8 +112,9 @@ impl<E: Environment> Layer<E> {
                 let again = Box::pin(self.execute_at_commit(request, at, memory)).await;
                 response = again.map_err(Error::with_unknown_outcome)?;
             }
-            let mut before = committed.at().map_or(at, Timestamp::prev);
-            self.set_headers(&mut response, &mut before, at);
+            let last = revision::exact(at)?;
+            let mut before = if committed.at().is_some() { last - 1 } else { last };
+            self.set_headers(&mut response, &mut before, last);
             return Ok(response);
         }
     }
@@ -129,20 +130,20 @@ impl<E: Environment> Layer<E> {
     }
 
     /// As in etcd, the responses before the first write have the revision before it. `current` follows the operations.
-    fn set_headers(&self, txn: &mut TxnResponse, current: &mut Timestamp, last: Timestamp) {
-        txn.header = Some(self.header(last));
+    fn set_headers(&self, txn: &mut TxnResponse, current: &mut i64, last: i64) {
+        txn.header = Some(self.header_of(last));
         for response in txn.responses.iter_mut().filter_map(|it| it.response.as_mut()) {
             match response {
-                Response::ResponseRange(range) => range.header = Some(self.header(*current)),
+                Response::ResponseRange(range) => range.header = Some(self.header_of(*current)),
                 Response::ResponsePut(put) => {
                     *current = last;
-                    put.header = Some(self.header(last));
+                    put.header = Some(self.header_of(last));
                 }
                 Response::ResponseDeleteRange(delete) => {
                     if delete.deleted > 0 {
                         *current = last;
                     }
-                    delete.header = Some(self.header(*current));
+                    delete.header = Some(self.header_of(*current));
                 }
                 Response::ResponseTxn(nested) => self.set_headers(nested, current, last),
             }

@@ -51,7 +51,7 @@ impl<E: Environment> Layer<E> {
                     Some(ttl) => ttl,
                     None => self.lease_keep_alive(LeaseKeepAliveRequest { id }).await?.ttl,
                 };
-                let header = Some(self.header(executed.version));
+                let header = Some(self.header(executed.version)?);
                 return Ok(LeaseGrantResponse { header, id, ttl, error: String::new() });
             }
             if request.id != 0 && self.finish_revoke(id).await?.is_none() {
@@ -72,14 +72,14 @@ impl<E: Environment> Layer<E> {
             let executed = self.client.atomic(renew).await?;
             let Some(&ttl) = executed.sums.first() else {
                 self.finish_revoke(id).await?;
-                let header = Some(self.header(self.client.timestamp().await?));
+                let header = Some(self.header(self.client.timestamp().await?)?);
                 return Ok(LeaseKeepAliveResponse { header, id, ttl: 0 });
             };
             if ttl == 0 {
                 // A recovery has lost a write of one of the lease's two keys. The repair would close it, too.
                 self.close(id, Atomic::new().if_value(keys::renewal(id), CLOSED)).await?;
             } else if let Some(ttl) = self.left(ttl, start) {
-                let header = Some(self.header(executed.version));
+                let header = Some(self.header(executed.version)?);
                 return Ok(LeaseKeepAliveResponse { header, id, ttl });
             }
         }
@@ -101,14 +101,14 @@ impl<E: Environment> Layer<E> {
         let id = request.id;
         let now = self.client.timestamp().await?;
         let snapshot = self.client.snapshot(now);
-        let header = Some(self.header(now));
+        let header = Some(self.header(now)?);
         let mut response = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
         let Some(renewal) = snapshot.get_versioned(keys::renewal(id)).await? else {
             return Ok(response);
         };
         if renewal.value == CLOSED {
             self.finish_revoke(id).await?;
-            response.header = Some(self.header(self.client.timestamp().await?));
+            response.header = Some(self.header(self.client.timestamp().await?)?);
             return Ok(response);
         }
         response.granted_ttl = keys::number(&renewal.key, &renewal.value)?;
@@ -137,6 +137,6 @@ impl<E: Environment> Layer<E> {
             leases.extend(keys::lease_of_renewal(&key).map(|id| LeaseStatus { id }));
             memory.hold(size_of_val(leases.as_slice()))?;
         }
-        Ok(LeaseLeasesResponse { header: Some(self.header(now)), leases })
+        Ok(LeaseLeasesResponse { header: Some(self.header(now)?), leases })
     }
 }

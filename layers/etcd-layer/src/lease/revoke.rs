@@ -30,7 +30,7 @@ impl<E: Environment> Layer<E> {
             }
         };
         let at = finished.await.map_err(Error::with_unknown_outcome)?;
-        Ok(LeaseRevokeResponse { header: Some(self.header(at)) })
+        Ok(LeaseRevokeResponse { header: Some(self.header(at)?) })
     }
 
     /// Closes a lease if it is open, and the conditions hold. Returns whether it did.

@@ -122,14 +122,18 @@ impl<E: Environment> WatchStream<E> {
                 else => return Ok(None),
             }
             if let Some(barrier) = self.barrier.as_ref().filter(|it| it.behind.is_empty()) {
-                self.responses.push_back(self.response(NO_WATCHER, barrier.at));
+                self.responses.push_back(self.response(NO_WATCHER, barrier.at)?);
                 self.end_barrier()?;
             }
         }
     }
 
-    fn response(&self, watch_id: i64, at: Timestamp) -> WatchResponse {
-        WatchResponse { header: Some(self.layer.header(at)), watch_id, ..WatchResponse::default() }
+    fn response(&self, watch_id: i64, at: Timestamp) -> Result<WatchResponse> {
+        Ok(WatchResponse {
+            header: Some(self.layer.header(at)?),
+            watch_id,
+            ..WatchResponse::default()
+        })
     }
 
     async fn on_request(&mut self, request: WatchRequest) -> Result<()> {
@@ -144,16 +148,16 @@ impl<E: Environment> WatchStream<E> {
         let now = self.layer.client.timestamp().await?;
         let response = match request {
             RequestUnion::CreateRequest(create) => match self.create(create, now) {
-                Ok(id) => WatchResponse { created: true, ..self.response(id, now) },
+                Ok(id) => WatchResponse { created: true, ..self.response(id, now)? },
                 Err(cancel_reason) => WatchResponse {
                     created: true,
                     canceled: true,
                     cancel_reason,
-                    ..self.response(NO_WATCHER, now)
+                    ..self.response(NO_WATCHER, now)?
                 },
             },
             RequestUnion::CancelRequest(cancel) if self.remove(cancel.watch_id) => {
-                WatchResponse { canceled: true, ..self.response(cancel.watch_id, now) }
+                WatchResponse { canceled: true, ..self.response(cancel.watch_id, now)? }
             }
             RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_) => return Ok(()),
         };
@@ -183,7 +187,7 @@ impl<E: Environment> WatchStream<E> {
         let id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
         let since = match request.start_revision {
             0 => now,
-            start => timestamp(start).prev(),
+            start => timestamp(start - 1),
         };
         let updates = watcher::updates(&self.layer, &request, since, now, self.progress.clone());
         let (updates, abort) = abortable(updates.map(move |update| (id, update)).boxed());
@@ -235,7 +239,7 @@ impl<E: Environment> WatchStream<E> {
             Update::Revision { at, events } => (at, events),
             Update::Compacted { floor, now } => {
                 self.remove(id);
-                let response = self.response(id, now);
+                let response = self.response(id, now)?;
                 let response =
                     WatchResponse { canceled: true, compact_revision: floor, ..response };
                 self.responses.push_back(response);
@@ -245,7 +249,7 @@ impl<E: Environment> WatchStream<E> {
             Update::Failed(error) => return Err(error),
         };
         self.updates.push(rest.into_future());
-        let mut response = self.response(id, at);
+        let mut response = self.response(id, at)?;
         let now = self.layer.client.now();
         let watcher = self.watchers.get_mut(&id).expect("a removed watcher has no updates");
         let is_due = watcher.progress_notify && now.since(watcher.last_response) >= NOTIFY_INTERVAL;

@@ -10,7 +10,7 @@ use tinykv_client::error::Cause;
 use tinykv_client::{Environment, ProgressRequests, Timestamp, Watch};
 
 use crate::keys::{self, Span};
-use crate::revision::revision;
+use crate::revision::{OUTDATED, exact, revision};
 use crate::{Error, Layer, Result, STALL_TIMEOUT};
 
 /// What a watcher reports. Its stream must drop it after any but the first kind.
@@ -67,10 +67,23 @@ pub(super) fn updates<E: Environment>(
     unfold(watcher, next).boxed()
 }
 
+/// Skips the progress notifications that have no revision. A feed that catches up may stop at any timestamp.
+async fn next_event<E: Environment>(
+    layer: &Layer<E>,
+    watch: &mut Watch<E>,
+) -> Result<tinykv_client::Result<tinykv_client::Event>> {
+    loop {
+        match layer.within(STALL_TIMEOUT, watch.recv()).await? {
+            Ok(event) if event.changes.is_empty() && exact(event.at).is_err() => {}
+            next => return Ok(next),
+        }
+    }
+}
+
 impl<E: Environment> Watcher<E> {
     async fn next(&mut self) -> Result<Update> {
         if let Some(start) = self.unchecked_start.take()
-            && start < Box::pin(self.layer.floor()).await?
+            && (OUTDATED.contains(&start) || start < Box::pin(self.layer.floor()).await?)
         {
             return Box::pin(self.compacted()).await;
         }
@@ -79,11 +92,13 @@ impl<E: Environment> Watcher<E> {
             let watch = watch.with_progress_requests(self.progress.clone());
             if self.prev_kv { watch.with_previous() } else { watch }
         });
-        match self.layer.within(STALL_TIMEOUT, watch.recv()).await? {
-            Ok(event) => {
+        match next_event(&self.layer, watch).await? {
+            Ok(event) if exact(event.at).is_ok() => {
                 self.position = event.at;
                 Ok(Update::Revision { at: event.at, events: self.events(&event)? })
             }
+            // Other commits may have the same revision, and a client that resumed after this one would miss them.
+            Ok(_) => Box::pin(self.compacted()).await,
             Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => {
                 Box::pin(self.after_lost_history()).await
             }
@@ -108,11 +123,11 @@ impl<E: Environment> Watcher<E> {
     }
 
     async fn compacted(&self) -> Result<Update> {
-        let after_gc = revision(self.layer.safe_point().await?.next());
+        let after_gc = revision(self.layer.safe_point().await?) + 1;
         let floor = self.layer.floor().await?.max(after_gc);
         let now = self.layer.client.timestamp().await?;
         // Otherwise a range delete or a huge transaction has ended the watch, at some time until now.
-        let is_the_cause = floor > revision(self.position.next());
+        let is_the_cause = floor > revision(self.position) + 1;
         Ok(Update::Compacted { floor: if is_the_cause { floor } else { revision(now) }, now })
     }
 

@@ -15,7 +15,7 @@ use proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
 use proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use proto::v3electionpb::election_server::{Election, ElectionServer};
 use proto::v3lockpb::lock_server::{Lock, LockServer};
-use proto::{Timestamp, etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use server_common::limiter::{Limiter, Permit, RpcLimits};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -304,7 +304,7 @@ impl Cluster for Service {
             client_urls: vec![url.clone()],
             ..pb::Member::default()
         };
-        let header = Some(self.layer.header(Timestamp::ZERO));
+        let header = Some(self.layer.header_of(0));
         let members = self.urls.iter().map(member).collect();
         Ok(Response::new(pb::MemberListResponse { header, members }))
     }

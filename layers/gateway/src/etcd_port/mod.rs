@@ -49,6 +49,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the candidates for locks may take to withdraw after that. Their keys otherwise end with their leases.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The interval and the timeout of the check for a gateway of version 0.4.0.
+const PEER_CHECK: Duration = Duration::from_secs(2);
+const OUTDATED_PEER: &str = "a gateway of version 0.4.0 is running, so a lock could get two holders; stop all of those first";
+
 /// Serves etcd's API, and expires leases, until the process is asked to stop.
 pub async fn serve_etcd(
     listener: TcpListener,
@@ -66,6 +70,12 @@ pub async fn serve_etcd(
     let member =
         Member { cluster_id: client.scheduler().cluster_id(), member_id: member_id(&urls[0]) };
     let layer = Layer::new(client.clone().with_watch_memory(limiter.watch_quota()), member);
+    while has_outdated_peer(&layer).await {
+        warn!(logger, "not serving etcd's API yet"; "reason" => OUTDATED_PEER);
+        if timeout(PEER_CHECK, stopping.asked()).await.is_ok() {
+            return Ok(());
+        }
+    }
     let registry = Registry::new("tinygateway");
     let services = Service::new(layer.clone(), urls, stopping.clone(), &registry).routes(&limiter);
 
@@ -102,10 +112,22 @@ pub async fn serve_etcd(
     let served = tokio::select! {
         (served, ()) = async { tokio::join!(grpc, http) } => served,
         () = late => Ok(()),
+        () = await_outdated_peer(&layer) => return Err(GatewayError::Failed(OUTDATED_PEER.to_owned())),
         never = Box::pin(layer.run(on_warning)) => match never {},
     };
     let _ = timeout(WITHDRAWAL_TIMEOUT, layer.await_withdrawals()).await;
     served.map_err(|error| GatewayError::Failed(error.to_string()))
+}
+
+async fn has_outdated_peer(layer: &Layer) -> bool {
+    matches!(timeout(PEER_CHECK, Box::pin(layer.has_outdated_peer())).await, Ok(Ok(true)))
+}
+
+async fn await_outdated_peer(layer: &Layer) {
+    // Without leases, the check would only keep a region awake.
+    while layer.stats().leases == 0 || !has_outdated_peer(layer).await {
+        sleep(PEER_CHECK).await;
+    }
 }
 
 /// Returns the URLs of the member list, this gateway's own first.

@@ -28,12 +28,14 @@ fn code(error: &Error) -> Code {
         | Error::DuplicateKey
         | Error::InvalidSort
         | Error::RequestTooLarge => Code::InvalidArgument,
-        Error::Compacted | Error::FutureRevision | Error::TtlTooLarge => Code::OutOfRange,
+        Error::Compacted | Error::OutdatedRevision | Error::FutureRevision | Error::TtlTooLarge => {
+            Code::OutOfRange
+        }
         Error::LeaseNotFound => Code::NotFound,
         Error::SessionExpired | Error::NotLeader | Error::NoLeader | Error::LeaderMissing => {
             Code::Unknown
         }
-        Error::Unavailable(_) | Error::Stalled(_) => Code::Unavailable,
+        Error::Unavailable(_) | Error::Stalled(_) | Error::NoRevision(_) => Code::Unavailable,
         Error::Contended(_) => Code::Aborted,
         Error::Limit(_) => Code::ResourceExhausted,
         Error::Malformed(_) => Code::DataLoss,

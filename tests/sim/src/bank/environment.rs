@@ -89,6 +89,8 @@ pub(super) struct Environment {
     waits: RefCell<WaitForGraph>,
     rng: RefCell<Rng>,
     last_ts: Cell<u64>,
+    /// The physical part of the timestamps at the start. It is zero where possible, which keeps the traces short.
+    pub(super) start_ms: Cell<u64>,
     /// The leaders of regions, as stores have reported them to clients.
     pub(super) hints: RefCell<BTreeMap<u64, Peer>>,
     pub(super) remembered: RefCell<Vec<Region>>,
@@ -119,6 +121,7 @@ impl Environment {
             waits: RefCell::default(),
             rng: RefCell::new(rng),
             last_ts: Cell::new(0),
+            start_ms: Cell::new(0),
             hints: RefCell::default(),
             remembered: RefCell::default(),
             is_recorded: cluster.trace.recording().is_some(),
@@ -130,6 +133,7 @@ impl Environment {
     pub(super) fn next_ts(&self) -> u64 {
         let millis =
             u64::try_from(self.time.now().as_millis()).expect("the time fits into 64 bits");
+        let millis = self.start_ms.get() + millis;
         self.last_ts.set((millis * proto::Timestamp::PER_MS).max(self.last_ts.get() + 1));
         self.last_ts.get()
     }

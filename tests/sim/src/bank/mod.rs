@@ -155,6 +155,7 @@ pub fn play(
     bank.workload = workload;
     if workload == Workload::Etcd {
         bank.simulation.split_keys = gateway::split_keys();
+        bank.environment.start_ms.set(gateway::START_MS);
     }
     let verdict = outcome::catch_panic(&STORES, || bank.run());
     bank.environment.end();

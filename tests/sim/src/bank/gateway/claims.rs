@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd_layer::revision::revision;
 use proto::Timestamp;
 use proto::mvccpb::KeyValue;
 use tinykv_client::RESERVED_PREFIX;
 
-use super::MUTEX;
+use super::{MUTEX, START_MS};
 use crate::bank::Verdict;
 use crate::store::Property;
 
@@ -90,7 +91,8 @@ impl Truth {
         for (stored, at, is_put) in changes.into_iter().filter(|it| it.0.starts_with(&records)) {
             let key = stored.slice(records.len()..);
             let versions = keys.entry(key.clone()).or_default();
-            let mut pair = KeyValue { key, mod_revision: at.cast_signed(), ..KeyValue::default() };
+            let mut pair =
+                KeyValue { key, mod_revision: revision(at.into()), ..KeyValue::default() };
             if is_put {
                 let before = versions.values().next_back().filter(|it| it.version > 0);
                 pair.version = before.map_or(1, |it| it.version + 1);
@@ -143,7 +145,7 @@ pub(in crate::bank) fn verify(claims: &[Claim], changes: BTreeSet<(Bytes, u64, b
             Claim::Read { at, range, pairs } => (&SERIAL, *pairs == truth.read(range, *at)),
             Claim::Attached { .. } => continue,
             Claim::Alive { lease, until } => {
-                let ended = ends.get(lease).map(|at| Timestamp::new(*at).physical_ms());
+                let ended = ends.get(lease).map(|at| Timestamp::new(*at).physical_ms() - START_MS);
                 (&LEASED, ended.is_none_or(|ms| Duration::from_millis(ms) >= *until))
             }
             Claim::Gone { lease, at } => (&LEASED, ends.get(lease).is_none_or(|end| end <= at)),

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd_layer::revision::{EPOCH_MS, revision, timestamp};
 use etcd_layer::{Budget, Error, Layer, Member, Result};
 use futures_util::future::{join, select};
 use futures_util::{StreamExt as _, stream};
@@ -35,6 +36,9 @@ const UNLIMITED: Budget<'static> = &|_| true;
 /// The keys that all applications write. The last one only ends ranges.
 const KEYS: [&str; 7] = ["k0", "k1", "k2", "k3", "k4", "k5", "k6"];
 
+/// Earlier timestamps have no revision.
+pub(super) const START_MS: u64 = EPOCH_MS + 1;
+
 /// The name of the lock.
 const MUTEX: &str = "m";
 
@@ -51,8 +55,8 @@ pub(super) struct Gateway {
     layer: Layer<Link>,
 }
 
-fn revision(header: Option<ResponseHeader>) -> u64 {
-    header.expect("each response has a header").revision.cast_unsigned()
+fn read_at(header: Option<ResponseHeader>) -> u64 {
+    timestamp(header.expect("each response has a header").revision).get()
 }
 
 fn operations(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
@@ -129,7 +133,12 @@ impl Gateway {
 
     /// Faults and GC may fail any request. The other errors of the layer are bugs here.
     fn check(&self, result: Result<()>) {
-        if let Err(error @ (Error::Malformed(_) | Error::FutureRevision | Error::Limit(_))) = result
+        if let Err(
+            error @ (Error::Malformed(_)
+            | Error::FutureRevision
+            | Error::NoRevision(_)
+            | Error::Limit(_)),
+        ) = result
         {
             self.claim(Claim::Failed(error.to_string()));
         }
@@ -166,13 +175,13 @@ impl Gateway {
         let has_compare = !request.compare.is_empty();
         let began = self.environment.last_ts();
         let mut response = self.layer.txn(request, UNLIMITED).await?;
-        let at = revision(response.header);
+        let at = read_at(response.header);
         self.claim(Claim::During { at, began, ended: self.environment.last_ts() });
         if has_compare {
             // The first operation has the revision before the writes, if there are any.
             let first = response.responses.remove(0).response;
             let Some(Response::ResponseRange(first)) = first else { unreachable!("it is a Range") };
-            let at = revision(first.header);
+            let at = read_at(first.header);
             self.claim(Claim::Compared { at, range: compared, limit, holds: response.succeeded });
         }
         if let Some(range) = deleted.filter(|_| response.succeeded) {
@@ -219,7 +228,7 @@ impl Gateway {
         }
         if is_revoked {
             let revoked = self.layer.lease_revoke(LeaseRevokeRequest { id }).await?;
-            self.claim(Claim::Gone { lease: id, at: revision(revoked.header) });
+            self.claim(Claim::Gone { lease: id, at: read_at(revoked.header) });
         }
         Ok(())
     }
@@ -231,7 +240,7 @@ impl Gateway {
             return Ok(());
         };
         let locked = locked?;
-        self.claim(Claim::Holds { at: revision(locked.header), key: locked.key.clone() });
+        self.claim(Claim::Holds { at: read_at(locked.header), key: locked.key.clone() });
         self.environment.update_counts(|counts| counts.etcd_locks += 1);
         self.environment.think().await;
         self.layer.unlock(UnlockRequest { key: locked.key }).await.map(drop)
@@ -244,7 +253,7 @@ impl Gateway {
         let ranges = [draw_range(rng), draw_range(rng)];
         let request = |request| WatchRequest { request_union: Some(request) };
         let create = ranges.clone().map(|(key, range_end)| {
-            let start_revision = since.cast_signed() + 1;
+            let start_revision = revision(since.into()) + 1;
             let create =
                 WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
             request(RequestUnion::CreateRequest(create))
@@ -271,7 +280,7 @@ impl Gateway {
                 response.watch_id == -1 || usize::try_from(response.watch_id) == Ok(*id)
             };
             for id in (0..2).filter(is_for).filter(|_| !response.created) {
-                let until = revision(response.header);
+                let until = read_at(response.header);
                 let after = std::mem::replace(&mut positions[id], until);
                 let events = response.events.iter().filter_map(|event| event.kv.clone()).collect();
                 self.claim(Claim::Watched { range: ranges[id].clone(), after, until, events });
