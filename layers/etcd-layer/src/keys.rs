@@ -173,8 +173,9 @@ pub(crate) fn decode(stored: &Bytes, mut record: Bytes, at: Timestamp) -> Result
     Ok(KeyValue { key, create_revision, mod_revision, version, value: record, lease })
 }
 
-pub(crate) fn decode_entry(entry: Entry) -> Result<KeyValue> {
-    decode(&entry.key, entry.value, entry.version)
+/// Returns a copy of a pair that was read. A slice would keep the whole response of a store in memory.
+pub(crate) fn decode_entry(entry: &Entry) -> Result<KeyValue> {
+    decode(&Bytes::copy_from_slice(&entry.key), Bytes::copy_from_slice(&entry.value), entry.version)
 }
 
 /// Parses the value of a renewal or the floor.

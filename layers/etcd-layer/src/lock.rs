@@ -12,7 +12,6 @@ use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     ResponseHeader, TxnRequest, TxnResponse,
 };
-use proto::mvccpb::KeyValue;
 use proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
@@ -21,9 +20,10 @@ use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tinykv_client::error::Cause;
 use tinykv_client::{Environment, KeyRange, Timestamp, Watch};
 use tokio::sync::oneshot;
+use util_core::memory::MemoryQuota;
 
 use crate::keys::{self, Span};
-use crate::memory::UNLIMITED;
+use crate::memory::{Budget, UNLIMITED, size};
 use crate::revision::{exact, timestamp};
 use crate::{Error, Layer, Result, STALL_TIMEOUT};
 
@@ -155,14 +155,23 @@ impl<E: Environment> Layer<E> {
     }
 
     /// Returns the leader of an election.
-    pub async fn leader(&self, LeaderRequest { name }: LeaderRequest) -> Result<LeaderResponse> {
-        let response = self.leader_at(&name, 0).await?;
+    pub async fn leader(
+        &self,
+        LeaderRequest { name }: LeaderRequest,
+        budget: Budget<'_>,
+    ) -> Result<LeaderResponse> {
+        let response = self.leader_at(&name, 0, budget).await?;
         if response.kv.is_some() { Ok(response) } else { Err(Error::NoLeader) }
     }
 
-    async fn leader_at(&self, name: &[u8], revision: i64) -> Result<LeaderResponse> {
+    async fn leader_at(
+        &self,
+        name: &[u8],
+        revision: i64,
+        budget: Budget<'_>,
+    ) -> Result<LeaderResponse> {
         let request = RangeRequest { limit: 1, revision, ..candidates(name) };
-        let mut response = self.range(request, UNLIMITED).await?;
+        let mut response = self.range(request, budget).await?;
         Ok(LeaderResponse { header: response.header, kv: response.kvs.pop() })
     }
 
@@ -170,9 +179,15 @@ impl<E: Environment> Layer<E> {
     pub fn observe(
         &self,
         LeaderRequest { name }: LeaderRequest,
+        memory: Arc<MemoryQuota>,
     ) -> Result<BoxStream<'static, Result<LeaderResponse>>> {
-        let observer =
-            Observer { layer: self.clone(), name: checked(&name)?, watch: None, last: None };
+        let observer = Observer {
+            layer: self.clone(),
+            name: checked(&name)?,
+            memory,
+            watch: None,
+            last: None,
+        };
         Ok(try_unfold(observer, Observer::next).boxed())
     }
 
@@ -193,7 +208,9 @@ struct Observer<E> {
     layer: Layer<E>,
     name: Bytes,
     watch: Option<Watch<E>>,
-    last: Option<KeyValue>,
+    memory: Arc<MemoryQuota>,
+    /// The key and the mod revision of the last response.
+    last: Option<(Bytes, i64)>,
 }
 
 impl<E: Environment> Observer<E> {
@@ -204,7 +221,7 @@ impl<E: Environment> Observer<E> {
                 None => None,
             };
             let revision = changed_at.map_or(Ok(0), exact)?;
-            let response = match self.layer.leader_at(&self.name, revision).await {
+            let response = match Box::pin(self.read(revision)).await {
                 Err(Error::Compacted) => {
                     self.watch = None;
                     continue;
@@ -216,11 +233,24 @@ impl<E: Environment> Observer<E> {
                 let prefix = keys::record(&[&self.name[..], b"/"].concat());
                 self.watch = Some(self.layer.client.watch(KeyRange::prefix(prefix), since));
             }
-            if response.kv.is_some() && response.kv != self.last {
-                self.last.clone_from(&response.kv);
+            let leader = response.kv.as_ref().map(|pair| (pair.key.clone(), pair.mod_revision));
+            if leader.is_some() && leader != self.last {
+                self.last = leader;
                 return Ok(Some((response, self)));
             }
         }
+    }
+
+    /// Reads the leader. If its value does not fit into the memory, waits without the value, and reads it again.
+    async fn read(&self, revision: i64) -> Result<LeaderResponse> {
+        let response = self.layer.leader_at(&self.name, revision, UNLIMITED).await?;
+        let bytes = response.kv.as_ref().map_or(0, size);
+        if self.memory.charge().grow_to(bytes) {
+            return Ok(response);
+        }
+        drop(response);
+        let _memory = self.layer.reserve(&self.memory, bytes).await?;
+        self.layer.leader_at(&self.name, revision, UNLIMITED).await
     }
 }
 

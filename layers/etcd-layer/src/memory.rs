@@ -1,10 +1,17 @@
 //! The memory that a request takes for its response.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use proto::mvccpb::KeyValue;
+use tinykv_client::Environment;
+use util_core::memory::{Charge, MemoryQuota};
 
-use crate::{Error, Result};
+use crate::{Error, Layer, Result, STALL_TIMEOUT};
+
+/// The pause of a stream between two attempts to get memory.
+const RETRY: Duration = Duration::from_millis(100);
 
 /// Acquires more bytes for a request, until it ends. Returns false at the limit.
 pub type Budget<'a> = &'a (dyn Fn(usize) -> bool + Sync);
@@ -34,6 +41,20 @@ impl<'a> Memory<'a> {
         }
         self.acquired.fetch_add(missing, Relaxed);
         Ok(())
+    }
+}
+
+impl<E: Environment> Layer<E> {
+    /// Waits for the memory of a stream's next response. A response that exceeds the whole quota waits for all of it.
+    pub(crate) async fn reserve(&self, quota: &Arc<MemoryQuota>, bytes: usize) -> Result<Charge> {
+        let mut charge = quota.charge();
+        let grown = async {
+            while !charge.grow_to(bytes.min(quota.capacity())) {
+                self.client.sleep(RETRY).await;
+            }
+        };
+        self.within(STALL_TIMEOUT, grown).await?;
+        Ok(charge)
     }
 }
 

@@ -24,6 +24,7 @@
 
 mod arriving;
 mod connection;
+mod encoding;
 mod message;
 mod metrics;
 mod pool;
@@ -44,7 +45,8 @@ use util::memory::{MemoryQuota, ParentLimit};
 use connection::ConnectionPool;
 pub(crate) use connection::{ConnectionPermit, Watchdog};
 pub use connection::{ConnectionQuota, Origin, peer_layer};
-pub use message::PART_BYTES;
+pub use encoding::{encode_message, unbuffered};
+pub use message::{PART_BYTES, PREFIX_BYTES};
 pub use metrics::LimitMetrics;
 use pool::Pool;
 pub use service::{Admission, Bounded, RpcLimits, RpcPolicy};
@@ -313,6 +315,15 @@ impl Permit {
         let mut permit = self.for_memory();
         permit.has_reserve = true;
         permit
+    }
+
+    /// Returns a quota for the responses that a stream is building. It may use the reserve, because the events that wait
+    /// for it may have taken all other memory.
+    pub fn response_quota(&self) -> Arc<MemoryQuota> {
+        MemoryQuota::new(
+            self.pool(self.memory).max() / RESERVE / 2,
+            Some(Box::new(self.for_messages())),
+        )
     }
 
     /// Acquires a slot, unless the permit has one. Returns whether it has one now.

@@ -24,7 +24,7 @@ impl<E: Environment> View<E> {
         let mut entries = self.scan(&span).into_stream();
         let mut is_empty = true;
         while let Some(entry) = entries.try_next().await? {
-            if !holds(compare, &keys::decode_entry(entry)?) {
+            if !holds(compare, &keys::decode_entry(&entry)?) {
                 return Ok(false);
             }
             is_empty = false;

@@ -206,7 +206,7 @@ impl<'a, E: Environment> Execution<'a, E> {
         let mut entries = self.view.scan(&span).into_stream();
         while let Some(entry) = entries.try_next().await? {
             if !self.view.written.contains_key(&entry.key) {
-                self.delete(keys::decode_entry(entry)?, request, &mut response)?;
+                self.delete(keys::decode_entry(&entry)?, request, &mut response)?;
             }
         }
         Ok(response)

@@ -49,7 +49,7 @@ impl<E: Environment> View<E> {
             } else {
                 rest.start = KeyRange::from(entry.key.clone()..=entry.key.clone()).end;
             }
-            selection.add(keys::decode_entry(entry)?)?;
+            selection.add(keys::decode_entry(&entry)?)?;
         }
         if selection.count == selection.wanted as u64 {
             selection.count += self.snapshot.count(rest).await?;
@@ -61,7 +61,7 @@ impl<E: Environment> View<E> {
         let mut entries = self.scan(span).into_stream();
         while let Some(entry) = entries.try_next().await? {
             if !self.written.contains_key(&entry.key) {
-                selection.add(keys::decode_entry(entry)?)?;
+                selection.add(keys::decode_entry(&entry)?)?;
             }
         }
         let own = self.written.range(span.bounds()).filter_map(|(_, pair)| pair.clone());
@@ -115,12 +115,7 @@ impl<'a> Selection<'a> {
             return Ok(());
         }
         if request.keys_only && request.sort_target() != SortTarget::Value {
-            pair.value.clear();
-        }
-        if request.keys_only || !self.is_in_key_order() {
-            // A slice would keep the whole response of a store in memory, with all that is not selected.
-            pair.key = Bytes::copy_from_slice(&pair.key);
-            pair.value = Bytes::copy_from_slice(&pair.value);
+            pair.value = Bytes::new();
         }
         self.bytes += size(&pair);
         self.pairs.push(pair);

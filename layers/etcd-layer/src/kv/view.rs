@@ -39,7 +39,7 @@ impl<E: Environment> View<E> {
             return Ok(known.clone());
         }
         let entry = self.snapshot.get_versioned(stored.clone()).await?;
-        let pair = entry.map(keys::decode_entry).transpose()?;
+        let pair = entry.as_ref().map(keys::decode_entry).transpose()?;
         self.last_read = Some((stored.clone(), pair.clone()));
         Ok(pair)
     }

@@ -115,7 +115,7 @@ impl<E: Environment> Layer<E> {
     /// Repairs a page of records, and returns the start of the next one.
     async fn repair_keys(&self, start: Bytes) -> Result<Option<Bytes>> {
         let (entries, next) = self.page(KeyRange::new(start, keys::records().end)).await?;
-        let pairs = entries.into_iter().filter_map(|entry| keys::decode_entry(entry).ok());
+        let pairs = entries.into_iter().filter_map(|entry| keys::decode_entry(&entry).ok());
         let leased: Vec<_> = pairs.filter(|pair| pair.lease != 0).map(|pair| pair.key).collect();
         try_join_all(leased.iter().map(|key| self.repair_key(key))).await?;
         Ok(next)
@@ -149,7 +149,7 @@ impl<E: Environment> Layer<E> {
         let repair = async move |txn: &mut Transaction<E>| -> Result<()> {
             let Some(record) = txn.get_versioned(stored.clone()).await? else { return Ok(()) };
             let written = record.version;
-            let lease = keys::decode_entry(record)?.lease;
+            let lease = keys::decode_entry(&record)?.lease;
             let attachment = keys::attachment(lease, key);
             let is_attached = txn.get(attachment.clone()).await?.is_some();
             let exists = txn.get(keys::renewal(lease)).await?.is_some();

@@ -3,6 +3,7 @@
 mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -16,6 +17,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use tinykv_client::{Environment, ProgressRequests, Timestamp};
 use util_core::clock::Instant;
+use util_core::memory::{Charge, MemoryQuota};
 
 use self::watcher::Update;
 use crate::keys::Span;
@@ -69,16 +71,21 @@ struct WatchStream<E> {
     is_progress_requested: bool,
     barrier: Option<Barrier>,
     responses: VecDeque<WatchResponse>,
+    /// The memory of these responses.
+    charges: Vec<Charge>,
+    memory: Arc<MemoryQuota>,
 }
 
 impl<E: Environment> Layer<E> {
     /// Returns the responses of a Watch stream. It reads from the cluster only as fast as they are taken.
     ///
-    /// Each watcher holds a result of `acquire_slot`, and is rejected without one.
+    /// Each watcher holds a result of `acquire_slot`, and is rejected without one. Events wait for room in `memory`,
+    /// which they leave when they are returned.
     pub fn watch<S: Send + 'static>(
         &self,
         requests: impl Stream<Item = WatchRequest> + Send + 'static,
         acquire_slot: impl Fn() -> Option<S> + Send + 'static,
+        memory: Arc<MemoryQuota>,
     ) -> BoxStream<'static, Result<WatchResponse>> {
         let stream = WatchStream {
             layer: self.clone(),
@@ -91,6 +98,8 @@ impl<E: Environment> Layer<E> {
             is_progress_requested: false,
             barrier: None,
             responses: VecDeque::new(),
+            charges: Vec::new(),
+            memory,
         };
         try_unfold(stream, WatchStream::next).boxed()
     }
@@ -99,6 +108,9 @@ impl<E: Environment> Layer<E> {
 impl<E: Environment> WatchStream<E> {
     async fn next(mut self) -> Result<Option<(WatchResponse, Self)>> {
         loop {
+            if self.responses.len() <= 1 {
+                self.charges.clear();
+            }
             if let Some(response) = self.responses.pop_front() {
                 return Ok(Some((response, self)));
             }
@@ -189,7 +201,14 @@ impl<E: Environment> WatchStream<E> {
             0 => now,
             start => timestamp(start - 1),
         };
-        let updates = watcher::updates(&self.layer, &request, since, now, self.progress.clone());
+        let updates = watcher::updates(
+            &self.layer,
+            &request,
+            since,
+            now,
+            self.progress.clone(),
+            Arc::clone(&self.memory),
+        );
         let (updates, abort) = abortable(updates.map(move |update| (id, update)).boxed());
         self.updates.push(updates.into_future());
         let watcher = Watcher {
@@ -236,7 +255,10 @@ impl<E: Environment> WatchStream<E> {
 
     fn deliver(&mut self, id: i64, update: Update, rest: Updates) -> Result<()> {
         let (at, events) = match update {
-            Update::Revision { at, events } => (at, events),
+            Update::Revision { at, events, memory } => {
+                self.charges.push(memory);
+                (at, events)
+            }
             Update::Compacted { floor, now } => {
                 self.remove(id);
                 let response = self.response(id, now)?;

@@ -1,5 +1,7 @@
 //! One watcher: turns the changes of records into etcd's events.
 
+use std::sync::Arc;
+
 use futures_util::StreamExt as _;
 use futures_util::stream::{BoxStream, unfold};
 use proto::etcdserverpb::WatchCreateRequest;
@@ -8,6 +10,7 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 use tinykv_client::error::Cause;
 use tinykv_client::{Environment, ProgressRequests, Timestamp, Watch};
+use util_core::memory::{Charge, MemoryQuota};
 
 use crate::keys::{self, Span};
 use crate::revision::{OUTDATED, exact, revision};
@@ -19,6 +22,7 @@ pub(super) enum Update {
     Revision {
         at: Timestamp,
         events: Vec<Event>,
+        memory: Charge,
     },
     /// The next events are gone. A watcher can start at `floor`.
     Compacted {
@@ -33,6 +37,7 @@ struct Watcher<E> {
     span: Span,
     prev_kv: bool,
     progress: ProgressRequests,
+    memory: Arc<MemoryQuota>,
     watch: Option<Watch<E>>,
     /// The start revision, until it is compared with the floor.
     unchecked_start: Option<i64>,
@@ -49,12 +54,14 @@ pub(super) fn updates<E: Environment>(
     since: Timestamp,
     now: Timestamp,
     progress: ProgressRequests,
+    memory: Arc<MemoryQuota>,
 ) -> BoxStream<'static, Update> {
     let watcher = Watcher {
         layer: layer.clone(),
         span: Span::new(&request.key, &request.range_end),
         prev_kv: request.prev_kv,
         progress,
+        memory,
         watch: None,
         unchecked_start: Some(request.start_revision).filter(|start| *start != 0),
         position: since.min(now),
@@ -95,7 +102,8 @@ impl<E: Environment> Watcher<E> {
         match next_event(&self.layer, watch).await? {
             Ok(event) if exact(event.at).is_ok() => {
                 self.position = event.at;
-                Ok(Update::Revision { at: event.at, events: self.events(&event)? })
+                let memory = self.layer.reserve(&self.memory, event.bytes()).await?;
+                Ok(Update::Revision { at: event.at, events: self.events(&event)?, memory })
             }
             // Other commits may have the same revision, and a client that resumed after this one would miss them.
             Ok(_) => Box::pin(self.compacted()).await,
@@ -116,7 +124,11 @@ impl<E: Environment> Watcher<E> {
             if entry.is_some_and(|entry| entry.version <= self.position) {
                 self.position = now;
                 self.watch = None;
-                return Ok(Update::Revision { at: now, events: Vec::new() });
+                return Ok(Update::Revision {
+                    at: now,
+                    events: Vec::new(),
+                    memory: self.memory.charge(),
+                });
             }
         }
         self.compacted().await
@@ -135,7 +147,7 @@ impl<E: Environment> Watcher<E> {
         let mut previous = event.changes.previous().iter().peekable();
         let mut events = Vec::new();
         for (stored, record) in event.changes.iter() {
-            let prev_kv = previous.next_if(|entry| entry.key == stored).cloned();
+            let prev_kv = previous.next_if(|entry| entry.key == stored);
             let (kind, pair) = match record {
                 Some(record) if self.has_puts => {
                     (EventType::Put, keys::decode(stored, record.clone(), event.at)?)

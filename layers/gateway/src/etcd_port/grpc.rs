@@ -16,7 +16,7 @@ use proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use proto::v3electionpb::election_server::{Election, ElectionServer};
 use proto::v3lockpb::lock_server::{Lock, LockServer};
 use proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
-use server_common::limiter::{Limiter, Permit, RpcLimits};
+use server_common::limiter::{Limiter, Permit, RpcLimits, unbuffered};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tonic::service::Routes;
@@ -180,9 +180,10 @@ impl Watch for Service {
             ready(request.map_err(|status| sender.take().map(|it| it.send(status))).ok())
         });
         let failure = failed.into_stream().filter_map(|status| ready(status.ok().map(Err)));
+        let memory = permit.response_quota();
         let responses =
-            self.layer.watch(requests, move || permit.acquire_stream()).map_err(of_error);
-        Ok(Response::new(select(responses, failure).boxed()))
+            self.layer.watch(requests, move || permit.acquire_stream(), memory).map_err(of_error);
+        Ok(unbuffered(select(responses, failure).boxed()))
     }
 }
 
@@ -257,7 +258,14 @@ impl Election for Service {
         &self,
         request: Request<election::CampaignRequest>,
     ) -> Reply<election::CampaignResponse> {
-        self.await_turn("Campaign", self.layer.campaign(request.into_inner())).await
+        // The permit of a stream is no longer charged for its request, but the value stays until it is written.
+        let memory = permit(&request).for_memory();
+        let mut request = request.into_inner();
+        if !memory.acquire_bytes(request.value.len()) {
+            return Err(too_much());
+        }
+        request.value = memory.attach_to(request.value);
+        self.await_turn("Campaign", self.layer.campaign(request)).await
     }
 
     async fn proclaim(
@@ -273,15 +281,17 @@ impl Election for Service {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Reply<election::LeaderResponse> {
-        self.respond("Leader", self.layer.leader(request.into_inner())).await
+        let budget = budget(&request);
+        self.respond("Leader", self.layer.leader(request.into_inner(), &budget)).await
     }
 
     async fn observe(
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Reply<Self::ObserveStream> {
-        let leaders = self.layer.observe(request.into_inner()).map_err(of_error)?;
-        Ok(Response::new(leaders.map_err(of_error).boxed()))
+        let memory = permit(&request).response_quota();
+        let leaders = self.layer.observe(request.into_inner(), memory).map_err(of_error)?;
+        Ok(unbuffered(leaders.map_err(of_error).boxed()))
     }
 
     async fn resign(

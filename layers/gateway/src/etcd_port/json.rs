@@ -7,26 +7,25 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::uri::PathAndQuery;
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use etcd_layer::REQUEST_BYTES_MAX;
 use futures_util::stream::{self, StreamExt as _};
-use prost::Message as _;
+use http_body_util::BodyExt as _;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
     SerializeOptions,
 };
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
-use server_common::limiter::Limiter;
+use server_common::limiter::{Limiter, PREFIX_BYTES, encode_message};
 use tokio::time::timeout;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::service::Routes;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
+use tower::ServiceExt as _;
 
 use super::rpcs::{SERVED, rejection};
 use super::status::too_many_requests;
@@ -84,14 +83,14 @@ async fn handle(State(rpc): State<Rpc>, body: Body) -> Response {
 
 impl Rpc {
     /// Returns the messages of a body. An empty one stands for an empty message.
-    fn parse(&self, body: &[u8]) -> Result<Vec<Bytes>, Status> {
+    fn parse(&self, body: &[u8]) -> Result<Vec<u8>, Status> {
         let invalid = |error: serde_json::Error| Status::invalid_argument(error.to_string());
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
         let max = if self.method.is_client_streaming() { MESSAGES_MAX } else { 1 };
         let mut messages = Vec::new();
-        for text in Deserializer::from_slice(body).into_iter::<&RawValue>() {
-            if messages.len() == max {
+        for (count, text) in Deserializer::from_slice(body).into_iter::<&RawValue>().enumerate() {
+            if count == max {
                 return Err(Status::invalid_argument(format!("a body has at most {max} messages")));
             }
             let mut parser = Deserializer::from_str(text.map_err(invalid)?.get());
@@ -100,18 +99,21 @@ impl Rpc {
                 &mut parser,
                 &options,
             );
-            messages.push(message.map_err(invalid)?.encode_to_vec().into());
+            encode_message(&message.map_err(invalid)?, &mut messages);
         }
         Ok(messages)
     }
 
-    async fn respond(self, requests: Vec<Bytes>) -> Result<Body, Status> {
-        let mut client =
-            tonic::client::Grpc::new(self.services.clone()).max_decoding_message_size(usize::MAX);
-        let requests = tonic::Request::new(stream::iter(requests));
-        let path = PathAndQuery::from_static(self.path);
-        let codec = DynamicCodec(self.method.output());
-        let mut responses = client.streaming(requests, path, codec).await?.into_inner();
+    async fn respond(self, requests: Vec<u8>) -> Result<Body, Status> {
+        let mut request = Request::new(Body::from(requests));
+        *request.uri_mut() = Uri::from_static(self.path);
+        let Ok(response) = self.services.clone().oneshot(request).await;
+        check_status(response.headers())?;
+        let mut responses = Responses {
+            body: response.into_body(),
+            kind: self.method.output(),
+            received: BytesMut::new(),
+        };
         if self.method.is_server_streaming() {
             let lines = stream::unfold(Some((self, responses)), Rpc::next_line);
             return Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)));
@@ -156,7 +158,7 @@ impl Rpc {
     }
 }
 
-type Lines = (Rpc, Streaming<DynamicMessage>);
+type Lines = (Rpc, Responses);
 
 fn failure(status: &Status) -> Response {
     (http_status(status.code()), axum::Json(describe(status))).into_response()
@@ -189,41 +191,32 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// Sends requests that are encoded already, and decodes responses of this type.
-#[derive(Clone)]
-struct DynamicCodec(MessageDescriptor);
+/// The messages in the body of a gRPC response. The decoder of `tonic` would keep a buffer as large as the largest one.
+struct Responses {
+    body: tonic::body::Body,
+    kind: MessageDescriptor,
+    received: BytesMut,
+}
 
-impl Codec for DynamicCodec {
-    type Encode = Bytes;
-    type Decode = DynamicMessage;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        self.clone()
-    }
-
-    fn decoder(&mut self) -> Self {
-        self.clone()
+impl Responses {
+    async fn message(&mut self) -> Result<Option<DynamicMessage>, Status> {
+        loop {
+            if let Some(([_, length @ ..], rest)) =
+                self.received.split_first_chunk::<PREFIX_BYTES>()
+                && let Some((message, rest)) =
+                    rest.split_at_checked(u32::from_be_bytes(*length) as usize)
+            {
+                let message = DynamicMessage::decode(self.kind.clone(), message);
+                self.received = rest.into();
+                return message.map(Some).map_err(|error| Status::internal(error.to_string()));
+            }
+            let Some(frame) = self.body.frame().await.transpose()? else { return Ok(None) };
+            frame.trailers_ref().map_or(Ok(()), check_status)?;
+            self.received.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
     }
 }
 
-impl Encoder for DynamicCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, request: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        bytes::BufMut::put(buffer, request);
-        Ok(())
-    }
-}
-
-impl Decoder for DynamicCodec {
-    type Item = DynamicMessage;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
-        let message = DynamicMessage::decode(self.0.clone(), buffer);
-        message.map(Some).map_err(|error| Status::internal(error.to_string()))
-    }
+fn check_status(headers: &HeaderMap) -> Result<(), Status> {
+    Status::from_header_map(headers).filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)
 }

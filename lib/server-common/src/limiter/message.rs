@@ -19,7 +19,7 @@ const PARTS_FREE: usize = 16;
 pub(super) const PARTS_MAX: usize = 1 << 18;
 
 /// Length of the gRPC message prefix.
-pub(super) const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// No service accepts a longer message.
 const LENGTH_MAX: usize = 16 << 20;

@@ -11,6 +11,7 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
 use super::arriving::{Arriving, PrefixFirst, receive};
+use super::encoding::replace_body;
 use super::sending::Sending;
 use super::{ConnectionQuota, Limiter, Origin, Permit};
 
@@ -145,7 +146,8 @@ where
                 }
             };
             let body = Body::new(PrefixFirst::new(body));
-            let response = service.call(http::Request::from_parts(head, body)).await?;
+            let mut response = service.call(http::Request::from_parts(head, body)).await?;
+            replace_body(&mut response);
             Ok(response.map(|body| Body::new(Sending::new(body, permit))))
         })
     }

@@ -25,6 +25,7 @@ use proto::v3lockpb::{LockRequest, UnlockRequest};
 use storage::mvcc::encode_user_key;
 use tinykv_client::RESERVED_PREFIX;
 use util::Rng;
+use util::memory::MemoryQuota;
 
 pub(super) use self::claims::{Claim, verify};
 use super::application::Application;
@@ -263,7 +264,11 @@ impl Gateway {
         let progress = stream::repeat(()).then(move |()| time.sleep(pause));
         let progress =
             progress.map(move |()| request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
-        let mut responses = self.layer.watch(stream::iter(create).chain(progress), || Some(()));
+        let mut responses = self.layer.watch(
+            stream::iter(create).chain(progress),
+            || Some(()),
+            MemoryQuota::new(usize::MAX, None),
+        );
         let mut positions = [since; 2];
         let end = self.environment.time.now() + self.environment.some_time(4000);
         loop {
