@@ -111,6 +111,12 @@ impl<E: Environment> Layer<E> {
         }
     }
 
+    /// Returns this layer for the requests of one application, which go through a client with its limits.
+    #[must_use]
+    pub fn for_application(&self, client: Client<E>) -> Self {
+        Layer { client: client.with_reserved_keys(), ..self.clone() }
+    }
+
     /// Does the background work, until the future is dropped.
     pub async fn run(&self, warn: impl Fn(Warning)) -> Infallible {
         let repair = self.repair_recoveries(|error| warn(Warning::RepairFailed(error)));

@@ -11,6 +11,7 @@
 use std::error::Error;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use pin_project_lite::pin_project;
 use tokio::time::{Instant, Interval, interval_at};
 use tower::Service;
 
-use crate::Security;
+use crate::{Identity, Security};
 
 /// How often a server rechecks the token of an open RPC.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -63,6 +64,7 @@ impl<S: Service<http::Request<B>>, B> Service<http::Request<B>> for Bearer<S> {
 #[derive(Clone, Debug)]
 pub(crate) struct Permission {
     pub(crate) security: Security,
+    pub(crate) owner: Arc<Identity>,
     /// The hash of the token.
     pub(crate) hash: Vec<u8>,
 }

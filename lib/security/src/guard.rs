@@ -7,9 +7,11 @@
 //! ```
 //!
 //! It needs a [`Peer`] in the extensions of each request, which `tonic` puts there if `Peer` is the
-//! `Connected::ConnectInfo` of the connections. Without it, the guard rejects every request.
+//! `Connected::ConnectInfo` of the connections. Without it, the guard rejects every request. If a token permits a
+//! request, the guard adds the [`Identity`] of its owner to the extensions.
 
 use std::future::{Ready, ready};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::Either;
@@ -90,9 +92,12 @@ impl Guard {
             if let (Some(peer), Some(_)) = (peer, token) {
                 peer.note_token();
             }
-            let permission =
-                |token| Permission { security: self.security.clone(), hash: hash(token) };
-            return Ok(token.map(permission));
+            let permission = |(token, owner)| Permission {
+                security: self.security.clone(),
+                owner,
+                hash: hash(token),
+            };
+            return Ok(token.zip(owner).map(permission));
         }
         if caller.is_some_and(Identity::is_anonymous) {
             // A separate message: the log rate-limits each message, and unauthenticated clients must not suppress the
@@ -144,9 +149,12 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
         match self.guard.check(&request) {
             Ok(permission) => {
+                if let Some(Permission { owner, .. }) = &permission {
+                    request.extensions_mut().insert(Arc::clone(owner));
+                }
                 let request = request.map(|body| Watched::new(body, permission.clone(), 0));
                 Either::Left(ResponseFuture::new(self.inner.call(request), permission))
             }

@@ -18,7 +18,8 @@
 //! message even at the limit, to respond to each request in it with an error. So messages that are read but not yet
 //! decoded may use a reserve beyond the limit. A stream that exceeds the reserve is closed.
 //!
-//! Streams between stores have limits of their own, so that clients cannot delay Raft.
+//! *Vital* streams have limits of their own, so that no other load can stop them. These are the streams between stores, and
+//! the keep-alives of etcd's leases.
 //!
 //! CPU time has no limit, but a connection runs only a few scans and coprocessor requests at a time.
 
@@ -61,11 +62,8 @@ const REQUESTS_PER_STREAM: usize = 32;
 /// Minimum number of `BatchCommands` streams, regardless of `limits.requests`.
 const STREAMS_MIN: usize = 256;
 
-/// Maximum number of streams from other stores: one for Raft messages from each, and snapshots.
-const STORE_STREAMS_MAX: usize = 256;
-
-/// Maximum memory for messages and snapshots of other stores that are not processed yet.
-const STORE_BYTES_MAX: usize = 64 << 20;
+/// Maximum memory for the messages of vital streams that are not processed yet.
+const VITAL_BYTES_MAX: usize = 64 << 20;
 
 /// Lower bound of the limit on open RPCs.
 const OPENED_MIN: usize = 1024;
@@ -89,8 +87,8 @@ enum Resource {
     Requests,
     Streams,
     Memory,
-    StoreStreams,
-    StoreMemory,
+    VitalStreams,
+    VitalMemory,
 }
 
 /// The number of resources.
@@ -146,8 +144,8 @@ impl Limiter {
             number(requests_max, Some(GUARANTEED_SLOTS)),
             number(streams_max, None),
             memory(bytes_max),
-            number(STORE_STREAMS_MAX, Some(STORE_STREAMS_MAX)),
-            memory(STORE_BYTES_MAX),
+            number(streams_max.max(STREAMS_MIN), Some(GUARANTEED_SLOTS)),
+            memory(VITAL_BYTES_MAX),
         ];
         let (closed, _) = watch::channel(false);
         Arc::new(Limiter { connections: ConnectionPool::new(connections_max()), pools, closed })
@@ -201,10 +199,10 @@ impl Limiter {
         self.pool(Resource::Memory).taken()
     }
 
-    /// Returns a quota for the events of all watches. They get half of the memory, so that other requests go on.
-    pub fn watch_quota(self: &Arc<Self>) -> Arc<MemoryQuota> {
+    /// Returns a quota for the events of the watches of one share. They get half of the memory, so that other requests go on.
+    pub fn watch_quota(self: &Arc<Self>, share: Option<Arc<ConnectionQuota>>) -> Arc<MemoryQuota> {
         let max = self.pool(Resource::Memory).max() / 2;
-        MemoryQuota::new(max, Some(Box::new(self.permit(None, None))))
+        MemoryQuota::new(max, Some(Box::new(self.permit(None, share))))
     }
 
     /// Asks the clients of all `BatchCommands` streams to end them, because the server stops.
@@ -235,12 +233,12 @@ impl Limiter {
         self.acquire(Resource::Streams, quota)
     }
 
-    /// Returns a permit for a stream from another store.
-    pub fn acquire_store_stream(
+    /// Returns a permit for a vital stream.
+    pub fn acquire_vital_stream(
         self: &Arc<Self>,
         quota: Option<&Arc<ConnectionQuota>>,
     ) -> Option<Permit> {
-        self.acquire(Resource::StoreStreams, quota)
+        self.acquire(Resource::VitalStreams, quota)
     }
 
     /// Acquires one unit of a resource.
@@ -261,14 +259,14 @@ impl Limiter {
         if let Some(quota) = &quota {
             quota.set_used();
         }
-        let is_of_stores = resource == Some(Resource::StoreStreams);
+        let is_vital = resource == Some(Resource::VitalStreams);
         Permit {
             limiter: Arc::clone(self),
             quota,
             resource,
             has_slot: AtomicBool::new(false),
-            memory: if is_of_stores { Resource::StoreMemory } else { Resource::Memory },
-            has_reserve: is_of_stores || resource == Some(Resource::Streams),
+            memory: if is_vital { Resource::VitalMemory } else { Resource::Memory },
+            has_reserve: is_vital || resource == Some(Resource::Streams),
             bytes: AtomicUsize::new(0),
         }
     }
@@ -367,13 +365,13 @@ impl Permit {
     /// Waits until the connection may execute another scan. The scan is over when the result is dropped.
     pub async fn begin_scan(&self) -> Option<SemaphorePermit<'_>> {
         // An error means that the semaphore is closed, which never happens.
-        self.quota.as_ref()?.scans.acquire().await.ok()
+        self.quota.as_ref()?.activity.scans.acquire().await.ok()
     }
 
     /// Waits until the connection may execute another coprocessor request. The request is over when the result is
     /// dropped.
     pub async fn begin_plan(&self) -> Option<SemaphorePermit<'_>> {
-        self.quota.as_ref()?.plans.acquire().await.ok()
+        self.quota.as_ref()?.activity.plans.acquire().await.ok()
     }
 
     /// Returns the number of bytes that the permit holds.
@@ -415,7 +413,7 @@ impl Permit {
     }
 
     fn is_stream(&self) -> bool {
-        matches!(self.resource, Some(Resource::Streams | Resource::StoreStreams))
+        matches!(self.resource, Some(Resource::Streams | Resource::VitalStreams))
     }
 
     fn pool(&self, resource: Resource) -> &Pool {
@@ -513,7 +511,7 @@ mod tests {
         let scans = admit(&greedy);
         let alone = admit(&other);
         let mut running = Vec::new();
-        while greedy.scans.available_permits() > 0 {
+        while greedy.activity.scans.available_permits() > 0 {
             running.push(scans.begin_scan().await.expect("there is a connection"));
         }
         assert!(alone.begin_scan().await.is_some());
@@ -528,14 +526,14 @@ mod tests {
     #[test]
     fn the_bytes_of_stores_have_their_own_limit() {
         let limiter = Limiter::new(1, 10);
-        let stream = limiter.acquire_store_stream(None).expect("below the limit");
+        let stream = limiter.acquire_vital_stream(None).expect("below the limit");
         let chunk = stream.for_memory();
         assert!(chunk.acquire_bytes(1000) && limiter.bytes() == 0);
         let chunk = chunk.attach_to(Bytes::from_static(b"chunk"));
         drop(stream);
         let taken = |resource| limiter.pool(resource).taken();
-        assert_eq!((&chunk[..], taken(Resource::StoreMemory)), (&b"chunk"[..], 1000));
+        assert_eq!((&chunk[..], taken(Resource::VitalMemory)), (&b"chunk"[..], 1000));
         drop(chunk);
-        assert_eq!((taken(Resource::StoreMemory), taken(Resource::StoreStreams)), (0, 0));
+        assert_eq!((taken(Resource::VitalMemory), taken(Resource::VitalStreams)), (0, 0));
     }
 }

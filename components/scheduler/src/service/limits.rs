@@ -16,7 +16,7 @@ use crate::config;
 
 /// The admission of all services.
 pub const LIMITS: RpcLimits =
-    RpcLimits { streams: &STREAMS, too_many_streams, too_many_rpcs, too_much, stalled };
+    RpcLimits { streams: &STREAMS, vital: &[], too_many_streams, too_many_rpcs, too_much, stalled };
 
 /// The streaming RPCs.
 const STREAMS: [&str; 5] = [

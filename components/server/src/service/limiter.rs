@@ -37,7 +37,7 @@ pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
         "/tinykvpb.TinyKv/Raft"
         | "/tinykvext.TinyKvExt/BatchRaft"
         | "/tinykvpb.TinyKv/Snapshot" => {
-            let permit = limiter.acquire_store_stream(quota);
+            let permit = limiter.acquire_vital_stream(quota);
             let rejected = || Admission::Rejected(too_many_streams());
             permit.map_or_else(rejected, |permit| Admission::Stream(permit, POLICY))
         }

@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn messages_count_until_the_raft_thread_has_taken_them() {
         const MIB: usize = 1 << 20;
-        let stream = Limiter::new(1, 1).acquire_store_stream(None).expect("a stream slot is free");
+        let stream = Limiter::new(1, 1).acquire_vital_stream(None).expect("a stream slot is free");
         let mut waiting = Waiting::new(Arc::new(stream));
         for queued in 0..64 {
             assert!(waiting.add(MIB, queued), "{queued}");

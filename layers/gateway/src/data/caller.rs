@@ -1,46 +1,60 @@
 //! The identity of a client, and its quota.
 //!
-//! A store gives each connection a quota. That would not suffice here, because a transaction outlives its connections.
+//! A store gives each connection a quota. That would not suffice here, because an application can open more connections.
 //! Without TLS, clients have no identity, and so the limits are not divided.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use security::Identity;
 use server_common::limiter::{ConnectionQuota, Limiter, Permit};
+use tinykv_client::Client;
 
 use crate::problem::Problem;
+
+/// The callers of one port. They are never removed, because only an administrator can create an identity.
+pub(crate) struct Callers {
+    limiter: Arc<Limiter>,
+    client: Client,
+    known: Mutex<Known>,
+}
+
+type Known = BTreeMap<Option<Arc<Identity>>, (Caller, Client)>;
+
+impl Callers {
+    pub(crate) fn new(limiter: Arc<Limiter>, client: Client) -> Arc<Self> {
+        Arc::new(Callers { limiter, client, known: Mutex::default() })
+    }
+
+    /// Returns a caller, and a client whose watches count against the caller's quota.
+    pub(crate) fn of(&self, identity: Option<Arc<Identity>>) -> (Caller, Client) {
+        let mut known = self.known.lock();
+        let entry = known.entry(identity).or_insert_with_key(|identity| {
+            let caller = Caller::new(Arc::clone(&self.limiter), identity.clone());
+            let memory = self.limiter.watch_quota(caller.quota.clone());
+            (caller, self.client.clone().with_watch_memory(memory))
+        });
+        entry.clone()
+    }
+}
 
 /// The sender of a request.
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) identity: Option<Arc<Identity>>,
-    quota: Option<Arc<ConnectionQuota>>,
+    pub(crate) quota: Option<Arc<ConnectionQuota>>,
     limiter: Arc<Limiter>,
-    all: Arc<Mutex<Quotas>>,
 }
 
-/// The quotas of all identities. A quota lasts as long as a request or a permit uses it.
-type Quotas = BTreeMap<Arc<Identity>, Weak<ConnectionQuota>>;
-
 impl Caller {
-    /// Returns the caller without an identity.
-    pub(crate) fn new(limiter: Arc<Limiter>) -> Self {
-        Caller { identity: None, quota: None, limiter, all: Arc::default() }
+    pub(crate) fn new(limiter: Arc<Limiter>, identity: Option<Arc<Identity>>) -> Self {
+        Caller { quota: identity.is_some().then(Arc::default), identity, limiter }
     }
 
-    /// Sets the identity of this caller, under the same limits.
-    pub(crate) fn identify(&mut self, identity: Arc<Identity>) {
-        let mut all = self.all.lock();
-        let quota = all.get(&identity).and_then(Weak::upgrade).unwrap_or_else(|| {
-            all.retain(|_, quota| quota.strong_count() > 0);
-            let quota = Arc::<ConnectionQuota>::default();
-            all.insert(Arc::clone(&identity), Arc::downgrade(&quota));
-            quota
-        });
-        self.identity = Some(identity);
-        self.quota = Some(quota);
+    /// Gives one small request a quota of its own. The limiter guarantees every quota a little, so the request gets through.
+    pub(crate) fn exempt(&mut self) -> Arc<ConnectionQuota> {
+        Arc::clone(self.quota.insert(Arc::default()))
     }
 
     /// Returns the permit of a request whose body has not arrived.

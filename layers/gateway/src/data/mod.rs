@@ -38,12 +38,11 @@ use axum::http::request::Parts;
 use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
-use security::Identity;
 use serde::Serialize;
 use server_common::limiter::Limiter;
 use tinykv_client::{Client, Timestamp};
 
-use self::caller::Caller;
+use self::caller::{Caller, Callers};
 use self::openapi::{Doc, Input};
 use self::request::ActiveRequest;
 use self::session::Sessions;
@@ -57,6 +56,7 @@ const JSON: &str = "application/json";
 pub(crate) struct Api {
     client: Client,
     caller: Caller,
+    callers: Arc<Callers>,
     sessions: Arc<Sessions>,
     encoder: Arc<watch::Encoder>,
 }
@@ -66,11 +66,8 @@ impl FromRequestParts<Api> for Api {
 
     /// Adds the identity that the guard has permitted.
     async fn from_request_parts(parts: &mut Parts, shared: &Api) -> Result<Self, Infallible> {
-        let mut api = shared.clone();
-        if let Some(identity) = parts.extensions.get::<Arc<Identity>>() {
-            api.caller.identify(Arc::clone(identity));
-        }
-        Ok(api)
+        let (caller, client) = shared.callers.of(parts.extensions.get().cloned());
+        Ok(Api { client, caller, ..shared.clone() })
     }
 }
 
@@ -187,15 +184,21 @@ pub(crate) fn routes(client: Client, config: &Config) -> Router {
     let requests = config.limits.requests as usize;
     let bytes = config.limits.bytes.as_usize();
     let limiter = Limiter::with_streams(requests, bytes, session::OPEN_MAX);
-    let client = client.with_watch_memory(limiter.watch_quota());
-    let caller = Caller::new(limiter);
+    let callers = Callers::new(limiter, client);
+    let (caller, client) = callers.of(None);
     let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);
     table()
         .into_iter()
         .fold(Router::new(), add)
         .method_not_allowed_fallback(reject_method)
         .route("/v1/{*path}", any(reject_path))
-        .with_state(Api { client, caller, sessions: Arc::default(), encoder: Arc::default() })
+        .with_state(Api {
+            client,
+            caller,
+            callers,
+            sessions: Arc::default(),
+            encoder: Arc::default(),
+        })
 }
 
 /// Returns the routes of a port that serves no data.

@@ -115,7 +115,7 @@ mod tests {
     #[tokio::test]
     async fn bodies_and_responses_count_until_they_are_dropped() {
         let limiter = Limiter::new(1, 10);
-        let caller = Caller::new(Arc::clone(&limiter));
+        let caller = Caller::new(Arc::clone(&limiter), None);
         let (request, body) =
             ActiveRequest::receive(&caller, Body::from("12345"), 5).await.unwrap();
         assert_eq!((body.as_ref(), limiter.bytes(), limiter.requests()), (&b"12345"[..], 5, 1));

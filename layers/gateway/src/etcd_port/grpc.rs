@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use util::metrics::{Counter, Labelled, Latency, Registry, Unit};
 use util::shutdown::Stopping;
 
-use super::rpcs::{LONG, NO_DEFRAGMENT, NO_MEMBERS};
+use super::rpcs::{KEEP_ALIVE, LONG, NO_DEFRAGMENT, NO_MEMBERS};
 use super::status::{of_candidate, of_error, stalled, timed_out, too_many_requests, too_much};
 use super::{VERSION, member_id};
 
@@ -42,6 +42,7 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 const LIMITS: RpcLimits = RpcLimits {
     streams: &LONG,
+    vital: &[KEEP_ALIVE],
     too_many_streams: too_many_requests,
     too_many_rpcs: too_many_requests,
     too_much,
@@ -54,7 +55,6 @@ type Responses<T> = BoxStream<'static, Result<T, Status>>;
 /// The state of the handlers.
 #[derive(Clone)]
 pub(super) struct Service {
-    layer: Layer,
     urls: Vec<String>,
     stopping: Stopping,
     durations: Labelled<Latency>,
@@ -62,15 +62,10 @@ pub(super) struct Service {
 }
 
 impl Service {
-    pub(super) fn new(
-        layer: Layer,
-        urls: Vec<String>,
-        stopping: Stopping,
-        registry: &Registry,
-    ) -> Self {
+    pub(super) fn new(urls: Vec<String>, stopping: Stopping, registry: &Registry) -> Self {
         let durations = registry.latency_by("etcd_request", "Duration of etcd's requests", "rpc");
         let failures = registry.family("etcd_failures", Unit::Count, "Requests that failed", "rpc");
-        Service { layer, urls, stopping, durations, failures }
+        Service { urls, stopping, durations, failures }
     }
 
     /// Returns all services, with their limits.
@@ -123,6 +118,11 @@ fn permit<T>(request: &Request<T>) -> Arc<Permit> {
     Arc::clone(request.extensions().get().expect("each service has limits"))
 }
 
+/// Returns the layer of the application that has sent a request.
+fn layer<T>(request: &Request<T>) -> Layer {
+    request.extensions().get().cloned().expect("each request is identified")
+}
+
 /// Returns the budget for the response to a request.
 fn budget<T>(request: &Request<T>) -> impl Fn(usize) -> bool + Sync + use<T> {
     let permit = permit(request);
@@ -136,12 +136,12 @@ impl Kv for Service {
         let permit = permit(&request);
         let is_scan = !request.get_ref().range_end.is_empty();
         let _scan = if is_scan { permit.begin_scan().await } else { None };
-        self.respond("Range", self.layer.range(request.into_inner(), &budget)).await
+        self.respond("Range", layer(&request).range(request.into_inner(), &budget)).await
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
         let budget = budget(&request);
-        self.respond("Put", self.layer.put(request.into_inner(), &budget)).await
+        self.respond("Put", layer(&request).put(request.into_inner(), &budget)).await
     }
 
     async fn delete_range(
@@ -149,19 +149,20 @@ impl Kv for Service {
         request: Request<pb::DeleteRangeRequest>,
     ) -> Reply<pb::DeleteRangeResponse> {
         let budget = budget(&request);
-        self.respond("DeleteRange", self.layer.delete_range(request.into_inner(), &budget)).await
+        self.respond("DeleteRange", layer(&request).delete_range(request.into_inner(), &budget))
+            .await
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         let budget = budget(&request);
-        self.respond("Txn", self.layer.txn(request.into_inner(), &budget)).await
+        self.respond("Txn", layer(&request).txn(request.into_inner(), &budget)).await
     }
 
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Reply<pb::CompactionResponse> {
-        self.respond("Compact", self.layer.compact(request.into_inner())).await
+        self.respond("Compact", layer(&request).compact(request.into_inner())).await
     }
 }
 
@@ -176,13 +177,14 @@ impl Watch for Service {
         // A request that cannot be read ends the stream. The client would otherwise wait for its response.
         let (sender, failed) = oneshot::channel();
         let permit = permit(&request);
+        let layer = layer(&request);
         let requests = request.into_inner().scan(Some(sender), |sender, request| {
             ready(request.map_err(|status| sender.take().map(|it| it.send(status))).ok())
         });
         let failure = failed.into_stream().filter_map(|status| ready(status.ok().map(Err)));
         let memory = permit.response_quota();
         let responses =
-            self.layer.watch(requests, move || permit.acquire_stream(), memory).map_err(of_error);
+            layer.watch(requests, move || permit.acquire_stream(), memory).map_err(of_error);
         Ok(unbuffered(select(responses, failure).boxed()))
     }
 }
@@ -195,25 +197,26 @@ impl Lease for Service {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Reply<pb::LeaseGrantResponse> {
-        self.respond("LeaseGrant", self.layer.lease_grant(request.into_inner())).await
+        self.respond("LeaseGrant", layer(&request).lease_grant(request.into_inner())).await
     }
 
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Reply<pb::LeaseRevokeResponse> {
-        self.respond("LeaseRevoke", self.layer.lease_revoke(request.into_inner())).await
+        self.respond("LeaseRevoke", layer(&request).lease_revoke(request.into_inner())).await
     }
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Reply<Self::LeaseKeepAliveStream> {
-        let service = Arc::new(self.clone());
+        let shared = Arc::new((self.clone(), layer(&request)));
         let renew = move |request| {
-            let service = Arc::clone(&service);
+            let shared = Arc::clone(&shared);
             async move {
-                let renewal = service.layer.lease_keep_alive(request);
+                let (service, layer) = &*shared;
+                let renewal = layer.lease_keep_alive(request);
                 let response = timeout(RENEWAL_TIMEOUT, service.respond("LeaseKeepAlive", renewal));
                 Ok(response.await.map_err(|_| timed_out())??.into_inner())
             }
@@ -227,7 +230,8 @@ impl Lease for Service {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let budget = budget(&request);
-        let described = self.layer.lease_time_to_live(request.into_inner(), &budget);
+        let layer = layer(&request);
+        let described = layer.lease_time_to_live(request.into_inner(), &budget);
         self.respond("LeaseTimeToLive", described).await
     }
 
@@ -235,18 +239,18 @@ impl Lease for Service {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Reply<pb::LeaseLeasesResponse> {
-        self.respond("LeaseLeases", self.layer.lease_leases(&budget(&request))).await
+        self.respond("LeaseLeases", layer(&request).lease_leases(&budget(&request))).await
     }
 }
 
 #[tonic::async_trait]
 impl Lock for Service {
     async fn lock(&self, request: Request<lock::LockRequest>) -> Reply<lock::LockResponse> {
-        self.await_turn("Lock", self.layer.lock(request.into_inner())).await
+        self.await_turn("Lock", layer(&request).lock(request.into_inner())).await
     }
 
     async fn unlock(&self, request: Request<lock::UnlockRequest>) -> Reply<lock::UnlockResponse> {
-        self.respond("Unlock", self.layer.unlock(request.into_inner())).await
+        self.respond("Unlock", layer(&request).unlock(request.into_inner())).await
     }
 }
 
@@ -260,19 +264,20 @@ impl Election for Service {
     ) -> Reply<election::CampaignResponse> {
         // The permit of a stream is no longer charged for its request, but the value stays until it is written.
         let memory = permit(&request).for_memory();
+        let layer = layer(&request);
         let mut request = request.into_inner();
         if !memory.acquire_bytes(request.value.len()) {
             return Err(too_much());
         }
         request.value = memory.attach_to(request.value);
-        self.await_turn("Campaign", self.layer.campaign(request)).await
+        self.await_turn("Campaign", layer.campaign(request)).await
     }
 
     async fn proclaim(
         &self,
         request: Request<election::ProclaimRequest>,
     ) -> Reply<election::ProclaimResponse> {
-        self.respond("Proclaim", self.layer.proclaim(request.into_inner()))
+        self.respond("Proclaim", layer(&request).proclaim(request.into_inner()))
             .await
             .map_err(of_candidate)
     }
@@ -282,7 +287,7 @@ impl Election for Service {
         request: Request<election::LeaderRequest>,
     ) -> Reply<election::LeaderResponse> {
         let budget = budget(&request);
-        self.respond("Leader", self.layer.leader(request.into_inner(), &budget)).await
+        self.respond("Leader", layer(&request).leader(request.into_inner(), &budget)).await
     }
 
     async fn observe(
@@ -290,7 +295,7 @@ impl Election for Service {
         request: Request<election::LeaderRequest>,
     ) -> Reply<Self::ObserveStream> {
         let memory = permit(&request).response_quota();
-        let leaders = self.layer.observe(request.into_inner(), memory).map_err(of_error)?;
+        let leaders = layer(&request).observe(request.into_inner(), memory).map_err(of_error)?;
         Ok(unbuffered(leaders.map_err(of_error).boxed()))
     }
 
@@ -298,7 +303,7 @@ impl Election for Service {
         &self,
         request: Request<election::ResignRequest>,
     ) -> Reply<election::ResignResponse> {
-        self.respond("Resign", self.layer.resign(request.into_inner())).await
+        self.respond("Resign", layer(&request).resign(request.into_inner())).await
     }
 }
 
@@ -306,7 +311,7 @@ impl Election for Service {
 impl Cluster for Service {
     async fn member_list(
         &self,
-        _: Request<pb::MemberListRequest>,
+        request: Request<pb::MemberListRequest>,
     ) -> Reply<pb::MemberListResponse> {
         let member = |url: &String| pb::Member {
             id: member_id(url),
@@ -314,7 +319,7 @@ impl Cluster for Service {
             client_urls: vec![url.clone()],
             ..pb::Member::default()
         };
-        let header = Some(self.layer.header_of(0));
+        let header = Some(layer(&request).header_of(0));
         let members = self.urls.iter().map(member).collect();
         Ok(Response::new(pb::MemberListResponse { header, members }))
     }
@@ -348,8 +353,8 @@ impl Cluster for Service {
 #[tonic::async_trait]
 impl Maintenance for Service {
     /// Each gateway calls itself the leader, because it needs no other one.
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
-        let header = self.respond("Status", self.layer.status()).await?.into_inner();
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
+        let header = self.respond("Status", layer(&request).status()).await?.into_inner();
         Ok(Response::new(pb::StatusResponse {
             header: Some(header),
             version: VERSION.to_owned(),
@@ -366,7 +371,7 @@ impl Maintenance for Service {
                 "tinykv: there are no alarms; see tinykv-ctl status",
             ));
         }
-        let header = self.respond("Alarm", self.layer.status()).await?.into_inner();
+        let header = self.respond("Alarm", layer(&request).status()).await?.into_inner();
         Ok(Response::new(pb::AlarmResponse { header: Some(header), alarms: Vec::new() }))
     }
 

@@ -1,14 +1,13 @@
 //! The JSON form of etcd's API. It is derived from the descriptors of the messages, and calls the gRPC services in this process.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::{Bytes, BytesMut};
@@ -21,19 +20,23 @@ use prost_reflect::{
 };
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
-use server_common::limiter::{Limiter, PREFIX_BYTES, encode_message};
+use server_common::limiter::{PREFIX_BYTES, encode_message};
 use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-use super::rpcs::{SERVED, rejection};
+use super::applications::Applications;
+use super::rpcs::{KEEP_ALIVE, SERVED, rejection};
 use super::status::too_many_requests;
 use crate::data::caller::Caller;
 use crate::data::request::{ActiveRequest, keep};
 
 /// Maximum size of a body. Base64 makes keys and values a third larger.
 const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
+
+/// Maximum size of a body that is exempt from the quota of its application.
+const EXEMPT_BYTES_MAX: usize = 8 << 10;
 
 /// Maximum number of messages in the body of a streaming RPC.
 const MESSAGES_MAX: usize = 128;
@@ -47,18 +50,18 @@ struct Rpc {
     path: &'static str,
     method: MethodDescriptor,
     services: Routes,
-    caller: Caller,
+    applications: Applications,
 }
 
-pub(super) fn routes(services: &Routes, limiter: Arc<Limiter>) -> Router {
+pub(super) fn routes(services: &Routes, applications: &Applications) -> Router {
     let pool = DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).expect("our build wrote it");
-    let caller = Caller::new(limiter);
     let mut router = Router::new();
     for (path, json_paths) in SERVED {
         let (service, name) = path[1..].split_once('/').expect("a path has two parts");
         let service = pool.get_service_by_name(service).expect("the table has only our services");
         let method = service.methods().find(|it| it.name() == name).expect("and only their RPCs");
-        let rpc = Rpc { path, method, services: services.clone(), caller: caller.clone() };
+        let rpc =
+            Rpc { path, method, services: services.clone(), applications: applications.clone() };
         for json_path in json_paths {
             router =
                 router.route(&format!("/v3/{json_path}"), post(handle).with_state(rpc.clone()));
@@ -69,12 +72,18 @@ pub(super) fn routes(services: &Routes, limiter: Arc<Limiter>) -> Router {
     })
 }
 
-async fn handle(State(rpc): State<Rpc>, body: Body) -> Response {
-    let requests = match ActiveRequest::receive(&rpc.caller, body, BODY_BYTES_MAX).await {
+async fn handle(State(rpc): State<Rpc>, mut extensions: Extensions, body: Body) -> Response {
+    let mut caller = rpc.applications.identify(&mut extensions);
+    let mut bytes_max = BODY_BYTES_MAX;
+    if rpc.path == KEEP_ALIVE {
+        bytes_max = EXEMPT_BYTES_MAX;
+        extensions.insert(caller.exempt());
+    }
+    let requests = match ActiveRequest::receive(&caller, body, bytes_max).await {
         Ok((_, body)) => rpc.parse(&body),
         Err(problem) => return problem.into_response(),
     };
-    let body = async { rpc.respond(requests?).await };
+    let body = async { rpc.respond(requests?, extensions, caller).await };
     match body.await {
         Ok(body) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
         Err(status) => failure(&status),
@@ -104,61 +113,32 @@ impl Rpc {
         Ok(messages)
     }
 
-    async fn respond(self, requests: Vec<u8>) -> Result<Body, Status> {
+    async fn respond(
+        self,
+        requests: Vec<u8>,
+        extensions: Extensions,
+        caller: Caller,
+    ) -> Result<Body, Status> {
         let mut request = Request::new(Body::from(requests));
         *request.uri_mut() = Uri::from_static(self.path);
+        *request.extensions_mut() = extensions;
         let Ok(response) = self.services.clone().oneshot(request).await;
         check_status(response.headers())?;
         let mut responses = Responses {
             body: response.into_body(),
             kind: self.method.output(),
             received: BytesMut::new(),
+            caller,
         };
         if self.method.is_server_streaming() {
-            let lines = stream::unfold(Some((self, responses)), Rpc::next_line);
+            let lines = stream::unfold(Some(responses), Responses::next_line);
             return Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)));
         }
         let response = responses.message().await?;
         let response = response.ok_or_else(|| Status::internal("the RPC has no response"))?;
-        Ok(self.encode(b"", &response, b"")?.into())
-    }
-
-    /// Returns the next line of a stream, and the state unless that line is the last.
-    async fn next_line(state: Option<Lines>) -> Option<(Bytes, Option<Lines>)> {
-        let (rpc, mut responses) = state?;
-        let Ok(next) = timeout(HEARTBEAT, responses.message()).await else {
-            return Some(("\n".into(), Some((rpc, responses))));
-        };
-        let line = next.transpose()?.and_then(|response| {
-            // Patroni ignores that its watcher is canceled, and would never see a new leader.
-            let canceled = response.get_field_by_name("canceled").and_then(|it| it.as_bool());
-            Ok((rpc.encode(b"{\"result\":", &response, b"}\n")?, canceled == Some(true)))
-        });
-        Some(match line {
-            Ok((line, is_last)) => (line, (!is_last).then_some((rpc, responses))),
-            Err(status) => (format!("{}\n", json!({ "error": describe(&status) })).into(), None),
-        })
-    }
-
-    fn encode(
-        &self,
-        before: &[u8],
-        message: &DynamicMessage,
-        after: &[u8],
-    ) -> Result<Bytes, Status> {
-        let mut text = before.to_vec();
-        let options = SerializeOptions::new().use_proto_field_name(true);
-        let written =
-            message.serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options);
-        written.map_err(|error| Status::internal(error.to_string()))?;
-        text.extend(after);
-        // The request has been executed, so this is no rejection.
-        keep(&self.caller, text.into())
-            .map_err(|_| Status::unavailable(too_many_requests().message()))
+        Ok(responses.encode(b"", &response, b"")?.into())
     }
 }
-
-type Lines = (Rpc, Responses);
 
 fn failure(status: &Status) -> Response {
     (http_status(status.code()), axum::Json(describe(status))).into_response()
@@ -196,9 +176,44 @@ struct Responses {
     body: tonic::body::Body,
     kind: MessageDescriptor,
     received: BytesMut,
+    caller: Caller,
 }
 
 impl Responses {
+    /// Returns the next line of a stream, and the state unless that line is the last.
+    async fn next_line(state: Option<Self>) -> Option<(Bytes, Option<Self>)> {
+        let mut responses = state?;
+        let Ok(next) = timeout(HEARTBEAT, responses.message()).await else {
+            return Some(("\n".into(), Some(responses)));
+        };
+        let line = next.transpose()?.and_then(|response| {
+            // Patroni ignores that its watcher is canceled, and would never see a new leader.
+            let canceled = response.get_field_by_name("canceled").and_then(|it| it.as_bool());
+            Ok((responses.encode(b"{\"result\":", &response, b"}\n")?, canceled == Some(true)))
+        });
+        Some(match line {
+            Ok((line, is_last)) => (line, (!is_last).then_some(responses)),
+            Err(status) => (format!("{}\n", json!({ "error": describe(&status) })).into(), None),
+        })
+    }
+
+    fn encode(
+        &self,
+        before: &[u8],
+        message: &DynamicMessage,
+        after: &[u8],
+    ) -> Result<Bytes, Status> {
+        let mut text = before.to_vec();
+        let options = SerializeOptions::new().use_proto_field_name(true);
+        let written =
+            message.serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options);
+        written.map_err(|error| Status::internal(error.to_string()))?;
+        text.extend(after);
+        // The request has been executed, so this is no rejection.
+        keep(&self.caller, text.into())
+            .map_err(|_| Status::unavailable(too_many_requests().message()))
+    }
+
     async fn message(&mut self) -> Result<Option<DynamicMessage>, Status> {
         loop {
             if let Some(([_, length @ ..], rest)) =

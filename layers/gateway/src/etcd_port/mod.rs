@@ -2,10 +2,11 @@
 //!
 //! ```text
 //!   HTTP/2 ────► roles ─────────────┐
-//!   HTTP/1.1 ──► guard ──► json ────┴─► limits ──► grpc ──► etcd_layer
+//!   HTTP/1.1 ──► guard ──► json ────┴─► applications ──► limits ──► grpc ──► etcd_layer
 //!                      └─► pages: version, health and metrics
 //! ```
 
+mod applications;
 mod grpc;
 mod json;
 mod pages;
@@ -16,11 +17,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::Request;
 use axum::middleware::from_fn_with_state;
 use etcd_layer::{Layer, Member, Warning};
 use rpc::Cluster as _;
 use rpc::dial::with_sources;
-use security::Security;
+use security::{Security, Watched};
 use server_common::http::{self, Mode};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
@@ -29,11 +31,15 @@ use slog::{Logger, warn};
 use tinykv_client::Client;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+use tower::util::MapRequestLayer;
 use util::metrics::Registry;
 use util::shutdown::Stopping;
 
+use self::applications::Applications;
 use self::grpc::Service;
 use crate::config::{Config, Etcd};
+use crate::data::caller::Callers;
 use crate::guard::{Guard, guard};
 use crate::server::GatewayError;
 use crate::tokens::Tokens;
@@ -69,7 +75,9 @@ pub async fn serve_etcd(
     let urls = advertised_urls(config, address, security);
     let member =
         Member { cluster_id: client.scheduler().cluster_id(), member_id: member_id(&urls[0]) };
-    let layer = Layer::new(client.clone().with_watch_memory(limiter.watch_quota()), member);
+    let layer = Layer::new(client.clone(), member);
+    let applications =
+        Applications { layer: layer.clone(), callers: Callers::new(Arc::clone(&limiter), client) };
     while has_outdated_peer(&layer).await {
         warn!(logger, "not serving etcd's API yet"; "reason" => OUTDATED_PEER);
         if timeout(PEER_CHECK, stopping.asked()).await.is_ok() {
@@ -77,11 +85,11 @@ pub async fn serve_etcd(
         }
     }
     let registry = Registry::new("tinygateway");
-    let services = Service::new(layer.clone(), urls, stopping.clone(), &registry).routes(&limiter);
+    let services = Service::new(urls, stopping.clone(), &registry).routes(&limiter);
 
     let tokens = Tokens::new(security.clone());
     let guarding = Guard::new(address, tokens, stopping.clone(), logger.clone());
-    let routes = json::routes(&services, Arc::clone(&limiter))
+    let routes = json::routes(&services, &applications)
         .merge(pages::routes(layer.clone(), registry, Arc::clone(&limiter)))
         .layer(from_fn_with_state(guarding, guard));
     let listener = Listener::new(listener, security.mixed_acceptor(logger.clone()), limiter);
@@ -90,6 +98,10 @@ pub async fn serve_etcd(
         .server()
         .layer(peer_layer())
         .layer(security::Guard::new(security, logger.clone()).with_classes(rpcs::class))
+        .layer(MapRequestLayer::new(move |mut request: Request<Watched<Body>>| {
+            applications.identify(request.extensions_mut());
+            request
+        }))
         .add_routes(services)
         .serve_with_incoming_shutdown(Incoming::from(for_grpc), stopping.asked());
     let http = http::serve(for_http, routes, Mode::KeepAlive, stopping.clone());

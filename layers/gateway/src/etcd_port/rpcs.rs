@@ -2,6 +2,8 @@
 
 use security::Class;
 
+pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
 /// Each RPC that is served, with its paths under `/v3/` in the JSON form.
 pub(super) const SERVED: [(&str, &[&str]); 21] = [
     ("/etcdserverpb.KV/Range", &["kv/range"]),
@@ -12,7 +14,7 @@ pub(super) const SERVED: [(&str, &[&str]); 21] = [
     ("/etcdserverpb.Watch/Watch", &["watch"]),
     ("/etcdserverpb.Lease/LeaseGrant", &["lease/grant"]),
     ("/etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"]),
-    ("/etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"]),
+    (KEEP_ALIVE, &["lease/keepalive"]),
     ("/etcdserverpb.Lease/LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"]),
     ("/etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"]),
     ("/etcdserverpb.Cluster/MemberList", &["cluster/member/list"]),
@@ -30,7 +32,7 @@ pub(super) const SERVED: [(&str, &[&str]); 21] = [
 /// The RPCs that last as long as their client wants, and so must not take the slots of other requests.
 pub(super) const LONG: [&str; 5] = [
     "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
+    KEEP_ALIVE,
     "/v3lockpb.Lock/Lock",
     "/v3electionpb.Election/Campaign",
     "/v3electionpb.Election/Observe",

@@ -71,7 +71,11 @@ async fn a_stream_of_requests_ends_when_its_token_is_revoked() {
     let security = fixture.server_security(&fixture.store());
     let text = generate().unwrap();
     learn(&security, &text, Role::Client, fixture.clock.wall() + Duration::from_hours(1));
-    let permission = Permission { security: security.clone(), hash: hash(&text) };
+    let permission = Permission {
+        security: security.clone(),
+        owner: security.owner_of(&text).unwrap(),
+        hash: hash(&text),
+    };
     let idle = http_body_util::StreamBody::new(pending::<Result<Frame<Bytes>, Status>>());
     let mut watched = Watched::new(Body::new(idle), Some(permission), 1);
     let mut revoked = std::pin::pin!(watched.frame());

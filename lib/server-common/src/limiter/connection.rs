@@ -57,12 +57,18 @@ const SCANS_MAX: usize = 8;
 const PLANS_MAX: usize = 64;
 
 /// One connection's usage of the limits, which caps what more it can acquire.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ConnectionQuota {
+    /// In the order of [`Resource`]. All connections of an identity may share these counters.
+    taken: Arc<[AtomicUsize; RESOURCES]>,
+    pub(super) activity: Arc<Activity>,
+}
+
+/// What one connection is doing.
+#[derive(Debug)]
+pub(super) struct Activity {
     pub(super) scans: Semaphore,
     pub(super) plans: Semaphore,
-    /// In the order of [`Resource`].
-    taken: [AtomicUsize; RESOURCES],
     /// The number of the current period.
     period: AtomicUsize,
     /// The number of queued response chunks, by the period in which they were queued: the current one and the two
@@ -72,12 +78,11 @@ pub struct ConnectionQuota {
     is_used: AtomicBool,
 }
 
-impl Default for ConnectionQuota {
+impl Default for Activity {
     fn default() -> Self {
-        ConnectionQuota {
+        Activity {
             scans: Semaphore::new(SCANS_MAX),
             plans: Semaphore::new(PLANS_MAX),
-            taken: Default::default(),
             period: AtomicUsize::new(0),
             queued_chunks: Default::default(),
             is_used: AtomicBool::new(false),
@@ -90,35 +95,43 @@ impl ConnectionQuota {
         &self.taken[resource as usize]
     }
 
+    /// Returns the quota of a request on this connection that counts against the share of an identity.
+    pub(super) fn charging(&self, share: &ConnectionQuota) -> Self {
+        ConnectionQuota { taken: Arc::clone(&share.taken), activity: Arc::clone(&self.activity) }
+    }
+
     /// Records that a response chunk is queued in the transport. Returns the current period.
     pub(super) fn on_chunk_queued(&self) -> usize {
-        let period = self.period.load(Ordering::Relaxed);
-        self.queued_chunks[period % 3].fetch_add(1, Ordering::Relaxed);
+        let period = self.activity.period.load(Ordering::Relaxed);
+        self.activity.queued_chunks[period % 3].fetch_add(1, Ordering::Relaxed);
         period
     }
 
     /// Records that a chunk that was queued in `period` is written to the socket, or dropped.
     pub(super) fn on_chunk_written(&self, period: usize) {
-        self.queued_chunks[period % 3].fetch_sub(1, Ordering::Relaxed);
+        self.activity.queued_chunks[period % 3].fetch_sub(1, Ordering::Relaxed);
     }
 
     pub(super) fn set_used(&self) {
-        if !self.is_used.load(Ordering::Relaxed) {
-            self.is_used.store(true, Ordering::Relaxed);
+        if !self.activity.is_used.load(Ordering::Relaxed) {
+            self.activity.is_used.store(true, Ordering::Relaxed);
         }
     }
 
     /// Begins the next period. Returns whether a chunk was queued during the whole last period.
     fn begin_period(&self) -> bool {
-        let next = self.period.fetch_add(1, Ordering::Relaxed) + 1;
-        self.queued_chunks[(next + 1) % 3].load(Ordering::Relaxed) > 0
+        let next = self.activity.period.fetch_add(1, Ordering::Relaxed) + 1;
+        self.activity.queued_chunks[(next + 1) % 3].load(Ordering::Relaxed) > 0
     }
 
     /// Returns whether the client has sent no request since the last check, and has none in progress.
     fn is_idle(&self) -> bool {
-        let was_used = self.is_used.swap(false, Ordering::Relaxed);
-        let in_progress = [Resource::Opened, Resource::Streams, Resource::StoreStreams];
-        !was_used && in_progress.iter().all(|one| self.of(*one).load(Ordering::Relaxed) == 0)
+        let was_used = self.activity.is_used.swap(false, Ordering::Relaxed);
+        let in_progress = [Resource::Opened, Resource::Streams, Resource::VitalStreams];
+        let is_charging = Arc::strong_count(&self.activity) > 1;
+        !was_used
+            && !is_charging
+            && in_progress.iter().all(|one| self.of(*one).load(Ordering::Relaxed) == 0)
     }
 }
 

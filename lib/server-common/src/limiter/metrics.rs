@@ -32,8 +32,8 @@ impl LimitMetrics {
             ("calls", Resource::Requests),
             ("streams", Resource::Streams),
             ("memory", Resource::Memory),
-            ("store_streams", Resource::StoreStreams),
-            ("store_memory", Resource::StoreMemory),
+            ("store_streams", Resource::VitalStreams),
+            ("store_memory", Resource::VitalMemory),
         ] {
             self.set(name, limiter.pool(resource));
         }

@@ -47,6 +47,8 @@ pub enum Admission {
 pub struct RpcLimits {
     /// The paths of the RPCs that count as streams.
     pub streams: &'static [&'static str],
+    /// The paths of those among them that are vital.
+    pub vital: &'static [&'static str],
     /// The error for a stream beyond the limit.
     pub too_many_streams: fn() -> Status,
     /// The error for a unary RPC beyond the limit.
@@ -60,12 +62,17 @@ pub struct RpcLimits {
 impl RpcLimits {
     /// Returns a service that applies the limits to its requests.
     pub fn apply<S>(self, service: S, limiter: &Arc<Limiter>) -> Bounded<S> {
-        let RpcLimits { streams, too_many_streams, too_many_rpcs, too_much, stalled } = self;
+        let RpcLimits { streams, vital, too_many_streams, too_many_rpcs, too_much, stalled } = self;
         let policy = RpcPolicy { too_much, stalled, no_slot: Some(too_many_rpcs) };
         let limiter = Arc::clone(limiter);
         Bounded::new(service, move |path, quota| {
             let admitted = if streams.contains(&path) {
-                let permit = limiter.acquire_stream(quota).ok_or_else(too_many_streams);
+                let acquire = if vital.contains(&path) {
+                    Limiter::acquire_vital_stream
+                } else {
+                    Limiter::acquire_stream
+                };
+                let permit = acquire(&limiter, quota).ok_or_else(too_many_streams);
                 permit.map(|permit| Admission::Stream(permit, policy))
             } else {
                 let permit = limiter.admit_rpc(quota).ok_or_else(too_many_rpcs);
@@ -87,7 +94,7 @@ pub struct Bounded<S> {
 
 impl<S> Bounded<S> {
     /// Limits the requests of a service. `admit` decides by the path of a request, and gets the quota of its
-    /// connection.
+    /// connection. A request with a quota in its extensions counts against that one instead.
     pub fn new(
         service: S,
         admit: impl Fn(&str, Option<&Arc<ConnectionQuota>>) -> Admission + Send + Sync + 'static,
@@ -118,7 +125,11 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let quota = request.extensions().get::<Origin>().map(|origin| &origin.quota);
+        let connection = request.extensions().get::<Origin>().map(|origin| &origin.quota);
+        let share = request.extensions().get::<Arc<ConnectionQuota>>();
+        let both =
+            connection.zip(share).map(|(connection, share)| Arc::new(connection.charging(share)));
+        let quota = both.as_ref().or(share).or(connection);
         let (permit, policy, is_stream) = match (self.admit)(request.uri().path(), quota) {
             Admission::Stream(permit, policy) => (Arc::new(permit), policy, true),
             Admission::Unary(permit, policy) => (Arc::new(permit), policy, false),
