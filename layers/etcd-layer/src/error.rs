@@ -39,6 +39,8 @@ pub enum Error {
     LeaseExists,
     #[error("etcdserver: too large lease TTL")]
     TtlTooLarge,
+    #[error("etcdserver: permission denied")]
+    PermissionDenied,
     #[error("mutex: session is expired")]
     SessionExpired,
     #[error("election: not leader")]

@@ -99,6 +99,11 @@ pub(crate) fn lease_of(stored: &[u8]) -> Option<i64> {
     Some(i64::from_be_bytes(*id))
 }
 
+/// Returns the lease if this key of [`leases`] says that it is open.
+pub(crate) fn lease_of_open(stored: &[u8]) -> Option<i64> {
+    lease_of(stored.strip_suffix(OPEN)?)
+}
+
 /// Returns the lease if this key of [`leases`] is a renewal.
 pub(crate) fn lease_of_renewal(stored: &[u8]) -> Option<i64> {
     lease_of(stored.strip_suffix(RENEWAL)?)

@@ -18,6 +18,7 @@ mod lock;
 mod memory;
 pub mod restore;
 pub mod revision;
+mod scope;
 mod watch;
 
 use std::convert::Infallible;
@@ -33,6 +34,7 @@ use tokio::sync::RwLock;
 pub use crate::error::{Error, Result};
 use crate::kv::Intents;
 pub use crate::memory::Budget;
+pub use crate::scope::{Access, Scope};
 
 /// Maximum size of a request, as in etcd by default.
 pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
@@ -74,6 +76,7 @@ pub enum Warning {
 /// Serves etcd's requests. Leases expire only while some layer executes [`run`](Self::run).
 pub struct Layer<E = Network> {
     client: Client<E>,
+    scope: Scope,
     member: Member,
     leases: Arc<LeaseCounts>,
     intents: Arc<Intents>,
@@ -91,6 +94,7 @@ impl<E> Clone for Layer<E> {
     fn clone(&self) -> Self {
         Layer {
             client: self.client.clone(),
+            scope: self.scope.clone(),
             member: self.member,
             leases: Arc::clone(&self.leases),
             intents: Arc::clone(&self.intents),
@@ -104,6 +108,7 @@ impl<E: Environment> Layer<E> {
     pub fn new(client: Client<E>, member: Member) -> Self {
         Layer {
             client: client.with_reserved_keys(),
+            scope: Scope::default(),
             member,
             leases: Arc::default(),
             intents: Arc::default(),
@@ -113,8 +118,8 @@ impl<E: Environment> Layer<E> {
 
     /// Returns this layer for the requests of one application, which go through a client with its limits.
     #[must_use]
-    pub fn for_application(&self, client: Client<E>) -> Self {
-        Layer { client: client.with_reserved_keys(), ..self.clone() }
+    pub fn for_application(&self, client: Client<E>, scope: Scope) -> Self {
+        Layer { client: client.with_reserved_keys(), scope, ..self.clone() }
     }
 
     /// Does the background work, until the future is dropped.

@@ -25,7 +25,7 @@ use util_core::memory::MemoryQuota;
 use crate::keys::{self, Span};
 use crate::memory::{Budget, UNLIMITED, size};
 use crate::revision::{exact, timestamp};
-use crate::{Error, Layer, Result, STALL_TIMEOUT};
+use crate::{Access, Error, Layer, Result, STALL_TIMEOUT};
 
 /// The TTL of the lease that a request without one gets, as in etcd.
 const DEFAULT_TTL: i64 = 60;
@@ -84,6 +84,8 @@ impl<E: Environment> Layer<E> {
     async fn enter(&self, request: CampaignRequest) -> Result<(LeaderKey, Option<TxnRequest>)> {
         let CampaignRequest { name, mut lease, value } = request;
         let name = checked(&name)?;
+        let RangeRequest { key, range_end, .. } = candidates(&name);
+        self.scope.check(Access::Write, &key, &range_end)?;
         if lease == 0 {
             lease = self.lease_grant(LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id;
         }

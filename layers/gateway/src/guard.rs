@@ -165,8 +165,9 @@ fn class(path: &str) -> Option<Class> {
     match path {
         "/v1/openapi.json" | login::PATH | "/console/style.css" | "/console/icon.svg" => None,
         _ if PROBES.contains(&path) => None,
-        "/v3/cluster/member/list" | "/v3/maintenance/status" => Some(Class::Status),
-        _ if is_data(path) => Some(Class::Data),
+        "/v3/auth/authenticate" => Some(Class::Login),
+        "/v3/cluster/member/list" | "/v3/maintenance/status" => Some(Class::Gateways),
+        _ if is_data(path) => Some(Class::Keys),
         _ => Some(Class::Status),
     }
 }

@@ -110,6 +110,12 @@ impl Guard {
         if token.is_some() && owner.is_none() {
             return Err((UNAUTHENTICATED, UNKNOWN_TOKEN.to_owned()));
         }
+        if caller.and_then(Identity::prefix).is_some() {
+            return Err((
+                PERMISSION_DENIED,
+                "a token with a prefix works only at a gateway".to_owned(),
+            ));
+        }
         let roles = caller.map_or(&[][..], |caller| caller.roles());
         if roles.is_empty() {
             return Err((UNAUTHENTICATED, UNAUTHENTICATED_TEXT.to_owned()));

@@ -12,6 +12,8 @@
 
 use std::fmt;
 
+use crate::token::{self, Prefix};
+
 /// The role of a certificate or a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
@@ -42,8 +44,8 @@ impl Role {
     /// Whether the role permits requests of a class.
     pub fn may(self, class: Class) -> bool {
         match class {
-            Class::Status => true,
-            Class::Data => matches!(self, Role::Admin | Role::Client),
+            Class::Status | Class::Gateways | Class::Login => true,
+            Class::Data | Class::Keys => matches!(self, Role::Admin | Role::Client),
             Class::Changes => matches!(self, Role::Admin | Role::Client | Role::Store),
             Class::Administration => self == Role::Admin,
             Class::Registration | Class::Raft => self == Role::Store,
@@ -84,10 +86,16 @@ pub enum Class {
     Changes,
     /// Compares and removes replicas and stores. A store does so when its files are corrupt.
     Repairs,
+    /// Reads or writes data at a gateway, which can enforce a [`Prefix`].
+    Keys,
+    /// Asks a gateway for its version and for the other gateways, as etcd's clients do.
+    Gateways,
+    /// Presents a password, before the client has any identity.
+    Login,
 }
 
 impl Class {
-    /// All classes.
+    /// The classes of stores and schedulers.
     pub const ALL: [Class; 10] = [
         Class::Status,
         Class::Data,
@@ -106,8 +114,9 @@ impl fmt::Display for Class {
     /// Completes the sentence "the certificate does not permit ...".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Class::Status => "reading the state of the cluster",
-            Class::Data => "reading and writing data",
+            Class::Login => "signing in",
+            Class::Status | Class::Gateways => "reading the state of the cluster",
+            Class::Data | Class::Keys => "reading and writing data",
             Class::Administration => "administration",
             Class::Registration => "registering a store",
             Class::Raft => "Raft messages",
@@ -125,12 +134,29 @@ impl fmt::Display for Class {
 pub struct Identity {
     name: String,
     roles: Vec<Role>,
+    prefix: Option<Prefix>,
 }
 
 impl Identity {
     /// The owner of a certificate.
     pub(crate) fn new(name: &str, roles: Vec<Role>) -> Self {
-        Identity { name: name.to_owned(), roles }
+        Identity { name: name.to_owned(), roles, prefix: None }
+    }
+
+    /// The owner of a token, if the name of its role is valid.
+    pub fn of_token(name: &str, role: &str) -> Option<Self> {
+        let roles = Vec::from_iter(token::role(role));
+        let prefix = Prefix::parse(role);
+        (!roles.is_empty() || prefix.is_some()).then(|| Identity {
+            name: format!("token {name}"),
+            roles,
+            prefix,
+        })
+    }
+
+    /// The keys to which a token is limited. Such a token has none of the [`roles`](Self::roles).
+    pub fn prefix(&self) -> Option<&Prefix> {
+        self.prefix.as_ref()
     }
 
     /// The other end of a connection without TLS, where the settings allow such connections. It has all
@@ -164,9 +190,11 @@ impl Identity {
         &self.roles
     }
 
-    /// Whether one of the roles permits requests of a class.
+    /// Whether this identity may send requests of a class.
     pub fn may(&self, class: Class) -> bool {
-        self.roles.iter().any(|role| role.may(class))
+        class == Class::Login
+            || (self.prefix.is_some() && matches!(class, Class::Keys | Class::Gateways))
+            || self.roles.iter().any(|role| role.may(class))
     }
 }
 
@@ -198,6 +226,17 @@ mod tests {
                 "locks",
                 "changes"
             ]
+        );
+    }
+
+    #[test]
+    fn a_token_with_a_prefix_works_only_at_gateways() {
+        let limited = Identity::of_token("shop", "write:shop/").unwrap();
+        assert!(limited.may(Class::Keys) && !Class::ALL.iter().any(|class| limited.may(*class)));
+        assert!(
+            ["write:", "admin:a", "store"]
+                .iter()
+                .all(|role| Identity::of_token("a", role).is_none())
         );
     }
 

@@ -171,7 +171,7 @@ mod tests {
         let described = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET).unwrap();
         let mut rpcs = 0;
         // Only a gateway serves these, and has its own table.
-        let of_gateways = ["Watch", "Lock", "Election"];
+        let of_gateways = ["Watch", "Lock", "Election", "Auth"];
         for file in &described.file {
             for service in file.service.iter().filter(|it| !of_gateways.contains(&it.name())) {
                 for method in &service.method {

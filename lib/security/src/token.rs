@@ -33,9 +33,38 @@ pub fn hash(token: &str) -> Vec<u8> {
 }
 
 /// Returns the role with this name, if a token can have it. Stores always need a certificate.
-pub fn role(name: &str) -> Option<Role> {
+pub(crate) fn role(name: &str) -> Option<Role> {
     let roles = [Role::Admin, Role::Client, Role::Viewer];
     roles.into_iter().find(|role| role.as_str() == name)
+}
+
+/// The role of a token that may use only the keys with one prefix, and only through a gateway.
+///
+/// The prefix is a part of the role's name, as in `write:shop/`. So a scheduler of version 0.4.0 passes it on, and no server
+/// of that version takes the token for an unlimited one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Prefix {
+    /// It is UTF-8 and not empty, so it covers none of the reserved keys, which begin with the byte 0xff.
+    pub text: String,
+    /// Whether the token may also change these keys.
+    pub may_write: bool,
+}
+
+impl Prefix {
+    /// Maximum length of the text.
+    pub const BYTES_MAX: usize = 256;
+
+    /// Returns the name of the role.
+    pub fn role(&self) -> String {
+        format!("{}:{}", if self.may_write { "write" } else { "read" }, self.text)
+    }
+
+    /// Returns the prefix in the name of a role.
+    pub fn parse(role: &str) -> Option<Self> {
+        let (access @ ("read" | "write"), text) = role.split_once(':')? else { return None };
+        let prefix = Prefix { text: text.to_owned(), may_write: access == "write" };
+        (1..=Self::BYTES_MAX).contains(&text.len()).then_some(prefix)
+    }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use http::header::AUTHORIZATION;
 use parking_lot::RwLock;
 
 use crate::identity::Identity;
-use crate::token::role;
+use crate::token::PREFIX;
 
 /// A valid token.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,7 @@ impl Tokens {
     /// Replaces all known tokens.
     pub(crate) fn replace<'a>(&self, tokens: impl IntoIterator<Item = Token<'a>>) {
         let known = |token: Token<'_>| {
-            let owner = Identity::new(&format!("token {}", token.name), vec![role(token.role)?]);
+            let owner = Identity::of_token(token.name, token.role)?;
             Some((token.hash.to_vec(), Entry { owner: Arc::new(owner), ends: token.ends }))
         };
         let tokens = tokens.into_iter().filter_map(known).collect();
@@ -63,7 +63,12 @@ impl Tokens {
 
 /// Returns the bearer token of a request.
 pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    // etcd's clients send it without a scheme, and over gRPC under another name.
+    let value = headers.get(AUTHORIZATION).or_else(|| headers.get("token"))?.to_str().ok()?;
+    if value.starts_with(PREFIX) {
+        return Some(value);
+    }
+    let (scheme, token) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
@@ -93,7 +98,7 @@ mod tests {
             ("Bearer tinykv_1", Some("tinykv_1")),
             ("bearer  tinykv_1", Some("tinykv_1")),
             ("Basic YTpi", None),
-            ("tinykv_1", None),
+            ("tinykv_1", Some("tinykv_1")),
         ];
         for (value, token) in cases {
             let value = HeaderValue::from_static(value);

@@ -566,6 +566,8 @@ mod tests {
                 Command::Token(TokenCommand::Create {
                     name: text("ada"),
                     role: ClientRole::Client,
+                    prefix: None,
+                    read_only: false,
                     expires: Period::secs(3600),
                 }),
             ),

@@ -26,6 +26,12 @@ pub enum TokenCommand {
         /// What the owner of the token may do.
         #[arg(long, value_enum, default_value_t)]
         role: ClientRole,
+        /// Limit the token to the keys with this prefix. It then works only at gateways.
+        #[arg(long, conflicts_with = "role")]
+        prefix: Option<String>,
+        /// Let the token only read the keys of its prefix.
+        #[arg(long, requires = "prefix", conflicts_with = "role")]
+        read_only: bool,
         /// Time after which the token expires.
         #[arg(long, default_value = "30d", value_name = "PERIOD")]
         expires: Period,
@@ -44,13 +50,17 @@ pub(crate) async fn run(session: &Session, command: &TokenCommand) -> Result<Out
     let scheduler = session.client.scheduler();
     let now = SystemClock.wall();
     match command {
-        TokenCommand::Create { name, role, expires } => {
+        TokenCommand::Create { name, role, prefix, read_only, expires } => {
+            let role = match prefix.clone() {
+                Some(text) => token::Prefix { text, may_write: !read_only }.role(),
+                None => Role::from(*role).to_string(),
+            };
             let text = token::generate()
                 .ok_or_else(|| CtlError::failed("the system has no random numbers; try again"))?;
             let token = Token {
                 name: name.clone(),
                 hash: token::hash(&text).into(),
-                role: Role::from(*role).as_str().to_owned(),
+                role,
                 ends: now.saturating_add(expires.get()).as_secs(),
             };
             scheduler.put_token(&token).await?;
@@ -61,7 +71,10 @@ pub(crate) async fn run(session: &Session, command: &TokenCommand) -> Result<Out
             let tokens = scheduler.tokens().await?;
             let found = tokens.into_iter().find(|token| token.name == *name);
             let token = found.ok_or_else(|| CtlError::not_found(format!("{name} has no token")))?;
-            scheduler.put_token(&Token { ends: 0, ..token }).await?;
+            // A scheduler of version 0.4.0 would reject a role with a prefix.
+            scheduler
+                .put_token(&Token { ends: 0, role: Role::Viewer.to_string(), ..token })
+                .await?;
             Ok(Output::Text(format!("the token of {name} is revoked")))
         }
     }

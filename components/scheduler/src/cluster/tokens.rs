@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::tinykvext::Token;
-use security::token::role;
+use security::Identity;
 
 use crate::error::{Error, Result};
 
@@ -39,8 +39,10 @@ impl Tokens {
                 "the name of a token has 1 to 64 letters, digits, and the signs . _ @ -",
             ));
         }
-        if token.hash.len() != HASH || role(&token.role).is_none() {
-            return Err(Error::invalid("a token has a hash, and the role admin, client or viewer"));
+        if token.hash.len() != HASH || Identity::of_token(&token.name, &token.role).is_none() {
+            return Err(Error::invalid(
+                "a token has a hash, and the role admin, client or viewer, or a prefix of 1 to 256 bytes",
+            ));
         }
         let known = self.0.get(&token.name);
         if known.is_some_and(|known| known.hash == token.hash) {

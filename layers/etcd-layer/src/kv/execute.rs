@@ -169,14 +169,15 @@ impl<'a, E: Environment> Execution<'a, E> {
     async fn check_lease(&mut self, lease: i64, is_new: bool) -> Result<()> {
         let open = keys::open(lease);
         self.view.depend_on((open.clone()..=open.clone()).into());
-        if self.view.snapshot.get(open).await?.is_none() {
+        let Some(owner) = self.view.snapshot.get(open).await? else {
             let ttl = self.view.snapshot.get(keys::renewal(lease)).await?;
             self.closed_lease = ttl.is_some_and(|ttl| ttl == CLOSED).then_some(lease);
             return Err(Error::LeaseNotFound);
-        }
+        };
         if !is_new {
             return Ok(());
         }
+        self.layer.scope.check_lease(&owner)?;
         // The count is no dependency, or all puts of a lease would conflict. So concurrent ones can exceed the limit.
         let count = match self.attached.get(&lease) {
             Some(count) => *count,

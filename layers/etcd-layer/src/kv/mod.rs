@@ -28,12 +28,13 @@ use self::execute::Execution;
 use self::intent::Attempts;
 pub(crate) use self::intent::Intents;
 use crate::memory::{Budget, Memory};
-use crate::{Error, Layer, Result, revision};
+use crate::{Access, Error, Layer, Result, revision};
 
 impl<E: Environment> Layer<E> {
     /// Reads a range. A serializable read is linearizable, too.
     pub async fn range(&self, request: RangeRequest, budget: Budget<'_>) -> Result<RangeResponse> {
         check::range(&request)?;
+        self.scope.check(Access::Read, &request.key, &request.range_end)?;
         let memory = Memory::new(budget);
         let now = self.client.timestamp().await?;
         let mut response = Execution::new(self, now, &memory).range(&request).await?;
@@ -73,7 +74,9 @@ impl<E: Environment> Layer<E> {
 
     /// Executes the operations that the compares choose, at one revision.
     pub async fn txn(&self, request: TxnRequest, budget: Budget<'_>) -> Result<TxnResponse> {
-        self.yield_to_intents(&check::txn(&request)?).await;
+        let writes = check::txn(&request)?;
+        self.scope.check_txn(&request)?;
+        self.yield_to_intents(&writes).await;
         self.commit(&request, budget).await
     }
 

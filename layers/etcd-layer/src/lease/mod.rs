@@ -13,7 +13,7 @@ use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use tinykv_client::{Atomic, Environment};
+use tinykv_client::{Atomic, Environment, Executed, KeyRange, Timestamp};
 use util_core::clock::Instant;
 
 pub(crate) use self::revoke::CLOSED;
@@ -31,6 +31,8 @@ const TTL_MAX: i64 = 9_000_000_000;
 impl<E: Environment> Layer<E> {
     /// Creates a lease.
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse> {
+        let owner = self.scope.prefix();
+        self.scope.check_lease(owner)?;
         if request.ttl > TTL_MAX {
             return Err(Error::TtlTooLarge);
         }
@@ -43,7 +45,7 @@ impl<E: Environment> Layer<E> {
             let start = self.client.now();
             let grant = Atomic::new()
                 .if_missing(keys::renewal(id))
-                .put(keys::open(id), "")
+                .put(keys::open(id), owner)
                 .put(keys::renewal(id), ttl.to_string());
             let executed = self.client.atomic(grant).await?;
             if executed.failed.is_none() {
@@ -68,8 +70,7 @@ impl<E: Environment> Layer<E> {
         loop {
             let start = self.client.now();
             // Adding zero gives the renewal a new version, and returns its TTL.
-            let renew = Atomic::new().if_exists(keys::open(id)).add(keys::renewal(id), 0);
-            let executed = self.client.atomic(renew).await?;
+            let executed = self.if_open(id, Atomic::new().add(keys::renewal(id), 0)).await?;
             let Some(&ttl) = executed.sums.first() else {
                 self.finish_revoke(id).await?;
                 let header = Some(self.header(self.client.timestamp().await?)?);
@@ -83,6 +84,32 @@ impl<E: Environment> Layer<E> {
                 return Ok(LeaseKeepAliveResponse { header, id, ttl });
             }
         }
+    }
+
+    /// Executes an operation if a lease is open. Fails if the lease belongs to another scope.
+    async fn if_open(&self, lease: i64, operation: Atomic) -> Result<Executed> {
+        let owner = self.scope.prefix();
+        self.scope.check_lease(owner)?;
+        let open = keys::open(lease);
+        let guarded = if owner.is_empty() {
+            operation.if_exists(&open)
+        } else {
+            operation.if_value(&open, owner)
+        };
+        let executed = self.client.atomic(guarded).await?;
+        let is_foreign = matches!(&executed.failed, Some((key, Some(_))) if *key == open);
+        if is_foreign { Err(Error::PermissionDenied) } else { Ok(executed) }
+    }
+
+    /// Fails if a lease has a key outside of the scope, which a client without limits may have attached.
+    async fn check_attachments(&self, lease: i64, at: Timestamp) -> Result<()> {
+        let all = keys::attachments(lease);
+        let own = KeyRange::prefix(keys::attachment(lease, self.scope.prefix()));
+        let snapshot = self.client.snapshot(at);
+        if own != all && snapshot.count(own).await? < snapshot.count(all).await? {
+            return Err(Error::PermissionDenied);
+        }
+        Ok(())
     }
 
     /// Returns what is left of a TTL that may have begun at `start`, rounded. Clients count it from the arrival of the response.
@@ -115,6 +142,7 @@ impl<E: Environment> Layer<E> {
         let spent = now.physical_ms().saturating_sub(renewal.version.physical_ms()) / 1000 + 1;
         response.ttl = response.granted_ttl.saturating_sub_unsigned(spent).max(0);
         if request.keys {
+            self.check_attachments(id, now).await?;
             let memory = Memory::new(budget);
             let mut bytes = 0;
             let mut attachments = snapshot.scan(keys::attachments(id)).into_stream();
@@ -127,14 +155,18 @@ impl<E: Environment> Layer<E> {
         Ok(response)
     }
 
-    /// Lists all leases.
+    /// Lists the leases of the scope. A closed lease no longer has an owner.
     pub async fn lease_leases(&self, budget: Budget<'_>) -> Result<LeaseLeasesResponse> {
         let memory = Memory::new(budget);
         let now = self.client.timestamp().await?;
-        let mut stored = self.client.snapshot(now).scan(keys::leases()).keys_only().into_stream();
+        let mut stored = self.client.snapshot(now).scan(keys::leases()).into_stream();
         let mut leases = Vec::new();
-        while let Some((key, _)) = stored.try_next().await? {
-            leases.extend(keys::lease_of_renewal(&key).map(|id| LeaseStatus { id }));
+        while let Some((key, value)) = stored.try_next().await? {
+            let lease = match &self.scope.prefix()[..] {
+                [] => keys::lease_of_renewal(&key),
+                owner => keys::lease_of_open(&key).filter(|_| value == owner),
+            };
+            leases.extend(lease.map(|id| LeaseStatus { id }));
             memory.hold(size_of_val(leases.as_slice()))?;
         }
         Ok(LeaseLeasesResponse { header: Some(self.header(now)?), leases })

@@ -18,6 +18,7 @@ impl<E: Environment> Layer<E> {
         &self,
         LeaseRevokeRequest { id }: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse> {
+        self.check_attachments(id, self.client.timestamp().await?).await?;
         if !self.close(id, Atomic::new()).await? {
             self.finish_revoke(id).await?;
             return Err(Error::LeaseNotFound);
@@ -35,10 +36,8 @@ impl<E: Environment> Layer<E> {
 
     /// Closes a lease if it is open, and the conditions hold. Returns whether it did.
     pub(super) async fn close(&self, lease: i64, conditions: Atomic) -> Result<bool> {
-        let open = keys::open(lease);
-        let close =
-            conditions.if_exists(open.clone()).delete(open).put(keys::renewal(lease), CLOSED);
-        Ok(self.client.atomic(close).await?.failed.is_none())
+        let close = conditions.delete(keys::open(lease)).put(keys::renewal(lease), CLOSED);
+        Ok(self.if_open(lease, close).await?.failed.is_none())
     }
 
     /// Deletes a closed lease with its keys. Returns the commit timestamp, or `None` if the lease is open or gone.

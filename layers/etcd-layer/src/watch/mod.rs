@@ -22,7 +22,7 @@ use util_core::memory::{Charge, MemoryQuota};
 use self::watcher::Update;
 use crate::keys::Span;
 use crate::revision::timestamp;
-use crate::{Error, Layer, REQUEST_BYTES_MAX, Result};
+use crate::{Access, Error, Layer, REQUEST_BYTES_MAX, Result};
 
 /// The id in a response that concerns no single watcher.
 const NO_WATCHER: i64 = -1;
@@ -181,6 +181,9 @@ impl<E: Environment> WatchStream<E> {
     fn create(&mut self, mut request: WatchCreateRequest, now: Timestamp) -> Result<i64, String> {
         if request.key.is_empty() {
             request.key = "\0".into();
+        }
+        if let Err(error) = self.layer.scope.check(Access::Read, &request.key, &request.range_end) {
+            return Err(format!("rpc error: code = PermissionDenied desc = {error}"));
         }
         if request.start_revision < 0 {
             return Err(Error::Compacted.to_string());

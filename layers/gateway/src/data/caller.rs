@@ -1,4 +1,4 @@
-//! The identity of a client, and its quota.
+//! The identity of a client, the keys that it may use, and its quota.
 //!
 //! A store gives each connection a quota. That would not suffice here, because an application can open more connections.
 //! Without TLS, clients have no identity, and so the limits are not divided.
@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::http::StatusCode;
+use bytes::Bytes;
+use etcd_layer::{Access, Scope};
 use parking_lot::Mutex;
 use security::Identity;
 use server_common::limiter::{ConnectionQuota, Limiter, Permit};
@@ -43,13 +46,39 @@ impl Callers {
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) identity: Option<Arc<Identity>>,
+    pub(crate) scope: Scope,
     pub(crate) quota: Option<Arc<ConnectionQuota>>,
     limiter: Arc<Limiter>,
 }
 
 impl Caller {
     pub(crate) fn new(limiter: Arc<Limiter>, identity: Option<Arc<Identity>>) -> Self {
-        Caller { quota: identity.is_some().then(Arc::default), identity, limiter }
+        let prefix = identity.as_deref().and_then(Identity::prefix);
+        let scope = prefix.map_or_else(Scope::default, |prefix| {
+            let access = if prefix.may_write { Access::Write } else { Access::Read };
+            Scope::new(prefix.text.clone().into(), access)
+        });
+        Caller { quota: identity.is_some().then(Arc::default), identity, scope, limiter }
+    }
+
+    /// Returns a key if the caller may use it.
+    pub(crate) fn key(&self, access: Access, key: Bytes) -> Result<Bytes, Problem> {
+        if self.scope.has_key(access, &key) { Ok(key) } else { Err(self.denied()) }
+    }
+
+    /// Fails unless the caller may read a whole range.
+    pub(crate) fn check_range(&self, start: &[u8], end: &[u8]) -> Result<(), Problem> {
+        if self.scope.has_range(Access::Read, start, end) { Ok(()) } else { Err(self.denied()) }
+    }
+
+    fn denied(&self) -> Problem {
+        let prefix = self.scope.prefix();
+        let verb = if self.scope.has_key(Access::Write, prefix) { "use" } else { "read" };
+        let detail = format!(
+            "the token may only {verb} the keys with the prefix \"{}\"",
+            prefix.escape_ascii()
+        );
+        Problem::new(StatusCode::FORBIDDEN, "not-permitted", detail)
     }
 
     /// Gives one small request a quota of its own. The limiter guarantees every quota a little, so the request gets through.

@@ -9,6 +9,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName};
 use axum::http::{StatusCode, Uri};
 use axum::response::{AppendHeaders, IntoResponse, Response};
+use etcd_layer::Access;
 use tinykv_client::{Atomic, Entry, Raw, Swap, Timestamp};
 
 use super::Api;
@@ -44,31 +45,41 @@ struct Target {
 }
 
 impl Target {
-    fn read(uri: &Uri) -> Result<Self, Problem> {
+    fn read(api: &Api, uri: &Uri) -> Result<Self, Problem> {
         let (kind, rest) = match uri.path().strip_prefix("/v1/raw") {
             Some(rest) => (Keys::Raw, rest),
             None => (Keys::Transactional, &uri.path()["/v1/keys".len()..]),
         };
         let mut parameters = Parameters::read(uri.query())?;
-        let key = key(rest, &mut parameters)?;
+        let key = key(api, rest, &mut parameters)?;
         Ok(Target { kind, key, parameters })
     }
 }
 
-/// Returns the key of a request: the rest of its path, or its parameter.
-pub(crate) fn key(rest: &str, parameters: &mut Parameters) -> Result<Option<Bytes>, Problem> {
-    match rest.strip_prefix('/') {
-        Some(rest) => Ok(Some(percent_decode(rest)?.into())),
-        None => parameters.take_key("key"),
-    }
+/// Returns the key of a request, if the caller may read it: the rest of the path, or the parameter.
+pub(crate) fn key(
+    api: &Api,
+    rest: &str,
+    parameters: &mut Parameters,
+) -> Result<Option<Bytes>, Problem> {
+    let key = match rest.strip_prefix('/') {
+        Some(rest) => Some(percent_decode(rest)?.into()),
+        None => parameters.take_key("key")?,
+    };
+    key.map(|key| api.caller.key(Access::Read, key)).transpose()
 }
 
 /// Returns the key of a write, which has no further parameters.
-pub(crate) fn written(key: Option<Bytes>, parameters: Parameters) -> Result<Bytes, Problem> {
+pub(crate) fn written(
+    api: &Api,
+    key: Option<Bytes>,
+    parameters: Parameters,
+) -> Result<Bytes, Problem> {
     parameters.finish()?;
-    key.ok_or_else(|| {
+    let key = key.ok_or_else(|| {
         Problem::invalid("name the key in the path, or in the parameter key or key_base64")
-    })
+    })?;
+    api.caller.key(Access::Write, key)
 }
 
 /// Returns the error for a key that does not exist.
@@ -79,7 +90,7 @@ pub(crate) fn missing() -> Problem {
 
 /// Returns the value of a key. Without a key, returns a list.
 pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let Target { kind, key, mut parameters } = Target::read(&uri)?;
+    let Target { kind, key, mut parameters } = Target::read(&api, &uri)?;
     let request = api.start()?;
     let Some(key) = key else {
         let source = match kind {
@@ -125,10 +136,10 @@ pub(crate) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let Target { kind, key, mut parameters } = Target::read(&uri)?;
+    let Target { kind, key, mut parameters } = Target::read(&api, &uri)?;
     let ttl = if matches!(kind, Keys::Raw) { parameters.take_number("ttl")? } else { None };
     let raw = api.client.raw().with_ttl(Duration::from_secs(ttl.unwrap_or(0)));
-    let key = written(key, parameters)?;
+    let key = written(&api, key, parameters)?;
     let (_request, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     let condition = Condition::of_write(&headers)?;
     let tag = match kind {
@@ -150,8 +161,8 @@ pub(crate) async fn put(
 
 /// Deletes a key, which need not exist.
 pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<StatusCode, Problem> {
-    let Target { kind, key, parameters } = Target::read(&uri)?;
-    let key = written(key, parameters)?;
+    let Target { kind, key, parameters } = Target::read(&api, &uri)?;
+    let key = written(&api, key, parameters)?;
     let _request = api.start()?;
     match kind {
         Keys::Raw => api.client.raw().delete(key).await?,

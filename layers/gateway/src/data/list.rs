@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 use axum::body::Bytes;
 use axum::response::Response;
 use codec::text::encode_base64;
+use etcd_layer::Access;
 use proto::region::ends_within;
 use serde::Serialize;
 use tinykv_client::KeyRange;
 use tinykv_client::{Client, Direction, Entry, Raw, Timestamp, Transaction};
 use utoipa::ToSchema;
 
+use super::caller::Caller;
 use super::request::ActiveRequest;
 use super::text::{self, Listed, Parameters};
 use super::{Api, json};
@@ -75,12 +77,16 @@ impl Rest {
 }
 
 /// Takes the parameters `prefix`, `start` and `end`, and returns the range that all of them allow.
-pub(super) fn take_range(parameters: &mut Parameters) -> Result<(Bytes, Bytes), Problem> {
+pub(super) fn take_range(
+    caller: &Caller,
+    parameters: &mut Parameters,
+) -> Result<(Bytes, Bytes), Problem> {
     let mut take = |name| parameters.take_key(name).map(Option::unwrap_or_default);
     let prefix = take("prefix")?;
-    let start = take("start")?;
+    let start = take("start")?.max(prefix.clone());
     let end = first_end(take("end")?, KeyRange::prefix(&prefix).end);
-    Ok((start.max(prefix), end))
+    caller.check_range(&start, &end)?;
+    Ok((start, end))
 }
 
 /// Returns the smaller end of two ranges.
@@ -162,7 +168,7 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     let mut keys = BTreeSet::new();
     while let Some(key) = parameters.take_key("keys")? {
-        keys.insert(key);
+        keys.insert(api.caller.key(Access::Read, key)?);
         if keys.len() > LIMIT_MAX {
             return Err(Problem::invalid(format!("a list names at most {LIMIT_MAX} keys")));
         }
@@ -174,7 +180,7 @@ pub(crate) async fn get(
         return json(request, &Page { at: at.map(|at| at.to_string()), pairs, ..Page::default() });
     }
     if parameters.take_flag("count")? {
-        let (start, end) = take_range(&mut parameters)?;
+        let (start, end) = take_range(&api.caller, &mut parameters)?;
         let at = source.timestamp(api, parameters).await?;
         let count = Some(source.count(at.unwrap_or_default(), KeyRange { start, end }).await?);
         return json(request, &Page { at: at.map(|at| at.to_string()), count, ..Page::default() });
@@ -189,6 +195,7 @@ pub(crate) async fn get(
         // The range and the timestamp are in the cursor.
         parameters.finish()?;
         let rest = Rest::from_cursor(&cursor)?;
+        api.caller.check_range(&rest.start, &rest.end)?;
         if has_timestamp != (rest.at > Timestamp::default()) {
             let detail = "the cursor is of another kind of list; begin this list again";
             return Err(Problem::invalid(detail));
@@ -198,7 +205,7 @@ pub(crate) async fn get(
         }
         rest
     } else {
-        let (start, end) = take_range(&mut parameters)?;
+        let (start, end) = take_range(&api.caller, &mut parameters)?;
         let is_reverse = parameters.take_flag("reverse")?;
         let direction = if is_reverse { Direction::Reverse } else { Direction::Forward };
         let at = source.timestamp(api, parameters).await?.unwrap_or_default();

@@ -289,7 +289,7 @@ impl Target {
     fn read(api: &Api, uri: &Uri) -> Result<Self, Problem> {
         let (id, rest) = split(api, uri)?;
         let mut parameters = Parameters::read(uri.query())?;
-        let key = key(rest.strip_prefix("keys").unwrap_or_default(), &mut parameters)?;
+        let key = key(api, rest.strip_prefix("keys").unwrap_or_default(), &mut parameters)?;
         let slot = api.sessions.touch(&id).ok_or_else(|| api.sessions.reject(&id))?;
         Ok(Target { id, slot, key, parameters })
     }
@@ -319,7 +319,7 @@ pub(crate) async fn put(
     body: Body,
 ) -> Result<StatusCode, Problem> {
     let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
-    let key = written(key, parameters)?;
+    let key = written(&api, key, parameters)?;
     let condition = Condition::of_write(&headers)?;
     let (_request, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     // Receiving the body may have used up the idle timeout.
@@ -336,7 +336,7 @@ pub(crate) async fn put(
 /// Deletes a key at the commit.
 pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<StatusCode, Problem> {
     let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
-    let key = keep(&api.caller, written(key, parameters)?)?;
+    let key = keep(&api.caller, written(&api, key, parameters)?)?;
     let condition = Condition::of_write(&headers)?;
     let mut slot = slot.lock().await;
     let txn = slot.as_mut().ok_or_else(|| api.sessions.reject(&id))?;

@@ -16,6 +16,7 @@ use std::marker::PhantomData;
 
 use axum::body::{Body, Bytes};
 use axum::response::Response;
+use etcd_layer::Access;
 use proto::atomic::ENTRIES_MAX;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, SeqAccess, Visitor};
@@ -23,6 +24,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use tinykv_client::{Atomic, Executed, Timestamp};
 use utoipa::ToSchema;
 
+use super::caller::Caller;
 use super::text::{Listed, Pair, decode};
 use super::{Api, json, written_json};
 use crate::problem::Problem;
@@ -179,8 +181,8 @@ impl Entry {
     }
 }
 
-fn condition(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
-    let (key, Members { value, exists, version, by }) = entry.read()?;
+fn condition(atomic: Atomic, (key, members): (Bytes, Members)) -> Result<Atomic, Problem> {
+    let Members { value, exists, version, by } = members;
     match (value, exists, version, by) {
         (Some(value), None, None, None) => Ok(atomic.if_value(key, value)),
         (None, Some(true), None, None) => Ok(atomic.if_exists(key)),
@@ -194,34 +196,37 @@ fn condition(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
     }
 }
 
-fn put(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
-    let (key, mut members) = entry.read()?;
+fn put(atomic: Atomic, (key, mut members): (Bytes, Members)) -> Result<Atomic, Problem> {
     let value = members.value.take().filter(|_| members == Members::default());
     Ok(atomic.put(key, value.ok_or_else(|| Problem::invalid("a put has a key and a value"))?))
 }
 
-fn delete(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
-    let (key, members) = entry.read()?;
+fn delete(atomic: Atomic, (key, members): (Bytes, Members)) -> Result<Atomic, Problem> {
     if members != Members::default() {
         return Err(Problem::invalid("a delete has only a key"));
     }
     Ok(atomic.delete(key))
 }
 
-fn add(atomic: Atomic, entry: Entry) -> Result<Atomic, Problem> {
-    let (key, mut members) = entry.read()?;
+fn add(atomic: Atomic, (key, mut members): (Bytes, Members)) -> Result<Atomic, Problem> {
     let by = members.by.take().filter(|_| members == Members::default());
     Ok(atomic.add(key, by.ok_or_else(|| Problem::invalid("an add has a key and by"))?))
 }
 
 /// Reads a body. The client checks the rest.
-fn read(body: &[u8]) -> Result<Atomic, Problem> {
+fn read(caller: &Caller, body: &[u8]) -> Result<Atomic, Problem> {
     let Object(text) = serde_json::from_slice::<Object<Text>>(body)
         .map_err(|error| Problem::invalid(format!("the body is not a transaction: {error}")))?;
-    let atomic = text.r#if.0.into_iter().try_fold(Atomic::new(), condition)?;
-    let atomic = text.put.0.into_iter().try_fold(atomic, put)?;
-    let atomic = text.delete.0.into_iter().try_fold(atomic, delete)?;
-    text.add.0.into_iter().try_fold(atomic, add)
+    let extend = |atomic, entries: Entries, access, add: fn(_, _) -> _| {
+        entries.0.into_iter().try_fold(atomic, |atomic, entry| -> Result<Atomic, Problem> {
+            let (key, members) = entry.read()?;
+            add(atomic, (caller.key(access, key)?, members))
+        })
+    };
+    let atomic = extend(Atomic::new(), text.r#if, Access::Read, condition)?;
+    let atomic = extend(atomic, text.put, Access::Write, put)?;
+    let atomic = extend(atomic, text.delete, Access::Write, delete)?;
+    extend(atomic, text.add, Access::Write, add)
 }
 
 /// The result of a transaction.
@@ -253,7 +258,8 @@ enum Found {
 /// Runs a transaction.
 pub(crate) async fn post(api: Api, body: Body) -> Result<Response, Problem> {
     let (request, body) = api.receive(body, BODY_BYTES_MAX).await?;
-    let Executed { failed, version, sums, .. } = api.client.atomic(read(&body)?).await?;
+    let Executed { failed, version, sums, .. } =
+        api.client.atomic(read(&api.caller, &body)?).await?;
     if let Some((key, entry)) = failed {
         let missing = Found::Missing(Pair { key, value: None });
         let found = entry.map_or(missing, |entry| Found::Present(entry.into()));
@@ -266,7 +272,13 @@ pub(crate) async fn post(api: Api, body: Body) -> Result<Response, Problem> {
 
 #[cfg(test)]
 mod tests {
+    use server_common::limiter::Limiter;
+
     use super::*;
+
+    fn read(body: &[u8]) -> Result<Atomic, Problem> {
+        super::read(&Caller::new(Limiter::new(1, 1), None), body)
+    }
 
     #[test]
     fn a_transaction_is_read_in_both_forms() {

@@ -40,7 +40,7 @@ type Pieces = Box<dyn Iterator<Item = Vec<u8>> + Send>;
 /// Starts a watch. An error before the first event is the response; a later one is the last event.
 pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let mut parameters = Parameters::read(uri.query())?;
-    let (start, end) = take_range(&mut parameters)?;
+    let (start, end) = take_range(&api.caller, &mut parameters)?;
     let mut since = parameters.take_number("since")?;
     let with_previous = parameters.take_flag("previous")?;
     parameters.finish()?;

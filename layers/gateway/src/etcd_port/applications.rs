@@ -23,7 +23,7 @@ impl Applications {
         };
         let identity = request.get::<Arc<Identity>>().cloned().or_else(of_certificate);
         let (caller, client) = self.callers.of(identity);
-        request.insert(self.layer.for_application(client));
+        request.insert(self.layer.for_application(client, caller.scope.clone()));
         if let Some(quota) = &caller.quota {
             request.insert(Arc::clone(quota));
         }

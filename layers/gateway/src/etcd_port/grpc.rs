@@ -8,6 +8,7 @@ use etcd_layer::{Layer, REQUEST_BYTES_MAX};
 use futures_util::FutureExt as _;
 use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, select};
 use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::auth_server::{Auth, AuthServer};
 use proto::etcdserverpb::cluster_server::{Cluster, ClusterServer};
 use proto::etcdserverpb::kv_server::{Kv, KvServer};
 use proto::etcdserverpb::lease_server::{Lease, LeaseServer};
@@ -16,6 +17,7 @@ use proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use proto::v3electionpb::election_server::{Election, ElectionServer};
 use proto::v3lockpb::lock_server::{Lock, LockServer};
 use proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use security::{Class, Peer, Security};
 use server_common::limiter::{Limiter, Permit, RpcLimits, unbuffered};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -40,6 +42,10 @@ const RENEWALS_MAX: usize = 128;
 /// A slower renewal ends its stream, so that the client tries another gateway in time.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Maximum number of concurrent sign-ins, and their memory.
+const LOGINS_MAX: usize = 1024;
+const LOGIN_BYTES_MAX: usize = 16 << 20;
+
 const LIMITS: RpcLimits = RpcLimits {
     streams: &LONG,
     vital: &[KEEP_ALIVE],
@@ -55,6 +61,7 @@ type Responses<T> = BoxStream<'static, Result<T, Status>>;
 /// The state of the handlers.
 #[derive(Clone)]
 pub(super) struct Service {
+    security: Security,
     urls: Vec<String>,
     stopping: Stopping,
     durations: Labelled<Latency>,
@@ -62,10 +69,15 @@ pub(super) struct Service {
 }
 
 impl Service {
-    pub(super) fn new(urls: Vec<String>, stopping: Stopping, registry: &Registry) -> Self {
+    pub(super) fn new(
+        security: Security,
+        urls: Vec<String>,
+        stopping: Stopping,
+        registry: &Registry,
+    ) -> Self {
         let durations = registry.latency_by("etcd_request", "Duration of etcd's requests", "rpc");
         let failures = registry.family("etcd_failures", Unit::Count, "Requests that failed", "rpc");
-        Service { urls, stopping, durations, failures }
+        Service { security, urls, stopping, durations, failures }
     }
 
     /// Returns all services, with their limits.
@@ -83,6 +95,11 @@ impl Service {
             .add_service(LIMITS.apply(ElectionServer::from_arc(it()), limiter))
             .add_service(LIMITS.apply(ClusterServer::from_arc(it()), limiter))
             .add_service(LIMITS.apply(MaintenanceServer::from_arc(it()), limiter))
+            // Anybody may call it, so it takes nothing from the limits of the applications.
+            .add_service(
+                LIMITS
+                    .apply(AuthServer::from_arc(it()), &Limiter::new(LOGINS_MAX, LOGIN_BYTES_MAX)),
+            )
             .prepare()
     }
 
@@ -304,6 +321,29 @@ impl Election for Service {
         request: Request<election::ResignRequest>,
     ) -> Reply<election::ResignResponse> {
         self.respond("Resign", layer(&request).resign(request.into_inner())).await
+    }
+}
+
+#[tonic::async_trait]
+impl Auth for Service {
+    /// The password is one of our tokens, and the client gets it back. The name does not matter.
+    async fn authenticate(
+        &self,
+        request: Request<pb::AuthenticateRequest>,
+    ) -> Reply<pb::AuthenticateResponse> {
+        let identity = request.extensions().get::<Peer>().and_then(Peer::identity);
+        if identity.is_some_and(|identity| identity.may(Class::Keys)) {
+            // After this error, etcd's clients continue without a token.
+            return Err(Status::failed_precondition("etcdserver: authentication is not enabled"));
+        }
+        let header = Some(layer(&request).header_of(0));
+        let token = request.into_inner().password;
+        if self.security.owner_of(&token).is_none() {
+            return Err(Status::invalid_argument(
+                "etcdserver: authentication failed, invalid user ID or password",
+            ));
+        }
+        Ok(Response::new(pb::AuthenticateResponse { header, token }))
     }
 }
 

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use super::applications::Applications;
-use super::rpcs::{KEEP_ALIVE, SERVED, rejection};
+use super::rpcs::{AUTHENTICATE, KEEP_ALIVE, SERVED, rejection};
 use super::status::too_many_requests;
 use crate::data::caller::Caller;
 use crate::data::request::{ActiveRequest, keep};
@@ -75,7 +75,7 @@ pub(super) fn routes(services: &Routes, applications: &Applications) -> Router {
 async fn handle(State(rpc): State<Rpc>, mut extensions: Extensions, body: Body) -> Response {
     let mut caller = rpc.applications.identify(&mut extensions);
     let mut bytes_max = BODY_BYTES_MAX;
-    if rpc.path == KEEP_ALIVE {
+    if [KEEP_ALIVE, AUTHENTICATE].contains(&rpc.path) {
         bytes_max = EXEMPT_BYTES_MAX;
         extensions.insert(caller.exempt());
     }

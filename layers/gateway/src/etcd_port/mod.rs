@@ -85,7 +85,8 @@ pub async fn serve_etcd(
         }
     }
     let registry = Registry::new("tinygateway");
-    let services = Service::new(urls, stopping.clone(), &registry).routes(&limiter);
+    let services =
+        Service::new(security.clone(), urls, stopping.clone(), &registry).routes(&limiter);
 
     let tokens = Tokens::new(security.clone());
     let guarding = Guard::new(address, tokens, stopping.clone(), logger.clone());
@@ -99,7 +100,11 @@ pub async fn serve_etcd(
         .layer(peer_layer())
         .layer(security::Guard::new(security, logger.clone()).with_classes(rpcs::class))
         .layer(MapRequestLayer::new(move |mut request: Request<Watched<Body>>| {
-            applications.identify(request.extensions_mut());
+            let mut caller = applications.identify(request.extensions_mut());
+            // All clients that have not signed in yet would otherwise share one quota.
+            if request.uri().path() == rpcs::AUTHENTICATE {
+                request.extensions_mut().insert(caller.exempt());
+            }
             request
         }))
         .add_routes(services)

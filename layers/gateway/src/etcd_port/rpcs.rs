@@ -2,10 +2,12 @@
 
 use security::Class;
 
+pub(super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Each RPC that is served, with its paths under `/v3/` in the JSON form.
-pub(super) const SERVED: [(&str, &[&str]); 21] = [
+pub(super) const SERVED: [(&str, &[&str]); 22] = [
+    (AUTHENTICATE, &["auth/authenticate"]),
     ("/etcdserverpb.KV/Range", &["kv/range"]),
     ("/etcdserverpb.KV/Put", &["kv/put"]),
     ("/etcdserverpb.KV/DeleteRange", &["kv/deleterange"]),
@@ -42,7 +44,8 @@ pub(super) const NO_MEMBERS: &str =
     "tinykv: members cannot be changed; start more gateways, and add stores with tinykv-server";
 pub(super) const NO_DEFRAGMENT: &str =
     "tinykv: Defragment is not supported, and not needed: the stores free space by themselves";
-const NO_AUTH: &str = "tinykv: Auth is not supported; use certificates, see tinykv-ctl cert";
+const NO_AUTH: &str =
+    "tinykv: there are no users and roles; use certificates or tokens, see tinykv-ctl token";
 const NO_SNAPSHOT: &str = "tinykv: Snapshot is not supported; use tinykv-ctl backup";
 const NO_SUCH_RPC: &str = "tinykv: this part of etcd's API is not supported";
 
@@ -51,8 +54,11 @@ pub(super) fn class(path: &str) -> Result<Class, &'static str> {
     if !SERVED.iter().any(|(served, _)| *served == path) {
         return Err(rejection(path));
     }
+    if path == AUTHENTICATE {
+        return Ok(Class::Login);
+    }
     let shows_no_data = path.contains(".Cluster/") || path.contains(".Maintenance/");
-    Ok(if shows_no_data { Class::Status } else { Class::Data })
+    Ok(if shows_no_data { Class::Gateways } else { Class::Keys })
 }
 
 /// Returns why a path of gRPC or of the JSON form is not served.

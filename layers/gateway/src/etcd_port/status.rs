@@ -31,6 +31,7 @@ fn code(error: &Error) -> Code {
         Error::Compacted | Error::OutdatedRevision | Error::FutureRevision | Error::TtlTooLarge => {
             Code::OutOfRange
         }
+        Error::PermissionDenied => Code::PermissionDenied,
         Error::LeaseNotFound => Code::NotFound,
         Error::SessionExpired | Error::NotLeader | Error::NoLeader | Error::LeaderMissing => {
             Code::Unknown
