@@ -9,7 +9,7 @@
 //! | the next part of a body | set by the handler that reads the body |
 //! | the client to read a response | 30 seconds without progress |
 //!
-//! A streaming response must send a chunk at least every 60 seconds.
+//! A streaming response may be silent for any time. The keepalives of TCP find out if its client has vanished.
 //!
 //! Without these deadlines, idle clients could take all connections. The streams of HTTP/2 would need deadlines of
 //! their own, so these ports do not speak HTTP/2.
@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::uri::Authority;
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -120,9 +121,12 @@ async fn serve_connection(connection: Connection, routes: Router, stopping: Stop
         let in_progress = in_progress.upgrade();
         let routes = routes.clone();
         async move {
-            let response = routes.oneshot(request).await;
-            drop(in_progress);
-            response
+            // The request is in progress until its response has ended.
+            let hold = move |error| {
+                let _ = &in_progress;
+                error
+            };
+            routes.oneshot(request).await.map(|response| response.map(|body| body.map_err(hold)))
         }
     });
     let mut builder = http1::Builder::new();

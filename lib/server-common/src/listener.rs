@@ -17,6 +17,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use security::{Accepted, Acceptor};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -109,6 +110,10 @@ struct Socket {
     pause: Option<Pin<Box<Sleep>>>,
 }
 
+/// Finds clients that have vanished during a silent response, which HTTP/1.1 cannot do.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10));
+
 impl Socket {
     fn poll_accept(&mut self, context: &mut Context<'_>) -> Poll<Connection> {
         if let Some(pause) = &mut self.pause {
@@ -122,6 +127,8 @@ impl Socket {
         }
         match ready!(self.inner.poll_accept(context)) {
             Ok((stream, address)) => {
+                // This fails only if the connection has ended.
+                let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
                 if let Some(permit) = self.limiter.acquire_connection(address.ip()) {
                     return Poll::Ready((self.acceptor.accept(stream, address), permit));
                 }

@@ -46,6 +46,9 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 const LOGINS_MAX: usize = 1024;
 const LOGIN_BYTES_MAX: usize = 16 << 20;
 
+/// The size of the database in a status. A gateway has no data of its own, but `etcdctl` divides by this number.
+const NOMINAL_SIZE: i64 = 1;
+
 const LIMITS: RpcLimits = RpcLimits {
     streams: &LONG,
     vital: &[KEEP_ALIVE],
@@ -356,6 +359,8 @@ impl Cluster for Service {
         let member = |url: &String| pb::Member {
             id: member_id(url),
             name: url.clone(),
+            // Gateways have no peers, but some clients expect a URL.
+            peer_urls: vec![url.clone()],
             client_urls: vec![url.clone()],
             ..pb::Member::default()
         };
@@ -398,6 +403,8 @@ impl Maintenance for Service {
         Ok(Response::new(pb::StatusResponse {
             header: Some(header),
             version: VERSION.to_owned(),
+            db_size: NOMINAL_SIZE,
+            db_size_in_use: NOMINAL_SIZE,
             leader: header.member_id,
             raft_term: header.raft_term,
             ..pb::StatusResponse::default()

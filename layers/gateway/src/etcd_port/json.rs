@@ -1,7 +1,6 @@
 //! The JSON form of etcd's API. It is derived from the descriptors of the messages, and calls the gRPC services in this process.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -21,7 +20,6 @@ use prost_reflect::{
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
 use server_common::limiter::{PREFIX_BYTES, encode_message};
-use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
@@ -40,9 +38,6 @@ const EXEMPT_BYTES_MAX: usize = 8 << 10;
 
 /// Maximum number of messages in the body of a streaming RPC.
 const MESSAGES_MAX: usize = 128;
-
-/// An idle stream gets an empty line this often, or its connection would be closed.
-const HEARTBEAT: Duration = Duration::from_secs(30);
 
 /// What the handler of one RPC needs.
 #[derive(Clone)]
@@ -70,6 +65,18 @@ pub(super) fn routes(services: &Routes, applications: &Applications) -> Router {
     router.fallback(async |request: Request| {
         failure(&Status::unimplemented(rejection(request.uri().path())))
     })
+}
+
+/// Serves the paths of older versions of etcd, too. This comes before the guard, which so sees only the current paths.
+pub(super) fn with_old_paths(routes: Router) -> Router {
+    let rewrite = |mut request: Request| {
+        let rest = request.uri().path().strip_prefix("/v3beta/");
+        if let Some(Ok(uri)) = rest.map(|rest| format!("/v3/{rest}").parse()) {
+            *request.uri_mut() = uri;
+        }
+        request
+    };
+    Router::new().fallback_service(routes.with_state(()).map_request(rewrite))
 }
 
 async fn handle(State(rpc): State<Rpc>, mut extensions: Extensions, body: Body) -> Response {
@@ -183,10 +190,7 @@ impl Responses {
     /// Returns the next line of a stream, and the state unless that line is the last.
     async fn next_line(state: Option<Self>) -> Option<(Bytes, Option<Self>)> {
         let mut responses = state?;
-        let Ok(next) = timeout(HEARTBEAT, responses.message()).await else {
-            return Some(("\n".into(), Some(responses)));
-        };
-        let line = next.transpose()?.and_then(|response| {
+        let line = responses.message().await.transpose()?.and_then(|response| {
             // Patroni ignores that its watcher is canceled, and would never see a new leader.
             let canceled = response.get_field_by_name("canceled").and_then(|it| it.as_bool());
             Ok((responses.encode(b"{\"result\":", &response, b"}\n")?, canceled == Some(true)))

@@ -109,7 +109,8 @@ pub async fn serve_etcd(
         }))
         .add_routes(services)
         .serve_with_incoming_shutdown(Incoming::from(for_grpc), stopping.asked());
-    let http = http::serve(for_http, routes, Mode::KeepAlive, stopping.clone());
+    let http =
+        http::serve(for_http, json::with_old_paths(routes), Mode::KeepAlive, stopping.clone());
     let late = async {
         tokio::select! {
             never = accepting => match never {},
