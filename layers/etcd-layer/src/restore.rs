@@ -32,6 +32,11 @@ fn has_lease(key: &Bytes, record: &Bytes) -> bool {
         && keys::decode(key, record.clone(), Timestamp::ZERO).is_ok_and(|pair| pair.lease != 0)
 }
 
+/// Returns etcd's key if a pair is dropped because it has a lease.
+pub fn dropped(key: &Bytes, value: &Bytes) -> Option<Bytes> {
+    has_lease(key, value).then(|| keys::key_of_record(key))
+}
+
 /// Writes any key of a backup, or deletes it if it has no value. The transaction must be able to write reserved keys.
 pub async fn write(txn: &mut Transaction, key: &Bytes, value: Option<&Bytes>) -> Result<()> {
     match (classify(key, value), value) {

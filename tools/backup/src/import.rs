@@ -41,7 +41,8 @@ pub async fn import(
         let (batch, end) = lines.next_batch();
         written += batch.lines;
         let write = async {
-            target.write(Change::Put, batch.pairs.into_iter().collect()).await?;
+            let notice = target.write(Change::Put, batch.pairs.into_iter().collect()).await?;
+            notice.into_iter().for_each(&mut *progress);
             target.write(Change::RawPut, batch.raw.into_iter().collect()).await
         };
         write.await.map_err(|error| match error {

@@ -118,7 +118,10 @@ impl Files {
             }
             let Some(done) = running.join_next().await else { break };
             match finished(done) {
-                (index, Ok(())) => drop(self.ahead.insert(first + index)),
+                (index, Ok(notice)) => {
+                    self.ahead.insert(first + index);
+                    notice.into_iter().for_each(&mut *progress);
+                }
                 (_, Err(Error::Corrupt(corrupt))) if self.options.skip_corrupt => {
                     self.missing.push(*corrupt);
                 }
@@ -150,7 +153,11 @@ impl Files {
 }
 
 /// Restores a file, after it has been verified.
-async fn restore_file(target: Target, location: Location, file: DataFile) -> Result<()> {
+async fn restore_file(
+    target: Target,
+    location: Location,
+    file: DataFile,
+) -> Result<Option<Report>> {
     let change = match (file.is_raw, file.is_deleted) {
         (true, _) => Change::RawPut,
         (false, false) => Change::Put,

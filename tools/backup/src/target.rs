@@ -6,10 +6,10 @@ use etcd_layer::restore;
 use tinykv_client::{Client, RESERVED_PREFIX, batch_len};
 use tokio::task::JoinSet;
 
-use crate::Result;
 use crate::data_file::Pair;
 use crate::marker::{self, Marker};
 use crate::save::finished;
+use crate::{Report, Result};
 
 /// The number of batches that are written concurrently. Stores receive one while they ingest the other.
 const BATCHES: usize = 2;
@@ -36,8 +36,9 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Writes pairs whose keys ascend.
-    pub(crate) async fn write(&self, change: Change, pairs: Vec<Pair>) -> Result<()> {
+    /// Writes pairs whose keys ascend. Returns a notice if some of them are dropped.
+    pub(crate) async fn write(&self, change: Change, pairs: Vec<Pair>) -> Result<Option<Report>> {
+        let notice = if change == Change::Put { describe_dropped(&pairs) } else { None };
         let has_etcd_keys = change != Change::RawPut
             && pairs.iter().any(|(key, _)| key.starts_with(RESERVED_PREFIX));
         self.write_batches(change, pairs).await?;
@@ -48,7 +49,7 @@ impl Target {
             }
             attempts += 1;
         }
-        Ok(())
+        Ok(notice)
     }
 
     async fn write_batches(&self, change: Change, pairs: Vec<Pair>) -> Result<()> {
@@ -111,6 +112,14 @@ impl Target {
         }
         Ok(())
     }
+}
+
+fn describe_dropped(pairs: &[Pair]) -> Option<Report> {
+    let dropped = pairs.iter().filter_map(|(key, value)| restore::dropped(key, value));
+    let lines: Vec<_> = dropped
+        .map(|key| format!("dropped, because it has a lease of etcd's API: {}", key.escape_ascii()))
+        .collect();
+    (!lines.is_empty()).then(|| Report::Notice(lines.join("\n")))
 }
 
 /// Returns whether to retry a write. Writes are idempotent, so an unknown outcome does not matter.

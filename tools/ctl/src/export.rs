@@ -106,7 +106,7 @@ pub(crate) async fn read(
 fn on_terminal(progress: Progress<'_>) -> impl FnMut(Report) + Send {
     let is_terminal = io::stderr().is_terminal();
     move |line| {
-        if is_terminal {
+        if is_terminal || matches!(line, Report::Notice(_)) {
             progress(line);
         }
     }
