@@ -1,6 +1,7 @@
 //! Locks and elections. The *candidates* are the keys under a name, and the one that was created first wins.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -29,6 +30,8 @@ use crate::{Access, Error, Layer, Result, STALL_TIMEOUT};
 
 /// The TTL of the lease that a request without one gets, as in etcd.
 const DEFAULT_TTL: i64 = 60;
+
+const WITHDRAWAL_RETRY: Duration = Duration::from_secs(1);
 
 impl<E: Environment> Layer<E> {
     /// Responds when the lease holds a lock.
@@ -66,8 +69,10 @@ impl<E: Environment> Layer<E> {
             let result = result.map(|header| CampaignResponse { header, leader: Some(candidate) });
             let is_delivered = sender.send(result).is_ok() && acknowledged.await.is_ok();
             if let Some(withdrawal) = withdrawal.filter(|_| !(has_won && is_delivered)) {
-                // After an error, the key ends with its lease.
-                let _ = layer.commit(&withdrawal, UNLIMITED).await;
+                // The client may keep its lease alive through another gateway, so the key would block the lock for ever.
+                while let Err(Error::Unavailable(_)) = layer.commit(&withdrawal, UNLIMITED).await {
+                    layer.client.sleep(WITHDRAWAL_RETRY).await;
+                }
             }
         });
         let result = receiver.await.unwrap_or(Err(Error::SessionExpired));

@@ -17,7 +17,7 @@ use proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Environment, Timestamp};
 
-use crate::{Access, Error, Layer, Result, keys};
+use crate::{Error, Layer, Result, keys};
 
 /// The start of 2024, in milliseconds since 1970. Revisions stay below 2⁵³ until 2093.
 pub const EPOCH_MS: u64 = 1_704_067_200_000;
@@ -73,7 +73,7 @@ fn parse_floor(value: &[u8]) -> Result<Timestamp> {
 impl<E: Environment> Layer<E> {
     /// Rejects reads before a revision from now on. Only GC frees their space.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse> {
-        self.scope.check(Access::Write, b"\0", b"\0")?;
+        self.scope.check_unlimited()?;
         if request.revision < 0 {
             return Err(Error::Compacted);
         }

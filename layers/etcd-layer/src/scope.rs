@@ -72,6 +72,10 @@ impl Scope {
         })
     }
 
+    pub(crate) fn check_unlimited(&self) -> Result<()> {
+        require(self.has_range(Access::Write, b"", b""))
+    }
+
     /// Checks the use of a lease that was granted in the scope with the prefix `owner`.
     pub(crate) fn check_lease(&self, owner: &[u8]) -> Result<()> {
         require(

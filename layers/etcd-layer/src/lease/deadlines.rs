@@ -14,7 +14,8 @@ const GRACE: Duration = Duration::from_millis(500);
 /// The timeout of an attempt to revoke a lease, and the pause after a failed one. Both double with each failure, so that a
 /// large lease gets the time that it needs, and a blocked one leaves time to the others.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
-const PATIENCE_MAX: Duration = Duration::from_mins(2);
+const PATIENCE_MAX: Duration = Duration::from_hours(1);
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 
 /// The last renewal of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +68,8 @@ impl Deadlines {
         if !self.is_known(renewal) {
             // The current step may have begun before the renewal.
             let left = STEP_MAX + (renewal.ttl + GRACE).saturating_sub(waited);
+            // Whoever has closed a lease is probably still revoking it.
+            let left = if renewal.ttl.is_zero() { PATIENCE_MIN } else { left };
             self.schedule(renewal, left, PATIENCE_MIN);
         }
     }
@@ -110,7 +113,7 @@ impl Deadlines {
     pub(super) fn retry(&mut self, renewal: Renewal) {
         if self.is_known(renewal) {
             let patience = self.leases[&renewal.lease].patience;
-            self.schedule(renewal, patience, PATIENCE_MAX.min(2 * patience));
+            self.schedule(renewal, patience.min(PAUSE_MAX), PATIENCE_MAX.min(2 * patience));
         }
     }
 

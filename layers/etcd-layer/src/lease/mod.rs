@@ -33,6 +33,10 @@ impl<E: Environment> Layer<E> {
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse> {
         let owner = self.scope.prefix();
         self.scope.check_lease(owner)?;
+        if request.id != 0 {
+            // The id may be that of another application's expired lease, whose keep-alives would then succeed again.
+            self.scope.check_unlimited()?;
+        }
         if request.ttl > TTL_MAX {
             return Err(Error::TtlTooLarge);
         }

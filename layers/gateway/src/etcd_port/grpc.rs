@@ -334,14 +334,20 @@ impl Auth for Service {
         &self,
         request: Request<pb::AuthenticateRequest>,
     ) -> Reply<pb::AuthenticateResponse> {
+        let owner = self.security.owner_of(&request.get_ref().password);
         let identity = request.extensions().get::<Peer>().and_then(Peer::identity);
         if identity.is_some_and(|identity| identity.may(Class::Keys)) {
+            if owner.is_some_and(|owner| owner.prefix().is_some()) {
+                return Err(Status::invalid_argument(
+                    "tinykv: a token has no effect on this connection; use TLS without a client certificate",
+                ));
+            }
             // After this error, etcd's clients continue without a token.
             return Err(Status::failed_precondition("etcdserver: authentication is not enabled"));
         }
         let header = Some(layer(&request).header_of(0));
         let token = request.into_inner().password;
-        if self.security.owner_of(&token).is_none() {
+        if owner.is_none() {
             return Err(Status::invalid_argument(
                 "etcdserver: authentication failed, invalid user ID or password",
             ));

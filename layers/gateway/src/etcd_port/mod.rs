@@ -13,6 +13,7 @@ mod pages;
 mod rpcs;
 mod status;
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use server_common::http::{self, Mode};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::{Listener, Transport};
-use slog::{Logger, warn};
+use slog::{Logger, error, warn};
 use tinykv_client::Client;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -57,7 +58,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval and the timeout of the check for a gateway of version 0.4.0.
 const PEER_CHECK: Duration = Duration::from_secs(2);
-const OUTDATED_PEER: &str = "a gateway of version 0.4.0 is running, so a lock could get two holders; stop all of those first";
+const OUTDATED_PEER: &str = "a gateway of version 0.4.0 is running, so a lock could get two holders; stop all gateways of that version";
 
 /// Serves etcd's API, and expires leases, until the process is asked to stop.
 pub async fn serve_etcd(
@@ -130,7 +131,7 @@ pub async fn serve_etcd(
     let served = tokio::select! {
         (served, ()) = async { tokio::join!(grpc, http) } => served,
         () = late => Ok(()),
-        () = await_outdated_peer(&layer) => return Err(GatewayError::Failed(OUTDATED_PEER.to_owned())),
+        never = report_outdated_peers(&layer, logger) => match never {},
         never = Box::pin(layer.run(on_warning)) => match never {},
     };
     let _ = timeout(WITHDRAWAL_TIMEOUT, layer.await_withdrawals()).await;
@@ -141,10 +142,14 @@ async fn has_outdated_peer(layer: &Layer) -> bool {
     matches!(timeout(PEER_CHECK, Box::pin(layer.has_outdated_peer())).await, Ok(Ok(true)))
 }
 
-async fn await_outdated_peer(layer: &Layer) {
-    // Without leases, the check would only keep a region awake.
-    while layer.stats().leases == 0 || !has_outdated_peer(layer).await {
+/// This gateway continues to serve. If it stopped, its clients would take their revisions to the old one, which is the danger.
+async fn report_outdated_peers(layer: &Layer, logger: &Logger) -> Infallible {
+    loop {
         sleep(PEER_CHECK).await;
+        // Without leases, the check would only keep a region awake.
+        if layer.stats().leases > 0 && has_outdated_peer(layer).await {
+            error!(logger, "{OUTDATED_PEER}");
+        }
     }
 }
 
