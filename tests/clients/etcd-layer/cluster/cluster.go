@@ -72,7 +72,7 @@ func Run(t testing.TB, name string, prepare func() *exec.Cmd) *Process {
 	t.Cleanup(func() {
 		p.Kill()
 		text, _ := os.ReadFile(p.log)
-		if strings.Contains(string(text), "panic") {
+		if regexp.MustCompile(`(?m)panicked at|thread \S+ panicked|^panic:|Observed a panic`).Match(text) {
 			t.Errorf("%s has panicked", name)
 		}
 		if t.Failed() {
@@ -142,10 +142,11 @@ type Cluster struct {
 	Scheduler *Process
 	Stores    []*Process
 	Gateways  []*Process
-	// Directories are those of the stores.
-	Directories []string
-	// Endpoints are the URLs of etcd's API.
-	Endpoints []string
+	// Directories and StoreAddresses are those of the stores.
+	Directories, StoreAddresses []string
+	// Endpoints are the URLs of etcd's API, and Sites are those of the HTTP API.
+	Endpoints, Sites []string
+	proxies          []*proxy
 }
 
 // Options has the loopback address, the number of gateways, and settings as NAME=VALUE.
@@ -153,6 +154,8 @@ type Options struct {
 	Host                      string
 	Gateways                  int
 	Scheduler, Store, Gateway []string
+	// Proxies sends all traffic to the stores through the test, so that Cut can stop it.
+	Proxies bool
 }
 
 // Set returns the arguments of a server, followed by the flags for its settings.
@@ -172,11 +175,18 @@ func Start(t testing.TB, options Options) *Cluster {
 		"--data-dir", t.TempDir(), "--client-urls", "http://"+c.Address, "--status-addr", port(12001), "--http-addr", port(12002))...))
 	for i := range 3 {
 		c.Directories = append(c.Directories, t.TempDir())
-		c.Stores = append(c.Stores, Run(t, fmt.Sprint("store", i), Program("tinykv-server", Set(options.Store,
-			"--path", c.Directories[i], "--scheduler", c.Address, "--addr", port(12010+i), "--status-addr", port(12020+i))...)))
+		c.StoreAddresses = append(c.StoreAddresses, port(12010+i))
+		settings := options.Store
+		if options.Proxies {
+			c.proxies = append(c.proxies, startProxy(t, port(12060+i), c.StoreAddresses[i]))
+			settings = append([]string{"advertise-addr=" + port(12060+i)}, settings...)
+		}
+		c.Stores = append(c.Stores, Run(t, fmt.Sprint("store", i), Program("tinykv-server", Set(settings,
+			"--path", c.Directories[i], "--scheduler", c.Address, "--addr", c.StoreAddresses[i], "--status-addr", port(12020+i))...)))
 	}
 	for i := range max(1, options.Gateways) {
 		c.Endpoints = append(c.Endpoints, "http://"+port(12030+i))
+		c.Sites = append(c.Sites, "http://"+port(12040+i))
 	}
 	for i := range c.Endpoints {
 		urls := strings.Join(append(c.Endpoints[i:len(c.Endpoints):len(c.Endpoints)], c.Endpoints[:i]...), ",")
@@ -198,11 +208,15 @@ func (c *Cluster) AwaitHealth() {
 
 func awaitEndpoints(t testing.TB, endpoints []string) {
 	for _, endpoint := range endpoints {
-		WaitUntil(t, endpoint+" serves", func() bool {
-			response, err := http.Get(endpoint + "/health")
-			return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
-		})
+		awaitEndpoint(t, http.DefaultClient, endpoint)
 	}
+}
+
+func awaitEndpoint(t testing.TB, client *http.Client, endpoint string) {
+	WaitUntil(t, endpoint+" serves", func() bool {
+		response, err := client.Get(endpoint + "/health")
+		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+	})
 }
 
 // Ctl runs tinykv-ctl.
@@ -221,8 +235,9 @@ func (c *Cluster) MustCtl(arguments ...string) {
 	Must(c.t, err)
 }
 
-// InjectFaults kills or pauses one process after the other, and splits a region at a key of splitKey each time. The
-// returned function ends this, and fails the test unless each kind of process was hit and a region has split.
+// InjectFaults kills or pauses one process after the other, and splits a region at a key of splitKey each time. With
+// proxies, it also cuts a link for a moment. The returned function ends this, and fails the test unless
+// each kind of process was hit and a region has split.
 func (c *Cluster) InjectFaults(pause time.Duration, splitKey func() string) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -234,6 +249,9 @@ func (c *Cluster) InjectFaults(pause time.Duration, splitKey func() string) (sto
 			time.Sleep(pause)
 			if _, err := c.Ctl("split", Records+splitKey()); err == nil {
 				splits++
+			}
+			if len(c.proxies) > 0 {
+				time.AfterFunc(rand.N(pause), c.Cut(rand.IntN(len(c.Gateways)), rand.IntN(len(c.Stores))))
 			}
 			kind := kinds[faults%len(kinds)]
 			victim := kind[rand.IntN(len(kind))]
@@ -281,7 +299,13 @@ func StartEtcd(t testing.TB, members int, arguments ...string) (endpoints []stri
 
 // Connect returns a client of etcd.
 func Connect(t testing.TB, endpoints ...string) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), MaxCallSendMsgSize: 16 << 20})
+	return ConnectWith(t, clientv3.Config{}, endpoints...)
+}
+
+// ConnectWith returns a client of etcd that has, for example, a certificate or a password.
+func ConnectWith(t testing.TB, config clientv3.Config, endpoints ...string) *clientv3.Client {
+	config.Endpoints, config.Logger, config.MaxCallSendMsgSize = endpoints, zap.NewNop(), 16<<20
+	client, err := clientv3.New(config)
 	Must(t, err)
 	t.Cleanup(func() { client.Close() })
 	return client

@@ -11,6 +11,7 @@ import (
 	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -99,7 +100,7 @@ func deployment(name string, replicas int) *apps.Deployment {
 func TestPodsUnderFaults(t *testing.T) {
 	count := cluster.Size(1000, 40)
 	ctx := t.Context()
-	c := cluster.Start(t, cluster.Options{Gateways: 2, Scheduler: []string{"gc.life-time=20s", "gc.period=5s"}})
+	c := cluster.Start(t, cluster.Options{Gateways: 2, Proxies: true, Scheduler: []string{"gc.life-time=20s", "gc.period=5s"}})
 	config := startControlPlane(t, c.Endpoints)
 	client := coreclient.NewForConfigOrDie(config)
 	deployments := appsclient.NewForConfigOrDie(config).Deployments(namespace)
@@ -118,12 +119,6 @@ func TestPodsUnderFaults(t *testing.T) {
 	go informer.RunWithContext(ctx)
 	go actAsKubelets(t, client.Pods(namespace), informer.GetStore())
 
-	stop := c.InjectFaults(4*time.Second, func() string {
-		if names := informer.GetStore().ListKeys(); len(names) > 0 {
-			return "/registry/pods/" + names[mathrand.IntN(len(names))]
-		}
-		return "/registry/pods/"
-	})
 	awaitPods := func(what, image string, expected int) {
 		start := time.Now()
 		for last, progressed := -1, start; ; time.Sleep(200 * time.Millisecond) {
@@ -155,6 +150,32 @@ func TestPodsUnderFaults(t *testing.T) {
 		})
 		awaitPods(what, image, replicas)
 	}
+
+	// The cut has a phase of its own, because a kill would also end the stale watches. First they all move to one gateway.
+	c.Gateways[1].Kill()
+	change("start with one gateway", "first", 1)
+	c.Gateways[1].Start()
+	c.AwaitHealth()
+	heal := c.Cut(0, 0, 1, 2)
+	// The API server keeps sending every second request to that gateway, as it would to a member of etcd that is cut off.
+	// So this write bypasses it.
+	name, cutAt := informer.GetStore().ListKeys()[0], time.Now()
+	touched, err := cluster.Connect(t, c.Endpoints[1]).Put(ctx, "/registry/pods/"+name, "", clientv3.WithIgnoreValue())
+	cluster.Must(t, err)
+	cluster.WaitUntil(t, "the caches have the write", func() bool {
+		object, _, _ := informer.GetStore().GetByKey(name)
+		revision, _ := strconv.ParseInt(object.(*core.Pod).ResourceVersion, 10, 64)
+		return revision >= touched.Header.Revision
+	})
+	t.Logf("the caches have followed %v after the cut", time.Since(cutAt).Round(time.Second))
+	heal()
+
+	stop := c.InjectFaults(4*time.Second, func() string {
+		if names := informer.GetStore().ListKeys(); len(names) > 0 {
+			return "/registry/pods/" + names[mathrand.IntN(len(names))]
+		}
+		return "/registry/pods/"
+	})
 	change("scale up", "first", count)
 	change("roll out", "second", count)
 	change("scale down", "second", count/2)

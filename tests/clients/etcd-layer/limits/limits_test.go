@@ -375,7 +375,13 @@ func TestARestoreDropsLeasesAndCompacts(t *testing.T) {
 	f.cluster.MustCtl("backup", incremental, "--since", full)
 
 	target := cluster.Start(t, cluster.Options{})
-	target.MustCtl("restore", incremental)
+	report, err := target.Ctl("restore", incremental)
+	cluster.Must(t, err)
+	for key, isDropped := range map[string]bool{"mutex/": true, "leased later": true, "kept/": false} {
+		if strings.Contains(report, "dropped, because it has a lease of etcd's API: "+key) != isDropped {
+			t.Errorf("the restore is wrong about %q:\n%s", key, report)
+		}
+	}
 	restored := fixture{t, cluster.Connect(t, target.Endpoints...), target}
 	kept, err := restored.Get(ctx, "kept/", clientv3.WithPrefix())
 	if cluster.Must(t, err); kept.Count != 3 || kept.Kvs[0].Version != 2 || string(kept.Kvs[0].Value) != "second" {

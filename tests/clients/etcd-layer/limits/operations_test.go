@@ -3,13 +3,9 @@ package limits
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -117,33 +113,10 @@ func TestNoKeyOutlivesItsLeaseAfterARecovery(t *testing.T) {
 }
 
 func TestCertificatesAndRoles(t *testing.T) {
-	host, directory := cluster.Loopback(), t.TempDir()
-	file := func(name string) string { return filepath.Join(directory, name+".pem") }
-	for _, command := range []string{"init shop", "store " + host, "client ada --role client", "client bob --role viewer", "gateway " + host} {
-		arguments := slices.Concat([]string{"cert"}, strings.Fields(command), []string{"--directory", directory})
-		cluster.Must(t, cluster.Program("tinykv-ctl", arguments...)().Run())
-	}
-	secured := func(owner string) []string {
-		return []string{"security.ca=" + file("ca"), "security.certificate=" + file(owner), "security.key=" + file(owner+"-key")}
-	}
-	mixed := append(secured("store-"+host), "security.accept-plain=true")
-	c := cluster.Start(t, cluster.Options{Host: host, Scheduler: mixed, Store: mixed})
-	address := host + ":12051"
-	cluster.Run(t, "secure", cluster.Program("tinykv-gateway",
-		cluster.Set(secured("client-"+host), "--scheduler", c.Address, "--addr", host+":12050", "--etcd-addr", address)...))
-
-	authority, err := os.ReadFile(file("ca"))
-	cluster.Must(t, err)
-	anonymous := &tls.Config{RootCAs: x509.NewCertPool()}
-	anonymous.RootCAs.AppendCertsFromPEM(authority)
-	as := func(name string) *tls.Config {
-		pair, err := tls.LoadX509KeyPair(file(name), file(name+"-key"))
-		cluster.Must(t, err)
-		return &tls.Config{RootCAs: anonymous.RootCAs, Certificates: []tls.Certificate{pair}}
-	}
+	c := cluster.StartSecure(t)
 	// put writes a key with gRPC and in the JSON form, and returns the two outcomes.
 	put := func(scheme string, config *tls.Config, timeout time.Duration) (codes.Code, int) {
-		url := scheme + "://" + address
+		url := scheme + strings.TrimPrefix(c.Endpoint, "https")
 		client, err := clientv3.New(clientv3.Config{Endpoints: []string{url}, TLS: config, Logger: zap.NewNop()})
 		cluster.Must(t, err)
 		defer client.Close()
@@ -158,13 +131,13 @@ func TestCertificatesAndRoles(t *testing.T) {
 		defer response.Body.Close()
 		return status.Code(err), response.StatusCode
 	}
-	if code, web := put("https", as("client-ada"), cluster.Patience); code != codes.OK || web != http.StatusOK {
+	if code, web := put("https", c.As("client-ada"), cluster.Patience); code != codes.OK || web != http.StatusOK {
 		t.Errorf("a client gets %v and %d", code, web)
 	}
-	if code, web := put("https", as("viewer-bob"), cluster.Patience); code != codes.PermissionDenied || web != http.StatusForbidden {
+	if code, web := put("https", c.As("viewer-bob"), cluster.Patience); code != codes.PermissionDenied || web != http.StatusForbidden {
 		t.Errorf("a viewer gets %v and %d", code, web)
 	}
-	put("https", anonymous, time.Second)
+	put("https", c.Anonymous(), time.Second)
 	put("http", nil, time.Second)
 	written, err := cluster.Connect(t, c.Endpoints...).Get(t.Context(), "key")
 	if cluster.Must(t, err); written.Kvs[0].Version != 2 {

@@ -1,0 +1,104 @@
+package applications
+
+import (
+	"bufio"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"tinykv/tests/clients/etcd-layer/cluster"
+)
+
+// watchInAllWays watches the election with this name through a gateway. Each of the returned functions waits for the next
+// change or error of one stream, and returns it as text.
+func watchInAllWays(t *testing.T, c *cluster.Cluster, gateway int, name string) map[string]func() string {
+	client, key := cluster.Connect(t, c.Endpoints[gateway]), name+"/leader"
+	put(t, client, key, "")
+	watcher, observer := watch(t, client, key), observe(t, client, name)
+	lines := bufio.NewReader(web{url: c.Endpoints[gateway]}.open(t, `POST /v3/watch {"create_request": {"key": <`+key+`>}}`).Body)
+	if line, err := lines.ReadString('\n'); !strings.Contains(line, `"created":true`) {
+		t.Fatal(line, err)
+	}
+	events := bufio.NewScanner(web{url: c.Sites[gateway]}.open(t, "GET /v1/watch?prefix="+key).Body)
+	return map[string]func() string{
+		"Watch":   func() string { return fmt.Sprint(watcher.Recv()) },
+		"Observe": func() string { return fmt.Sprint(observer.Recv()) },
+		// This does not skip empty lines, because etcd3gw fails at them.
+		"JSON": func() string { return fmt.Sprint(lines.ReadString('\n')) },
+		"HTTP": func() string {
+			for events.Scan() {
+				if line := events.Text(); strings.HasPrefix(line, "data:") && !strings.Contains(line, `"changes":[]`) {
+					return line
+				}
+			}
+			return fmt.Sprint("the end: ", events.Err())
+		},
+	}
+}
+
+func TestOnlyStaleWatchesEnd(t *testing.T) {
+	t.Parallel()
+	const cutOff, healthy = 0, 1
+	c := cluster.Start(t, cluster.Options{Gateways: 2, Proxies: true})
+	writer := cluster.Connect(t, c.Endpoints[healthy])
+	stale, idle := watchInAllWays(t, c, cutOff, "stale"), watchInAllWays(t, c, healthy, "idle")
+	// More than twice the 30 s after which a stale watch ends.
+	longIdle := time.After(65 * time.Second)
+
+	// The client learns of the healthy gateway only when its watcher is at the other one.
+	client := cluster.Connect(t, c.Endpoints[cutOff])
+	events := client.Watch(patient(t), "key", clientv3.WithCreatedNotify())
+	<-events
+	client.SetEndpoints(c.Endpoints...)
+	receive := func(t *testing.T, revisions ...int64) {
+		for len(revisions) > 0 {
+			response, isOpen := <-events
+			if !isOpen || response.Err() != nil {
+				t.Fatalf("the watcher has not received %v: %v", revisions, response.Err())
+			}
+			for _, event := range response.Events {
+				if len(revisions) == 0 || event.Kv.ModRevision != revisions[0] {
+					t.Fatalf("expected %v, got %v", revisions, event)
+				}
+				revisions = revisions[1:]
+			}
+		}
+	}
+	receive(t, put(t, writer, "key", ""))
+	c.Cut(cutOff, 0, 1, 2)
+	missed := []int64{put(t, writer, "key", ""), put(t, writer, "key", "")}
+	ends := map[string]chan string{}
+	for way, next := range stale {
+		end := make(chan string, 1)
+		ends[way] = end
+		go func() { end <- next() }()
+	}
+	<-longIdle
+
+	t.Run("stale streams have ended", func(t *testing.T) {
+		for way, expected := range map[string]string{"Watch": "code = Unavailable", "Observe": "code = Unavailable", "JSON": `"code":14`, "HTTP": `"code":"unavailable"`} {
+			if len(ends[way]) == 0 {
+				t.Errorf("%s is silent", way)
+			} else if end := <-ends[way]; !strings.Contains(end, expected) {
+				t.Errorf("%s: %q", way, end)
+			}
+		}
+	})
+	t.Run("idle streams go on", func(t *testing.T) {
+		put(t, writer, "idle/leader", "awake")
+		// The HTTP API has a separate key space.
+		web{url: c.Sites[healthy]}.status(t, "PUT /v1/keys/idle/leader awake")
+		for way, next := range idle {
+			if text := next(); !strings.Contains(text, "awake") && !strings.Contains(text, encode("<awake>")) {
+				t.Errorf("%s: %q", way, text)
+			}
+		}
+	})
+	t.Run("a client resumes without a gap", func(t *testing.T) {
+		receive(t, missed...)
+		receive(t, put(t, writer, "key", ""))
+	})
+}
