@@ -10,19 +10,21 @@ use tinykv_client::Client;
 use tokio::time::{Instant, sleep, timeout};
 use util::Rng;
 
-use self::Party::{Admin, AllStores, Anyone, Etcd, Scheduler, Store};
+use self::Party::{Admin, AllStores, Anyone, Etcd, Gateway, Scheduler, Store};
 use self::Place::{Follower, Leader};
 use self::Shortage::{ExpiredCertificate, NoDescriptors, ReadsHang, Starved, SyncsHang};
 use crate::network::{Direction, Effect, Host, Link, Rule};
 use crate::requests::Ledger;
 use crate::site::{
-    ADMIN, APPLICATION, SCHEDULERS, STORES, Site, expect_health, lead_from, servers, until,
+    ADMIN, APPLICATION, GATEWAY, SCHEDULERS, STORES, Site, expect_health, lead_from, servers, until,
 };
 
 /// Every kind of connection: who opens it, and who accepts it.
-const LINKS: [(Party, Party); 11] = [
+const LINKS: [(Party, Party); 13] = [
     (Admin, Scheduler),
     (Admin, Store),
+    (Gateway, Scheduler),
+    (Gateway, Store),
     (Store, Store),
     (Store, Scheduler),
     (Scheduler, Store),
@@ -52,6 +54,8 @@ const CALM: Duration = Duration::from_secs(12);
 pub(crate) enum Party {
     /// One client. No server can know of its trouble, so only the other clients must be served.
     Admin,
+    /// Also a client, whose own clients must notice the fault.
+    Gateway,
     Store,
     Scheduler,
     Etcd,
@@ -91,7 +95,7 @@ pub(crate) struct Cell {
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |(party, place)| match party {
-            Admin | AllStores | Anyone => format!("{party:?}"),
+            Admin | Gateway | AllStores | Anyone => format!("{party:?}"),
             Store | Scheduler | Etcd => format!("{party:?}/{place:?}"),
         };
         match self.fault {
@@ -140,6 +144,7 @@ pub(crate) fn cells() -> Vec<Cell> {
 impl Party {
     fn hosts(self) -> Vec<Host> {
         match self {
+            Gateway => vec![GATEWAY],
             Admin => vec![ADMIN, APPLICATION],
             Store | AllStores => STORES.into(),
             Scheduler | Etcd => SCHEDULERS.into(),
@@ -152,7 +157,7 @@ impl Party {
             Store => 20160,
             Scheduler => 2379,
             Etcd => 2380,
-            Admin | AllStores | Anyone => unreachable!("only servers listen"),
+            Admin | Gateway | AllStores | Anyone => unreachable!("only servers listen"),
         }
     }
 }
@@ -171,7 +176,7 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, _: &mut Rng) -> String {
     if let Fault::Link { from, direction, effect } = cell.fault {
         let sources = match from.0 {
             Admin => vec![ADMIN],
-            AllStores | Anyone => from.0.hosts(),
+            Gateway | AllStores | Anyone => from.0.hosts(),
             Store | Scheduler | Etcd => {
                 let source = hosts_in(from).find(|host| *host != server).unwrap();
                 named.push(source);
@@ -180,7 +185,11 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, _: &mut Rng) -> String {
         };
         let links =
             sources.into_iter().map(|from| Link { from, to: server, port: cell.server.0.port() });
-        *site.network.router.rule.lock() = Some(Rule { links: links.collect(), direction, effect });
+        let rule = Rule { links: links.collect(), direction, effect };
+        if from.0 == Gateway {
+            return Box::pin(crate::gateway::run(site, &client, rule)).await;
+        }
+        *site.network.router.rule.lock() = Some(rule);
         if effect == Effect::Delayed {
             limit *= 2;
         }

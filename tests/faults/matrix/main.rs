@@ -11,6 +11,7 @@
 #![expect(clippy::print_stdout, reason = "a long run shows its progress")]
 
 mod files;
+mod gateway;
 mod links;
 mod network;
 mod requests;

@@ -23,6 +23,9 @@ pub(crate) const STORES: [Host; 3] = [Host(4), Host(5), Host(6)];
 pub(crate) const ADMIN: Host = Host(7);
 pub(crate) const APPLICATION: Host = Host(8);
 
+/// A gateway runs only in the cells that are about it.
+pub(crate) const GATEWAY: Host = ADMIN;
+
 /// A store that replaces itself waits for several heartbeats, which are ten seconds apart.
 const TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -85,6 +88,10 @@ impl Template {
 pub(crate) fn copy(from: &Path, to: &Path) {
     let status = Command::new("cp").args(["-aT", "--sparse=always"]).args([from, to]).status();
     assert!(status.unwrap().success());
+}
+
+fn scheduler_addresses() -> String {
+    SCHEDULERS.map(|host| format!("{host}:2379")).join(",")
 }
 
 fn binary_of(host: Host) -> &'static str {
@@ -195,8 +202,24 @@ impl Site {
         let file = |name| self.cluster.home().join(format!("bundles/admin/{name}.pem"));
         let config =
             Config::default().with_certificates(file("ca"), file("certificate"), file("key"))?;
-        let addresses = SCHEDULERS.map(|host| format!("{host}:2379")).join(",");
-        Ok(Client::connect_with(&addresses, config).await?)
+        Ok(Client::connect_with(&scheduler_addresses(), config).await?)
+    }
+
+    /// Starts a gateway that uses TLS towards the cluster, and also accepts plain connections.
+    pub(crate) fn start_gateway(&self) -> test_support::cluster::Process {
+        let mut command = self.network.command(GATEWAY, &binary("tinykv-gateway"));
+        command.args([
+            "-scheduler",
+            &scheduler_addresses(),
+            "-etcd-addr",
+            &format!("{GATEWAY}:2384"),
+        ]);
+        command.args(
+            ["ca", "certificate", "key"]
+                .map(|it| format!("--set=security.{it}=bundles/admin/{it}.pem")),
+        );
+        command.args(["--set=security.accept-plain=true", "--insecure"]);
+        test_support::cluster::Process::start(command.current_dir(self.cluster.home()))
     }
 
     pub(crate) async fn ctl(&self, line: &str) -> Finished {
