@@ -1,7 +1,7 @@
 //! Sends responses, which count against the limits until they are written to the socket.
 //!
 //! The transport takes the data of a response as soon as it exists, and buffers it until flow control lets it pass. So
-//! a response is cut into chunks. Until a chunk is in the socket, it holds its memory and the slot of its RPC:
+//! a response is cut into chunks. They share one buffer, so the last chunk holds all its memory, and the slot of its RPC:
 //!
 //! ```text
 //!   service ──► message ──► chunk ──► transport ──► socket
@@ -42,6 +42,7 @@ pub(super) struct Sending {
     has_request: bool,
     /// The rest of a message, and the signal that its last chunk is in the socket.
     rest: Bytes,
+    message_bytes: usize,
     is_taken: Option<oneshot::Receiver<()>>,
 }
 
@@ -53,7 +54,16 @@ impl Sending {
         let rest = Bytes::new();
         let is_taken = None;
         let has_request = !is_stream;
-        Sending { body, encoding: None, _permit: permit, chunk_permit, has_request, rest, is_taken }
+        Sending {
+            body,
+            encoding: None,
+            _permit: permit,
+            chunk_permit,
+            has_request,
+            rest,
+            message_bytes: 0,
+            is_taken,
+        }
     }
 
     /// Encodes the next message.
@@ -88,9 +98,10 @@ impl Sending {
             taken = Some(sender);
             self.is_taken = Some(receiver);
         }
+        let charged = if self.rest.is_empty() { self.message_bytes } else { 0 };
         let permit = Arc::clone(&self.chunk_permit);
         let queued_in = permit.quota.as_ref().map(|quota| quota.on_chunk_queued());
-        Bytes::from_owner(Chunk { bytes, permit, queued_in, _taken: taken })
+        Bytes::from_owner(Chunk { bytes, charged, permit, queued_in, _taken: taken })
     }
 }
 
@@ -117,7 +128,8 @@ impl http_body::Body for Sending {
             if std::mem::take(&mut this.has_request) {
                 this.chunk_permit.release_bytes();
             }
-            this.chunk_permit.force_bytes(this.rest.len());
+            this.message_bytes = this.rest.len();
+            this.chunk_permit.force_bytes(this.message_bytes);
         }
         Poll::Ready(Some(Ok(Frame::data(this.next_chunk()))))
     }
@@ -132,6 +144,7 @@ impl http_body::Body for Sending {
 /// A chunk of an encoded response, queued in the transport.
 struct Chunk {
     bytes: Bytes,
+    charged: usize,
     permit: Arc<Permit>,
     /// The watchdog period in which the chunk was queued; used to detect stalled clients.
     queued_in: Option<usize>,
@@ -147,7 +160,7 @@ impl AsRef<[u8]> for Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        self.permit.release(self.bytes.len());
+        self.permit.release(self.charged);
         if let (Some(quota), Some(period)) = (&self.permit.quota, self.queued_in) {
             quota.on_chunk_written(period);
         }
@@ -182,12 +195,12 @@ mod tests {
             () = std::future::ready(()) => drop(first),
         }
         let last = data(sending.frame().await);
-        assert_eq!((last.len(), limiter.bytes()), (1, 1));
+        assert_eq!((last.len(), limiter.bytes()), (1, CHUNK_BYTES + 1));
         assert!(sending.frame().await.is_none());
         drop(sending);
         assert_eq!(
             (limiter.requests(), limiter.bytes()),
-            (1, 1),
+            (1, CHUNK_BYTES + 1),
             "the transport still has a chunk"
         );
         drop(last);
