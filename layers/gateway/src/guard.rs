@@ -129,15 +129,13 @@ impl Guard {
         }
         let tokens = self.tokens.clone();
         let stopping = self.stopping.clone();
-        events.map(|body| {
-            let is_valid = move |_: &_| {
-                let owner = token.as_ref().map(|token| tokens.owner_of(token));
-                std::future::ready(owner.is_none_or(|owner| owner.is_some()))
-            };
-            let events = body.into_data_stream().take_while(is_valid);
-            let stopped = Box::pin(async move { stopping.asked().await });
-            Body::from_stream(events.take_until(stopped))
-        })
+        let ended = async move {
+            tokio::select! {
+                () = tokens.ended(token) => {}
+                () = stopping.asked() => {}
+            }
+        };
+        events.map(|body| Body::from_stream(body.into_data_stream().take_until(ended)))
     }
 }
 

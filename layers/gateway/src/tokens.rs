@@ -4,6 +4,7 @@
 //! id, which no other process knows. The session ends with its token, at a sign-out, or after [`LIFETIME`].
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,10 +13,13 @@ use axum::http::header::{AUTHORIZATION, COOKIE, HOST};
 use parking_lot::Mutex;
 use security::token::{hash, secret};
 use security::{Identity, Security, bearer_token};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// How long a session lasts.
 const LIFETIME: Duration = Duration::from_hours(12);
+
+/// How often a request that waits checks its credential.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Maximum number of sessions of one token. A further one ends the oldest.
 const SESSIONS_MAX: usize = 16;
@@ -31,8 +35,9 @@ pub(crate) enum Credential {
 impl Credential {
     /// Returns the credential in the headers of a request.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
-        if headers.contains_key(AUTHORIZATION) {
-            return bearer_token(headers).map(|token| Credential::Token(token.to_owned()));
+        let token = bearer_token(headers);
+        if token.is_some() || headers.contains_key(AUTHORIZATION) {
+            return token.map(|token| Credential::Token(token.to_owned()));
         }
         let own = cookie_name(headers);
         let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
@@ -74,6 +79,14 @@ impl Tokens {
         match credential {
             Credential::Token(token) => self.security.owner_of(token),
             Credential::Session(id) => self.security.owner_of(&self.token_of(id, Instant::now())?),
+        }
+    }
+
+    /// Completes when a credential has expired or was revoked. Without one, it never does.
+    pub(crate) async fn ended(&self, credential: Option<Credential>) {
+        let Some(credential) = credential else { return pending().await };
+        while self.owner_of(&credential).is_some() {
+            sleep(CHECK_PERIOD).await;
         }
     }
 

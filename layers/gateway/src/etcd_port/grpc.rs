@@ -17,7 +17,7 @@ use proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use proto::v3electionpb::election_server::{Election, ElectionServer};
 use proto::v3lockpb::lock_server::{Lock, LockServer};
 use proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
-use security::{Class, Peer, Security};
+use security::{Class, Peer};
 use server_common::limiter::{Limiter, Permit, RpcLimits, unbuffered};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -29,6 +29,7 @@ use util::shutdown::Stopping;
 use super::rpcs::{KEEP_ALIVE, LONG, NO_DEFRAGMENT, NO_MEMBERS};
 use super::status::{of_candidate, of_error, stalled, timed_out, too_many_requests, too_much};
 use super::{VERSION, member_id};
+use crate::tokens::{Credential, Tokens};
 
 /// The transport accepts a little more than the layer, which has etcd's error for it.
 const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
@@ -64,7 +65,7 @@ type Responses<T> = BoxStream<'static, Result<T, Status>>;
 /// The state of the handlers.
 #[derive(Clone)]
 pub(super) struct Service {
-    security: Security,
+    tokens: Tokens,
     urls: Vec<String>,
     stopping: Stopping,
     durations: Labelled<Latency>,
@@ -73,14 +74,14 @@ pub(super) struct Service {
 
 impl Service {
     pub(super) fn new(
-        security: Security,
+        tokens: Tokens,
         urls: Vec<String>,
         stopping: Stopping,
         registry: &Registry,
     ) -> Self {
         let durations = registry.latency_by("etcd_request", "Duration of etcd's requests", "rpc");
         let failures = registry.family("etcd_failures", Unit::Count, "Requests that failed", "rpc");
-        Service { security, urls, stopping, durations, failures }
+        Service { tokens, urls, stopping, durations, failures }
     }
 
     /// Returns all services, with their limits.
@@ -120,14 +121,18 @@ impl Service {
         result.map(Response::new).map_err(of_error)
     }
 
-    /// Waits for a lock or a leadership. If the gateway stops before, the candidate withdraws.
+    /// Waits for a lock or a leadership. If the gateway stops or the token ends before, the candidate withdraws.
     async fn await_turn<T>(
         &self,
         rpc: &'static str,
+        token: Option<Credential>,
         work: impl Future<Output = etcd_layer::Result<T>>,
     ) -> Reply<T> {
+        // If the token is invalid, a certificate has permitted the request.
+        let token = token.filter(|token| self.tokens.owner_of(token).is_some());
         tokio::select! {
             biased;
+            () = self.tokens.ended(token) => Err(Status::unauthenticated("etcdserver: invalid auth token")),
             reply = self.respond(rpc, work) => reply.map_err(of_candidate),
             () = self.stopping.asked() => Err(Status::unavailable("etcdserver: server stopped")),
         }
@@ -266,7 +271,8 @@ impl Lease for Service {
 #[tonic::async_trait]
 impl Lock for Service {
     async fn lock(&self, request: Request<lock::LockRequest>) -> Reply<lock::LockResponse> {
-        self.await_turn("Lock", layer(&request).lock(request.into_inner())).await
+        let token = Credential::read(request.metadata().as_ref());
+        self.await_turn("Lock", token, layer(&request).lock(request.into_inner())).await
     }
 
     async fn unlock(&self, request: Request<lock::UnlockRequest>) -> Reply<lock::UnlockResponse> {
@@ -285,12 +291,13 @@ impl Election for Service {
         // The permit of a stream is no longer charged for its request, but the value stays until it is written.
         let memory = permit(&request).for_memory();
         let layer = layer(&request);
+        let token = Credential::read(request.metadata().as_ref());
         let mut request = request.into_inner();
         if !memory.acquire_bytes(request.value.len()) {
             return Err(too_much());
         }
         request.value = memory.attach_to(request.value);
-        self.await_turn("Campaign", layer.campaign(request)).await
+        self.await_turn("Campaign", token, layer.campaign(request)).await
     }
 
     async fn proclaim(
@@ -334,7 +341,7 @@ impl Auth for Service {
         &self,
         request: Request<pb::AuthenticateRequest>,
     ) -> Reply<pb::AuthenticateResponse> {
-        let owner = self.security.owner_of(&request.get_ref().password);
+        let owner = self.tokens.owner_of(&Credential::Token(request.get_ref().password.clone()));
         let identity = request.extensions().get::<Peer>().and_then(Peer::identity);
         if identity.is_some_and(|identity| identity.may(Class::Keys)) {
             if owner.is_some_and(|owner| owner.prefix().is_some()) {

@@ -6,7 +6,8 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::{Bytes, BytesMut};
@@ -79,18 +80,18 @@ pub(super) fn with_old_paths(routes: Router) -> Router {
     Router::new().fallback_service(routes.with_state(()).map_request(rewrite))
 }
 
-async fn handle(State(rpc): State<Rpc>, mut extensions: Extensions, body: Body) -> Response {
-    let mut caller = rpc.applications.identify(&mut extensions);
+async fn handle(State(rpc): State<Rpc>, mut head: Parts, body: Body) -> Response {
+    let mut caller = rpc.applications.identify(&mut head.extensions);
     let mut bytes_max = BODY_BYTES_MAX;
     if [KEEP_ALIVE, AUTHENTICATE].contains(&rpc.path) {
         bytes_max = EXEMPT_BYTES_MAX;
-        extensions.insert(caller.exempt());
+        head.extensions.insert(caller.exempt());
     }
     let requests = match ActiveRequest::receive(&caller, body, bytes_max).await {
         Ok((_, body)) => rpc.parse(&body),
         Err(problem) => return problem.into_response(),
     };
-    let body = async { rpc.respond(requests?, extensions, caller).await };
+    let body = async { rpc.respond(requests?, head, caller).await };
     match body.await {
         Ok(body) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
         Err(status) => failure(&status),
@@ -120,15 +121,9 @@ impl Rpc {
         Ok(messages)
     }
 
-    async fn respond(
-        self,
-        requests: Vec<u8>,
-        extensions: Extensions,
-        caller: Caller,
-    ) -> Result<Body, Status> {
-        let mut request = Request::new(Body::from(requests));
+    async fn respond(self, requests: Vec<u8>, head: Parts, caller: Caller) -> Result<Body, Status> {
+        let mut request = Request::from_parts(head, Body::from(requests));
         *request.uri_mut() = Uri::from_static(self.path);
-        *request.extensions_mut() = extensions;
         let Ok(response) = self.services.clone().oneshot(request).await;
         check_status(response.headers())?;
         let mut responses = Responses {

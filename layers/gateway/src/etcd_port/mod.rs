@@ -85,11 +85,10 @@ pub async fn serve_etcd(
             return Ok(());
         }
     }
-    let registry = Registry::new("tinygateway");
-    let services =
-        Service::new(security.clone(), urls, stopping.clone(), &registry).routes(&limiter);
-
     let tokens = Tokens::new(security.clone());
+    let registry = Registry::new("tinygateway");
+    let services = Service::new(tokens.clone(), urls, stopping.clone(), &registry).routes(&limiter);
+
     let guarding = Guard::new(address, tokens, stopping.clone(), logger.clone());
     let routes = json::routes(&services, &applications)
         .merge(pages::routes(layer.clone(), registry, Arc::clone(&limiter)))
