@@ -137,6 +137,8 @@ async fn serve_connection(connection: Connection, routes: Router, stopping: Stop
             let _ = timeout(ONE_REQUEST_TIMEOUT, builder.serve_connection(stream, service)).await;
         }
         Mode::KeepAlive => {
+            // A connection keeps its buffer, which no limit counts.
+            builder.max_buf_size(2 * HEADER_BYTES_MAX);
             let mut serving = pin!(builder.serve_connection(stream, service));
             tokio::select! {
                 _ = serving.as_mut() => return,

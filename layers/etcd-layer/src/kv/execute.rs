@@ -105,6 +105,7 @@ impl<'a, E: Environment> Execution<'a, E> {
         let mut succeeded = true;
         for compare in &request.compare {
             succeeded = succeeded && self.view.holds(compare).await?;
+            self.hold(0)?;
         }
         choices.push(succeeded);
         Ok(branch(request, succeeded).iter().rev().filter_map(|it| it.request.as_ref()).collect())
@@ -237,7 +238,8 @@ impl<'a, E: Environment> Execution<'a, E> {
 
     fn hold(&mut self, bytes: usize) -> Result<()> {
         self.bytes += bytes;
-        self.memory.hold(self.bytes)
+        // The cached record is often a part of the response, too.
+        self.memory.hold(self.bytes.max(self.view.cached_bytes()))
     }
 }
 

@@ -8,6 +8,7 @@ use tinykv_client::{Entry, Environment, KeyRange, Scan, Snapshot, Transaction};
 
 use crate::Result;
 use crate::keys::{self, Span};
+use crate::memory::size;
 
 /// See the [module](self).
 pub(super) struct View<E> {
@@ -42,6 +43,11 @@ impl<E: Environment> View<E> {
         let pair = entry.as_ref().map(keys::decode_entry).transpose()?;
         self.last_read = Some((stored.clone(), pair.clone()));
         Ok(pair)
+    }
+
+    /// Returns the memory of the last record that was read.
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.last_read.as_ref().and_then(|(_, pair)| pair.as_ref()).map_or(0, size)
     }
 
     /// Returns a scan of the snapshot, without the writes.

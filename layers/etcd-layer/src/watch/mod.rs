@@ -33,6 +33,9 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum time between a response to a watcher and its next progress notification.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A watcher keeps several copies of its keys, so long keys take further slots.
+const KEY_BYTES_PER_SLOT: usize = 1 << 10;
+
 /// The updates of a watcher, each with the id of the watcher.
 type Updates = Abortable<BoxStream<'static, (i64, Update)>>;
 
@@ -47,7 +50,7 @@ struct Watcher {
     fragment: bool,
     last_response: Instant,
     abort: AbortHandle,
-    _slot: Slot,
+    _slots: Vec<Slot>,
 }
 
 /// A progress request that waits for the watchers.
@@ -194,7 +197,8 @@ impl<E: Environment> WatchStream<E> {
         if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
-        let Some(slot) = (self.acquire_slot)() else {
+        let needed = 1 + (request.key.len() + request.range_end.len()) / KEY_BYTES_PER_SLOT;
+        let Some(slots) = (0..needed).map(|_| (self.acquire_slot)()).collect() else {
             return Err(
                 "tinykv: too many watchers; use more gateways, or raise etcd.streams".to_owned()
             );
@@ -220,7 +224,7 @@ impl<E: Environment> WatchStream<E> {
             fragment: request.fragment,
             last_response: self.layer.client.now(),
             abort,
-            _slot: slot,
+            _slots: slots,
         };
         self.watchers.insert(id, watcher);
         Ok(id)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use etcd_layer::{Layer, REQUEST_BYTES_MAX};
 use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
 use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, select};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::auth_server::{Auth, AuthServer};
@@ -19,7 +20,7 @@ use proto::v3lockpb::lock_server::{Lock, LockServer};
 use proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use security::{Class, Peer};
 use server_common::limiter::{Limiter, Permit, RpcLimits, unbuffered};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, timeout};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
@@ -39,6 +40,9 @@ const STREAMED_BYTES_MAX: usize = 20 << 10;
 
 /// The number of concurrent renewals of a stream. A client sends those of all its leases on one.
 const RENEWALS_MAX: usize = 128;
+
+/// The memory of a renewal in progress, with its request to a store.
+const RENEWAL_BYTES: usize = 8 << 10;
 
 /// A slower renewal ends its stream, so that the client tries another gateway in time.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -237,16 +241,27 @@ impl Lease for Service {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Reply<Self::LeaseKeepAliveStream> {
         let shared = Arc::new((self.clone(), layer(&request)));
-        let renew = move |request| {
+        let permit = permit(&request);
+        let turns = Arc::new(Mutex::new(()));
+        // Without memory, the renewals of a stream still get through, but one at a time.
+        let admit = move |request| {
+            let memory = permit.for_memory();
+            let turn =
+                (!memory.acquire_bytes(RENEWAL_BYTES)).then(|| Arc::clone(&turns).lock_owned());
+            OptionFuture::from(turn).map(move |turn| Ok((request, (memory, turn))))
+        };
+        let renew = move |(request, admission)| {
             let shared = Arc::clone(&shared);
             async move {
+                let _admission = admission;
                 let (service, layer) = &*shared;
                 let renewal = layer.lease_keep_alive(request);
                 let response = timeout(RENEWAL_TIMEOUT, service.respond("LeaseKeepAlive", renewal));
                 Ok(response.await.map_err(|_| timed_out())??.into_inner())
             }
         };
-        let responses = request.into_inner().map_ok(renew).try_buffer_unordered(RENEWALS_MAX);
+        let responses =
+            request.into_inner().and_then(admit).map_ok(renew).try_buffer_unordered(RENEWALS_MAX);
         Ok(Response::new(responses.boxed()))
     }
 

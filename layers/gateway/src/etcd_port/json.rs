@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::{Bytes, BytesMut};
-use etcd_layer::REQUEST_BYTES_MAX;
+use etcd_layer::{Error, REQUEST_BYTES_MAX};
 use futures_util::stream::{self, StreamExt as _};
 use http_body_util::BodyExt as _;
 use prost_reflect::{
@@ -27,7 +27,7 @@ use tower::ServiceExt as _;
 
 use super::applications::Applications;
 use super::rpcs::{AUTHENTICATE, KEEP_ALIVE, SERVED, rejection};
-use super::status::too_many_requests;
+use super::status::of_error;
 use crate::data::caller::Caller;
 use crate::data::request::{ActiveRequest, keep};
 
@@ -36,6 +36,12 @@ const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 
 /// Maximum size of a body that is exempt from the quota of its application.
 const EXEMPT_BYTES_MAX: usize = 8 << 10;
+
+/// Maximum number of values in a body, each of which takes hundreds of bytes when it is parsed. The largest Txn fits.
+const VALUES_MAX: usize = 64 << 10;
+
+/// A response is in memory as received, as decoded, and as text.
+const COPIES: usize = 3;
 
 /// Maximum number of messages in the body of a streaming RPC.
 const MESSAGES_MAX: usize = 128;
@@ -102,6 +108,9 @@ impl Rpc {
     /// Returns the messages of a body. An empty one stands for an empty message.
     fn parse(&self, body: &[u8]) -> Result<Vec<u8>, Status> {
         let invalid = |error: serde_json::Error| Status::invalid_argument(error.to_string());
+        if body.iter().filter(|byte| matches!(byte, b'{' | b',')).count() > VALUES_MAX {
+            return Err(of_error(Error::TooManyOperations));
+        }
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
         let max = if self.method.is_client_streaming() { MESSAGES_MAX } else { 1 };
@@ -208,12 +217,11 @@ impl Responses {
             message.serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options);
         written.map_err(|error| Status::internal(error.to_string()))?;
         text.extend(after);
-        // The request has been executed, so this is no rejection.
-        keep(&self.caller, text.into())
-            .map_err(|_| Status::unavailable(too_many_requests().message()))
+        keep(&self.caller, text.into()).map_err(|_| no_memory())
     }
 
     async fn message(&mut self) -> Result<Option<DynamicMessage>, Status> {
+        let memory = self.caller.admit_request().map_err(|_| no_memory())?.for_memory();
         loop {
             if let Some(([_, length @ ..], rest)) =
                 self.received.split_first_chunk::<PREFIX_BYTES>()
@@ -226,9 +234,20 @@ impl Responses {
             }
             let Some(frame) = self.body.frame().await.transpose()? else { return Ok(None) };
             frame.trailers_ref().map_or(Ok(()), check_status)?;
-            self.received.extend_from_slice(&frame.into_data().unwrap_or_default());
+            let chunk = frame.into_data().unwrap_or_default();
+            if !memory.acquire_bytes(COPIES * chunk.len()) {
+                return Err(no_memory());
+            }
+            self.received.extend_from_slice(&chunk);
         }
     }
+}
+
+/// The request has been executed, so this is no rejection.
+fn no_memory() -> Status {
+    Status::unavailable(
+        "tinykv: the response exceeds the free memory; use a limit or gRPC, or raise limits.bytes",
+    )
 }
 
 fn check_status(headers: &HeaderMap) -> Result<(), Status> {
