@@ -41,7 +41,8 @@ use crate::waits;
 use crate::watchdog::Watchdog;
 
 /// The HTTP/2 settings of a node.
-pub const TRANSPORT: Transport = Transport { streams: 1024, stream_window: 512 << 10 };
+pub const TRANSPORT: Transport =
+    Transport { streams: 1024, stream_window: 512 << 10, small_frames: 1024 };
 
 /// How long the requests in progress may take after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);

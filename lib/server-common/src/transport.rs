@@ -26,13 +26,15 @@ pub struct Transport {
     /// The flow-control window of a stream. Unread bytes count against no limit. A server stops reading a stream while its
     /// client does not read the responses, so the limit on streams also bounds them.
     pub stream_window: u32,
+    /// The number of small frames that a connection may have unread, which must be at least one for each stream.
+    pub small_frames: u32,
 }
 
 impl Transport {
     /// Returns a server without services.
     pub fn server(self) -> Server {
-        // It has room for two streams, and for a small frame of each stream.
-        let window = self.stream_window.max(SMALL_FRAME_BYTES * self.streams) * 2;
+        // It has room for two streams, and for the small frames.
+        let window = self.stream_window.max(SMALL_FRAME_BYTES * self.small_frames) * 2;
         Server::builder()
             .max_concurrent_streams(self.streams)
             .initial_stream_window_size(self.stream_window)

@@ -48,7 +48,8 @@ use crate::service::limits::{self, LIMITS};
 use crate::service::status::SchedulerStatus;
 use crate::time::tso::Tso;
 
-const TRANSPORT: Transport = Transport { streams: 4096, stream_window: 32 << 10 };
+const TRANSPORT: Transport =
+    Transport { streams: 4096, stream_window: 32 << 10, small_frames: 4096 };
 
 /// How long requests in progress may take after the process was asked to stop. Streams do not end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

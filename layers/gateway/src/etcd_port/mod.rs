@@ -48,7 +48,9 @@ use crate::tokens::Tokens;
 /// The version of etcd that the port reports. Kubernetes sends progress requests only to recent ones.
 const VERSION: &str = "3.6.0";
 
-const TRANSPORT: Transport = Transport { streams: 4096, stream_window: 256 << 10 };
+/// A client that renews thousands of leases fills the window of its stream with frames of 14 bytes.
+const TRANSPORT: Transport =
+    Transport { streams: 4096, stream_window: 128 << 10, small_frames: 16 << 10 };
 
 /// How long the requests in progress may take after a signal. Watches and keep-alives do not end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -149,3 +149,21 @@ func TestAnIdentityCannotTakeAllMemory(t *testing.T) {
 		put(t, ada, "key", large)
 	}
 }
+
+func TestABurstOfKeepAlives(t *testing.T) {
+	t.Parallel()
+	// Each is a frame of its own, and the transport limits those.
+	const burst = 6000
+	client := cluster.Connect(t, cluster.Start(t, cluster.Options{}).Endpoints...)
+	lease, err := client.Grant(patient(t), 3600)
+	cluster.Must(t, err)
+	stream, err := pb.NewLeaseClient(client.ActiveConnection()).LeaseKeepAlive(patient(t))
+	cluster.Must(t, err)
+	for range burst {
+		cluster.Must(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(lease.ID)}))
+	}
+	for range burst {
+		_, err := stream.Recv()
+		cluster.Must(t, err)
+	}
+}
