@@ -9,8 +9,10 @@ use crate::{Error, Layer, Result, keys};
 /// The value of the renewal of a closed lease.
 pub(crate) const CLOSED: &str = "0";
 
-/// The number of records in one read. Each may have a value of the maximum size.
-const RECORDS_STEP: usize = 32;
+/// Maximum number of records in one read. No limit counts their memory, so the reads begin with one record, and grow only
+/// while they stay below `STEP_BYTES`.
+const STEP_MAX: usize = 32;
+const STEP_BYTES: usize = 256 << 10;
 
 impl<E: Environment> Layer<E> {
     /// Deletes a lease with its keys.
@@ -48,8 +50,12 @@ impl<E: Environment> Layer<E> {
             if txn.get(keys::renewal(lease)).await?.is_none_or(|ttl| ttl != CLOSED) {
                 return Ok(());
             }
-            for step in txn.scan(keys::attachments(lease)).await?.chunks(RECORDS_STEP) {
-                delete_keys(txn, lease, step).await?;
+            let attachments = txn.scan(keys::attachments(lease)).await?;
+            let mut rest = attachments.as_slice();
+            let mut step = 1;
+            while let Some(next @ [_, ..]) = rest.split_off(..step.min(rest.len())) {
+                let bytes = delete_keys(txn, lease, next).await?;
+                step = if bytes < STEP_BYTES { STEP_MAX.min(4 * step) } else { 1 };
             }
             Ok(txn.delete(keys::renewal(lease))?)
         };
@@ -58,21 +64,24 @@ impl<E: Environment> Layer<E> {
     }
 }
 
+/// Returns the size of the records.
 async fn delete_keys<E: Environment>(
     txn: &mut Transaction<E>,
     lease: i64,
     attachments: &[(Bytes, Bytes)],
-) -> Result<()> {
+) -> Result<usize> {
     let mut records = Vec::new();
     for (attachment, _) in attachments {
         records.push(keys::record(&keys::key_of_attachment(attachment)));
         txn.delete(attachment.clone())?;
     }
+    let mut bytes = 0;
     for (stored, record) in txn.batch_get(records).await? {
+        bytes += record.len();
         // A restore may have replaced the key, and has left its attachment.
         if keys::decode(&stored, record, Timestamp::ZERO).is_ok_and(|pair| pair.lease == lease) {
             txn.delete(stored)?;
         }
     }
-    Ok(())
+    Ok(bytes)
 }
