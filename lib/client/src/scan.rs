@@ -120,7 +120,7 @@ impl<'a, T: From<Entry> + Send + 'a> Scan<'a, T> {
         Box::pin(pages.try_flatten())
     }
 
-    /// Returns the first pairs as one response of a store contains them: at most the limit, and at most 64 MiB. This is
+    /// Returns the first pairs as one response of a store contains them: at most the limit, and about 1 MiB, or with raw keys 64 MiB. This is
     /// for a caller that continues later, or in another process.
     pub async fn page(mut self) -> Result<Page<T>> {
         if let Some(limit) = self.limit {
@@ -228,7 +228,8 @@ impl Position {
     pub(crate) fn resume_after(&mut self, last: &Bytes) {
         self.is_done = false;
         if self.is_reverse {
-            self.end = last.clone();
+            // A slice would keep the last page in memory while the next one is read.
+            self.end = Bytes::copy_from_slice(last);
         } else {
             self.start = after(last);
         }

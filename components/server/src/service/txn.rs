@@ -1,6 +1,8 @@
 //! The handlers of the transactional RPCs that the course defines. [`tikv`](super::tikv) has TiKV's variants of prewrite,
 //! commit and status check, which our client uses.
 
+use std::num::NonZeroU32;
+
 use proto::Timestamp;
 use proto::kvrpcpb;
 use proto::kvrpcpb::{
@@ -57,6 +59,7 @@ impl Handler for ScanRequest {
         let scan = Scan {
             start: self.start_key,
             limit: self.limit,
+            page_bytes: NonZeroU32::new(self.page_bytes),
             version: self.version.into(),
             direction: if self.reverse { Direction::Reverse } else { Direction::Forward },
             end: self.end_key,

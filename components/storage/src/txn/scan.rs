@@ -1,5 +1,7 @@
 //! Reads a range of keys at a timestamp.
 
+use std::num::NonZeroU32;
+
 use bytes::Bytes;
 use proto::Timestamp;
 use proto::region::is_before_end;
@@ -18,8 +20,10 @@ pub struct Scan {
     pub start: Bytes,
     /// The first user key that is not read. In reverse direction, the last one that is read. Empty means no end.
     pub end: Bytes,
-    /// The maximum number of rows. The response has fewer rows only at the end of the region.
+    /// The maximum number of rows. The response has fewer rows only at the end of the region, or at `page_bytes`.
     pub limit: u32,
+    /// The scan ends after the row with which its keys and values reach this size. Locks do not count.
+    pub page_bytes: Option<NonZeroU32>,
     /// The timestamp to read at.
     pub version: Timestamp,
     /// The direction.
@@ -63,6 +67,7 @@ impl ReadPhase for Scan {
         let mut size = ResponseSize::new(&view.limits, view.budget);
         let scanner = Scanner::new(view.reader, lower, upper, self.version, self.direction)?;
         let mut scanner = scanner.expect_rows(self.limit as usize).keys_only(self.keys_only);
+        let mut bytes_left = self.page_bytes.map_or(usize::MAX, |bytes| bytes.get() as usize);
         loop {
             let row = match scanner.step()? {
                 Step::Row(Row::Locked(locked)) => self.options.row(view, locked, self.version)?,
@@ -74,14 +79,15 @@ impl ReadPhase for Scan {
                 YieldNow::default().await;
                 continue;
             };
-            if self.keys_only
-                && let Row::Value { value, .. } = &mut row
-            {
-                *value = Bytes::new(); // a row read through a lock has its value
+            if let Row::Value { key, value } = &mut row {
+                if self.keys_only {
+                    *value = Bytes::new(); // a row read through a lock has its value
+                }
+                bytes_left = bytes_left.saturating_sub(key.len() + value.len());
             }
             size.add_row(&row)?;
             rows.push(row);
-            if rows.len() as u64 == u64::from(self.limit) {
+            if rows.len() as u64 == u64::from(self.limit) || bytes_left == 0 {
                 break;
             }
             if size.should_yield() {

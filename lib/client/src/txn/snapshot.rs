@@ -26,6 +26,9 @@ use rpc::{Environment, Network};
 /// Maximum number of pairs in a response.
 pub(super) const PAGE: u32 = 256;
 
+/// A response also ends when it reaches this size. The memory of a page cannot be counted before it has arrived.
+const PAGE_BYTES: u32 = 1 << 20;
+
 /// The data at a timestamp.
 pub struct Snapshot<E = Network> {
     pub(crate) requests: Arc<Requests<E>>,
@@ -108,6 +111,7 @@ impl<E: Environment> Snapshot<E> {
                     end_key,
                     reverse,
                     limit,
+                    page_bytes: PAGE_BYTES,
                     version,
                     key_only: scan.keys_only,
                     need_commit_ts: scan.versions == Versions::With,
@@ -120,7 +124,10 @@ impl<E: Environment> Snapshot<E> {
                 if is_rejected(&response.pairs) && scan.shrink() {
                     continue;
                 }
-                let is_full = response.pairs.len() >= limit as usize;
+                let bytes: usize =
+                    response.pairs.iter().map(|it| it.key.len() + it.value.len()).sum();
+                let is_full =
+                    response.pairs.len() >= limit as usize || bytes >= PAGE_BYTES as usize;
                 let exit = first_key(scan.exit(&route.region));
                 scan.advance(response.pairs.last().map(key_of), is_full, &exit);
                 found.extend(self.values_of(operation, response.pairs, scan.versions).await?);
