@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   client:  Bearer ──── adds the token to each RPC
-//!   server:  Watched ─── fails the request stream when the token expires, and a little later the response stream
+//!   server:  Watched ─── fails the request stream when the token expires, and then ends the response stream
 //! ```
 //!
 //! A stream may be open for days. Without the server part, it would outlive the revocation of its token. Responses
@@ -15,12 +15,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use http_body::{Body, Frame, SizeHint};
 use pin_project_lite::pin_project;
 use tokio::time::{Instant, Interval, interval_at};
 use tower::Service;
 
+use crate::guard::{GRPC_STATUS, UNAUTHENTICATED, status};
 use crate::{Identity, Security};
 
 /// How often a server rechecks the token of an open RPC.
@@ -28,6 +30,8 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// The grace period of responses, as a number of checks.
 const GRACE_CHECKS: u32 = 3;
+
+const REVOKED: &str = "the token has expired, or was revoked";
 
 /// A client connection that sends the token of its process, if there is one.
 #[derive(Clone, Debug)]
@@ -80,21 +84,60 @@ pub struct Watched<B> {
 struct Watch {
     permission: Permission,
     checks: Interval,
-    /// How many more checks the body survives without a valid token.
-    grace: u32,
+    side: Side,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Side {
+    Request,
+    Response {
+        /// How many more checks the body survives without a valid token.
+        grace: u32,
+    },
+}
+
+impl Watch {
+    fn is_revoked(&self) -> bool {
+        !self.permission.security.is_valid(&self.permission.hash)
+    }
+
+    /// Returns how the body ends, if it must end now.
+    fn poll_end<D>(&mut self, context: &mut Context<'_>) -> Option<io::Result<Frame<D>>> {
+        while self.checks.poll_tick(context).is_ready() {
+            if !self.is_revoked() {
+                continue;
+            }
+            match &mut self.side {
+                Side::Request => {
+                    return Some(Err(io::Error::new(io::ErrorKind::PermissionDenied, REVOKED)));
+                }
+                Side::Response { grace: 0 } => return Some(Ok(revoked())),
+                Side::Response { grace } => *grace -= 1,
+            }
+        }
+        None
+    }
+}
+
+fn revoked<D>() -> Frame<D> {
+    Frame::trailers(status(UNAUTHENTICATED, REVOKED))
+}
+
+fn is_failure(trailers: &HeaderMap) -> bool {
+    trailers.get(GRPC_STATUS).is_some_and(|code| code != "0")
 }
 
 impl<B> Watched<B> {
-    pub(crate) fn new(body: B, permission: Option<Permission>, grace: u32) -> Self {
+    pub(crate) fn new(body: B, permission: Option<Permission>, side: Side) -> Self {
         let checks = || interval_at(Instant::now() + CHECK_PERIOD, CHECK_PERIOD);
-        let watch = |permission| Watch { permission, checks: checks(), grace };
+        let watch = |permission| Watch { permission, checks: checks(), side };
         Watched { body, watch: permission.map(watch) }
     }
 }
 
 impl<B: Default> Default for Watched<B> {
     fn default() -> Self {
-        Watched::new(B::default(), None, 0)
+        Watched::new(B::default(), None, Side::Request)
     }
 }
 
@@ -110,20 +153,20 @@ where
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, Self::Error>>> {
-        if let Some(Watch { permission, checks, grace }) = &mut self.watch {
-            while checks.poll_tick(context).is_ready() {
-                if permission.security.is_valid(&permission.hash) {
-                    continue;
-                }
-                let Some(left) = grace.checked_sub(1) else {
-                    let reason = "the token has expired, or was revoked";
-                    let error = io::Error::new(io::ErrorKind::PermissionDenied, reason);
-                    return Poll::Ready(Some(Err(error.into())));
-                };
-                *grace = left;
-            }
+        if let Some(end) = self.watch.as_mut().and_then(|watch| watch.poll_end(context)) {
+            return Poll::Ready(Some(end.map_err(Into::into)));
         }
-        Pin::new(&mut self.body).poll_frame(context).map_err(Into::into)
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        // A service whose request stream has failed does not know why.
+        let is_revoked = || self.watch.as_ref().is_some_and(Watch::is_revoked);
+        let explain = |frame: Frame<B::Data>| {
+            if frame.trailers_ref().is_some_and(is_failure) && is_revoked() {
+                revoked()
+            } else {
+                frame
+            }
+        };
+        Poll::Ready(frame.map(|frame| frame.map(explain).map_err(Into::into)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -161,6 +204,7 @@ where
         let this = self.project();
         let response = ready!(this.future.poll(context))?;
         let permission = this.permission.take();
-        Poll::Ready(Ok(response.map(|body| Watched::new(body, permission, GRACE_CHECKS))))
+        let side = Side::Response { grace: GRACE_CHECKS };
+        Poll::Ready(Ok(response.map(|body| Watched::new(body, permission, side))))
     }
 }

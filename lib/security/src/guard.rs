@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::Either;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue};
 use slog::{Logger, info, warn};
 use tower::{Layer, Service};
 
 use crate::Security;
 use crate::acceptor::Peer;
-use crate::bearer::{Permission, ResponseFuture, Watched};
+use crate::bearer::{Permission, ResponseFuture, Side, Watched};
 use crate::identity::{Class, Identity};
 use crate::permissions::class;
 use crate::token::hash;
@@ -30,7 +30,9 @@ use crate::tokens::bearer_token;
 /// The gRPC status codes that a guard responds with.
 const PERMISSION_DENIED: u8 = 7;
 const UNIMPLEMENTED: u8 = 12;
-const UNAUTHENTICATED: u8 = 16;
+pub(crate) const UNAUTHENTICATED: u8 = 16;
+
+pub(crate) const GRPC_STATUS: &str = "grpc-status";
 
 /// The error for an unauthenticated client.
 const UNAUTHENTICATED_TEXT: &str =
@@ -161,7 +163,8 @@ where
                 if let Some(Permission { owner, .. }) = &permission {
                     request.extensions_mut().insert(Arc::clone(owner));
                 }
-                let request = request.map(|body| Watched::new(body, permission.clone(), 0));
+                let request =
+                    request.map(|body| Watched::new(body, permission.clone(), Side::Request));
                 Either::Left(ResponseFuture::new(self.inner.call(request), permission))
             }
             Err((code, message)) => Either::Right(ready(Ok(rejection(code, &message)))),
@@ -173,9 +176,16 @@ where
 fn rejection<R: Default>(code: u8, message: &str) -> http::Response<R> {
     let mut response = http::Response::new(R::default());
     let headers = response.headers_mut();
+    *headers = status(code, message);
     headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.insert("grpc-status", u16::from(code).into());
-    let message = HeaderValue::from_str(message).expect("the text is from here, and is ASCII");
-    headers.insert("grpc-message", message);
     response
+}
+
+/// Returns the trailers with a gRPC status.
+pub(crate) fn status(code: u8, message: &str) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    trailers.insert(GRPC_STATUS, u16::from(code).into());
+    let message = HeaderValue::from_str(message).expect("the text is from here, and is ASCII");
+    trailers.insert("grpc-message", message);
+    trailers
 }

@@ -13,7 +13,7 @@ use tonic::codegen::Bytes;
 use util::clock::Clock as _;
 
 use super::fixture::{Fixture, GET, call};
-use crate::bearer::{Permission, Watched};
+use crate::bearer::{Permission, Side, Watched};
 use crate::token::{generate, hash};
 use crate::{Config, Role, Security, Token};
 
@@ -77,7 +77,7 @@ async fn a_stream_of_requests_ends_when_its_token_is_revoked() {
         hash: hash(&text),
     };
     let idle = http_body_util::StreamBody::new(pending::<Result<Frame<Bytes>, Status>>());
-    let mut watched = Watched::new(Body::new(idle), Some(permission), 1);
+    let mut watched = Watched::new(Body::new(idle), Some(permission), Side::Request);
     let mut revoked = std::pin::pin!(watched.frame());
     let is_open = poll_fn(|context| Poll::Ready(revoked.as_mut().poll(context).is_pending()));
     assert!(is_open.await, "the token is valid");

@@ -226,7 +226,7 @@ func TestTokensWithAPrefix(t *testing.T) {
 	t.Parallel()
 	c := cluster.StartSecure(t)
 	tokens := map[string]string{}
-	for name, flags := range map[string]string{"reader": "--prefix a/ --read-only", "writer": "--prefix a/", "other": "--prefix b/", "root": ""} {
+	for name, flags := range map[string]string{"reader": "--prefix a/ --read-only", "writer": "--prefix a/", "other": "--prefix b/", "revoked": "--prefix c/", "root": ""} {
 		token, err := c.Ctl(strings.Fields("token create " + name + " " + flags)...)
 		cluster.Must(t, err)
 		tokens[name] = strings.TrimSpace(token)
@@ -306,6 +306,35 @@ func TestTokensWithAPrefix(t *testing.T) {
 		for path, isAllowed := range map[string]bool{"/v1/keys/a/key": true, "/v1/keys/b/key": false, "/console/events": false} {
 			browser.checkHTTP(t, "GET "+path, isAllowed)
 		}
+	})
+	t.Run("a revoked token", func(t *testing.T) {
+		revoked := as("revoked")
+		holder, err := v3lockpb.NewLockClient(root.ActiveConnection()).Lock(patient(t), &v3lockpb.LockRequest{Name: []byte("c/lock")})
+		cluster.Must(t, err)
+		watcher, observer := watch(t, revoked.Client, "c/key"), observe(t, revoked.Client, "c/lock")
+		waiter := make(chan error, 1)
+		go func() {
+			_, err := v3lockpb.NewLockClient(revoked.ActiveConnection()).Lock(patient(t), &v3lockpb.LockRequest{Name: []byte("c/lock")})
+			waiter <- err
+		}()
+		awaitCandidates := func(count int64) {
+			cluster.WaitUntil(t, fmt.Sprint("the lock has ", count, " candidates"), func() bool {
+				found, err := root.Get(patient(t), "c/lock/", clientv3.WithPrefix())
+				return err == nil && found.Count == count && string(holder.Key) == string(found.Kvs[0].Key)
+			})
+		}
+		awaitCandidates(2)
+		c.MustCtl("token", "revoke", "revoked")
+		_, watchErr := watcher.Recv()
+		_, observeErr := observer.Recv()
+		for way, err := range map[string]error{"Watch": watchErr, "Observe": observeErr} {
+			if status.Code(err) != codes.Unauthenticated {
+				t.Errorf("%s has ended with %v", way, err)
+			}
+		}
+		// The client tries to sign in again.
+		rejects(t, <-waiter, "authentication failed")
+		awaitCandidates(1)
 	})
 	t.Run("native ports", func(t *testing.T) {
 		ctl := func(token string) error {
