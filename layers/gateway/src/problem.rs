@@ -75,7 +75,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
             "outcome-unknown",
             "the write succeeded, failed, or may still succeed; read the key before you repeat it",
         ),
-        Cause::Exhausted => (
+        Cause::Exhausted | Cause::Unavailable(_) => (
             StatusCode::SERVICE_UNAVAILABLE,
             "unavailable",
             "try again; if this continues, check the stores and the scheduler",

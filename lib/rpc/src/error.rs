@@ -35,6 +35,11 @@ pub enum Cause {
     #[error("no attempt succeeded in time")]
     Exhausted,
 
+    /// The client has given up early, so that its caller can try elsewhere. Nothing was written. Only a client that
+    /// probes for outages has this error, and a watch with a stall timeout.
+    #[error("{0}")]
+    Unavailable(String),
+
     /// The client sent a write, and does not know its outcome.
     #[error("its outcome is unknown")]
     Undetermined,
@@ -156,6 +161,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self.cause {
             Cause::Exhausted
+            | Cause::Unavailable(_)
             | Cause::Conflict(_)
             | Cause::Locked { .. }
             | Cause::Deadlock { .. }

@@ -32,6 +32,7 @@ pub mod failure;
 pub mod keys;
 pub mod lease;
 pub mod locks;
+mod outages;
 mod region_cache;
 pub mod request;
 pub mod scheduler;

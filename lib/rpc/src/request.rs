@@ -21,7 +21,6 @@
 //! | atomic operation | only with a new id, after a status check | **the operation is undetermined** |
 //! | split, change of peers | no: if the first request succeeded, the second one is rejected | **the operation is undetermined** |
 
-use std::collections::BTreeSet;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,15 +42,13 @@ use crate::exchange::Rpc;
 use crate::failure::{CacheUpdate, Failure, Outcome, check_region_error};
 use crate::lease::Leases;
 use crate::locks::outcomes::TxnOutcomes;
+use crate::outages::Outages;
 use crate::region_cache::{RegionCache, Route};
 use proto::Timestamp;
 
 /// How long an operation first waits for the scheduler if it has a suspect route. The wait doubles each time, in case
 /// the scheduler is only slow.
 const SCHEDULER_WAIT: Duration = Duration::from_millis(250);
-
-/// Maximum number of failing regions that a client remembers. Those that were merged away never succeed again.
-const FAILING_MAX: usize = 100_000;
 
 /// One operation of a caller, with all its attempts.
 pub struct Operation {
@@ -64,6 +61,8 @@ pub struct Operation {
     is_unknown: bool,
     /// Such a request is in flight. If the operation times out now, its outcome is unknown.
     is_in_flight: bool,
+    /// Whether it may go to an [unavailable](crate::outages) region.
+    pub(crate) is_probe: bool,
     /// The timestamp of a read that has found a lock.
     pub(crate) read_version: Option<Timestamp>,
     /// The start timestamps of the transactions that this read has pushed. Its requests ignore their locks.
@@ -145,8 +144,7 @@ pub struct Requests<E = Network> {
     pub(crate) txn_outcomes: TxnOutcomes,
     pub(crate) leases: Mutex<Leases>,
     regions: RegionCache,
-    /// The ids of the regions whose last request has failed.
-    failing: Mutex<BTreeSet<u64>>,
+    pub(crate) outages: Outages,
     rng: Mutex<Rng>,
 }
 
@@ -160,7 +158,7 @@ impl<E: Environment> Requests<E> {
             txn_outcomes: TxnOutcomes::default(),
             leases: Mutex::default(),
             regions: RegionCache::default(),
-            failing: Mutex::default(),
+            outages: Outages::default(),
             rng: Mutex::new(rng),
         }
     }
@@ -180,6 +178,7 @@ impl<E: Environment> Requests<E> {
             scheduler_wait: SCHEDULER_WAIT,
             is_unknown: false,
             is_in_flight: false,
+            is_probe: false,
             read_version: None,
             pushed: Vec::new(),
         }
@@ -279,7 +278,7 @@ impl<E: Environment> Requests<E> {
         self.update_caches(route, failure);
         // Only a working leader reports a new epoch.
         if !matches!(failure, Failure::EpochNotMatch { .. }) {
-            self.set_failing(route);
+            self.outages.on_failure(&route.region);
         }
         let is_unknown = failure.outcome() == Outcome::Unknown && R::EFFECT.decides_outcome();
         operation.is_unknown |= is_unknown;
@@ -295,6 +294,14 @@ impl<E: Environment> Requests<E> {
 
     /// Returns the region of a key and the target peer, from the cache or from the scheduler.
     pub async fn locate(&self, operation: &mut Operation, key: &[u8]) -> Result<Route, Cause> {
+        let route = self.find_route(operation, key).await?;
+        if !operation.is_probe {
+            self.outages.check(route.region.id)?;
+        }
+        Ok(route)
+    }
+
+    async fn find_route(&self, operation: &mut Operation, key: &[u8]) -> Result<Route, Cause> {
         loop {
             if let Some(route) = self.regions.find(key) {
                 return Ok(route);
@@ -376,21 +383,13 @@ impl<E: Environment> Requests<E> {
         };
         let mut response = self.environment.call(request, context).await?;
         check_region_error(R::take_region_error(&mut response))?;
-        self.failing.lock().remove(&route.region.id);
+        self.outages.on_response(route.region.id);
         Ok(response)
     }
 
     /// Whether the last request to a region has failed.
     pub fn is_failing(&self, route: &Route) -> bool {
-        self.failing.lock().contains(&route.region.id)
-    }
-
-    fn set_failing(&self, route: &Route) {
-        let mut failing = self.failing.lock();
-        if failing.len() >= FAILING_MAX {
-            failing.pop_first();
-        }
-        failing.insert(route.region.id);
+        self.outages.is_failing(route.region.id)
     }
 
     /// Updates the caches after a failed attempt.

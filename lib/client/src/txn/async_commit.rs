@@ -154,7 +154,7 @@ impl<E: Environment> Committer<E> {
         let result = self.requests.until(deadline, pin!(bounded)).await;
         if !matches!(result, Some(Ok(_))) && !operation.is_unknown() {
             self.roll_back();
-            if matches!(result, None | Some(Err(Cause::Exhausted))) {
+            if matches!(result, None | Some(Err(Cause::Exhausted | Cause::Unavailable(_)))) {
                 // One of the keys never gets an async lock, so no recovery can commit the transaction.
                 let discard = Discard { start_ts: self.prewrite.start.ts };
                 phase::spawn(&self.requests, discard, self.keys.clone());

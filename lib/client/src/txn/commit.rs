@@ -95,7 +95,7 @@ pub(crate) async fn timestamp_after<E: Environment>(
     floor: Timestamp,
 ) -> Result<Timestamp, Cause> {
     loop {
-        let now = requests.environment.timestamp().await.map_err(|error| {
+        let now = requests.timestamp().await.map_err(|error| {
             operation.record_failure("the scheduler", &error);
             error.cause().clone()
         })?;

@@ -112,7 +112,7 @@ impl<E: Environment> Client<E> {
                     Err(failed) => failed,
                 };
             let is_late = clock.now() >= end;
-            let Some(cause) = cause.filter(|cause| cause.is_retryable() && !is_late) else {
+            let Some(cause) = cause.filter(|cause| is_worth_a_retry(cause) && !is_late) else {
                 return Err(error);
             };
             let key = contested_key(&cause).filter(|_| contested.len() < KEYS_MAX);
@@ -149,6 +149,10 @@ impl<E: Environment> Client<E> {
         let (value, txn) = finished.ok_or_else(timed_out)??;
         Ok((value, txn.commit_until(deadline).await?))
     }
+}
+
+fn is_worth_a_retry(error: &Error) -> bool {
+    error.is_retryable() && !matches!(error.cause(), Cause::Unavailable(_))
 }
 
 /// Returns the key on which a transaction conflicted.

@@ -170,7 +170,7 @@ impl<E: Environment> Requests<E> {
         {
             return Ok(TxnStatus::Ended(outcome));
         }
-        let now = self.environment.timestamp().await.map_err(|error| error.cause().clone())?;
+        let now = self.timestamp().await.map_err(|error| error.cause().clone())?;
         let left = |ttl_ms| time_left(lock.lock_version.into(), ttl_ms, now.physical_ms());
         let has_waited = operation.failed_attempts() >= PUSH_AFTER_ATTEMPTS;
         let reader = operation.read_version.filter(|_| has_waited);
