@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse as _, Response};
-use etcd_layer::{Error, STALL_TIMEOUT};
+use etcd_layer::STALL_TIMEOUT;
 use futures_util::stream::unfold;
 use server_common::limiter::Permit;
 use tinykv_client::{Event, Watch};
@@ -51,7 +51,7 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
     }
     let permit = api.caller.admit_request()?;
     let since = api.timestamp(since).await?;
-    let watch = api.client.watch(start..end, since);
+    let watch = api.client.watch(start..end, since).with_stall_timeout(STALL_TIMEOUT);
     let mut watch = if with_previous { watch.with_previous() } else { watch };
     let first = match timeout(FIRST_EVENT_TIMEOUT, watch.recv()).await {
         Ok(event) => event?,
@@ -62,7 +62,6 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
         watch: Some(watch),
         is_large: first.bytes() > CHUNK_BYTES,
         pieces: Some(pieces(first)),
-        waited: Duration::ZERO,
         encoder: api.encoder,
         unsent: Arc::new(Semaphore::new(CHUNK_BYTES)),
         _permit: permit,
@@ -81,8 +80,6 @@ struct EventStream {
     /// The event that is being sent.
     pieces: Option<Pieces>,
     is_large: bool,
-    /// How long the stream has waited for the next event.
-    waited: Duration,
     encoder: Arc<Encoder>,
     /// The bytes that may still wait for the client.
     unsent: Arc<Semaphore>,
@@ -110,19 +107,11 @@ impl EventStream {
     async fn next_event(&mut self) -> Option<Pieces> {
         let problem = match timeout(KEEP_ALIVE, self.watch.as_mut()?.recv()).await {
             Ok(Ok(event)) => {
-                self.waited = Duration::ZERO;
                 self.is_large = event.bytes() > CHUNK_BYTES;
                 return Some(pieces(event));
             }
             Ok(Err(error)) => Problem::from(error),
-            Err(_) if self.waited + KEEP_ALIVE < STALL_TIMEOUT => {
-                self.waited += KEEP_ALIVE;
-                return Some(Box::new(once(b":\n\n".to_vec())));
-            }
-            Err(_) => {
-                let detail = format!("{}; resume at another one", Error::Stalled(STALL_TIMEOUT));
-                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
-            }
+            Err(_) => return Some(Box::new(once(b":\n\n".to_vec()))),
         };
         self.watch = None;
         let text = format!("event: problem\ndata: {}\n\n", problem.to_json());

@@ -77,6 +77,8 @@ struct Feed {
     floor: u64,
     head: u64,
     has_published: bool,
+    /// When the task last got a page of changes from a store.
+    last_page: Option<Instant>,
     /// Each with the time of its arrival.
     events: VecDeque<(Event, Instant)>,
     bytes: usize,
@@ -145,6 +147,10 @@ impl Feeds {
         self.positions.is_empty()
     }
 
+    pub(super) fn last_page(&self, cursor: &Cursor) -> Option<Instant> {
+        self.by_id[&cursor.feed?].last_page
+    }
+
     pub(super) fn next(&mut self, cursor: &mut Cursor) -> Next {
         // All cursors prefer the same feed, so feeds that overlap become one.
         let usable =
@@ -184,6 +190,7 @@ impl Feeds {
             floor: since,
             head: since,
             has_published: false,
+            last_page: None,
             events,
             bytes: 0,
             error: None,
@@ -239,6 +246,12 @@ impl Feeds {
             Err(error) => feed.error = Some(error),
         }
         self.changed.notify_waiters();
+    }
+
+    pub(super) fn on_page(&mut self, handle: &Handle, now: Instant) {
+        if let Some(feed) = find(&mut self.by_id, handle) {
+            feed.last_page = Some(now);
+        }
     }
 
     /// Evicts the oldest events beyond `bytes_max`. Returns false if the task has to wait for a slow cursor.

@@ -23,18 +23,18 @@ mod window;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use futures_util::future::select;
 use futures_util::stream::{Stream, try_unfold};
 use parking_lot::Mutex;
 use proto::region::is_before_end;
+use util_core::clock::Instant;
 use util_core::memory::MemoryQuota;
 
 pub use self::event::{Changes, Event};
 use self::feed::{Cursor, Feeds, Next};
-use self::previous::Backlog;
 pub use self::progress::ProgressRequests;
 use crate::{Client, KeyRange};
 use proto::Timestamp;
@@ -53,15 +53,40 @@ const SMALL_BUFFER_BYTES: usize = 256 << 10;
 /// The first user key, and the exclusive end, which is empty for no end.
 type Range = (Bytes, Bytes);
 
+/// What watches must have in common to share their feeds.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Topic {
+    range: Range,
+    with_previous: bool,
+}
+
 /// The watches of a client and its clones.
 pub(crate) struct Watches {
     memory: Arc<MemoryQuota>,
-    ranges: Mutex<BTreeMap<Range, Feeds>>,
+    topics: Mutex<BTreeMap<Topic, Feeds>>,
 }
 
 impl Watches {
     pub(crate) fn new(memory: Arc<MemoryQuota>) -> Arc<Self> {
-        Arc::new(Watches { memory, ranges: Mutex::default() })
+        Arc::new(Watches { memory, topics: Mutex::default() })
+    }
+
+    fn open(&self, topic: &Topic, since: u64) -> Cursor {
+        self.topics.lock().entry(topic.clone()).or_default().open(since)
+    }
+
+    fn close(&self, topic: &Topic, cursor: &mut Cursor) {
+        let mut topics = self.topics.lock();
+        let feeds = topics.get_mut(topic).expect("the topic has a cursor");
+        feeds.close(cursor);
+        if feeds.is_unused() {
+            topics.remove(topic);
+        }
+    }
+
+    /// Calls a function with the feeds of a topic, unless that has no watch any more.
+    fn with_feeds<T>(&self, topic: &Topic, change: impl FnOnce(&mut Feeds) -> T) -> Option<T> {
+        self.topics.lock().get_mut(topic).map(change)
     }
 
     fn buffer_bytes(&self) -> usize {
@@ -74,11 +99,12 @@ impl Watches {
 /// The changes of a range, from [`Client::watch`]. All watches of one client and range share their reads and events.
 pub struct Watch<E = Network> {
     client: Client<E>,
-    range: Range,
+    topic: Topic,
     cursor: Cursor,
     has_started: bool,
-    /// Only a watch with previous values has one.
-    backlog: Option<Backlog>,
+    stall_timeout: Option<Duration>,
+    /// When the application began to wait for the next event.
+    waiting_since: Option<Instant>,
     /// The timestamp of the last event that the feeds have returned.
     last_event: Timestamp,
     progress_requests: ProgressRequests,
@@ -89,14 +115,14 @@ impl<E: Environment> Client<E> {
     /// timestamp of a scan or of an event.
     pub fn watch(&self, range: impl Into<KeyRange>, since: Timestamp) -> Watch<E> {
         let KeyRange { start, end } = range.into();
-        let range = (start, end);
-        let cursor = self.watches.ranges.lock().entry(range.clone()).or_default().open(since.get());
+        let topic = Topic { range: (start, end), with_previous: false };
         Watch {
             client: self.clone(),
-            range,
-            cursor,
+            cursor: self.watches.open(&topic, since.get()),
+            topic,
             has_started: false,
-            backlog: None,
+            stall_timeout: None,
+            waiting_since: None,
             last_event: since,
             progress_requests: ProgressRequests::default(),
         }
@@ -111,11 +137,20 @@ impl<E: Environment> Client<E> {
 }
 
 impl<E: Environment> Watch<E> {
-    /// Lets the events have their [previous](Changes::previous) values. This costs a read for each batch of events, which
-    /// watches do not share.
+    /// Lets the events have their [previous](Changes::previous) values. This costs a read for each changed key.
     #[must_use]
     pub fn with_previous(mut self) -> Self {
-        self.backlog.get_or_insert_default();
+        self.client.watches.close(&self.topic, &mut self.cursor);
+        self.topic.with_previous = true;
+        self.cursor = self.client.watches.open(&self.topic, self.cursor.since());
+        self
+    }
+
+    /// Lets [`recv`](Self::recv) fail with [`Cause::Unavailable`] if the watch makes no progress for this long, which must be
+    /// longer than [`watch_progress`](crate::Config::watch_progress). Each page of a long scan counts as progress.
+    #[must_use]
+    pub fn with_stall_timeout(mut self, timeout: Duration) -> Self {
+        self.stall_timeout = Some(timeout);
         self
     }
 
@@ -132,18 +167,20 @@ impl<E: Environment> Watch<E> {
     /// While a part of the range is unavailable, this keeps trying. The caller may drop the future, and loses no event.
     /// After [`Cause::HistoryLost`], scan the range again.
     pub async fn recv(&mut self) -> Result<Event> {
-        if self.backlog.as_ref().is_none_or(Backlog::is_empty) {
-            let mut event = self.next_event().await?;
-            loop {
-                let Some(backlog) = &mut self.backlog else { return Ok(event) };
-                // An error comes again at the next call.
-                let next = backlog.push(event).then(|| self.next_event().now_or_never()?.ok());
-                let Some(next) = next.flatten() else { break };
-                event = next;
+        let Some(timeout) = self.stall_timeout else { return self.next_event().await };
+        let requests = Arc::clone(&self.client.requests);
+        let mut deadline = *self.waiting_since.get_or_insert(requests.clock.now()) + timeout;
+        loop {
+            let result = requests.until(deadline, pin!(self.next_event())).await;
+            if let Some(result) = result {
+                self.waiting_since = None;
+                return result;
             }
+            let last_page = |feeds: &mut Feeds| feeds.last_page(&self.cursor);
+            let last_page = self.client.watches.with_feeds(&self.topic, last_page).flatten();
+            let extended = last_page.map(|at| at + timeout).filter(|later| *later > deadline);
+            deadline = extended.ok_or_else(|| stalled(timeout))?;
         }
-        let backlog = self.backlog.as_mut().expect("a watch without one has returned");
-        Box::pin(backlog.pop(&self.client)).await
     }
 
     async fn next_event(&mut self) -> Result<Event> {
@@ -155,13 +192,11 @@ impl<E: Environment> Watch<E> {
             if requested > self.last_event {
                 self.cursor.request_progress(requested.get());
             }
-            let next = {
-                let mut ranges = self.client.watches.ranges.lock();
-                ranges.get_mut(&self.range).expect("the range has a cursor").next(&mut self.cursor)
-            };
-            match next {
+            let next = |feeds: &mut Feeds| feeds.next(&mut self.cursor);
+            let next = self.client.watches.with_feeds(&self.topic, next);
+            match next.expect("the topic has a cursor") {
                 Next::Ready(result) => return result.inspect(|event| self.last_event = event.at),
-                Next::Start(feed) => task::spawn(&self.client, self.range.clone(), feed),
+                Next::Start(feed) => task::spawn(&self.client, self.topic.clone(), feed),
                 Next::Wait(changed) => {
                     select(pin!(changed), pin!(next_request)).await;
                 }
@@ -176,7 +211,8 @@ impl<E: Environment> Watch<E> {
 
     async fn start(&mut self) -> Result<()> {
         let invalid = |why| Err(Error::without_attempts(NAME, Cause::Invalid(why)));
-        if !is_before_end(&self.range.0, &self.range.1) {
+        let (start, end) = &self.topic.range;
+        if !is_before_end(start, end) {
             return invalid("the start of the range must be before its end".to_owned());
         }
         let now = reader::timestamp(&self.client.requests).await?;
@@ -191,11 +227,11 @@ impl<E: Environment> Watch<E> {
 
 impl<E> Drop for Watch<E> {
     fn drop(&mut self) {
-        let mut ranges = self.client.watches.ranges.lock();
-        let feeds = ranges.get_mut(&self.range).expect("the range has a cursor");
-        feeds.close(&mut self.cursor);
-        if feeds.is_unused() {
-            ranges.remove(&self.range);
-        }
+        self.client.watches.close(&self.topic, &mut self.cursor);
     }
+}
+
+fn stalled(timeout: Duration) -> Error {
+    let why = format!("no progress for {timeout:?}; a region or the scheduler is unreachable");
+    Error::without_attempts(NAME, Cause::Unavailable(why))
 }

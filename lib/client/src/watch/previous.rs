@@ -1,26 +1,27 @@
-//! Adds to the events of a watch the values that their changes have replaced.
+//! Adds to the events of a feed the values that their changes have replaced.
 //!
-//! One read before the first of several events gives the previous value of each key's first change. Those of later changes
+//! A snapshot before the first of several events has the previous value of each key's first change. Those of later changes
 //! are in the events themselves.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use rpc::Environment;
 use rpc::error::{Cause, Error, Result};
 use util_core::memory::Charge;
 
 use super::event::CHANGE_BYTES;
-use super::reader::retry;
+use super::reader::{ReadError, retry};
 use super::{Event, NAME};
-use crate::{Client, Entry};
+use crate::{Client, Entry, Snapshot};
 
-/// Maximum number of events that share a read.
-const EVENTS_MAX: usize = 128;
+/// Maximum number of events that share a snapshot.
+pub(super) const EVENTS_MAX: usize = 128;
 
-/// The number of keys in one read. Each may have a value of the maximum size.
-const KEYS_STEP: usize = 32;
+/// The number of concurrent reads. Each has one key, because a batch get of large values would arrive before it is charged.
+const READS_MAX: usize = 64;
 
 /// The previous values of one event.
 pub(super) struct Previous {
@@ -29,89 +30,50 @@ pub(super) struct Previous {
     _memory: Arc<Charge>,
 }
 
-/// The events that a watch has taken from its feed, and not delivered.
-#[derive(Default)]
-pub(super) struct Backlog {
-    events: VecDeque<Event>,
-    /// The number of the first events that have their previous values.
-    complete: usize,
-}
-
-impl Backlog {
-    pub(super) fn is_empty(&self) -> bool {
-        self.events.is_empty()
-    }
-
-    /// Adds an event, and returns whether there is room for another one.
-    pub(super) fn push(&mut self, event: Event) -> bool {
-        self.events.push_back(event);
-        self.events.len() < EVENTS_MAX
-    }
-
-    /// Returns the first event. The caller may drop the future, and loses none.
-    pub(super) async fn pop<E: Environment>(&mut self, client: &Client<E>) -> Result<Event> {
-        // With little memory, the first event alone may still fit.
-        for count in [self.events.len(), 1] {
-            if self.complete == 0 && self.complete_first(client, count).await? {
-                self.complete = count;
-            }
-        }
-        if self.complete == 0 {
-            return Err(lost("the previous values of a transaction exceed the free memory".into()));
-        }
-        self.complete -= 1;
-        Ok(self.events.pop_front().expect("the backlog is not empty"))
-    }
-
-    /// Adds the previous values to the first events. Returns false if they do not fit into the memory quota.
-    async fn complete_first<E: Environment>(
-        &mut self,
-        client: &Client<E>,
-        count: usize,
-    ) -> Result<bool> {
-        let events = &mut self.events.make_contiguous()[..count];
-        let Some((mut state, memory)) = read_before(client, events).await? else {
-            return Ok(false);
-        };
-        let memory = Arc::new(memory);
-        for event in events {
-            let version = event.at;
-            let replace = |(key, value): &(Bytes, Option<Bytes>)| match value.clone() {
-                Some(value) => {
-                    state.insert(key.clone(), Entry { key: key.clone(), value, version })
-                }
-                None => state.remove(key),
-            };
-            let entries: Vec<Entry> = event.changes.iter().filter_map(replace).collect();
-            let bytes = entries.iter().map(size).sum();
-            event.changes.set_previous(Previous { entries, bytes, _memory: Arc::clone(&memory) });
-        }
-        Ok(true)
-    }
-}
-
-/// Returns the entries of the changed keys before some events, or `None` if they do not fit into the memory quota.
-async fn read_before<E: Environment>(
+/// Adds the previous values to consecutive events. They take their memory from `memory`, beyond the bytes that are `in_use`.
+pub(super) async fn add_previous<E: Environment>(
     client: &Client<E>,
-    events: &[Event],
-) -> Result<Option<(BTreeMap<Bytes, Entry>, Charge)>> {
-    let first_commit = events.iter().find(|event| !event.changes.is_empty());
-    let before = client.snapshot(first_commit.map(|event| event.at.prev()).unwrap_or_default());
+    events: &mut [Event],
+    memory: &mut Charge,
+    in_use: usize,
+) -> Result<(), ReadError> {
+    let Some(first) = events.first() else { return Ok(()) };
+    let before = client.snapshot(first.at.prev());
     let changes = events.iter().flat_map(|event| event.changes.iter());
-    let keys = Vec::from_iter(changes.map(|(key, _)| key.clone()).collect::<BTreeSet<_>>());
+    let mut keys = changes.map(|(key, _)| key.clone()).collect::<BTreeSet<_>>().into_iter();
+    let mut reads = FuturesUnordered::new();
     let mut state = BTreeMap::new();
-    let mut memory = client.watches.memory.charge();
     let mut bytes = 0;
-    for step in keys.chunks(KEYS_STEP) {
-        let found = retry(&client.requests, || before.batch_get_versioned(step.to_vec())).await;
-        let found = found.map_err(below_safe_point)?;
-        bytes += found.values().map(size).sum::<usize>();
-        if !memory.grow_to(bytes) {
-            return Ok(None);
+    loop {
+        reads.extend(keys.by_ref().take(READS_MAX - reads.len()).map(|key| read(&before, key)));
+        let Some(found) = reads.try_next().await? else { break };
+        bytes += found.as_ref().map_or(0, size);
+        if !memory.grow_to(in_use + bytes) {
+            // The first event alone may need much less than all of them.
+            let needed = first.bytes() + if events.len() == 1 { bytes } else { 0 };
+            return Err(ReadError::OutOfMemory { needed });
         }
-        state.extend(found);
+        state.extend(found.map(|entry| (entry.key.clone(), entry)));
     }
-    Ok(Some((state, memory)))
+    let memory = Arc::new(memory.split_off(bytes));
+    for event in events {
+        let version = event.at;
+        let replace = |(key, value): &(Bytes, Option<Bytes>)| match value.clone() {
+            Some(value) => state.insert(key.clone(), Entry { key: key.clone(), value, version }),
+            None => state.remove(key),
+        };
+        let entries: Vec<Entry> = event.changes.iter().filter_map(replace).collect();
+        let bytes = entries.iter().map(size).sum();
+        event.changes.set_previous(Previous { entries, bytes, _memory: Arc::clone(&memory) });
+    }
+    Ok(())
+}
+
+async fn read<E: Environment>(snapshot: &Snapshot<E>, key: Bytes) -> Result<Option<Entry>> {
+    let found = retry(&snapshot.requests, || snapshot.get_versioned(key.clone())).await;
+    // A slice would keep the whole response in memory.
+    let copy = |entry: Entry| Entry { value: Bytes::copy_from_slice(&entry.value), ..entry };
+    Ok(found.map_err(below_safe_point)?.map(copy))
 }
 
 fn size(entry: &Entry) -> usize {
@@ -120,9 +82,6 @@ fn size(entry: &Entry) -> usize {
 
 /// A store rejects the read of keys that it has reported only if its timestamp is below the safe point.
 fn below_safe_point(error: Error) -> Error {
-    if let Cause::Rejected(why) = error.cause() { lost(why.clone()) } else { error }
-}
-
-fn lost(why: String) -> Error {
-    Error::without_attempts(NAME, Cause::HistoryLost(why))
+    let Cause::Rejected(why) = error.cause() else { return error };
+    Error::without_attempts(NAME, Cause::HistoryLost(why.clone()))
 }

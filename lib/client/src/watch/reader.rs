@@ -14,8 +14,9 @@ use rpc::keys::{encode, first_key};
 use util_core::memory::Charge;
 
 use super::part::parts;
+use super::previous::{self, add_previous};
 use super::window::Window;
-use super::{Event, NAME, Range};
+use super::{Event, NAME, Range, Topic};
 use crate::Client;
 use rpc::Environment;
 use rpc::error::{Cause, Error, Result};
@@ -54,7 +55,7 @@ impl From<Error> for ReadError {
 /// See the [module](self).
 pub(super) struct Reader<E> {
     client: Client<E>,
-    range: Range,
+    topic: Topic,
     /// All changes up to its end are in it, or delivered.
     window: Window,
     memory: Charge,
@@ -71,11 +72,11 @@ pub(super) struct Reader<E> {
 }
 
 impl<E: Environment> Reader<E> {
-    pub(super) fn new(client: Client<E>, range: Range, since: u64) -> Self {
+    pub(super) fn new(client: Client<E>, topic: Topic, since: u64) -> Self {
         Reader {
             memory: client.watches.memory.charge(),
             client,
-            range,
+            topic,
             window: Window::new(since),
             target: since,
             backlog: Vec::new(),
@@ -100,27 +101,33 @@ impl<E: Environment> Reader<E> {
         if self.lacks_memory { 0 } else { self.client.watches.buffer_bytes() }
     }
 
-    /// Returns the next events, which may be none.
-    pub(super) async fn next(&mut self) -> Result<Batch, ReadError> {
+    /// Returns the next events, which may be none. A round may take long, so it calls `on_page` for each of its pages.
+    pub(super) async fn next(&mut self, on_page: impl Fn()) -> Result<Batch, ReadError> {
         if self.window.is_empty() {
-            self.round().await?;
+            self.round(on_page).await?;
         }
         while let Some(key) = self.window.first_deferred() {
             self.read_values(key).await?;
         }
-        let events = std::iter::from_fn(|| self.window.pop(&mut self.memory)).collect();
+        let events_max = if self.topic.with_previous { previous::EVENTS_MAX } else { usize::MAX };
+        let events = std::iter::from_fn(|| self.window.pop(&mut self.memory));
+        let mut events: Vec<Event> = events.take(events_max).collect();
+        if self.topic.with_previous {
+            let in_use = self.window.bytes();
+            Box::pin(add_previous(&self.client, &mut events, &mut self.memory, in_use)).await?;
+        }
         self.memory.shrink_to(self.window.bytes());
         self.lacks_memory = false;
         Ok(Batch { events, until: self.window.delivered_until() })
     }
 
     /// Lists the changes after the last window into a new one.
-    async fn round(&mut self) -> Result<(), ReadError> {
+    async fn round(&mut self, on_page: impl Fn()) -> Result<(), ReadError> {
         let requests = &*self.client.requests;
         if self.backlog.is_empty() {
             self.target = timestamp(requests).await?;
             self.span = u64::MAX;
-            let parts = retry(requests, || parts(requests, self.range.clone())).await?;
+            let parts = retry(requests, || parts(requests, self.topic.range.clone())).await?;
             self.backlog = parts.into_iter().map(|part| (part.start, part.end)).collect();
         }
         let since = self.window.until();
@@ -144,6 +151,7 @@ impl<E: Environment> Reader<E> {
             }
             let Some((result, (start, end))) = reads.next().await else { break };
             let (page, next) = result?;
+            on_page();
             let last_listed = page.changes.iter().map(|it| it.commit_ts).max().unwrap_or(0);
             let last_change = if page.has_more { self.target } else { last_listed };
             pages.push(((start, next.clone().unwrap_or_else(|| end.clone())), last_change));
@@ -218,7 +226,7 @@ async fn read_values<E: Environment>(
 
 /// Returns a new timestamp, however long the scheduler is unavailable.
 pub(super) async fn timestamp<E: Environment>(requests: &Requests<E>) -> Result<u64> {
-    Ok(retry(requests, || requests.environment.timestamp()).await?.get())
+    Ok(retry(requests, || requests.timestamp()).await?.get())
 }
 
 pub(super) async fn retry<E: Environment, T, F: Future<Output = Result<T>>>(

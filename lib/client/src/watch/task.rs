@@ -11,7 +11,7 @@ use super::pace::Pace;
 use super::part::parts;
 use super::reader::{Batch, RETRY_PAUSE, ReadError, Reader};
 use super::waits::Waits;
-use super::{BUFFER_BYTES, Event, NAME, Range};
+use super::{BUFFER_BYTES, Event, NAME, Topic};
 use crate::Client;
 use proto::Timestamp;
 use rpc::Environment;
@@ -22,7 +22,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 struct Task<E> {
     client: Client<E>,
-    range: Range,
+    topic: Topic,
     feed: Handle,
     reader: Reader<E>,
     waits: Waits,
@@ -34,12 +34,12 @@ struct Task<E> {
 }
 
 /// Starts the task of a new feed. It ends with the feed.
-pub(super) fn spawn<E: Environment>(client: &Client<E>, range: Range, feed: Handle) {
+pub(super) fn spawn<E: Environment>(client: &Client<E>, topic: Topic, feed: Handle) {
     let mut demand = feed.demand.clone();
     let task = Task {
         client: client.clone(),
-        reader: Reader::new(client.clone(), range.clone(), feed.since),
-        range,
+        reader: Reader::new(client.clone(), topic.clone(), feed.since),
+        topic,
         waits: Waits::default(),
         head: feed.since,
         feed,
@@ -78,7 +78,7 @@ impl<E: Environment> Task<E> {
 
     fn with_feeds<T>(&self, change: impl FnOnce(&mut Feeds, Instant) -> T) -> Option<T> {
         let now = self.client.requests.clock.now();
-        self.client.watches.ranges.lock().get_mut(&self.range).map(|feeds| change(feeds, now))
+        self.client.watches.with_feeds(&self.topic, |feeds| change(feeds, now))
     }
 
     fn make_room(&self, bytes_max: usize) -> bool {
@@ -89,7 +89,7 @@ impl<E: Environment> Task<E> {
     async fn await_change(&mut self) {
         let Task {
             client: Client { requests, .. },
-            range,
+            topic,
             feed,
             waits,
             head,
@@ -101,7 +101,7 @@ impl<E: Environment> Task<E> {
             requests.environment.sleep(*pause).await;
         }
         // The next round reports an error that lasts.
-        let Ok(parts) = parts(requests, range.clone()).await else { return };
+        let Ok(parts) = parts(requests, topic.range.clone()).await else { return };
         let changed = pin!(waits.any_change(requests, parts, *head));
         let requested =
             pin!(async { feed.demand.wait_for(|it| it.progress_at > *head).await.is_ok() });
@@ -113,7 +113,11 @@ impl<E: Environment> Task<E> {
     /// Returns the next events, and waits for their memory if necessary.
     async fn read(&mut self) -> Result<Batch> {
         loop {
-            let bytes = match self.reader.next().await {
+            let Task { client, topic, feed, reader, .. } = self;
+            let on_page = || {
+                client.watches.with_feeds(topic, |feeds| feeds.on_page(feed, client.now()));
+            };
+            let bytes = match reader.next(on_page).await {
                 Ok(batch) => return Ok(batch),
                 Err(ReadError::Failed(error)) => return Err(error),
                 Err(ReadError::OutOfMemory { needed }) => needed,
@@ -127,7 +131,7 @@ impl<E: Environment> Task<E> {
             // Feeds that kept a part of their transactions would wait for each other. This one starts again with more
             // memory than it is known to need, so that few feeds run at a time, and finish.
             let bytes = (2 * bytes).max(BUFFER_BYTES).min(capacity / 2).max(bytes);
-            self.reader = Reader::new(self.client.clone(), self.range.clone(), self.head);
+            self.reader = Reader::new(self.client.clone(), self.topic.clone(), self.head);
             loop {
                 self.client.requests.environment.sleep(RETRY_PAUSE).await;
                 if self.make_room(0) && self.reader.reserve(bytes) {
