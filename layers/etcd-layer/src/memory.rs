@@ -1,4 +1,7 @@
 //! The memory that a request takes for its response.
+//!
+//! The size of a record is known only when it has arrived. So a request must charge each record, or drop it, before it waits
+//! for anything else. What is on its way from a store is limited by the flow control of that connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

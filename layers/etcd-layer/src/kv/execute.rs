@@ -105,7 +105,6 @@ impl<'a, E: Environment> Execution<'a, E> {
         let mut succeeded = true;
         for compare in &request.compare {
             succeeded = succeeded && self.view.holds(compare).await?;
-            self.hold(0)?;
         }
         choices.push(succeeded);
         Ok(branch(request, succeeded).iter().rev().filter_map(|it| it.request.as_ref()).collect())
@@ -142,28 +141,35 @@ impl<'a, E: Environment> Execution<'a, E> {
 
     async fn put(&mut self, request: &PutRequest) -> Result<PutResponse> {
         let previous = self.view.get(&keys::record(&request.key)).await?;
-        let old = previous.clone().unwrap_or_default();
-        let lease = if request.ignore_lease { old.lease } else { request.lease };
-        if lease != 0 && self.commit.is_none() {
-            Box::pin(self.check_lease(lease, lease != old.lease)).await?;
+        let exists = previous.is_some();
+        let old_lease = previous.as_ref().map_or(0, |old| old.lease);
+        let pair = self.successor(request, previous.clone().unwrap_or_default());
+        let prev_kv = previous.filter(|_| request.prev_kv);
+        // The record is a copy of the pair. The request is charged already, but an old value is not.
+        let copies = if request.ignore_value { 2 } else { 1 };
+        self.hold(copies * size(&pair) + prev_kv.as_ref().map_or(0, size))?;
+        if pair.lease != 0 && self.commit.is_none() {
+            Box::pin(self.check_lease(pair.lease, pair.lease != old_lease)).await?;
         }
-        if previous.is_none() && (request.ignore_value || request.ignore_lease) {
+        if !exists && (request.ignore_value || request.ignore_lease) {
             return Err(Error::KeyNotFound);
         }
+        self.view.put(pair, old_lease);
+        Ok(PutResponse { header: None, prev_kv })
+    }
+
+    /// Returns the pair that a put writes. A missing key has an `old` pair with the version zero.
+    fn successor(&self, request: &PutRequest, old: KeyValue) -> KeyValue {
         // Before the commit, the new revision only has to be after all others.
         let mod_revision = self.commit.map_or(i64::MAX, revision);
-        let pair = KeyValue {
+        KeyValue {
             key: request.key.clone(),
-            create_revision: if previous.is_some() { old.create_revision } else { mod_revision },
+            create_revision: if old.version > 0 { old.create_revision } else { mod_revision },
             mod_revision,
             version: old.version + 1,
             value: if request.ignore_value { old.value } else { request.value.clone() },
-            lease,
-        };
-        let prev_kv = previous.filter(|_| request.prev_kv);
-        self.hold(size(&pair) + prev_kv.as_ref().map_or(0, size))?;
-        self.view.put(pair, old.lease);
-        Ok(PutResponse { header: None, prev_kv })
+            lease: if request.ignore_lease { old.lease } else { request.lease },
+        }
     }
 
     /// Fails unless a lease is open, and has room for a key that `is_new` to it.
@@ -238,8 +244,7 @@ impl<'a, E: Environment> Execution<'a, E> {
 
     fn hold(&mut self, bytes: usize) -> Result<()> {
         self.bytes += bytes;
-        // The cached record is often a part of the response, too.
-        self.memory.hold(self.bytes.max(self.view.cached_bytes()))
+        self.memory.hold(self.bytes)
     }
 }
 

@@ -7,7 +7,7 @@ use futures_util::TryStreamExt as _;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
-use tinykv_client::{Direction, Environment, KeyRange};
+use tinykv_client::{Direction, Environment};
 
 use super::view::View;
 use crate::Result;
@@ -42,16 +42,19 @@ impl<E: Environment> View<E> {
         let direction = if is_reverse { Direction::Reverse } else { Direction::Forward };
         let mut entries =
             self.scan(span).direction(direction).limit(selection.wanted).into_stream();
-        let mut rest = span.range.clone();
+        let mut last = Bytes::new();
         while let Some(entry) = entries.try_next().await? {
-            if is_reverse {
-                rest.end = entry.key.clone();
-            } else {
-                rest.start = KeyRange::from(entry.key.clone()..=entry.key.clone()).end;
-            }
-            selection.add(keys::decode_entry(&entry)?)?;
+            let pair = keys::decode_entry(&entry)?;
+            last = pair.key.clone();
+            selection.add(pair)?;
         }
         if selection.count == selection.wanted as u64 {
+            let mut rest = span.range.clone();
+            match direction {
+                _ if selection.count == 0 => {}
+                Direction::Forward => rest.start = Span::new(&last, b"").range.end,
+                Direction::Reverse => rest.end = keys::record(&last),
+            }
             selection.count += self.snapshot.count(rest).await?;
         }
         Ok(())

@@ -10,6 +10,9 @@ use crate::Result;
 use crate::keys::{self, Span};
 use crate::memory::size;
 
+/// A larger record is not cached, because nothing counts the memory of the cache.
+const CACHED_BYTES_MAX: usize = 8 << 10;
+
 /// See the [module](self).
 pub(super) struct View<E> {
     pub(super) snapshot: Snapshot<E>,
@@ -41,13 +44,10 @@ impl<E: Environment> View<E> {
         }
         let entry = self.snapshot.get_versioned(stored.clone()).await?;
         let pair = entry.as_ref().map(keys::decode_entry).transpose()?;
-        self.last_read = Some((stored.clone(), pair.clone()));
+        if pair.as_ref().map_or(0, size) <= CACHED_BYTES_MAX {
+            self.last_read = Some((stored.clone(), pair.clone()));
+        }
         Ok(pair)
-    }
-
-    /// Returns the memory of the last record that was read.
-    pub(super) fn cached_bytes(&self) -> usize {
-        self.last_read.as_ref().and_then(|(_, pair)| pair.as_ref()).map_or(0, size)
     }
 
     /// Returns a scan of the snapshot, without the writes.

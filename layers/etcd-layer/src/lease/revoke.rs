@@ -1,18 +1,17 @@
 //! Ends a lease in two steps: close it for attachments and renewals, and then delete its keys at one revision.
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use proto::etcdserverpb::{LeaseRevokeRequest, LeaseRevokeResponse};
-use tinykv_client::{Atomic, Environment, Options, Timestamp, Transaction};
+use tinykv_client::{Atomic, Environment, Options, Snapshot, Timestamp, Transaction};
 
 use crate::{Error, Layer, Result, keys};
 
 /// The value of the renewal of a closed lease.
 pub(crate) const CLOSED: &str = "0";
 
-/// Maximum number of records in one read. No limit counts their memory, so the reads begin with one record, and grow only
-/// while they stay below `STEP_BYTES`.
-const STEP_MAX: usize = 32;
-const STEP_BYTES: usize = 256 << 10;
+/// The number of records that a revoke reads at a time.
+const READS_MAX: usize = 32;
 
 impl<E: Environment> Layer<E> {
     /// Deletes a lease with its keys.
@@ -20,7 +19,9 @@ impl<E: Environment> Layer<E> {
         &self,
         LeaseRevokeRequest { id }: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse> {
-        self.check_attachments(id, self.client.timestamp().await?).await?;
+        if !self.scope.prefix().is_empty() {
+            self.check_attachments(id, self.client.timestamp().await?).await?;
+        }
         if !self.close(id, Atomic::new()).await? {
             self.finish_revoke(id).await?;
             return Err(Error::LeaseNotFound);
@@ -50,12 +51,20 @@ impl<E: Environment> Layer<E> {
             if txn.get(keys::renewal(lease)).await?.is_none_or(|ttl| ttl != CLOSED) {
                 return Ok(());
             }
-            let attachments = txn.scan(keys::attachments(lease)).await?;
-            let mut rest = attachments.as_slice();
-            let mut step = 1;
-            while let Some(next @ [_, ..]) = rest.split_off(..step.min(rest.len())) {
-                let bytes = delete_keys(txn, lease, next).await?;
-                step = if bytes < STEP_BYTES { STEP_MAX.min(4 * step) } else { 1 };
+            let mut attachments = txn.scan(keys::attachments(lease)).await?.into_iter();
+            let snapshot = self.client.snapshot(txn.version());
+            let mut reads = FuturesUnordered::new();
+            loop {
+                for (attachment, _) in attachments.by_ref().take(READS_MAX - reads.len()) {
+                    reads.push(leased_record(
+                        &snapshot,
+                        keys::key_of_attachment(&attachment),
+                        lease,
+                    ));
+                    txn.delete(attachment)?;
+                }
+                let Some(record) = reads.try_next().await? else { break };
+                record.map_or(Ok(()), |stored| txn.delete(stored))?;
             }
             Ok(txn.delete(keys::renewal(lease))?)
         };
@@ -64,24 +73,14 @@ impl<E: Environment> Layer<E> {
     }
 }
 
-/// Returns the size of the records.
-async fn delete_keys<E: Environment>(
-    txn: &mut Transaction<E>,
+/// Returns the key of a record if it has this lease. A restore may have replaced the record, and has left its attachment.
+async fn leased_record<E: Environment>(
+    snapshot: &Snapshot<E>,
+    key: Bytes,
     lease: i64,
-    attachments: &[(Bytes, Bytes)],
-) -> Result<usize> {
-    let mut records = Vec::new();
-    for (attachment, _) in attachments {
-        records.push(keys::record(&keys::key_of_attachment(attachment)));
-        txn.delete(attachment.clone())?;
-    }
-    let mut bytes = 0;
-    for (stored, record) in txn.batch_get(records).await? {
-        bytes += record.len();
-        // A restore may have replaced the key, and has left its attachment.
-        if keys::decode(&stored, record, Timestamp::ZERO).is_ok_and(|pair| pair.lease == lease) {
-            txn.delete(stored)?;
-        }
-    }
-    Ok(bytes)
+) -> Result<Option<Bytes>> {
+    let stored = keys::record(&key);
+    let record = snapshot.get(stored.clone()).await?;
+    let pair = record.and_then(|record| keys::decode(&stored, record, Timestamp::ZERO).ok());
+    Ok(pair.is_some_and(|pair| pair.lease == lease).then_some(stored))
 }

@@ -1,10 +1,14 @@
 package applications
 
 import (
+	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -71,12 +75,21 @@ func TestMemoryOfManyReceivers(t *testing.T) {
 				}
 			}
 		},
+		"watchers of the previous value": func(t *testing.T, client *clientv3.Client) func() {
+			events := client.Watch(patient(t), "election/leader", clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+			<-events
+			return func() {
+				if response := <-events; len(response.Events) != 1 || len(response.Events[0].PrevKv.Value) != len(large) {
+					t.Errorf("a watcher has missed the value: %v", response.Err())
+				}
+			}
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const connections = 10
 			endpoint := startMeasured(t)
 			writer := cluster.Connect(t, endpoint)
-			put(t, writer, "election/leader", "")
+			put(t, writer, "election/leader", strings.ToUpper(large))
 			var receivers sync.WaitGroup
 			t.Cleanup(receivers.Wait)
 			for range connections {
@@ -87,6 +100,86 @@ func TestMemoryOfManyReceivers(t *testing.T) {
 			}
 			put(t, writer, "election/leader", large)
 			receivers.Wait()
+		})
+	}
+}
+
+// A burst sends many requests at once. The gateway may reject them, as long as it keeps its limit.
+func TestMemoryOfBursts(t *testing.T) {
+	t.Parallel()
+	const keys = 40
+	key := func(i int) string { return fmt.Sprint("key/", i%keys) }
+	commit := func(client *clientv3.Client, compare []clientv3.Cmp, operations ...clientv3.Op) error {
+		_, err := client.Txn(t.Context()).If(compare...).Then(operations...).Commit()
+		return err
+	}
+	type burst struct {
+		size int
+		send func(t *testing.T, client *clientv3.Client, i int) error
+	}
+	bursts := map[string]burst{
+		"ranges": {30, func(_ *testing.T, client *clientv3.Client, _ int) error {
+			return commit(client, nil, clientv3.OpGet("key/", clientv3.WithPrefix(), clientv3.WithKeysOnly()))
+		}},
+		"compares": {300, func(_ *testing.T, client *clientv3.Client, i int) error {
+			exists := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.Version(key), ">", 0) }
+			return commit(client, []clientv3.Cmp{exists(key(i)), exists(key(i + 1))})
+		}},
+		"JSON": {100, func(t *testing.T, client *clientv3.Client, i int) error {
+			response := web{url: client.Endpoints()[0]}.open(t, `POST /v3/kv/range {"key": <`+key(i)+`>}`)
+			defer response.Body.Close()
+			if _, err := io.Copy(io.Discard, response.Body); err != nil || response.StatusCode == http.StatusOK {
+				return err
+			}
+			return errors.New(response.Status)
+		}},
+		"puts that keep the value": {300, func(t *testing.T, client *clientv3.Client, i int) error {
+			return commit(client, nil, clientv3.OpPut(key(i), "", clientv3.WithIgnoreValue(), clientv3.WithIgnoreLease()))
+		}},
+		"revokes": {keys, func(t *testing.T, client *clientv3.Client, i int) error {
+			_, err := client.Revoke(t.Context(), 1)
+			return err
+		}},
+		"watchers of long keys": {100, func(t *testing.T, client *clientv3.Client, i int) error {
+			stream := watch(t, client, "any")
+			for j := range 20 {
+				if _, err := addWatcher(stream, fmt.Sprintf("%d/%07000d", i, j)); err != nil {
+					return err
+				}
+			}
+			return nil
+		}},
+		"renewals": {100, func(t *testing.T, client *clientv3.Client, _ int) error {
+			stream, err := pb.NewLeaseClient(client.ActiveConnection()).LeaseKeepAlive(t.Context())
+			for sent := 0; err == nil && sent < cluster.Size(200, 20); sent++ {
+				err = stream.Send(&pb.LeaseKeepAliveRequest{ID: 1})
+			}
+			if err == nil {
+				_, err = stream.Recv()
+			}
+			return err
+		}},
+	}
+	for name, burst := range bursts {
+		t.Run(name, func(t *testing.T) {
+			client := cluster.Connect(t, startMeasured(t))
+			_, err := pb.NewLeaseClient(client.ActiveConnection()).LeaseGrant(patient(t), &pb.LeaseGrantRequest{ID: 1, TTL: 3600})
+			cluster.Must(t, err)
+			for i := range keys {
+				put(t, client, key(i), large, clientv3.WithLease(1))
+			}
+			var requests sync.WaitGroup
+			var served atomic.Int32
+			for i := range burst.size {
+				requests.Go(func() {
+					if burst.send(t, client, i) == nil {
+						served.Add(1)
+					}
+				})
+			}
+			if requests.Wait(); served.Load() == 0 {
+				t.Error("no request was served")
+			}
 		})
 	}
 }
