@@ -132,11 +132,14 @@ struct Outage {
 
 struct Faulty(Network, Fault);
 
-/// Returns another layer on the cluster of a client.
-fn faulty_layer(client: &Client, config: Config, fault: Fault) -> Layer<Faulty> {
+/// Returns another client of the same cluster.
+fn faulty_client(client: &Client, config: Config, fault: Fault) -> Client<Faulty> {
     let network = Faulty(Network::new(client.scheduler().clone(), &config), fault);
-    let client = Client::with_environment(network, config, Arc::new(SystemClock), Rng::new(1));
-    Layer::new(client, Member::default())
+    Client::with_environment(network, config, Arc::new(SystemClock), Rng::new(1))
+}
+
+fn faulty_layer(client: &Client, config: Config, fault: Fault) -> Layer<Faulty> {
+    Layer::new(faulty_client(client, config, fault), Member::default())
 }
 
 impl Environment for Faulty {
@@ -254,8 +257,8 @@ async fn leases_in_an_unavailable_region_only_delay_the_others() {
         grant_with_key(&layer, id, 2).await;
     }
     grant_with_key(&layer, 1, 3).await;
-    let region = client.region_id(&record("2")).await.unwrap();
-    let outage = Arc::new(Outage { region: region.get(), end: SetOnce::new() });
+    let region = client.scheduler().region(&encode(&record("2"))).await.unwrap().unwrap().region;
+    let outage = Arc::new(Outage { region: region.id, end: SetOnce::new() });
     let expiring = faulty_layer(&client, Config::default(), Fault::Outage(Arc::clone(&outage)));
 
     let has_warned = Cell::new(false);
@@ -272,6 +275,23 @@ async fn leases_in_an_unavailable_region_only_delay_the_others() {
         never = Box::pin(expiring.run(on_warning)) => match never {},
         () = Box::pin(check) => {}
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_watch_that_reads_for_longer_than_its_stall_timeout_catches_up() {
+    const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+    let cluster = Cluster::start(1, &Settings::default());
+    let (_, client) = connect(&cluster).await;
+    // A watch reads four regions at a time, and each read takes a second.
+    for key in 10..38 {
+        split(&client, &key.to_string()).await;
+    }
+    let written = client.put("key", "value").await.unwrap();
+    let slow = faulty_client(&client, Config::default(), Fault::Latency(Duration::from_secs(1)));
+    let start = slow.now();
+    let mut watch = slow.watch(.., written.prev()).with_stall_timeout(STALL_TIMEOUT);
+    assert_eq!(watch.recv().await.unwrap().at, written);
+    assert!(slow.now().since(start) > STALL_TIMEOUT);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

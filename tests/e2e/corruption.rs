@@ -23,6 +23,11 @@ const ROWS: u32 = 400;
 /// Shorter than the timeout of `eventually`, so that a failure shows the log.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(55);
 
+async fn region_of_key(fixture: &Fixture) -> proto::RegionId {
+    let found = fixture.client.scheduler().region(&rpc::keys::encode(b"key")).await;
+    found.unwrap().unwrap().region.region_id()
+}
+
 /// Returns a cluster with several regions, whose rows are in files.
 async fn start(settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
     let mut all = quick();
@@ -365,7 +370,7 @@ async fn two_copies_of_a_hole_do_not_outvote_the_last_good_replica() {
     .await;
 
     // As docs/operate/corruption.md says.
-    let region = fixture.client.region_id(b"key").await.unwrap();
+    let region = region_of_key(&fixture).await;
     fixture.cluster.ctl(&format!("transfer-leader {region} {good}")).success();
     for index in [0, 1] {
         let store = fixture.store_id(index).await;
@@ -392,7 +397,7 @@ async fn no_snapshot_overwrites_a_replica_that_differs() {
     let different = Comparison { difference: "some".to_owned(), ..Comparison::default() };
     fixture.client.scheduler().put_comparison(&different).await.unwrap();
 
-    let region = fixture.client.region_id(b"key").await.unwrap();
+    let region = region_of_key(&fixture).await;
     let lagging = fixture.store_id(2).await;
     let running = fixture.store_id(0).await.into();
     let admin = fixture.client.admin();
@@ -421,7 +426,7 @@ async fn a_hole_in_files_without_a_proof_is_not_served() {
     fixture.wait_for_replicas().await;
     fixture.client.raw().put("key", "value").await.unwrap();
     fixture.expect_equal_replicas().await;
-    let region = fixture.client.region_id(b"key").await.unwrap();
+    let region = region_of_key(&fixture).await;
     let damaged = fixture.store_id(0).await;
     (0..3).for_each(|index| fixture.cluster.stop_store(index));
     fixture.lose_raw_key(0);

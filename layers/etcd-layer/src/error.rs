@@ -52,9 +52,11 @@ pub enum Error {
     /// The cluster did not respond in time, or the response is lost. A write may have succeeded.
     #[error("etcdserver: request timed out")]
     Unavailable(#[source] Box<Error>),
-    #[error(
-        "no progress for {0:?}; this gateway may be cut off from a store or from the scheduler"
-    )]
+    /// This gateway cannot reach a region or the scheduler, and has not executed the request. After this text, and no
+    /// other, etcd's Go client repeats even a write at its next endpoint.
+    #[error("there is no connection available")]
+    CutOff(#[source] tinykv_client::Error),
+    #[error("no progress for {0:?}")]
     Stalled(Duration),
     #[error(
         "tinykv: the timestamp {0} has no revision; upgrade all schedulers and stores, and check their clocks"
@@ -83,6 +85,9 @@ impl From<tinykv_client::Error> for Error {
         if matches!(error.cause(), Cause::Conflict(_)) {
             return Error::Contended(error);
         }
+        if matches!(error.cause(), Cause::Unavailable(_)) {
+            return Error::CutOff(error);
+        }
         if error.is_retryable() || error.is_undetermined() {
             return Error::Cluster(error).with_unknown_outcome();
         }
@@ -94,6 +99,12 @@ impl Error {
     /// Returns the error for a request that may have written.
     pub(crate) fn with_unknown_outcome(self) -> Self {
         if matches!(self, Error::Unavailable(_)) { self } else { Error::Unavailable(self.into()) }
+    }
+
+    /// Returns the reason behind an error whose text is dictated by etcd's clients.
+    pub fn hidden_cause(&self) -> Option<String> {
+        let cause = std::error::Error::source(self)?;
+        Some(cause.source().unwrap_or(cause).to_string())
     }
 
     pub(crate) fn malformed(key: &[u8]) -> Self {

@@ -26,9 +26,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use proto::etcdserverpb::ResponseHeader;
-use tinykv_client::{Client, Environment, Network, Timestamp};
+use tinykv_client::{Client, Environment, KeyRange, Network, Timestamp, Watch};
 use tokio::sync::RwLock;
 
 pub use crate::error::{Error, Result};
@@ -125,7 +125,9 @@ impl<E: Environment> Layer<E> {
     /// Does the background work, until the future is dropped.
     pub async fn run(&self, warn: impl Fn(Warning)) -> Infallible {
         let repair = self.repair_recoveries(|error| warn(Warning::RepairFailed(error)));
-        join3(self.expire_leases(&warn), repair, self.follow_intents()).await.0
+        join4(self.expire_leases(&warn), repair, self.follow_intents(), self.client.fail_fast())
+            .await
+            .0
     }
 
     /// Returns a header with the current revision. It fails unless the keys of the layer can be read.
@@ -133,6 +135,11 @@ impl<E: Environment> Layer<E> {
         let now = self.client.timestamp().await?;
         self.floor().await?;
         self.header(now)
+    }
+
+    /// Returns a watch for a client, which must not be silently stale.
+    fn changes(&self, range: KeyRange, since: Timestamp) -> Watch<E> {
+        self.client.watch(range, since).with_stall_timeout(STALL_TIMEOUT)
     }
 
     /// Cancels some work after a timeout.

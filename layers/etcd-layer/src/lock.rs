@@ -26,7 +26,7 @@ use util_core::memory::MemoryQuota;
 use crate::keys::{self, Span};
 use crate::memory::{Budget, UNLIMITED, size};
 use crate::revision::{exact, timestamp};
-use crate::{Access, Error, Layer, Result, STALL_TIMEOUT};
+use crate::{Access, Error, Layer, Result};
 
 /// The TTL of the lease that a request without one gets, as in etcd.
 const DEFAULT_TTL: i64 = 60;
@@ -70,7 +70,9 @@ impl<E: Environment> Layer<E> {
             let is_delivered = sender.send(result).is_ok() && acknowledged.await.is_ok();
             if let Some(withdrawal) = withdrawal.filter(|_| !(has_won && is_delivered)) {
                 // The client may keep its lease alive through another gateway, so the key would block the lock for ever.
-                while let Err(Error::Unavailable(_)) = layer.commit(&withdrawal, UNLIMITED).await {
+                while let Err(Error::Unavailable(_) | Error::CutOff(_)) =
+                    layer.commit(&withdrawal, UNLIMITED).await
+                {
                     layer.client.sleep(WITHDRAWAL_RETRY).await;
                 }
             }
@@ -130,7 +132,7 @@ impl<E: Environment> Layer<E> {
             let Some(earlier) = response.kvs.first() else { return Ok(response.header) };
             let since = timestamp(response.header.unwrap_or_default().revision);
             let range = Span::new(&earlier.key, b"").range;
-            self.await_change(&mut self.client.watch(range, since)).await?;
+            await_change(&mut self.changes(range, since)).await?;
         }
     }
 
@@ -197,16 +199,16 @@ impl<E: Environment> Layer<E> {
         };
         Ok(try_unfold(observer, Observer::next).boxed())
     }
+}
 
-    /// Returns the timestamp of the next change, or `None` if changes are lost.
-    async fn await_change(&self, watch: &mut Watch<E>) -> Result<Option<Timestamp>> {
-        loop {
-            match self.within(STALL_TIMEOUT, watch.recv()).await? {
-                Ok(event) if event.changes.is_empty() => {}
-                Ok(event) => return Ok(Some(event.at)),
-                Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => return Ok(None),
-                Err(error) => return Err(error.into()),
-            }
+/// Returns the timestamp of the next change, or `None` if changes are lost.
+async fn await_change<E: Environment>(watch: &mut Watch<E>) -> Result<Option<Timestamp>> {
+    loop {
+        match watch.recv().await {
+            Ok(event) if event.changes.is_empty() => {}
+            Ok(event) => return Ok(Some(event.at)),
+            Err(error) if matches!(error.cause(), Cause::HistoryLost(_)) => return Ok(None),
+            Err(error) => return Err(error.into()),
         }
     }
 }
@@ -224,7 +226,7 @@ impl<E: Environment> Observer<E> {
     async fn next(mut self) -> Result<Option<(LeaderResponse, Self)>> {
         loop {
             let changed_at = match &mut self.watch {
-                Some(watch) => self.layer.await_change(watch).await?,
+                Some(watch) => await_change(watch).await?,
                 None => None,
             };
             let revision = changed_at.map_or(Ok(0), exact)?;
@@ -238,7 +240,7 @@ impl<E: Environment> Observer<E> {
             if changed_at.is_none() {
                 let since = timestamp(response.header.unwrap_or_default().revision);
                 let prefix = keys::record(&[&self.name[..], b"/"].concat());
-                self.watch = Some(self.layer.client.watch(KeyRange::prefix(prefix), since));
+                self.watch = Some(self.layer.changes(KeyRange::prefix(prefix), since));
             }
             let leader = response.kv.as_ref().map(|pair| (pair.key.clone(), pair.mod_revision));
             if leader.is_some() && leader != self.last {

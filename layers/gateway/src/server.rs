@@ -130,7 +130,8 @@ async fn serve_cluster(
     let http = serve(http, routes, config, security, stopping.clone(), logger);
     let etcd = async {
         let Some(etcd) = etcd else { return Ok(()) };
-        serve_etcd(etcd, client.clone(), config, security, stopping, logger).await
+        // Only this port fails fast, because its clients try another gateway by themselves.
+        serve_etcd(etcd, client.fork(), config, security, stopping, logger).await
     };
     tokio::select! {
         served = try_join(http, etcd) => served.map(drop),

@@ -60,14 +60,14 @@ mod scan;
 pub mod txn;
 mod watch;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::RegionId;
 pub use proto::Timestamp;
 pub use rpc::keys::check_pair;
 use rpc::keys::{encode, encode_end};
-use rpc::request::{Operation, Requests};
+use rpc::request::Requests;
 use rpc::{Cluster, SchedulerClient};
 pub use rpc::{Config, Environment, Error, Network, Result, error};
 use util_core::Rng;
@@ -133,6 +133,18 @@ impl Client {
         Client::with_environment(Network::new(scheduler, &config), config, clock, rng)
     }
 
+    /// Returns a client with the same settings, but with connections and caches of its own.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        let Requests { config, clock, .. } = &*self.requests;
+        Client::new(
+            self.scheduler().clone(),
+            config.clone(),
+            Arc::clone(clock),
+            self.requests.new_rng(),
+        )
+    }
+
     /// Returns the interface for raw keys.
     pub fn raw(&self) -> Raw {
         Raw::new(Arc::clone(&self.requests))
@@ -178,7 +190,14 @@ impl<E: Environment> Client<E> {
 
     /// Returns a timestamp that is greater than that of every commit that has ended.
     pub async fn timestamp(&self) -> Result<Timestamp> {
-        self.requests.environment.timestamp().await
+        self.requests.timestamp().await
+    }
+
+    /// Lets operations fail at once with [`Cause::Unavailable`](error::Cause::Unavailable) if their region or the scheduler
+    /// has not responded for some seconds. This is for a proxy, whose clients can try another proxy. The future sends the
+    /// probes, so it must run for as long as the client is in use.
+    pub async fn fail_fast(&self) -> Infallible {
+        self.requests.probe_outages().await
     }
 
     /// Keeps GC from removing what a [snapshot](Self::snapshot) at `at` reads, for up to a week. A later call with the same
@@ -192,13 +211,6 @@ impl<E: Environment> Client<E> {
         period: Duration,
     ) -> Result<Timestamp> {
         self.requests.environment.set_service_safe_point(name, at, period).await
-    }
-
-    /// Returns the region of a transactional key. It comes from the cache, so it may be out of date.
-    pub async fn region_id(&self, key: &[u8]) -> Result<RegionId> {
-        let key = encode(key);
-        let locate = async |operation: &mut Operation| self.requests.locate(operation, &key).await;
-        Ok(self.requests.run("find a region", locate).await?.region.id.into())
     }
 
     /// Returns the highest generation among the regions of a range of transactional keys. It is zero until

@@ -1,12 +1,17 @@
-//! The links of a gateway. Its clients can use another gateway, but they do so only if a watch does not stay silent.
+//! The links of a gateway. Its clients can use another gateway, but they do so only if a watch does not stay silent,
+//! and a request does not hang.
 
 use std::time::Duration;
 
 use etcd_layer::{Layer, Member, STALL_TIMEOUT};
 use futures_util::{StreamExt as _, stream};
+use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::etcdserverpb::{
+    PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use rpc::dial::Connection;
 use tinykv_client::Client;
 use tokio::time::timeout;
 use tonic::{Code, Streaming};
@@ -18,6 +23,9 @@ const KEY: &str = "watched";
 
 /// The time that a stream may take beyond the timeout of the gateway.
 const MARGIN: Duration = Duration::from_secs(10);
+
+/// Shorter than the gateway's timeouts for a store and for the scheduler.
+const PROMPT: Duration = Duration::from_secs(1);
 
 /// Writes a key during a fault. A watcher at the gateway must get the event or an error, and can resume afterwards.
 pub(crate) async fn run(site: &Site, client: &Client, rule: Rule) -> String {
@@ -35,6 +43,7 @@ pub(crate) async fn run(site: &Site, client: &Client, rule: Rule) -> String {
     let second = put().await;
     let during = next_revision(&mut responses).await;
     assert!(during == Ok(second) || during == Err(Code::Unavailable), "{during:?}");
+    until("a read succeeds or fails at once", async || timeout(PROMPT, read()).await?).await;
 
     *site.network.router.rule.lock() = None;
     let mut resumed = until("the watcher resumes", async || watch(first + 1).await).await;
@@ -42,10 +51,22 @@ pub(crate) async fn run(site: &Site, client: &Client, rule: Rule) -> String {
     format!("the watch {}", if during.is_ok() { "continues" } else { "ends" })
 }
 
-async fn watch(start_revision: i64) -> Outcome<Streaming<WatchResponse>> {
+async fn connect() -> Outcome<Connection> {
     let url = format!("http://{GATEWAY}:2384");
-    let connection =
-        rpc::dial::connect(&url, MARGIN, MARGIN, &security::Security::default()).await?;
+    Ok(rpc::dial::connect(&url, MARGIN, MARGIN, &security::Security::default()).await?)
+}
+
+/// Succeeds also if the gateway sends its client elsewhere.
+async fn read() -> Outcome<()> {
+    let request = RangeRequest { key: KEY.into(), ..RangeRequest::default() };
+    match KvClient::new(connect().await?).range(request).await {
+        Err(status) if status.code() != Code::Unavailable => Err(status.into()),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+async fn watch(start_revision: i64) -> Outcome<Streaming<WatchResponse>> {
+    let connection = connect().await?;
     let create = WatchCreateRequest { key: KEY.into(), start_revision, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = stream::iter([request]).chain(stream::pending());

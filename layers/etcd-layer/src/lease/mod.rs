@@ -55,7 +55,7 @@ impl<E: Environment> Layer<E> {
             if executed.failed.is_none() {
                 let ttl = match self.left(ttl, start) {
                     Some(ttl) => ttl,
-                    None => self.lease_keep_alive(LeaseKeepAliveRequest { id }).await?.ttl,
+                    None => self.renew_granted(id).await?,
                 };
                 let header = Some(self.header(executed.version)?);
                 return Ok(LeaseGrantResponse { header, id, ttl, error: String::new() });
@@ -64,6 +64,12 @@ impl<E: Environment> Layer<E> {
                 return Err(Error::LeaseExists);
             }
         }
+    }
+
+    /// Renews a lease whose grant has taken its whole TTL, and returns the TTL. The lease exists even after an error.
+    async fn renew_granted(&self, id: i64) -> Result<i64> {
+        let renewed = self.lease_keep_alive(LeaseKeepAliveRequest { id }).await;
+        Ok(renewed.map_err(Error::with_unknown_outcome)?.ttl)
     }
 
     /// Renews a lease. The TTL of the response is zero if the lease is gone.

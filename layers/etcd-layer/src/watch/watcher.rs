@@ -14,7 +14,7 @@ use util_core::memory::{Charge, MemoryQuota};
 
 use crate::keys::{self, Span};
 use crate::revision::{OUTDATED, exact, revision};
-use crate::{Error, Layer, Result, STALL_TIMEOUT};
+use crate::{Error, Layer, Result};
 
 /// What a watcher reports. Its stream must drop it after any but the first kind.
 pub(super) enum Update {
@@ -76,13 +76,12 @@ pub(super) fn updates<E: Environment>(
 
 /// Skips the progress notifications that have no revision. A feed that catches up may stop at any timestamp.
 async fn next_event<E: Environment>(
-    layer: &Layer<E>,
     watch: &mut Watch<E>,
-) -> Result<tinykv_client::Result<tinykv_client::Event>> {
+) -> tinykv_client::Result<tinykv_client::Event> {
     loop {
-        match layer.within(STALL_TIMEOUT, watch.recv()).await? {
-            Ok(event) if event.changes.is_empty() && exact(event.at).is_err() => {}
-            next => return Ok(next),
+        let event = watch.recv().await?;
+        if !event.changes.is_empty() || exact(event.at).is_ok() {
+            return Ok(event);
         }
     }
 }
@@ -95,11 +94,11 @@ impl<E: Environment> Watcher<E> {
             return Box::pin(self.compacted()).await;
         }
         let watch = self.watch.get_or_insert_with(|| {
-            let watch = self.layer.client.watch(self.span.range.clone(), self.position);
+            let watch = self.layer.changes(self.span.range.clone(), self.position);
             let watch = watch.with_progress_requests(self.progress.clone());
             if self.prev_kv { watch.with_previous() } else { watch }
         });
-        match next_event(&self.layer, watch).await? {
+        match next_event(watch).await {
             Ok(event) if exact(event.at).is_ok() => {
                 self.position = event.at;
                 let memory = self.layer.reserve(&self.memory, event.bytes()).await?;
@@ -120,8 +119,8 @@ impl<E: Environment> Watcher<E> {
         if self.span.is_single {
             let now = self.layer.client.timestamp().await?;
             let snapshot = self.layer.client.snapshot(now);
-            let entry = snapshot.get_versioned(self.span.range.start.clone()).await?;
-            if entry.is_some_and(|entry| entry.version <= self.position) {
+            let found = snapshot.scan(self.span.range.clone()).versioned().keys_only().await?;
+            if found.first().is_some_and(|entry| entry.version <= self.position) {
                 self.position = now;
                 self.watch = None;
                 return Ok(Update::Revision {

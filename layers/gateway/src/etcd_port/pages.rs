@@ -9,7 +9,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use etcd_layer::{Error, Layer};
+use etcd_layer::Layer;
 use serde_json::json;
 use server_common::limiter::{LimitMetrics, Limiter};
 use tokio::time::timeout;
@@ -52,8 +52,7 @@ pub(super) fn routes(layer: Layer, registry: Registry, limiter: Arc<Limiter>) ->
 async fn health(State(pages): State<Arc<Pages>>) -> Response {
     let reason = match timeout(HEALTH_TIMEOUT, pages.layer.status()).await {
         Ok(Ok(_)) => return Json(json!({ "health": "true", "reason": "" })).into_response(),
-        Ok(Err(Error::Unavailable(cause))) => cause.to_string(),
-        Ok(Err(error)) => error.to_string(),
+        Ok(Err(error)) => error.hidden_cause().unwrap_or_else(|| error.to_string()),
         Err(_) => "the cluster does not respond".to_owned(),
     };
     let body = Json(json!({ "health": "false", "reason": reason }));

@@ -5,14 +5,13 @@ use tinykv_client::error::Cause;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-/// The metadata with the cause of a timeout. The message has to be etcd's.
+/// The metadata with the cause of `UNAVAILABLE`. The message has to be etcd's.
 const CAUSE: &str = "tinykv-cause";
 
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
 pub(super) fn of_error(error: Error) -> Status {
     let mut status = Status::new(code(&error), error.to_string());
-    if let Error::Unavailable(cause) = error
-        && let Ok(cause) = MetadataValue::try_from(cause.to_string())
-    {
+    if let Some(Ok(cause)) = error.hidden_cause().map(MetadataValue::try_from) {
         status.metadata_mut().insert(CAUSE, cause);
     }
     status
@@ -36,7 +35,9 @@ fn code(error: &Error) -> Code {
         Error::SessionExpired | Error::NotLeader | Error::NoLeader | Error::LeaderMissing => {
             Code::Unknown
         }
-        Error::Unavailable(_) | Error::Stalled(_) | Error::NoRevision(_) => Code::Unavailable,
+        Error::Unavailable(_) | Error::CutOff(_) | Error::Stalled(_) | Error::NoRevision(_) => {
+            Code::Unavailable
+        }
         Error::Contended(_) => Code::Aborted,
         Error::Limit(_) => Code::ResourceExhausted,
         Error::Malformed(_) => Code::DataLoss,

@@ -3,10 +3,12 @@ package applications
 import (
 	"bufio"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"tinykv/tests/clients/etcd-layer/cluster"
@@ -101,4 +103,32 @@ func TestOnlyStaleWatchesEnd(t *testing.T) {
 		receive(t, missed...)
 		receive(t, put(t, writer, "key", ""))
 	})
+}
+
+// Without this, a client would keep sending every second request to the gateway that is cut off, and wait there.
+func TestAGatewayThatIsCutOffSendsRequestsElsewhere(t *testing.T) {
+	t.Parallel()
+	const cutOff = 0
+	c := cluster.Start(t, cluster.Options{Gateways: 2, Proxies: true})
+	direct, both := cluster.Connect(t, c.Endpoints[cutOff]), cluster.Connect(t, c.Endpoints...)
+	put(t, direct, "key", "")
+	readiness := web{url: c.Endpoints[cutOff]}
+
+	heal := c.Cut(cutOff, 0, 1, 2)
+	// This request finds the outage.
+	_, err := pb.NewKVClient(direct.ActiveConnection()).Range(patient(t), &pb.RangeRequest{Key: []byte("key")})
+	rejects(t, err, "there is no connection available")
+	readiness.find(t, "GET /readyz", `(region \d+ is unreachable)`)
+	const puts = 50
+	for range puts {
+		put(t, both, "key", "")
+	}
+	found, err := both.Get(patient(t), "key")
+	if cluster.Must(t, err); found.Kvs[0].Version != 1+puts {
+		t.Errorf("after %d more puts, the key is %v", puts, found.Kvs[0])
+	}
+
+	heal()
+	cluster.WaitUntil(t, "the gateway is ready again", func() bool { return readiness.status(t, "GET /readyz") == http.StatusOK })
+	put(t, direct, "key", "")
 }

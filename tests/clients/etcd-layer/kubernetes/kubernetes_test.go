@@ -11,7 +11,6 @@ import (
 	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -157,17 +156,7 @@ func TestPodsUnderFaults(t *testing.T) {
 	c.Gateways[1].Start()
 	c.AwaitHealth()
 	heal := c.Cut(0, 0, 1, 2)
-	// The API server keeps sending every second request to that gateway, as it would to a member of etcd that is cut off.
-	// So this write bypasses it.
-	name, cutAt := informer.GetStore().ListKeys()[0], time.Now()
-	touched, err := cluster.Connect(t, c.Endpoints[1]).Put(ctx, "/registry/pods/"+name, "", clientv3.WithIgnoreValue())
-	cluster.Must(t, err)
-	cluster.WaitUntil(t, "the caches have the write", func() bool {
-		object, _, _ := informer.GetStore().GetByKey(name)
-		revision, _ := strconv.ParseInt(object.(*core.Pod).ResourceVersion, 10, 64)
-		return revision >= touched.Header.Revision
-	})
-	t.Logf("the caches have followed %v after the cut", time.Since(cutAt).Round(time.Second))
+	change("scale up while a gateway is cut off", "first", count/2)
 	heal()
 
 	stop := c.InjectFaults(4*time.Second, func() string {

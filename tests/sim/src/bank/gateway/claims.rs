@@ -60,6 +60,10 @@ pub(in crate::bank) enum Claim {
         lease: i64,
         keys: [Bytes; 2],
     },
+    /// The put has failed with the error after which etcd's clients repeat it.
+    NotWritten {
+        keys: [Bytes; 2],
+    },
     Alive {
         lease: i64,
         until: Duration,
@@ -144,6 +148,9 @@ pub(in crate::bank) fn verify(claims: &[Claim], changes: BTreeSet<(Bytes, u64, b
             }
             Claim::Read { at, range, pairs } => (&SERIAL, *pairs == truth.read(range, *at)),
             Claim::Attached { .. } => continue,
+            Claim::NotWritten { keys } => {
+                (&SERIAL, !keys.iter().any(|it| truth.0.contains_key(it)))
+            }
             Claim::Alive { lease, until } => {
                 let ended = ends.get(lease).map(|at| Timestamp::new(*at).physical_ms() - START_MS);
                 (&LEASED, ended.is_none_or(|ms| Duration::from_millis(ms) >= *until))

@@ -134,6 +134,8 @@ impl Gateway {
 
     /// Faults and GC may fail any request. The other errors of the layer are bugs here.
     fn check(&self, result: Result<()>) {
+        let is_cut_off = matches!(result, Err(Error::CutOff(_)));
+        self.environment.update_counts(|counts| counts.etcd_cut_offs += u64::from(is_cut_off));
         if let Err(
             error @ (Error::Malformed(_)
             | Error::FutureRevision
@@ -209,8 +211,13 @@ impl Gateway {
                 self.lock(id).await?;
             } else {
                 self.claim(Claim::Attached { lease: id, keys: keys.clone().map(Bytes::from) });
-                let success = operations(keys.map(|key| put(key, id)));
-                self.layer.txn(TxnRequest { success, ..TxnRequest::default() }, UNLIMITED).await?;
+                let success = operations(keys.clone().map(|key| put(key, id)));
+                let request = TxnRequest { success, ..TxnRequest::default() };
+                let result = self.layer.txn(request, UNLIMITED).await;
+                if let Err(Error::CutOff(_)) = result {
+                    self.claim(Claim::NotWritten { keys: keys.map(Bytes::from) });
+                }
+                result?;
             }
             // Some renewals race with the expiry.
             let pause = *rng.pick(&[0, 0, 500, 2900, 3100]).expect("not empty");
