@@ -24,9 +24,9 @@ use tokio::sync::oneshot;
 use util_core::memory::MemoryQuota;
 
 use crate::keys::{self, Span};
-use crate::memory::{Budget, UNLIMITED, size};
+use crate::memory::{Budget, UNLIMITED};
 use crate::revision::{exact, timestamp};
-use crate::{Access, Error, Layer, Result};
+use crate::{Access, Error, Layer, REQUEST_BYTES_MAX, Result};
 
 /// The TTL of the lease that a request without one gets, as in etcd.
 const DEFAULT_TTL: i64 = 60;
@@ -250,15 +250,9 @@ impl<E: Environment> Observer<E> {
         }
     }
 
-    /// Reads the leader. If its value does not fit into the memory, waits without the value, and reads it again.
+    /// Reads the leader. All observers of an election do so at the same moment, so each first waits for room for any value.
     async fn read(&self, revision: i64) -> Result<LeaderResponse> {
-        let response = self.layer.leader_at(&self.name, revision, UNLIMITED).await?;
-        let bytes = response.kv.as_ref().map_or(0, size);
-        if self.memory.charge().grow_to(bytes) {
-            return Ok(response);
-        }
-        drop(response);
-        let _memory = self.layer.reserve(&self.memory, bytes).await?;
+        let _memory = self.layer.reserve(&self.memory, REQUEST_BYTES_MAX).await?;
         self.layer.leader_at(&self.name, revision, UNLIMITED).await
     }
 }

@@ -13,8 +13,9 @@ use util_core::memory::{Charge, MemoryQuota};
 
 use crate::{Error, Layer, Result, STALL_TIMEOUT};
 
-/// The pause of a stream between two attempts to get memory.
-const RETRY: Duration = Duration::from_millis(100);
+/// The first and the longest pause of a stream between two attempts to get memory.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Acquires more bytes for a request, until it ends. Returns false at the limit.
 pub type Budget<'a> = &'a (dyn Fn(usize) -> bool + Sync);
@@ -52,8 +53,10 @@ impl<E: Environment> Layer<E> {
     pub(crate) async fn reserve(&self, quota: &Arc<MemoryQuota>, bytes: usize) -> Result<Charge> {
         let mut charge = quota.charge();
         let grown = async {
+            let mut pause = PAUSE_MIN;
             while !charge.grow_to(bytes.min(quota.capacity())) {
-                self.client.sleep(RETRY).await;
+                self.client.sleep(pause).await;
+                pause = PAUSE_MAX.min(pause * 3 / 2);
             }
         };
         self.within(STALL_TIMEOUT, grown).await?;

@@ -69,6 +69,8 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
     }
     // For stores the gateway is a client, so its certificate must not be that of a store.
     let security = Security::of_client(&config.security, Arc::new(SystemClock), logger.clone())?;
+    #[cfg(target_env = "gnu")]
+    return_large_blocks();
     let stop = Stop::new();
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));
@@ -93,6 +95,19 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
     served?;
     info!(logger, "stopped");
     Ok(())
+}
+
+/// Lets glibc return each large block to the system when it is freed. It would otherwise keep such blocks in the heap of each
+/// thread, and the process would grow to several times `limits.bytes`.
+#[cfg(target_env = "gnu")]
+#[expect(unsafe_code, reason = "the standard library has no access to the allocator's settings")]
+fn return_large_blocks() {
+    // The first setting also ends the automatic choice of the second, whose default would shrink the heap all the time.
+    for (setting, bytes) in [(libc::M_MMAP_THRESHOLD, 512 << 10), (libc::M_TRIM_THRESHOLD, 4 << 20)]
+    {
+        // SAFETY: The call takes two numbers, and locks the allocator.
+        unsafe { libc::mallopt(setting, bytes) };
+    }
 }
 
 /// Serves the console of a cluster, without its data, until the process is asked to stop. `scheduler` is the address of
