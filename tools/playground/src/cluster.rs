@@ -162,7 +162,7 @@ impl Cluster {
     /// Starts the schedulers that do not run, all at once, because each waits for a majority.
     pub(crate) async fn start_schedulers(&mut self) -> Result<(), PlaygroundError> {
         let stopped = self.schedulers.iter_mut().filter(|server| server.process.is_none());
-        try_join_all(stopped.map(|server| start(server, self.line.stores))).await.map(drop)
+        try_join_all(stopped.map(start)).await.map(drop)
     }
 
     /// Kills the leading scheduler with its etcd, and returns its name.
@@ -188,7 +188,7 @@ impl Cluster {
         let settings: Vec<&str> = settings.chain(zone.as_deref()).collect();
         let mut server = Server::store(&self.dir, data, &self.scheduler_address(), &settings)?;
         server.address = format!("127.0.0.1:{}", self.line.port_of_store(number));
-        start(&mut server, self.line.stores).await?;
+        start(&mut server).await?;
         self.stores.push(Store { id: StoreId::INVALID, server });
         Ok(())
     }
@@ -310,8 +310,7 @@ impl Cluster {
         }
         // It may have exited unexpectedly.
         self.faults.end(id);
-        let stores = self.line.stores;
-        start(self.store(id)?, stores).await
+        start(self.store(id)?).await
     }
 
     /// Returns the server of a store, whether or not its process runs.
@@ -366,9 +365,9 @@ fn not_running(id: StoreId) -> PlaygroundError {
     PlaygroundError::Store(format!("store {id} does not run; `restart {id}` starts it"))
 }
 
-/// Starts a server of a cluster with this many stores, and waits until it serves. A server that does not is killed.
-async fn start(server: &mut Server, stores: u16) -> Result<(), PlaygroundError> {
-    let result = timeout(START_TIMEOUT, serve(server, stores)).await;
+/// Starts a server, and waits until it serves. A server that does not is killed.
+async fn start(server: &mut Server) -> Result<(), PlaygroundError> {
+    let result = timeout(START_TIMEOUT, serve(server)).await;
     let late = |_| Err(std::io::Error::other(format!("it does not serve after {START_TIMEOUT:?}")));
     result.unwrap_or_else(late).map_err(|why| {
         server.process = None;
@@ -377,14 +376,9 @@ async fn start(server: &mut Server, stores: u16) -> Result<(), PlaygroundError> 
 }
 
 /// Starts a server, and waits without a timeout. The error is the reason why the server does not serve.
-async fn serve(server: &mut Server, stores: u16) -> std::io::Result<()> {
-    let mut command = server.command();
-    if stores == 1 {
-        // Large clusters need to save memory, and huge pages double the memory of an empty server.
-        command.env("MALLOC_CONF", "thp:never");
-    }
+async fn serve(server: &mut Server) -> std::io::Result<()> {
     // The terminal sends ctrl-c to a process group. The servers have their own, because the playground stops them.
-    server.start(command.process_group(0))?;
+    server.start(server.command().process_group(0))?;
     while !server.is_serving() {
         if let Some(status) = server.exit_status() {
             let log = server.process.as_ref().map(Process::log).unwrap_or_default();
