@@ -2,15 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use prost::Message as _;
 
 use crate::tinykvext::atomic_write::Change;
 use crate::tinykvext::condition::Expected;
-use crate::tinykvext::{AtomicOperation, AtomicResult, AtomicWrite, Condition, Versioned};
+use crate::tinykvext::{
+    AtomicOperation, AtomicResult, AtomicWrite, Condition, ValuePart, Versioned,
+};
 
 /// Maximum number of conditions, reads and writes together.
 pub const ENTRIES_MAX: usize = 1000;
+
+/// The length of the two numbers at the start of the value of a counted put.
+const COUNTERS_BYTES: usize = 16;
 
 /// The approximate overhead of each of them.
 const ENTRY_BYTES: usize = 64;
@@ -41,7 +46,13 @@ impl AtomicOperation {
         if self.writes.iter().any(|write| write.change.is_none()) {
             return Err("a write is neither a put, a delete nor an add".to_owned());
         }
-        if self.written_keys().collect::<BTreeSet<_>>().len() < self.writes.len() {
+        let is_too_short = |write: &AtomicWrite| matches!(&write.change, Some(Change::CountedPut(value)) if value.len() < COUNTERS_BYTES);
+        if self.writes.iter().any(is_too_short) {
+            return Err(format!("the value of a counted put has at least {COUNTERS_BYTES} bytes"));
+        }
+        if self.writes.len() > 1
+            && self.written_keys().collect::<BTreeSet<_>>().len() < self.writes.len()
+        {
             return Err("an atomic operation writes each key only once".to_owned());
         }
         Ok(())
@@ -58,19 +69,19 @@ impl AtomicOperation {
     }
 
     /// Returns the keys on whose values the operation depends. A key may repeat.
-    pub fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
+    pub fn read_keys(&self) -> impl Iterator<Item = &Bytes> + Clone {
         let compared = self.conditions.iter().map(|condition| &condition.key);
-        let adds = self.writes.iter().filter(|write| matches!(write.change, Some(Change::Add(_))));
-        compared.chain(&self.reads).chain(adds.map(|write| &write.key))
+        let updated = self.writes.iter().filter(|write| write.reads_its_key());
+        compared.chain(&self.reads).chain(updated.map(|write| &write.key))
     }
 
     /// Returns the keys that are written if the conditions hold. The first one is the primary key.
-    pub fn written_keys(&self) -> impl Iterator<Item = &Bytes> {
+    pub fn written_keys(&self) -> impl Iterator<Item = &Bytes> + Clone {
         self.writes.iter().map(|write| &write.key)
     }
 
     /// Returns all keys. A key may repeat.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> + Clone {
         self.written_keys().chain(self.read_keys())
     }
 
@@ -79,7 +90,7 @@ impl AtomicOperation {
         self.writes.iter().filter_map(AtomicWrite::value)
     }
 
-    /// Evaluates an operation that is not malformed. Fails if an add is impossible.
+    /// Evaluates an operation that is not malformed. Fails if an add or a counted put is impossible.
     pub fn evaluate(&self, state: &State) -> Result<Evaluation, String> {
         let reads: BTreeSet<&Bytes> = self.reads.iter().collect();
         let reads = reads.into_iter().filter_map(|key| state.get(key).cloned()).collect();
@@ -91,12 +102,15 @@ impl AtomicOperation {
             return Ok(Evaluation { result, changes });
         }
         for write in &self.writes {
-            let value = if let Some(Change::Add(delta)) = write.change {
-                let sum = add(&write.key, state.get(&write.key), delta)?;
-                result.sums.push(sum);
-                Some(sum.to_string().into())
-            } else {
-                write.value().cloned()
+            let value = match &write.change {
+                Some(Change::Put(value)) => Some(value.clone()),
+                Some(Change::CountedPut(value)) => Some(count(value, state.get(&write.key))?),
+                Some(Change::Add(delta)) => {
+                    let sum = add(&write.key, state.get(&write.key), *delta)?;
+                    result.sums.push(sum);
+                    Some(sum.to_string().into())
+                }
+                Some(Change::Delete(_)) | None => None,
             };
             changes.push((write.key.clone(), value));
         }
@@ -105,9 +119,19 @@ impl AtomicOperation {
 }
 
 impl AtomicWrite {
-    /// Returns the value of a put.
+    /// Returns the value of a put. That of a counted put has only its final length.
     pub fn value(&self) -> Option<&Bytes> {
-        if let Some(Change::Put(value)) = &self.change { Some(value) } else { None }
+        match self.change.as_ref()? {
+            Change::Put(value) | Change::CountedPut(value) => Some(value),
+            Change::Add(_) | Change::Delete(_) => None,
+        }
+    }
+
+    fn reads_its_key(&self) -> bool {
+        match self.change {
+            Some(Change::Add(_) | Change::CountedPut(_)) => true,
+            Some(Change::Put(_) | Change::Delete(_)) | None => false,
+        }
     }
 }
 
@@ -117,9 +141,34 @@ impl Condition {
             Some(Expected::Exists(exists)) => found.is_some() == *exists,
             Some(Expected::Value(value)) => found.is_some_and(|found| found.value == value),
             Some(Expected::Version(version)) => found.map_or(0, |found| found.version) == *version,
+            Some(Expected::Part(ValuePart { offset, bytes })) => found.is_none_or(|found| {
+                found.value.get(*offset as usize..).is_some_and(|rest| rest.starts_with(bytes))
+            }),
             None => false,
         }
     }
+}
+
+/// Returns the value that a counted put writes.
+fn count(value: &[u8], found: Option<&Versioned>) -> Result<Bytes, String> {
+    let (created, writes) = match found {
+        None => (0, 1),
+        Some(found) => next_counters(found).ok_or_else(|| {
+            format!("the value of the key \"{}\" has no valid counters", found.key.escape_ascii())
+        })?,
+    };
+    let rest = &value[COUNTERS_BYTES..];
+    Ok([&created.to_be_bytes()[..], &writes.to_be_bytes(), rest].concat().into())
+}
+
+fn next_counters(found: &Versioned) -> Option<(u64, u64)> {
+    let mut counters = &found.value[..];
+    let created = match counters.try_get_u64().ok()? {
+        0 => found.version,
+        // A restored value comes from a cluster whose clock may be ahead.
+        created => created.min(found.version),
+    };
+    Some((created, counters.try_get_u64().ok()?.checked_add(1)?))
 }
 
 fn add(key: &[u8], found: Option<&Versioned>, delta: i64) -> Result<i64, String> {

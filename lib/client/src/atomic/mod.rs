@@ -17,7 +17,7 @@ use proto::Timestamp;
 use proto::kvrpcpb::GetRequest;
 use proto::tinykvext::atomic_write::Change;
 use proto::tinykvext::condition::Expected;
-use proto::tinykvext::{AtomicOperation, AtomicResult, AtomicWrite, Condition};
+use proto::tinykvext::{AtomicOperation, AtomicResult, AtomicWrite, Condition, ValuePart};
 use rpc::Environment;
 use rpc::error::{Cause, Error, Result};
 use rpc::failure::KeyFailure;
@@ -77,6 +77,16 @@ impl Atomic {
         self.require(key, Expected::Version(version.get()))
     }
 
+    /// Requires that a key has no value, or one with these bytes at an offset. Stores of version 0.4.0 reject this.
+    pub fn if_missing_or_part(
+        self,
+        key: impl IntoBytes,
+        offset: u32,
+        bytes: impl IntoBytes,
+    ) -> Self {
+        self.require(key, Expected::Part(ValuePart { offset, bytes: bytes.into_bytes() }))
+    }
+
     /// Reads a key, whether or not the conditions hold.
     pub fn get(mut self, key: impl IntoBytes) -> Self {
         self.0.reads.push(key.into_bytes());
@@ -86,6 +96,13 @@ impl Atomic {
     /// Writes a key.
     pub fn put(self, key: impl IntoBytes, value: impl IntoBytes) -> Self {
         self.write(key, Change::Put(value.into_bytes()))
+    }
+
+    /// Writes a key whose value records its history. The first 16 bytes of `value` are replaced by two big-endian numbers: the
+    /// version at which the key was created, or zero if this write creates it, and the number of its writes, with this one.
+    /// Stores of version 0.4.0 reject this.
+    pub fn put_counted(self, key: impl IntoBytes, value: impl IntoBytes) -> Self {
+        self.write(key, Change::CountedPut(value.into_bytes()))
     }
 
     /// Deletes a key.
