@@ -24,8 +24,10 @@ const REPAIR: &[u8] = b"r";
 const OPEN: &[u8] = b"o";
 const RENEWAL: &[u8] = b"r";
 
-/// The create timestamp, the version and the lease, which come before the value.
+/// The create timestamp, the version and the lease, which come before the value. The first two are those of a
+/// [counted put](tinykv_client::Atomic::put_counted).
 const HEADER_BYTES: usize = 24;
+pub(crate) const LEASE_OFFSET: u32 = 16;
 
 fn join(parts: &[&[u8]]) -> Bytes {
     let mut key = RESERVED_PREFIX.to_vec();

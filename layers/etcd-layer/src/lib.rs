@@ -32,7 +32,7 @@ use tinykv_client::{Client, Environment, KeyRange, Network, Timestamp, Watch};
 use tokio::sync::RwLock;
 
 pub use crate::error::{Error, Result};
-use crate::kv::Intents;
+use crate::kv::{Counts, Intents};
 pub use crate::memory::Budget;
 pub use crate::scope::{Access, Scope};
 
@@ -80,6 +80,7 @@ pub struct Layer<E = Network> {
     member: Member,
     leases: Arc<LeaseCounts>,
     intents: Arc<Intents>,
+    counts: Arc<Counts>,
     /// The task of each candidate for a lock shares this until it has won or withdrawn.
     candidates: Arc<RwLock<()>>,
 }
@@ -98,6 +99,7 @@ impl<E> Clone for Layer<E> {
             member: self.member,
             leases: Arc::clone(&self.leases),
             intents: Arc::clone(&self.intents),
+            counts: Arc::clone(&self.counts),
             candidates: Arc::clone(&self.candidates),
         }
     }
@@ -112,6 +114,7 @@ impl<E: Environment> Layer<E> {
             member,
             leases: Arc::default(),
             intents: Arc::default(),
+            counts: Arc::default(),
             candidates: Arc::default(),
         }
     }

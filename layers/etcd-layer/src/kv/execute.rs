@@ -118,7 +118,7 @@ impl<'a, E: Environment> Execution<'a, E> {
         let response = if request.revision > 0 {
             Box::pin(self.old_range(request, &hold)).await?
         } else {
-            self.view.range(request, &hold).await?
+            self.view.range(request, &self.layer.counts, &hold).await?
         };
         self.hold(response.kvs.iter().map(size).sum())?;
         Ok(response)
@@ -133,7 +133,10 @@ impl<'a, E: Environment> Execution<'a, E> {
             self.layer.check_revision(request.revision, self.version()).await?;
         }
         let at = timestamp(request.revision);
-        match View::new(self.layer.client.snapshot(at)).range(request, hold).await {
+        match View::new(self.layer.client.snapshot(at))
+            .range(request, &self.layer.counts, hold)
+            .await
+        {
             Err(error) => Err(self.layer.explain(error, at).await),
             response => response,
         }

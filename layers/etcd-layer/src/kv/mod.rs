@@ -2,15 +2,19 @@
 //!
 //! ```text
 //!   check      the form of a request
+//!   direct     writes one key with an atomic operation
 //!   compare    chooses the operations of a Txn
 //!   execute    runs them on a view, and collects their writes
 //!   intent     holds back other writers for a Txn that starves
 //!   range      selects, sorts and counts the keys of a view
+//!   counts     remembers the count of a range for its next page
 //!   view       a snapshot with the writes so far
 //! ```
 
 mod check;
 mod compare;
+mod counts;
+mod direct;
 mod execute;
 mod intent;
 mod range;
@@ -24,6 +28,7 @@ use proto::etcdserverpb::{
 };
 use tinykv_client::{Environment, Options, Timestamp, Transaction};
 
+pub(crate) use self::counts::Counts;
 use self::execute::Execution;
 use self::intent::Attempts;
 pub(crate) use self::intent::Intents;
@@ -77,7 +82,10 @@ impl<E: Environment> Layer<E> {
         let writes = check::txn(&request)?;
         self.scope.check_txn(&request)?;
         self.yield_to_intents(&writes).await;
-        self.commit(&request, budget).await
+        if let Some(response) = self.put_directly(&request, budget).await? {
+            return Ok(response);
+        }
+        Box::pin(self.commit(&request, budget)).await
     }
 
     /// Executes a valid Txn, regardless of the intents of others.

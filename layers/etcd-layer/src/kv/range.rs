@@ -7,8 +7,9 @@ use futures_util::TryStreamExt as _;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
-use tinykv_client::{Direction, Environment};
+use tinykv_client::{Direction, Environment, KeyRange};
 
+use super::Counts;
 use super::view::View;
 use crate::Result;
 use crate::keys::{self, Span};
@@ -21,6 +22,7 @@ impl<E: Environment> View<E> {
     pub(super) async fn range(
         &mut self,
         request: &RangeRequest,
+        counts: &Counts,
         hold: Hold<'_>,
     ) -> Result<RangeResponse> {
         let span = Span::new(&request.key, &request.range_end);
@@ -29,33 +31,40 @@ impl<E: Environment> View<E> {
             self.get(&span.range.start).await?.map_or(Ok(()), |pair| selection.add(pair))?;
         } else if selection.is_in_key_order() && self.written.range(span.bounds()).next().is_none()
         {
-            Box::pin(self.select_first(&span, &mut selection)).await?;
+            Box::pin(self.select_first(&span, counts, &mut selection)).await?;
         } else {
             Box::pin(self.select_from_all(&span, &mut selection)).await?;
         }
         Ok(selection.finish())
     }
 
-    /// Reads the keys up to the limit, and lets the stores count the others.
-    async fn select_first(&self, span: &Span, selection: &mut Selection<'_>) -> Result<()> {
+    /// Reads the keys up to the limit, and lets the stores count the others, unless an earlier page has done that.
+    async fn select_first(
+        &self,
+        span: &Span,
+        counts: &Counts,
+        selection: &mut Selection<'_>,
+    ) -> Result<()> {
         let is_reverse = selection.request.sort_order() == SortOrder::Descend;
         let direction = if is_reverse { Direction::Reverse } else { Direction::Forward };
         let mut entries =
             self.scan(span).direction(direction).limit(selection.wanted).into_stream();
-        let mut last = Bytes::new();
         while let Some(entry) = entries.try_next().await? {
-            let pair = keys::decode_entry(&entry)?;
-            last = pair.key.clone();
-            selection.add(pair)?;
+            selection.add(keys::decode_entry(&entry)?)?;
         }
-        if selection.count == selection.wanted as u64 {
-            let mut rest = span.range.clone();
-            match direction {
-                _ if selection.count == 0 => {}
-                Direction::Forward => rest.start = Span::new(&last, b"").range.end,
-                Direction::Reverse => rest.end = keys::record(&last),
-            }
-            selection.count += self.snapshot.count(rest).await?;
+        if selection.count < selection.wanted as u64 {
+            return Ok(());
+        }
+        let after = |pair: Option<&KeyValue>| rest(span, direction, pair);
+        selection.count = match counts.recall(&self.snapshot, &span.range).await? {
+            // A range delete may have removed keys since they were counted.
+            Some(count) => count.max(selection.count),
+            None => selection.count + self.snapshot.count(after(selection.pairs.last())).await?,
+        };
+        // The last pair only shows that there are more.
+        if let [page @ .., _] = &selection.pairs[..] {
+            let keys = selection.count - page.len() as u64;
+            counts.remember(self.snapshot.version(), after(page.last()), keys);
         }
         Ok(())
     }
@@ -69,6 +78,16 @@ impl<E: Environment> View<E> {
         }
         let own = self.written.range(span.bounds()).filter_map(|(_, pair)| pair.clone());
         own.into_iter().try_for_each(|pair| selection.add(pair))
+    }
+}
+
+/// Returns the part of a span that a scan reaches after a pair.
+fn rest(span: &Span, direction: Direction, last: Option<&KeyValue>) -> KeyRange {
+    let KeyRange { start, end } = span.range.clone();
+    match (last.map(|pair| Span::new(&pair.key, b"").range), direction) {
+        (None, _) => KeyRange { start, end },
+        (Some(last), Direction::Forward) => KeyRange { start: last.end, end },
+        (Some(last), Direction::Reverse) => KeyRange { start, end: last.start },
     }
 }
 

@@ -36,6 +36,7 @@ counts! {
     invalidated, 5, "failed validations";
     serializable, 0, "serializable commits in the search for cycles";
     etcd_txns, 0, "Txns of the etcd layer";
+    etcd_updates, 0, "updates of one key of the etcd layer";
     etcd_events, 0, "events of the etcd layer";
     etcd_barriers, 0, "progress responses of the etcd layer";
     etcd_locks, 0, "locks of the etcd layer";

@@ -55,6 +55,13 @@ pub(in crate::bank) enum Claim {
         range: Range,
         pairs: Vec<KeyValue>,
     },
+    /// Whether a key was put, which may have required a mod revision.
+    Updated {
+        at: u64,
+        key: Bytes,
+        expected: Option<i64>,
+        succeeded: bool,
+    },
     /// The client is about to put these keys.
     Attached {
         lease: i64,
@@ -113,6 +120,12 @@ impl Truth {
         newest.map(|(_, pair)| pair.clone()).filter(|pair| pair.version > 0).collect()
     }
 
+    /// Returns zero for a missing key.
+    fn mod_revision(&self, key: &Bytes, at: u64) -> i64 {
+        let range = (key.clone(), [&key[..], b"\0"].concat().into());
+        self.read(&range, at).first().map_or(0, |pair| pair.mod_revision)
+    }
+
     fn events(&self, (start, end): &Range, after: u64, until: u64) -> Vec<KeyValue> {
         let versions = self.0.range(start.clone()..end.clone()).flat_map(|(_, versions)| versions);
         let events = versions.filter(|(at, _)| after < **at && **at <= until);
@@ -147,6 +160,12 @@ pub(in crate::bank) fn verify(claims: &[Claim], changes: BTreeSet<(Bytes, u64, b
                 (&SERIAL, *holds == truth.read(range, *at).iter().all(|it| it.version < *limit))
             }
             Claim::Read { at, range, pairs } => (&SERIAL, *pairs == truth.read(range, *at)),
+            Claim::Updated { at, key, expected, succeeded } => {
+                let before = truth.mod_revision(key, at - u64::from(*succeeded));
+                let is_put = truth.mod_revision(key, *at) == revision((*at).into());
+                let holds = expected.is_none_or(|expected| expected == before);
+                (&SERIAL, holds == *succeeded && is_put == *succeeded)
+            }
             Claim::Attached { .. } => continue,
             Claim::NotWritten { keys } => {
                 (&SERIAL, !keys.iter().any(|it| truth.0.contains_key(it)))

@@ -85,7 +85,11 @@ impl Gateway {
         let mut for_keys = rng.fork("keys");
         let keys = async {
             while !self.environment.is_healed.get() {
-                self.check(Box::pin(self.transact(&mut for_keys)).await);
+                let result = match for_keys.below(3) {
+                    0 => Box::pin(self.update(&mut for_keys)).await,
+                    _ => Box::pin(self.transact(&mut for_keys)).await,
+                };
+                self.check(result);
                 self.environment.think().await;
             }
         };
@@ -196,6 +200,30 @@ impl Gateway {
             self.claim(Claim::Read { at, range, pairs: read.kvs });
         }
         self.environment.update_counts(|counts| counts.etcd_txns += 1);
+        Ok(())
+    }
+
+    /// Reads a key, and puts it, often on the condition that it is unchanged. Such a put is an atomic operation.
+    async fn update(&self, rng: &mut Rng) -> Result<()> {
+        let (key, _) = draw_range(rng);
+        let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+        let found = self.layer.range(read, UNLIMITED).await?.kvs.pop();
+        let expected = rng.chance(1, 2).then(|| found.map_or(0, |pair| pair.mod_revision));
+        let unchanged = |revision| Compare {
+            key: key.clone(),
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(revision)),
+            ..Compare::default()
+        };
+        let compare = expected.map(unchanged).into_iter().collect();
+        let success = operations([put(key.clone(), 0)]);
+        let began = self.environment.last_ts();
+        let response =
+            self.layer.txn(TxnRequest { compare, success, failure: Vec::new() }, UNLIMITED).await?;
+        let at = read_at(response.header);
+        self.claim(Claim::During { at, began, ended: self.environment.last_ts() });
+        self.claim(Claim::Updated { at, key, expected, succeeded: response.succeeded });
+        self.environment.update_counts(|counts| counts.etcd_updates += 1);
         Ok(())
     }
 
