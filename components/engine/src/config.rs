@@ -84,6 +84,15 @@ impl Default for RocksConfig {
 }
 
 impl Config {
+    /// Sizes the background threads by this many cores, unless their number is set.
+    #[must_use]
+    pub fn for_cores(mut self, cores: usize) -> Self {
+        if self.background_jobs == 0 {
+            self.background_jobs = u32::try_from(cores.max(2)).unwrap_or(u32::MAX);
+        }
+        self
+    }
+
     /// Returns all problems of the settings, each with the path of its field.
     pub fn validate(&self) -> Vec<String> {
         let mut problems = Vec::new();

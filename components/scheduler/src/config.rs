@@ -37,6 +37,8 @@ pub struct Config {
     /// Required id of the cluster. The scheduler does not start with the data of another cluster. `0` accepts any
     /// cluster, and chooses an id for a new one.
     pub cluster_id: u64,
+    /// Number of cores by which all thread pools are sized. `0` means the cores that the process may use.
+    pub cores: u8,
     /// The schedulers of a new cluster, each as `NAME=PEER-URL`. This setting, `join` and `peer-urls` each make the
     /// scheduler run etcd. Without them and `etcd-endpoints`, it is the only scheduler, and needs no etcd. The first
     /// start waits until all of these schedulers run.
@@ -166,6 +168,7 @@ impl Default for Config {
             status_addr: "127.0.0.1:2381".to_owned(),
             http_addr: "127.0.0.1:2382".to_owned(),
             cluster_id: 0,
+            cores: 0,
             initial_cluster: Vec::new(),
             join: Vec::new(),
             peer_urls: String::new(),

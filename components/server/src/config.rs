@@ -56,6 +56,8 @@ pub struct Config {
     /// Memory from which the sizes of caches and buffers are derived. `0` means the memory of the machine, or the limit
     /// of the cgroup if that is lower. Set it if the store shares the machine.
     pub memory: ByteSize,
+    /// Number of cores by which all thread pools are sized. `0` means the cores that the process may use.
+    pub cores: u8,
     /// Time without progress of the Raft log or the apply thread after which the store fails `/livez` and exits. Choose
     /// more than the longest write stall of the engine. `0s` disables the watchdog.
     pub watchdog_timeout: Period,
@@ -129,6 +131,7 @@ impl Default for Config {
             reclaim_period: Period::secs(20),
             scrub_period: Period::secs(60),
             memory: ByteSize::new(0),
+            cores: 0,
             watchdog_timeout: Period::secs(60),
             cut_off: false,
             limits: Limits::default(),

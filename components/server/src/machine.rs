@@ -50,6 +50,7 @@ impl Machine {
         fill(&mut config.engine.block_cache, eighth);
         fill(&mut config.engine.write_buffer_total, eighth.min(BUFFER_MAX));
         fill(&mut config.limits.bytes, eighth.min(BUFFER_MAX));
+        config.engine = config.engine.for_cores(server_common::cores(config.cores));
         if config.engine.kv.open_files == 0 {
             let files = (config.memory.get() / MEMORY_PER_FILE).min(self.descriptors / 4);
             config.engine.kv.open_files = u32::try_from(files.max(16)).unwrap_or(u32::MAX);

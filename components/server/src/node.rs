@@ -89,7 +89,8 @@ fn run_until(
     logger: &Logger,
 ) -> Result<(), NodeError> {
     let addr = listen_address(&config.addr).expect("the settings were validated");
-    let runtime = async_runtime()?;
+    let cores = server_common::cores(config.cores);
+    let runtime = async_runtime(cores)?;
     // The port opens first, because other processes wait for the address in the log. Clients that connect now
     // wait until the node serves.
     let (listener, bound) = runtime.block_on(listen(addr, "-addr"))?;
@@ -147,7 +148,7 @@ fn run_until(
         &registry,
         logger.clone(),
     );
-    let service = service.with_disk(disk);
+    let service = service.with_disk(disk).with_cores(cores);
     let reflection = config.reflection;
     let security = security.clone();
     let settings = about.settings.clone();
@@ -175,7 +176,8 @@ fn run_until(
 
 /// Returns the storage layer, and starts its tasks.
 fn start_kv(config: &Config, backend: &Backend, runtime: &Handle, log: &Logger) -> Arc<Kv> {
-    let kv = Arc::new(backend.kv(waits::limits(config), runtime));
+    let pool = BlockingPool::new(server_common::cores(config.cores));
+    let kv = Arc::new(backend.kv(waits::limits(config), runtime).with_read_pool(Arc::new(pool)));
     runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
     if let Some(store) = backend.store() {
         let period = config.reclaim_period.get();
@@ -357,13 +359,12 @@ impl Backend {
     }
 
     fn kv(&self, limits: storage::Limits, runtime: &Handle) -> Kv {
-        let kv = match self {
+        match self {
             Backend::Standalone { storage, .. } => Kv::new(Arc::clone(storage) as _, limits),
             Backend::Member { storage, member } => Kv::new(Arc::clone(storage) as _, limits)
                 .with_timestamps(Arc::new(member.timestamps(runtime)))
                 .with_recovery(Arc::new(member.recovery())),
-        };
-        kv.with_read_pool(Arc::new(BlockingPool::new()))
+        }
     }
 
     fn store(&self) -> Option<StoreHandle> {

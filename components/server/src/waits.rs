@@ -15,7 +15,6 @@ pub(crate) fn limits(config: &Config) -> Limits {
     let limits = Limits::default();
     Limits {
         lock_waiters: limits.lock_waiters.min(config.limits.requests.div_ceil(4) as usize),
-        change_waiters: config.limits.requests.div_ceil(2) as usize,
         ..limits
     }
 }

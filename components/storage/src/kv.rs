@@ -9,6 +9,7 @@ use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use proto::tinykvext::{ListUnlockedResponse, WaitFor};
 use raftstore::Router;
+use util::metrics::{Registry, Unit};
 
 use crate::backend::{Reader, Storage, earlier_end};
 use crate::budget::RequestContext;
@@ -18,7 +19,7 @@ use crate::limits::Limits;
 use crate::pipeline::timestamps::{Oracle, Timestamps};
 use crate::pipeline::{Command, Keys, Pipeline, Query, ReadPool, Response, View, YieldNow};
 use crate::raw::RawKv;
-use crate::txn::atomic::{Atomics, Groups};
+use crate::txn::atomic::{Arrivals, Atomics, Bounds, Groups};
 use crate::txn::pessimistic::Locks;
 use crate::txn::pushes::RejectedCommits;
 use crate::txn::recovery::{Recovery, Undecided, key_error, undecided};
@@ -33,6 +34,7 @@ pub struct Kv {
     pub(crate) pipeline: Pipeline,
     pub(crate) locks: Arc<Locks>,
     groups: Groups,
+    bounds: Arc<Bounds>,
     watched: Arc<Watched>,
     recovery: Option<Arc<dyn Recovery>>,
     rejected_commits: RejectedCommits,
@@ -42,13 +44,16 @@ impl Kv {
     /// Creates a `Kv`. A storage has only one, because another one would not know its latches.
     pub fn new(storage: Arc<dyn Storage>, limits: Limits) -> Self {
         let locks = Arc::new(Locks::new(limits.lock_waiters));
-        let watched = Arc::new(Watched::new(limits.change_waiters));
-        let observers = vec![Arc::clone(&locks) as _, Arc::clone(&watched) as _];
+        let watched = Arc::<Watched>::default();
+        let bounds = Arc::<Bounds>::default();
+        let observers =
+            vec![Arc::clone(&locks) as _, Arc::clone(&watched) as _, Arc::clone(&bounds) as _];
         let pipeline = Pipeline::new(storage, limits, Arc::clone(&locks.table), observers);
         Kv {
             pipeline,
             locks,
             groups: Groups::default(),
+            bounds,
             watched,
             recovery: None,
             rejected_commits: RejectedCommits::default(),
@@ -74,6 +79,12 @@ impl Kv {
     pub fn with_read_pool(mut self, pool: Arc<dyn ReadPool>) -> Self {
         self.pipeline.set_read_pool(pool);
         self
+    }
+
+    /// Registers the metrics.
+    pub fn register_metrics(&self, registry: &Registry) {
+        let help = "Atomic operations that have written without a seek for the newest record";
+        self.bounds.skipped.get_or_init(|| registry.counter("blind_writes", Unit::Count, help));
     }
 
     /// Returns the storage.
@@ -119,14 +130,19 @@ impl Kv {
         self.pipeline.run(context.into(), command)
     }
 
-    /// Executes an [atomic operation](crate::txn::atomic).
+    /// Executes an [atomic operation](crate::txn::atomic). It may share its write with others of the same `arrivals`.
     pub fn atomic<'a>(
         &'a self,
         context: impl Into<RequestContext<'a>>,
         atomic: Atomic,
+        arrivals: Option<&'a Arrivals>,
     ) -> impl Future<Output = Result<Evaluated>> {
-        let Kv { pipeline, locks, groups, .. } = self;
-        Atomics { pipeline, waits: &locks.waits, groups }.run(context.into(), atomic)
+        let Kv { pipeline, locks, groups, bounds, .. } = self;
+        Atomics { pipeline, waits: &locks.waits, groups, bounds }.run(
+            context.into(),
+            atomic,
+            arrivals,
+        )
     }
 
     /// Returns a snapshot for reads at `version`, for callers such as the coprocessor.

@@ -30,12 +30,12 @@ pub struct Limits {
     /// Maximum number of requests that wait for locks; half of them may wait for one key. Further
     /// requests are rejected as busy. Waiters must not fill a connection, which also carries commits.
     pub lock_waiters: usize,
-    /// Maximum number of requests that wait for changes. Further ones are rejected as busy, and their watches poll.
-    pub change_waiters: usize,
     /// Maximum number of commands that wait for latches. Further commands are rejected as busy.
     pub waiting_commands: usize,
     /// Maximum time for which one request keeps a lock alive, in milliseconds.
     pub lock_ttl_ms: u64,
+    /// After this many seeks of blind writes in a region, the next one takes a step of the scan that makes them unnecessary.
+    pub seeks_per_scan_step: usize,
 }
 
 impl Default for Limits {
@@ -48,9 +48,9 @@ impl Default for Limits {
             prewrite_bytes: 16 << 20,
             response_bytes: 64 << 20,
             lock_waiters: 768,
-            change_waiters: 4096,
             waiting_commands: 10_000,
             lock_ttl_ms: 10 * 60 * 1000,
+            seeks_per_scan_step: 64,
         }
     }
 }

@@ -13,6 +13,8 @@ pub struct Config {
     pub addr: String,
     /// Address of the scheduler. Several addresses are separated by commas.
     pub scheduler: String,
+    /// Number of cores by which all thread pools are sized. `0` means the cores that the process may use.
+    pub cores: u8,
     /// Limits on connections and requests in progress.
     pub limits: Limits,
     /// etcd's API.
@@ -71,6 +73,7 @@ impl Default for Config {
         Config {
             addr: "127.0.0.1:2383".to_owned(),
             scheduler: "127.0.0.1:2379".to_owned(),
+            cores: 0,
             limits: Limits::default(),
             etcd: Etcd::default(),
             security: security::Config::default(),

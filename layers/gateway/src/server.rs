@@ -12,7 +12,7 @@ use security::{CredentialsError, Security};
 use server_common::http::{self, Mode};
 use server_common::limiter::Limiter;
 use server_common::{
-    About, Failure, ListenError, Listener, async_runtime, listen, listen_address,
+    About, Failure, ListenError, Listener, async_runtime, cores, listen, listen_address,
     listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
@@ -75,7 +75,7 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));
     stop_on_panic(Arc::clone(&failure));
-    let served = async_runtime()?.block_on(async {
+    let served = async_runtime(cores(config.cores))?.block_on(async {
         let (listener, addr) = listen(addr, "-addr").await?;
         let etcd = OptionFuture::from(etcd_addr.map(|addr| listen(addr, "-etcd-addr")));
         let (etcd, etcd_addr) = etcd.await.transpose()?.unzip();

@@ -36,7 +36,7 @@ use proto::Timestamp;
 const WAITS_PER_CONNECTION: usize = 1000;
 
 /// Maximum number of connections to a store for waits. By default, a store accepts hardly more waits than they carry.
-const WAIT_CONNECTIONS: usize = 4;
+const WAIT_CONNECTIONS: usize = 32;
 
 /// Maximum number of concurrent reads at a store, for all watches that are catching up.
 const BULK_READS_MAX: usize = 2;
@@ -82,7 +82,7 @@ pub struct Network {
     pub(crate) scheduler: SchedulerClient,
     stores: Stores,
     /// Waits have connections of their own, because a connection carries a limited number of requests.
-    waits: [Stores; WAIT_CONNECTIONS],
+    waits: Vec<Stores>,
     /// So have long reads of watches, whose responses would delay all others.
     bulk: Stores,
     store_timeout: Duration,
@@ -92,8 +92,8 @@ impl Network {
     /// Returns connections to the cluster of this scheduler. They open at their first request.
     pub fn new(scheduler: SchedulerClient, config: &Config) -> Self {
         let stores = Stores::new(scheduler.clone(), config.clone());
-        let waits =
-            std::array::from_fn(|_| Stores::for_watches(&scheduler, config, WAITS_PER_CONNECTION));
+        let waits = || Stores::for_watches(&scheduler, config, WAITS_PER_CONNECTION);
+        let waits = std::iter::repeat_with(waits).take(WAIT_CONNECTIONS).collect();
         let bulk = Stores::for_watches(&scheduler, config, BULK_READS_MAX);
         Network { scheduler, stores, waits, bulk, store_timeout: config.store_timeout }
     }

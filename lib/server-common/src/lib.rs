@@ -42,7 +42,7 @@ pub use failure::Failure;
 pub use listener::Listener;
 pub use live_settings::{ChangeError, LiveSettings};
 pub use manual::write_man_pages;
-pub use serving::{ListenError, async_runtime, listen, listen_address};
+pub use serving::{ListenError, async_runtime, cores, listen, listen_address};
 pub use signals::{Signals, listen_to_signals, stop_on_panic};
 pub use starting::Starting;
 pub use transport::Transport;

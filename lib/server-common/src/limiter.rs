@@ -9,6 +9,7 @@
 //! | slots (requests in progress) | when the whole request has arrived | when the response is in the socket |
 //! | memory | while the request arrives, and while the response is built | when the response is in the socket |
 //! | streams | when a stream begins | when the stream ends |
+//! | waits for changes, which take no slot | when the headers arrive | when the response is in the socket |
 //!
 //! So clients that open RPCs and send nothing take no slots from other clients. If a client disconnects, everything
 //! is released. If a client does not read, its connection is closed: see [`ConnectionQuota`]. The server chooses a
@@ -62,6 +63,9 @@ const REQUESTS_PER_STREAM: usize = 32;
 /// Minimum number of `BatchCommands` streams, regardless of `limits.requests`.
 const STREAMS_MIN: usize = 256;
 
+/// One wait for changes is allowed per this many `limits.bytes`, which is about the memory that it takes.
+const BYTES_PER_WAIT: usize = 8 << 10;
+
 /// Maximum memory for the messages of vital streams that are not processed yet.
 const VITAL_BYTES_MAX: usize = 64 << 20;
 
@@ -89,10 +93,11 @@ enum Resource {
     Memory,
     VitalStreams,
     VitalMemory,
+    Waits,
 }
 
 /// The number of resources.
-const RESOURCES: usize = 6;
+const RESOURCES: usize = 7;
 
 /// The limits and their current usage.
 #[derive(Debug)]
@@ -146,6 +151,7 @@ impl Limiter {
             memory(bytes_max),
             number(streams_max.max(STREAMS_MIN), Some(GUARANTEED_SLOTS)),
             memory(VITAL_BYTES_MAX),
+            number(bytes_max / BYTES_PER_WAIT, None),
         ];
         let (closed, _) = watch::channel(false);
         Arc::new(Limiter { connections: ConnectionPool::new(connections_max()), pools, closed })
@@ -241,6 +247,11 @@ impl Limiter {
         self.acquire(Resource::VitalStreams, quota)
     }
 
+    /// Admits an RPC that waits for changes. It is idle nearly all the time, so it needs no slot.
+    pub fn admit_wait(self: &Arc<Self>, quota: Option<&Arc<ConnectionQuota>>) -> Option<Permit> {
+        self.acquire(Resource::Waits, quota)
+    }
+
     /// Acquires one unit of a resource.
     fn acquire(
         self: &Arc<Self>,
@@ -293,6 +304,11 @@ impl Permit {
     /// Returns a permit with a slot, for a request that has arrived on the same connection.
     pub fn acquire_request(&self) -> Option<Permit> {
         self.limiter.acquire(Resource::Requests, self.quota.as_ref())
+    }
+
+    /// The same for a request that waits for changes.
+    pub fn acquire_wait(&self) -> Option<Permit> {
+        self.limiter.admit_wait(self.quota.as_ref())
     }
 
     /// Returns a permit for one more stream of the same connection.

@@ -50,10 +50,16 @@ pub async fn listen(
 /// have a task that is ready, and the others must not wait for many of these tasks.
 const EVENT_INTERVAL: u32 = 8;
 
+/// Returns the number of cores for the setting `cores`, in which zero stands for those of the machine.
+pub fn cores(setting: u8) -> usize {
+    let of_machine = || available_parallelism().map_or(1, usize::from);
+    if setting == 0 { of_machine() } else { setting.into() }
+}
+
 /// Returns the async runtime for the requests. With few cores, a single thread serves more requests than several
 /// threads that wake each other.
-pub fn async_runtime() -> io::Result<tokio::runtime::Runtime> {
-    let threads = available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1));
+pub fn async_runtime(cores: usize) -> io::Result<tokio::runtime::Runtime> {
+    let threads = (cores / 2).max(1);
     let mut builder = if threads == 1 {
         let mut single = tokio::runtime::Builder::new_current_thread();
         // The other threads of the process wake tasks through the global queue.

@@ -1,7 +1,6 @@
 //! Maps the settings to RocksDB options.
 
 use std::path::Path;
-use std::thread::available_parallelism;
 
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
@@ -230,10 +229,8 @@ fn engine_config(config: &Config, layout: Layout) -> &RocksConfig {
 }
 
 fn background_jobs(config: &Config) -> i32 {
-    let jobs = match config.background_jobs {
-        0 => available_parallelism().map_or(2, |cores| cores.get().max(2)),
-        jobs => jobs as usize,
-    };
+    // A server has set the number. The tools that open an engine write little.
+    let jobs = config.clone().for_cores(1).background_jobs;
     i32::try_from(jobs).unwrap_or(i32::MAX)
 }
 

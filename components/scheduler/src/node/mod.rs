@@ -77,12 +77,14 @@ pub fn run<E: std::fmt::Display>(
     let path = config.data_dir().join("meta");
     let mode = OpenMode::CreateIfMissing;
     let recovery = Recovery::Strict;
-    let rocks = Rocks::open(&path, Layout::Raft, &config.engine, mode, recovery)?;
+    let cores = server_common::cores(config.cores);
+    let engine = config.engine.clone().for_cores(cores);
+    let rocks = Rocks::open(&path, Layout::Raft, &engine, mode, recovery)?;
     let stop = Stop::new();
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));
     stop_on_panic(Arc::clone(&failure));
-    let runtime = async_runtime()?;
+    let runtime = async_runtime(cores)?;
     let environment = Environment {
         engine: Arc::new(rocks),
         clock: Arc::new(SystemClock),

@@ -27,7 +27,8 @@ impl Handler for AtomicRequest {
         let budget = ResponseMemory::new(permit);
         let atomic = Atomic { id: self.id.into(), operation };
         let mut response = AtomicResponse::default();
-        match service.kv.atomic(RequestContext::new(&context, &budget), atomic).await? {
+        let context = RequestContext::new(&context, &budget);
+        match service.kv.atomic(context, atomic, service.arrivals.as_deref()).await? {
             Evaluated::Done { result, next_id } => {
                 response.result = Some(result);
                 response.next_id = next_id.get();

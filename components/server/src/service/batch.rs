@@ -89,7 +89,7 @@ impl Service {
     ) -> Result<Responses, Status> {
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let exchange = Exchange {
-            service: self.for_caller(&request),
+            service: Arc::new(self.for_caller(&request).for_stream()),
             requests: request.into_inner(),
             reading: permit.ok_or_else(too_many_streams)?,
             in_progress: FuturesUnordered::new(),
@@ -234,9 +234,11 @@ impl Exchange {
             return rejected(AnyResponse::Failure(failure(&unknown_request())));
         };
         let listed = list_length(&request);
+        let is_wait = matches!(request, AnyRequest::AwaitChanges(_));
         let handler = handler(request);
         let bytes = encoded_bytes + (listed + handler.known_locks()) * PART_BYTES;
-        let Some(permit) = self.reading.acquire_request() else {
+        let acquire = if is_wait { Permit::acquire_wait } else { Permit::acquire_request };
+        let Some(permit) = acquire(&self.reading) else {
             return rejected(handler.reject_busy(TOO_MANY_REQUESTS));
         };
         if !permit.acquire_bytes(bytes) {

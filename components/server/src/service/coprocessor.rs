@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::available_parallelism;
 use std::time::Duration;
 
 use coprocessor::{Interrupt, Options, respond};
@@ -35,8 +34,7 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    pub(super) fn new() -> Self {
-        let cores = available_parallelism().map_or(1, usize::from);
+    pub(super) fn new(cores: usize) -> Self {
         let waiting = Arc::new(Semaphore::new(WAITING_MAX));
         Slots { running: Arc::new(Semaphore::new(cores)), waiting }
     }

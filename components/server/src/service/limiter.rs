@@ -45,6 +45,10 @@ pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
             let permit = limiter.acquire_stream(quota);
             permit.map_or(Admission::Busy, |permit| Admission::Stream(permit, POLICY))
         }
+        "/tikvpb.Tikv/KvAwaitChanges" => {
+            let permit = limiter.admit_wait(quota);
+            permit.map_or(Admission::Busy, |permit| Admission::Unary(permit, POLICY))
+        }
         "/grpc.health.v1.Health/Watch" => {
             let permit = limiter.acquire_stream(quota);
             let rejected = || Admission::Rejected(too_many_streams());

@@ -49,6 +49,7 @@ use server_common::Failure;
 use server_common::limiter::{Bounded, Limiter, Permit};
 use slog::{Logger, error, warn};
 use storage::RegionError;
+use storage::txn::Arrivals;
 use tonic::{Request, Response, Status};
 use util::clock::{Clock, SystemClock};
 use util::metrics::Registry;
@@ -79,6 +80,8 @@ pub struct Service {
     last_lock_scan: LastLockScan,
     /// That of the caller, after [`Service::for_caller`].
     dialect: Dialect,
+    /// Only the service of a batch stream has these.
+    arrivals: Option<Arc<Arrivals>>,
     log: Logger,
 }
 
@@ -98,7 +101,8 @@ impl Service {
         let help = "Latency of requests, without rejected ones";
         let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
-        let plan_slots = Slots::new();
+        kv.register_metrics(registry);
+        let plan_slots = Slots::new(server_common::cores(0));
         let last_lock_scan = LastLockScan::default();
         Service {
             kv,
@@ -110,6 +114,7 @@ impl Service {
             limiter,
             last_lock_scan,
             dialect: Dialect::Generic,
+            arrivals: None,
             log,
         }
     }
@@ -120,7 +125,17 @@ impl Service {
         let failure = Arc::new(Failure::new(util::shutdown::Stop::new().trigger()));
         let limiter = Limiter::new(1 << 20, 1 << 30);
         let log = Logger::root(slog::Discard, slog::o!());
-        Service::new(kv, failure, None, limiter, &Registry::new("tinykv"), log)
+        Service::new(kv, failure, None, limiter, &Registry::new("tinykv"), log).for_stream()
+    }
+
+    /// Returns the service for one batch stream, whose atomic operations may share their writes.
+    fn for_stream(self) -> Self {
+        Service { arrivals: Some(Arc::default()), ..self }
+    }
+
+    /// Lets as many query plans run at a time as there are cores.
+    pub(crate) fn with_cores(self, cores: usize) -> Self {
+        Service { plan_slots: Slots::new(cores), ..self }
     }
 
     /// Lets the service reject new data while a disk is almost full.
@@ -135,7 +150,7 @@ impl Service {
     }
 
     /// Returns a copy of the service that speaks the dialect of a request's sender, and names the sender in its log.
-    fn for_caller<T>(&self, request: &Request<T>) -> Arc<Self> {
+    fn for_caller<T>(&self, request: &Request<T>) -> Self {
         let user_agent = request.metadata().get("user-agent").and_then(|it| it.to_str().ok());
         let mut service = self.with_dialect(Dialect::of(user_agent.unwrap_or_default()));
         if let Some(peer) = request.extensions().get::<security::Peer>() {
@@ -143,7 +158,7 @@ impl Service {
             let name = peer.identity().map(|identity| identity.name().to_owned());
             service.log = self.log.new(slog::o!("caller" => address, "identity" => name));
         }
-        Arc::new(service)
+        service
     }
 
     /// Checks that a majority of a request's region has space for new data.
@@ -265,7 +280,7 @@ impl Service {
             return Ok(Response::new(C::busy(TOO_MANY_REQUESTS)));
         };
         let named = C::NEEDS_CALLER.then(|| self.for_caller(&request));
-        let service = named.as_deref().unwrap_or(self);
+        let service = named.as_ref().unwrap_or(self);
         service.execute(protocol, request.into_inner(), &permit).await.map(Response::new)
     }
 }

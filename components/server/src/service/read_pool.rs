@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::thread::available_parallelism;
 
 use futures_util::FutureExt as _;
 use server_common::limiter::Permit;
@@ -20,8 +19,7 @@ const THREADS_MAX: usize = 128;
 pub(crate) struct BlockingPool(Arc<Semaphore>);
 
 impl BlockingPool {
-    pub(crate) fn new() -> Self {
-        let cores = available_parallelism().map_or(1, usize::from);
+    pub(crate) fn new(cores: usize) -> Self {
         BlockingPool(Arc::new(Semaphore::new(THREADS_MAX.min(cores * THREADS_PER_CORE))))
     }
 }
@@ -109,7 +107,7 @@ mod tests {
         let engine: Arc<dyn Engine> =
             Arc::new(Rocks::open(&path, Layout::Kv, &config, mode, Recovery::Strict).unwrap());
         let storage = Standalone::unsynced(Arc::clone(&engine)).unwrap();
-        let pool = Arc::new(BlockingPool::new());
+        let pool = Arc::new(BlockingPool::new(1));
         let kv = Kv::new(Arc::new(storage), Limits::default()).with_read_pool(pool.clone());
         (engine, pool, kv)
     }

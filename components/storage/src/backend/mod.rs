@@ -110,6 +110,11 @@ pub trait Reader: Send + Sync {
     /// Returns a cursor over the keys of `range` that are in the region. Locks are ordered by user
     /// key, values and writes by encoded key.
     fn cursor<'a>(&'a self, cf: Cf, range: KeyRange<'_>) -> Result<Box<dyn Cursor + 'a>>;
+
+    /// Like [`cursor`](Self::cursor), for a long read that should not displace other data from the block cache.
+    fn uncached_cursor<'a>(&'a self, cf: Cf, range: KeyRange<'_>) -> Result<Box<dyn Cursor + 'a>> {
+        self.cursor(cf, range)
+    }
 }
 
 /// The term and the epoch of the region in which a snapshot was taken.

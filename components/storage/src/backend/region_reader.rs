@@ -99,6 +99,13 @@ impl Reader for RegionReader {
         let inner = self.0.snapshot.cursor(cf, self.clip(KeyRange::new(&start, &end)))?;
         Ok(Box::new(LockCursor { inner, key: Vec::new() }))
     }
+
+    fn uncached_cursor<'a>(&'a self, cf: Cf, range: KeyRange<'_>) -> Result<Box<dyn Cursor + 'a>> {
+        if cf == Cf::Lock {
+            return self.cursor(cf, range);
+        }
+        Ok(self.0.snapshot.uncached_cursor(cf, self.clip(range))?)
+    }
 }
 
 /// A cursor over locks that returns user keys.

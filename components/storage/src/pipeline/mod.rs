@@ -187,6 +187,17 @@ impl Pipeline {
         Ok(self.read_phase(read, reader, &Unlimited).await?.1)
     }
 
+    /// Like [`look_up`](Self::look_up), for a function that may take long.
+    pub(crate) async fn look_up_in_pool<T: Send + 'static>(
+        &self,
+        reader: &Arc<dyn Reader>,
+        read: impl Fn(&View<'_>) -> Result<T> + Send + Sync + 'static,
+    ) -> Result<T> {
+        let source = Source { reader, safe_point: self.storage.safe_point() };
+        let (_, attempt) = self.reads.run_in_pool(read, source, &Unlimited).await?;
+        Ok(attempt?.0)
+    }
+
     fn notify(&self, command: &Decided<'_>) -> Vec<WriteGuard<'_>> {
         self.observers.iter().filter_map(|observer| observer.before_write(command)).collect()
     }

@@ -68,7 +68,7 @@ impl ReadExecutor {
         };
         let (request, result) = match cached {
             Some(result) => (request, result),
-            None => Box::pin(self.retry(request, source, budget)).await?,
+            None => Box::pin(self.run_in_pool(request, source, budget)).await?,
         };
         let (output, changes) = result?;
         self.locks.apply(&**source.reader, changes);
@@ -89,7 +89,7 @@ impl ReadExecutor {
         Ok((output, locks.into_changes()))
     }
 
-    async fn retry<R: ReadPhase>(
+    pub(super) async fn run_in_pool<R: ReadPhase>(
         &self,
         request: R,
         source: Source<'_>,

@@ -9,17 +9,18 @@ use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use proto::tinykvext::atomic_write::Change;
 use proto::tinykvext::condition::Expected;
-use proto::tinykvext::{AtomicOperation, AtomicResult, AtomicWrite, Condition};
+use proto::tinykvext::{AtomicOperation, AtomicResult, AtomicWrite, Condition, ValuePart};
 use util::mark;
 
+use super::clocked::Clocked;
 use super::fixture::{Builder, keys, put, wait};
 use super::one_phase::{PENDING, UNREACHABLE, prewrite, store};
 use crate::txn::scan_changes::CHANGES_PAGE_KEYS;
 use crate::txn::{
-    AcquireLocks, Atomic, Commit, Count, Evaluated, Get, GetVersioned, Mutation, Rollback,
-    Validate, Validated,
+    AcquireLocks, Arrivals, Atomic, Commit, Count, Evaluated, Get, GetVersioned, Mutation,
+    Rollback, Validate, Validated,
 };
-use crate::{Error, KeyError, Result};
+use crate::{Error, KeyError, Kv, Limits, Result};
 
 /// A request that a test polls.
 type Request<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + 'a>>;
@@ -51,7 +52,7 @@ fn if_missing(key: &'static str, operation: AtomicOperation) -> AtomicOperation 
 
 fn start(builder: &Builder, id: u64, operation: AtomicOperation) -> Request<'_, Evaluated> {
     let atomic = Atomic { id: id.into(), operation };
-    Box::pin(async { builder.kv.atomic(&Context::default(), atomic).await })
+    Box::pin(async { builder.kv.atomic(&Context::default(), atomic, None).await })
 }
 
 #[track_caller]
@@ -133,6 +134,147 @@ fn members_try_again_if_their_leader_is_rejected() {
     assert!(!wait(leader).unwrap_err().is_undetermined());
     fixture.is_deposed.store(false, Relaxed);
     assert_eq!(result(member).sums, [1]);
+}
+
+/// Starts operations as the requests of one message, with the ids from 1 on.
+fn arrive<'a, const N: usize>(
+    builder: &'a Builder,
+    arrivals: &'a Arrivals,
+    operations: [AtomicOperation; N],
+) -> [Request<'a, Evaluated>; N] {
+    let mut ids = 1..;
+    operations.map(|operation| {
+        let atomic = Atomic { id: ids.next().unwrap().into(), operation };
+        let run = async { builder.kv.atomic(&Context::default(), atomic, Some(arrivals)).await };
+        let mut request: Request<'a, _> = Box::pin(run);
+        assert!(poll(&mut request).is_pending());
+        request
+    })
+}
+
+#[test]
+fn operations_that_arrive_together_share_a_write_unless_they_must_wait() {
+    let (builder, _fixture) = store();
+    builder.conflicts(prewrite(9, &[put(b"locked", b"7")])).unwrap();
+    let holder = builder.kv.pipeline.latches.try_acquire(keys(&[b"latched"])).unwrap();
+    let large = writing("large", Change::Put(vec![0; 1 << 20].into()));
+    let arrivals = Arrivals::default();
+    let operations = [add("a"), add("latched"), add("locked"), large, add("b"), add("a")];
+    let [a, latched, locked, large, b, a_again] = arrive(&builder, &arrivals, operations);
+    let writes = builder.storage.writes();
+    assert_eq!([a, b, a_again].map(|it| result(it).sums[0]), [1, 1, 2]);
+    assert_eq!(builder.storage.writes(), writes + 1);
+    assert_eq!(mark::hits("an atomic operation joins those that have arrived with it"), 3);
+    result(large);
+    let latched = waiting(latched);
+    drop((waiting(locked), holder));
+    assert_eq!(result(latched).sums, [1]);
+    assert_eq!(builder.kv.pipeline.latches.commands(), 0);
+}
+
+#[test]
+fn operations_do_not_wait_for_a_first_one_that_is_blocked_or_dropped() {
+    for is_dropped in [false, true] {
+        let (builder, _fixture) = store();
+        let _holder = builder.kv.pipeline.latches.try_acquire(keys(&[b"a"])).unwrap();
+        let arrivals = Arrivals::default();
+        let [first, second] = arrive(&builder, &arrivals, [add("a"), add("b")]);
+        let _first = Some(first).filter(|_| !is_dropped).map(waiting);
+        assert_eq!(result(second).sums, [1]);
+    }
+}
+
+#[test]
+fn operations_do_not_run_again_if_their_leader_is_dropped_after_its_proposal() {
+    let (builder, fixture) = store();
+    let arrivals = Arrivals::default();
+    let [first, second] = arrive(&builder, &arrivals, [add("a"), add("b")]);
+    fixture.is_slow.store(true, Relaxed);
+    drop(waiting(first));
+    assert!(wait(second).unwrap_err().is_undetermined());
+}
+
+fn put_blindly(kv: &Kv, id: u64, key: &'static str) -> Result<Evaluated> {
+    let atomic = Atomic { id: id.into(), operation: writing(key, Change::Put("v".into())) };
+    wait(kv.atomic(&Context::default(), atomic, None))
+}
+
+/// Writes until the store knows the bound of its region, and returns the number of these writes.
+fn learn_bound(store: &Clocked, kv: &Kv) -> usize {
+    mark::reset();
+    let skips = |_: &usize| {
+        put_blindly(kv, store.ts(), "busy").unwrap();
+        mark::hits("a blind write skips its seek") > 0
+    };
+    (0..1000).find(skips).expect("the scan ends")
+}
+
+#[test]
+fn a_blind_write_is_never_hidden_by_a_record_from_the_future() {
+    for is_of_another_leader in [false, true] {
+        let (store, kv) = Clocked::start();
+        let context = Context::default();
+        // The scan takes two steps.
+        let earlier = (0..5000).map(|n| Bytes::from(format!("a{n}"))).collect();
+        wait(kv.rollback(&context, Rollback { keys: earlier, start_ts: store.ts().into() }))
+            .unwrap();
+        assert_eq!(learn_bound(&store, &kv), 2 * Limits::default().seeks_per_scan_step);
+
+        let other = is_of_another_leader.then(|| store.another_kv());
+        store.term.fetch_add(u64::from(is_of_another_leader), Relaxed);
+        let start_ts = Timestamp::new(store.ts()).plus_ms(500);
+        let future = Rollback { keys: keys(&[b"future"]), start_ts };
+        wait(other.as_ref().unwrap_or(&kv).rollback(&context, future)).unwrap();
+        store.term.fetch_add(u64::from(is_of_another_leader), Relaxed);
+
+        learn_bound(&store, &kv);
+        assert_eq!(mark::hits("a blind write runs again with its seek"), 1);
+        assert_eq!(put_blindly(&kv, store.ts(), "future").unwrap(), Evaluated::Declined);
+        assert_ne!(put_blindly(&kv, store.ts(), "busy").unwrap(), Evaluated::Declined);
+        assert_eq!(mark::hits("a blind write runs again with its seek"), 1);
+        store.pass_ms(501);
+        assert_eq!(learn_bound(&store, &kv), 0);
+    }
+}
+
+#[test]
+fn a_blind_write_finds_its_rollback_without_a_seek() {
+    let (store, kv) = Clocked::start();
+    learn_bound(&store, &kv);
+    let id = store.ts();
+    let rollback = Rollback { keys: keys(&[b"k"]), start_ts: id.into() };
+    wait(kv.rollback(&Context::default(), rollback)).unwrap();
+    let error = put_blindly(&kv, id, "k").unwrap_err();
+    assert!(matches!(error.as_key_error(), Some(KeyError::Retryable(_))), "{error}");
+    assert_eq!(mark::hits("a blind write skips its seek"), 2);
+}
+
+#[test]
+fn a_counted_put_records_the_creation_and_the_writes_of_its_key() {
+    let (builder, _fixture) = store();
+    let value = |created: u64, writes: u64, rest: &str| {
+        Bytes::from([&created.to_be_bytes(), &writes.to_be_bytes(), rest.as_bytes()].concat())
+    };
+    let counted = |key: &'static str, expected: &'static str| {
+        let part = Expected::Part(ValuePart { offset: 16, bytes: expected.into() });
+        let conditions = vec![Condition { key: key.into(), expected: Some(part) }];
+        AtomicOperation { conditions, ..writing(key, Change::CountedPut(value(9, 9, "ab"))) }
+    };
+    let stored = |key| wait(get(&builder, key)).unwrap().unwrap().0;
+    let created = result(start(&builder, 1, counted("k", "x"))).version;
+    assert_eq!(stored("k"), value(0, 1, "ab"));
+    for (id, expected) in [(2, "a"), (3, "b"), (4, "abc"), (5, "ab")] {
+        result(start(&builder, id, counted("k", expected)));
+    }
+    assert_eq!(stored("k"), value(created, 3, "ab"));
+
+    commit(&builder, 6, 7, &[put(b"restored", &value(99, 4, "")), put(b"other", b"short")]);
+    result(start(&builder, 8, counted("restored", "")));
+    assert_eq!(stored("restored"), value(7, 5, "ab"));
+    for (key, new) in [("other", value(0, 0, "")), ("k", "short".into())] {
+        let impossible = start(&builder, 9, writing(key, Change::CountedPut(new)));
+        assert!(matches!(wait(impossible), Err(Error::Invalid(_))));
+    }
 }
 
 #[test]

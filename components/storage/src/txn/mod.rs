@@ -65,7 +65,7 @@ pub mod validate;
 pub mod versioned;
 
 pub use async_commit::{AsyncCommit, CheckSecondaries, SecondaryStatus};
-pub use atomic::{Atomic, Evaluated};
+pub use atomic::{Arrivals, Atomic, Evaluated};
 pub use batch_get::BatchGet;
 pub use check_status::{CheckStatus, PrimaryLock, StatusOptions, TxnStatus};
 pub use commit::Commit;

@@ -96,7 +96,7 @@ impl Watches<'_> {
         let term_epoch = self.pipeline.storage.snapshot(context).await?.term_epoch();
         let region = RegionId::new(context.region_id);
         self.watched.open_index(region, term_epoch, &self.pipeline.oracle).await?;
-        let mut wait = self.watched.register(region, term_epoch, &request)?;
+        let mut wait = self.watched.register(region, term_epoch, &request);
         // A lock that this snapshot misses finds the waiter.
         let reader = self.pipeline.storage.snapshot(context).await?;
         let AwaitChanges { start, end, since, .. } = request;

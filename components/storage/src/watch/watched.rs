@@ -1,6 +1,7 @@
 //! The regions that have watches: their recent commits, and the requests that wait for changes.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange, Op};
@@ -12,7 +13,7 @@ use util::reply::{Abandoned, Reply, ResponseFuture};
 use super::AwaitChanges;
 use super::recent::{Candidates, RecentCommits, Record};
 use crate::backend::{Storage, TermEpoch};
-use crate::error::{RegionError, Result};
+use crate::error::Result;
 use crate::mvcc::{Write, WriteKind, decode_user_key, split_key};
 use crate::pipeline::timestamps::Oracle;
 use crate::pipeline::{Decided, Latched, Observer, WriteGuard};
@@ -59,11 +60,20 @@ impl Waiter {
     }
 }
 
+/// The key for which a waiter waits, or `None` if it waits for a larger range, and a number that no other one has.
+type WaiterId = (Option<Bytes>, u64);
+
+/// Returns the ids of all possible waiters for a key, or for larger ranges.
+fn waiters_for(key: Option<&Bytes>) -> RangeInclusive<WaiterId> {
+    (key.cloned(), 0)..=(key.cloned(), u64::MAX)
+}
+
 /// One region, for one term and one range.
 struct WatchedRegion {
     term_epoch: TermEpoch,
     recent: RecentCommits,
-    waiters: BTreeMap<u64, Waiter>,
+    /// Most of them wait for one key, so a write visits only a few.
+    waiters: BTreeMap<WaiterId, Waiter>,
     /// Distinguishes it from earlier and later indexes of the region.
     id: u64,
     /// The last tick at which it had a waiter or a read.
@@ -73,8 +83,6 @@ struct WatchedRegion {
 #[derive(Default)]
 struct State {
     regions: BTreeMap<RegionId, WatchedRegion>,
-    /// The number of [`Wait`]s.
-    waits: usize,
     last_id: u64,
     now: u64,
 }
@@ -105,16 +113,12 @@ impl State {
 }
 
 /// The watched regions of a store.
+#[derive(Default)]
 pub(crate) struct Watched {
     state: Mutex<State>,
-    waits_max: usize,
 }
 
 impl Watched {
-    pub(crate) fn new(waits_max: usize) -> Self {
-        Watched { state: Mutex::default(), waits_max }
-    }
-
     /// Makes sure that a region has an index with a floor. `term_epoch` is that of a snapshot of the region.
     pub(super) async fn open_index(
         &self,
@@ -140,12 +144,8 @@ impl Watched {
         region: RegionId,
         term_epoch: TermEpoch,
         request: &AwaitChanges,
-    ) -> Result<Wait<'_>> {
+    ) -> Wait<'_> {
         let mut state = self.state.lock();
-        if state.waits >= self.waits_max {
-            return Err(RegionError::Busy("too many watches wait for changes").into());
-        }
-        state.waits += 1;
         state.last_id += 1;
         let State { last_id: id, now, .. } = *state;
         let watched = state.region(region, term_epoch);
@@ -154,8 +154,10 @@ impl Watched {
         let (reply, response) = Reply::new();
         let start = request.start.clone();
         let end = request.end.clone();
-        watched.waiters.insert(id, Waiter { start, end, deadline, has_lock: false, reply });
-        Ok(Wait { watched: self, region, id, response })
+        let is_one_key = end.strip_suffix(b"\0") == Some(&start);
+        let id = (is_one_key.then(|| start.clone()), id);
+        watched.waiters.insert(id.clone(), Waiter { start, end, deadline, has_lock: false, reply });
+        Wait { watched: self, region, id, response }
     }
 
     /// Returns what a scan has to read, if the index knows. `term_epoch` is that of its snapshot, which was taken before.
@@ -258,14 +260,18 @@ impl Drop for Wakes<'_> {
         }
         self.records.sort_unstable_by(|left, right| left.key.cmp(&right.key));
         self.locks.sort_unstable();
-        watched.waiters.retain(|_, waiter| {
+        let is_woken = |waiter: &mut Waiter| {
             let lock = self.locks.get(self.locks.partition_point(|key| *key < waiter.start));
             if lock.is_some_and(|key| waiter.range().contains(key)) {
                 waiter.found_lock(now);
             }
             let first = self.records.partition_point(|record| record.key < waiter.start);
-            !self.records.get(first).is_some_and(|record| record.touches(waiter.range()))
-        });
+            self.records.get(first).is_some_and(|record| record.touches(waiter.range()))
+        };
+        let keys = self.records.iter().map(|record| &record.key).chain(&self.locks);
+        for ids in keys.map(Some).chain([None]).map(waiters_for) {
+            watched.waiters.extract_if(ids, |_, waiter| is_woken(waiter)).for_each(drop);
+        }
     }
 }
 
@@ -273,7 +279,7 @@ impl Drop for Wakes<'_> {
 pub(super) struct Wait<'a> {
     watched: &'a Watched,
     region: RegionId,
-    id: u64,
+    id: WaiterId,
     pub(super) response: ResponseFuture<MayHaveChanged>,
 }
 
@@ -295,7 +301,6 @@ impl Wait<'_> {
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
         let mut state = self.watched.state.lock();
-        state.waits -= 1;
         if let Some(watched) = state.regions.get_mut(&self.region) {
             watched.waiters.remove(&self.id);
         }

@@ -16,9 +16,13 @@ use crate::Client;
 use proto::Timestamp;
 use rpc::Environment;
 use rpc::error::{Cause, Error, Result};
+use rpc::request::Requests;
 
 /// How often a task looks for room in its feed.
 const POLL_PERIOD: Duration = Duration::from_millis(10);
+
+/// Progress notifications are due only at this many instants in each period. So idle feeds share their timestamps and messages.
+const INSTANTS_PER_PERIOD: u32 = 40;
 
 struct Task<E> {
     client: Client<E>,
@@ -45,12 +49,20 @@ pub(super) fn spawn<E: Environment>(client: &Client<E>, topic: Topic, feed: Hand
         feed,
         pace: Pace::new(client.now()),
         pause: Duration::ZERO,
-        progress_due: client.requests.clock.now() + client.requests.config.watch_progress,
+        progress_due: next_progress(&client.requests),
     };
     client.requests.environment.spawn(async move {
         let ended = async { while demand.changed().await.is_ok() {} };
         select(pin!(ended), Box::pin(task.run())).await;
     });
+}
+
+/// Returns when the next progress notification is due.
+fn next_progress<E>(requests: &Requests<E>) -> Instant {
+    let period = requests.config.watch_progress;
+    let due = (requests.clock.now() + period).since(Instant::default()).as_nanos();
+    let step = (period / INSTANTS_PER_PERIOD).as_nanos().max(1);
+    Instant::from_start(Duration::from_nanos_u128(due - due % step))
 }
 
 impl<E: Environment> Task<E> {
@@ -152,7 +164,7 @@ impl<E: Environment> Task<E> {
             batch.events.push(Event::progress(Timestamp::new(batch.until)));
         }
         if !batch.events.is_empty() {
-            self.progress_due = requests.clock.now() + requests.config.watch_progress;
+            self.progress_due = next_progress(requests);
         }
         self.head = batch.until;
         batch

@@ -127,7 +127,8 @@ impl ConnectionQuota {
     /// Returns whether the client has sent no request since the last check, and has none in progress.
     fn is_idle(&self) -> bool {
         let was_used = self.activity.is_used.swap(false, Ordering::Relaxed);
-        let in_progress = [Resource::Opened, Resource::Streams, Resource::VitalStreams];
+        let in_progress =
+            [Resource::Opened, Resource::Streams, Resource::VitalStreams, Resource::Waits];
         let is_charging = Arc::strong_count(&self.activity) > 1;
         !was_used
             && !is_charging

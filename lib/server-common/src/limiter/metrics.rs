@@ -31,6 +31,7 @@ impl LimitMetrics {
             ("opened_calls", Resource::Opened),
             ("calls", Resource::Requests),
             ("streams", Resource::Streams),
+            ("waits", Resource::Waits),
             ("memory", Resource::Memory),
             ("store_streams", Resource::VitalStreams),
             ("store_memory", Resource::VitalMemory),

@@ -244,7 +244,8 @@ impl Environment {
             stalls: Arc::clone(&self.stalls),
             most: self.election * 8,
         };
-        let mut limits = Limits { lock_ttl_ms: LOCK_TTL_MS, ..Limits::default() };
+        let mut limits =
+            Limits { lock_ttl_ms: LOCK_TTL_MS, seeks_per_scan_step: 1, ..Limits::default() };
         if self.chance(1, 4) {
             limits.short_value_bytes = 0;
         }

@@ -152,6 +152,15 @@ impl Environment {
         });
         let environment = Rc::clone(&self);
         let call = async move {
+            if matches!(request, AnyRequest::Atomic(_)) && environment.chance(1, 2) {
+                // Operations that wait for the same instant start together, as those of one message do.
+                let period = environment.election / 4;
+                let phase = environment.time.now().as_nanos() % period.as_nanos();
+                environment
+                    .time
+                    .sleep(period.saturating_sub(Duration::from_nanos_u128(phase)))
+                    .await;
+            }
             let text = if environment.is_recorded { format!("{request:?}") } else { String::new() };
             let is_one_phase = matches!(&request, AnyRequest::Prewrite(it) if it.try_one_pc);
             let response = Box::pin(service.respond(request)).await;

@@ -1,4 +1,4 @@
-//! Lets a command take over the latches of those that wait for it, so that it can execute them as well.
+//! Lets a command take over the latches of other commands, so that it can execute them as well.
 
 use std::collections::BTreeSet;
 use std::task::Waker;
@@ -15,9 +15,31 @@ impl Acquire {
     pub(crate) fn id(&self) -> CommandId {
         CommandId(self.0.as_ref().expect("the command still waits").command)
     }
+
+    /// Returns whether the command has all its latches already.
+    pub(crate) fn is_granted(&self) -> bool {
+        self.0.as_ref().is_some_and(|guard| guard.latches.lock().is_granted(guard.command))
+    }
 }
 
 impl LatchGuard {
+    /// Takes the latches of further keys, unless another command holds or needs one of them.
+    pub(crate) fn try_extend<'a>(&self, keys: impl Iterator<Item = &'a Bytes> + Clone) -> bool {
+        let mut queues = self.latches.lock();
+        let is_free = |key| queues.by_key.get(key).is_none_or(|queue| *queue == [self.command]);
+        if !keys.clone().all(is_free) || queues.is_in_range(keys.clone()) {
+            return false;
+        }
+        let Queues { by_key, commands, .. } = &mut *queues;
+        let own = commands.get_mut(&self.command).expect("a guard has its command");
+        for key in keys {
+            if own.keys.insert(key.clone()) {
+                by_key.insert(key.clone(), [self.command].into());
+            }
+        }
+        true
+    }
+
     /// Offers `take` each command that only this one keeps from running, and takes over the latches of those for which
     /// it returns true. They stop waiting, and hold no latch. No command is overtaken.
     pub(crate) fn absorb(&self, mut take: impl FnMut(CommandId) -> bool) {

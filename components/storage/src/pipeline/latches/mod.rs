@@ -89,7 +89,7 @@ impl Latches {
     pub fn acquire(self: &Arc<Self>, keys: impl IntoIterator<Item = Bytes>) -> Result<Acquire> {
         let keys: BTreeSet<Bytes> = keys.into_iter().collect();
         let mut queues = self.lock();
-        if queues.is_in_range(&keys) {
+        if queues.is_in_range(keys.iter()) {
             return Err(RegionError::Busy("the range of a key is being deleted").into());
         }
         if queues.waiting >= self.waiting_max && queues.is_contended(&keys) {
@@ -119,7 +119,7 @@ impl Latches {
     ) -> Option<LatchGuard> {
         let keys: BTreeSet<Bytes> = keys.into_iter().collect();
         let mut queues = self.lock();
-        if queues.is_contended(&keys) || queues.is_in_range(&keys) {
+        if queues.is_contended(&keys) || queues.is_in_range(keys.iter()) {
             return None;
         }
         let command = queues.enter(keys);
@@ -142,9 +142,9 @@ impl Queues {
         keys.iter().any(|key| self.by_key.contains_key(key))
     }
 
-    fn is_in_range(&self, keys: &BTreeSet<Bytes>) -> bool {
-        let mut ranges = self.ranges.values().map(|(start, end)| KeyRange::new(start, end));
-        ranges.any(|range| keys.iter().any(|key| range.contains(key)))
+    fn is_in_range<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
+        let ranges = || self.ranges.values().map(|(start, end)| KeyRange::new(start, end));
+        keys.any(|key| ranges().any(|range| range.contains(key)))
     }
 
     fn enter(&mut self, keys: BTreeSet<Bytes>) -> u64 {

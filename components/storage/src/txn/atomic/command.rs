@@ -5,41 +5,62 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Cf, WriteBatch};
-use proto::Timestamp;
 use proto::atomic::{Evaluation, State};
 use proto::tinykvext::{AtomicWrite, Versioned};
+use proto::{RegionId, Timestamp};
+use util::metrics::Counter;
 
+use super::bounds::{Bound, Bounds};
 use super::{Atomic, Evaluated, Verdict};
-use crate::error::{Error, KeyError, Locked, PessimisticallyLocked, Result, Retryable};
+use crate::error::{
+    Error, KeyError, Locked, PessimisticallyLocked, RegionError, Result, Retryable,
+};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{MvccReader, Write, WriteKind, encode_key, encode_user_key};
 use crate::pipeline::{Command, Decision, Latched, Outcome, ReadPhase, View, Writer, YieldNow};
 use crate::txn::{KEYS_PER_YIELD, check_write_ts};
 
 /// Operations in the order of their commits.
-pub(super) struct Group(pub(super) Vec<Arc<Atomic>>);
+pub(super) struct Group {
+    pub(super) members: Vec<Arc<Atomic>>,
+    pub(super) region: RegionId,
+    pub(super) bounds: Arc<Bounds>,
+}
 
 impl Command for Group {
     const MAY_RELEASE_LOCKS: bool = false;
 
     fn check(&self, limits: &Limits) -> Result<()> {
-        self.0.iter().try_for_each(|atomic| atomic.check(limits))
+        self.members.iter().try_for_each(|atomic| atomic.check(limits))
     }
 
     fn latches(&self) -> Latched {
-        Latched::Keys(self.0.iter().flat_map(|atomic| atomic.operation.keys()).cloned().collect())
+        Latched::Keys(
+            self.members.iter().flat_map(|atomic| atomic.operation.keys()).cloned().collect(),
+        )
     }
 
     fn newest_ts(&self) -> Timestamp {
-        self.0.iter().map(|atomic| atomic.id).max().unwrap_or_default()
+        self.members.iter().map(|atomic| atomic.id).max().unwrap_or_default()
     }
 }
 
 /// What the read phase has found.
 pub(super) struct Loaded {
     state: State,
-    /// For each member, the timestamp after which it must commit, or why it is not evaluated.
-    floors: Vec<std::result::Result<Timestamp, Verdict>>,
+    /// For each member, what it must commit after, or why it is not evaluated.
+    floors: Vec<std::result::Result<Floor, Verdict>>,
+    /// The number of seeks that a [bound](super::bounds) would have saved.
+    seeks: usize,
+}
+
+/// The timestamps after which an operation must commit.
+#[derive(Clone, Copy)]
+struct Floor {
+    /// Its id, and the records that were looked up.
+    exact: Timestamp,
+    /// The bound that stands for the other records, if there are any.
+    bound: Option<Timestamp>,
 }
 
 impl ReadPhase for Group {
@@ -51,20 +72,28 @@ impl ReadPhase for Group {
             reader: MvccReader::new(view.reader),
             size: ResponseSize::new(&view.limits, view.budget),
             state: State::new(),
+            bound: self.bounds.get(self.region, view.reader.term_epoch()),
+            seeks: 0,
             keys: 0,
             last_newest: None,
         };
         let mut floors = Vec::new();
-        for atomic in &self.0 {
+        for atomic in &self.members {
             floors.push(match loader.load(atomic).await {
                 Ok(floor) => Ok(floor),
                 // All members share the memory of the leader's response.
-                Err(Error::TooLarge { .. }) if !floors.is_empty() => Err(Verdict::Retry),
+                Err(error) if lacks_memory(&error) && !floors.is_empty() => Err(Verdict::Retry),
                 Err(error) => Err(Verdict::Ended(Err(error))),
             });
         }
-        Ok(Loaded { state: loader.state, floors })
+        Ok(Loaded { state: loader.state, floors, seeks: loader.seeks })
     }
+}
+
+fn lacks_memory(error: &Error) -> bool {
+    let is_busy =
+        matches!(error, Error::Region(region) if matches!(**region, RegionError::Busy(_)));
+    is_busy || matches!(error, Error::TooLarge { .. })
 }
 
 /// Checks the keys of a group, and reads their values.
@@ -73,6 +102,8 @@ struct Loader<'a> {
     reader: MvccReader<'a>,
     size: ResponseSize<'a>,
     state: State,
+    bound: Option<Bound>,
+    seeks: usize,
     /// The number of keys so far.
     keys: usize,
     /// The last key whose newest record was looked up, with the timestamp of that record.
@@ -80,19 +111,29 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    /// Loads the keys of an operation. Returns the timestamp after which it must commit.
-    async fn load(&mut self, atomic: &Atomic) -> Result<Timestamp> {
-        let mut floor = atomic.id;
+    /// Checks the keys of an operation, and loads those that it reads.
+    async fn load(&mut self, atomic: &Atomic) -> Result<Floor> {
+        let read_keys: BTreeSet<_> = atomic.operation.read_keys().collect();
+        let bound = self.bound.filter(|bound| atomic.id > bound.missed).map(|bound| bound.newest);
+        let mut floor = Floor { exact: atomic.id, bound: None };
         for write in &atomic.operation.writes {
-            floor = floor.max(self.check_write(atomic.id, write)?);
+            self.check_write(atomic.id, write)?;
+            match bound {
+                _ if read_keys.contains(&write.key) => {}
+                Some(bound) => floor.bound = Some(self.trust(bound, &write.key)),
+                None => {
+                    self.seeks += 1;
+                    floor.exact = floor.exact.max(self.newest_ts(&write.key)?);
+                }
+            }
             self.count_key().await;
         }
         if let Some(primary) = atomic.operation.writes.first() {
-            self.check_id(atomic.id, &primary.key)?;
+            self.check_id(atomic.id, &primary.key, floor.bound)?;
         }
-        for key in atomic.operation.read_keys().collect::<BTreeSet<_>>() {
+        for key in read_keys {
             self.check_lock(key, |kind| kind != WriteKind::Lock)?;
-            floor = floor.max(self.newest_ts(key)?);
+            floor.exact = floor.exact.max(self.newest_ts(key)?);
             if let Some((value, version)) = self.reader.versioned(key, Timestamp::MAX)? {
                 self.size.add(key, &value)?;
                 let found = Versioned { key: key.clone(), value, version: version.get() };
@@ -101,6 +142,17 @@ impl Loader<'_> {
             self.count_key().await;
         }
         Ok(floor)
+    }
+
+    /// Returns a bound in place of a seek. Tests and simulations check that the seek would have agreed.
+    fn trust(&mut self, bound: Timestamp, key: &Bytes) -> Timestamp {
+        util::mark!("a blind write skips its seek");
+        if cfg!(any(test, feature = "testing"))
+            && let Ok(newest) = self.newest_ts(key)
+        {
+            assert!(newest <= bound, "a record at {newest} must not be after the bound {bound}");
+        }
+        bound
     }
 
     async fn count_key(&mut self) {
@@ -119,8 +171,8 @@ impl Loader<'_> {
         }
     }
 
-    /// Checks that a key can be written, and returns the timestamp of its newest record.
-    fn check_write(&mut self, id: Timestamp, write: &AtomicWrite) -> Result<Timestamp> {
+    /// Checks that a key can be written.
+    fn check_write(&self, id: Timestamp, write: &AtomicWrite) -> Result<()> {
         let View { reader, locks, limits, .. } = self.view;
         let key = &write.key;
         self.check_lock(key, |_| true)?;
@@ -133,13 +185,13 @@ impl Loader<'_> {
         if !is_short && reader.get(Cf::Default, &encode_key(key, id))?.is_some() {
             return Err(Error::invalid(format!("the id {id} is already used")));
         }
-        self.newest_ts(key)
+        Ok(())
     }
 
     /// Fails if a status check may have rolled the operation back.
-    fn check_id(&mut self, id: Timestamp, primary: &Bytes) -> Result<()> {
-        let has_record =
-            self.newest_ts(primary)? >= id && self.reader.write_at(primary, id)?.is_some();
+    fn check_id(&mut self, id: Timestamp, primary: &Bytes, bound: Option<Timestamp>) -> Result<()> {
+        let newest = bound.map_or_else(|| self.newest_ts(primary), Ok)?;
+        let has_record = newest >= id && self.reader.write_at(primary, id)?.is_some();
         if self.view.may_be_collected(id) || has_record {
             util::mark!("an atomic operation came after its rollback");
             return Err(KeyError::Retryable(Retryable::RolledBack { start_ts: id }).into());
@@ -162,17 +214,39 @@ impl Decision<Group> for Loaded {
     type Response = Vec<Verdict>;
 
     async fn finish(self, group: &Group, writer: &mut Writer<'_>) -> Result<Outcome<Vec<Verdict>>> {
-        let Loaded { state, floors } = self;
-        let members: Vec<_> = group.0.iter().zip(floors).collect();
+        let Loaded { state, floors, seeks } = self;
+        let term_epoch = writer.reader.term_epoch();
+        group.bounds.on_seeks(group.region, term_epoch, seeks);
+        let members: Vec<_> = group.members.iter().zip(floors).collect();
         let loaded = members.iter().filter(|(_, floor)| floor.is_ok());
         let loaded: Vec<&Atomic> = loaded.map(|(atomic, _)| &***atomic).collect();
-        let timestamps = fetch_timestamps(&loaded, writer).await.into_iter();
+        let mut timestamps = fetch_timestamps(&loaded, writer).await.into_iter();
         let short_value_bytes = writer.limits.short_value_bytes;
-        let mut commits =
-            Commits { state, timestamps, short_value_bytes, writes: WriteBatch::new() };
-        let verdict = |(atomic, floor): (&Arc<Atomic>, _)| match floor {
-            Ok(floor) => Verdict::Ended(commits.evaluate(atomic, floor)),
-            Err(verdict) => verdict,
+        let mut commits = Commits { state, short_value_bytes, writes: WriteBatch::new() };
+        let verdict = |(atomic, floor): (&Arc<Atomic>, std::result::Result<Floor, _>)| {
+            let floor = match floor {
+                Ok(floor) => floor,
+                Err(verdict) => return verdict,
+            };
+            if atomic.operation.writes.is_empty() {
+                return Verdict::Ended(commits.evaluate(atomic, Timestamp::ZERO, Timestamp::ZERO));
+            }
+            let commit_ts = timestamps.next().unwrap_or_default();
+            let next_id = timestamps.next().unwrap_or_default();
+            if commit_ts <= floor.exact {
+                util::mark!("an atomic operation is declined");
+                return Verdict::Ended(Ok(Evaluated::Declined));
+            }
+            if let Some(bound) = floor.bound {
+                if commit_ts <= bound {
+                    // Its id is before the bound, too. So the next attempt seeks.
+                    util::mark!("a blind write runs again with its seek");
+                    group.bounds.on_miss(group.region, term_epoch, bound);
+                    return Verdict::Retry;
+                }
+                group.bounds.skipped.get().map(Counter::inc);
+            }
+            Verdict::Ended(commits.evaluate(atomic, commit_ts, next_id))
         };
         let response = members.into_iter().map(verdict).collect();
         Ok(Outcome { writes: commits.writes, response })
@@ -192,24 +266,18 @@ async fn fetch_timestamps(members: &[&Atomic], writer: &Writer<'_>) -> Vec<Times
 /// The commits of a group so far.
 struct Commits {
     state: State,
-    timestamps: std::vec::IntoIter<Timestamp>,
     short_value_bytes: usize,
     writes: WriteBatch,
 }
 
 impl Commits {
-    /// Evaluates the next operation, which must commit after `floor`.
-    fn evaluate(&mut self, atomic: &Atomic, floor: Timestamp) -> Result<Evaluated> {
-        let mut commit_ts = Timestamp::ZERO;
-        let mut next_id = Timestamp::ZERO;
-        if !atomic.operation.writes.is_empty() {
-            commit_ts = self.timestamps.next().unwrap_or_default();
-            next_id = self.timestamps.next().unwrap_or_default();
-            if commit_ts <= floor {
-                util::mark!("an atomic operation is declined");
-                return Ok(Evaluated::Declined);
-            }
-        }
+    /// Evaluates the next operation. One without writes needs no timestamps.
+    fn evaluate(
+        &mut self,
+        atomic: &Atomic,
+        commit_ts: Timestamp,
+        next_id: Timestamp,
+    ) -> Result<Evaluated> {
         let Evaluation { mut result, changes } =
             atomic.operation.evaluate(&self.state).map_err(Error::Invalid)?;
         for (key, value) in changes {

@@ -1,12 +1,14 @@
 //! Atomic operations: conditions, reads and writes that the store evaluates. The course does not have this.
 //!
 //! ```text
-//!   queue (here)  ->  latch, and form a group (`groups`)  ->  load, timestamps, evaluate, write (`command`)
-//!        ^------------------------- a key is locked ------------------'
+//!   gather (`arrivals`)  ->  latch, and form a group (`groups`)  ->  load, timestamps, evaluate, write (`command`)
+//!                                    ^------ queue (here) <------ a key is locked ------'
 //! ```
 //!
-//! `docs/internals/atomic.md` explains each rule.
+//! `bounds` saves a blind write its seek. `docs/internals/atomic.md` explains each rule.
 
+mod arrivals;
+mod bounds;
 mod command;
 mod groups;
 
@@ -14,10 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::Timestamp;
 use proto::tinykvext::{AtomicOperation, AtomicResult};
+use proto::{RegionId, Timestamp};
 use util::reply::{Abandoned, Reply};
 
+pub use self::arrivals::Arrivals;
+use self::arrivals::Gathered;
+pub(crate) use self::bounds::Bounds;
 use self::command::Group;
 pub(crate) use self::groups::Groups;
 use self::groups::Member;
@@ -72,6 +77,7 @@ pub(crate) struct Atomics<'a> {
     pub(crate) pipeline: &'a Pipeline,
     pub(crate) waits: &'a LockWaits,
     pub(crate) groups: &'a Groups,
+    pub(crate) bounds: &'a Arc<Bounds>,
 }
 
 impl Atomics<'_> {
@@ -80,10 +86,14 @@ impl Atomics<'_> {
         self,
         context: RequestContext<'_>,
         atomic: Atomic,
+        arrivals: Option<&Arrivals>,
     ) -> Result<Evaluated> {
         let atomic = Arc::new(atomic);
-        self.pipeline.admit(&mut Group(vec![Arc::clone(&atomic)])).await?;
-        let mut result = self.attempt(context, &atomic).await;
+        self.pipeline.admit(&mut self.group(context, vec![Arc::clone(&atomic)])).await?;
+        self.bounds.advance(self.pipeline, context.region).await;
+        // An operation without writes would wait for the log entry of the others.
+        let arrivals = arrivals.filter(|_| !atomic.operation.writes.is_empty());
+        let mut result = self.attempt(context, &atomic, arrivals).await;
         let mut ticket = None;
         let mut queued_for: Option<Bytes> = None;
         let mut may_wait = true;
@@ -95,7 +105,7 @@ impl Atomics<'_> {
                 util::mark!("an atomic operation waits for a lock");
                 may_wait = ticket.woken().await?;
             }
-            result = self.attempt(context, &atomic).await;
+            result = self.attempt(context, &atomic, None).await;
         }
         if let Some(key) = queued_for.filter(|_| result.is_ok()) {
             // One by one, each waiter would need a log entry of its own.
@@ -109,29 +119,52 @@ impl Atomics<'_> {
         &self,
         context: RequestContext<'_>,
         atomic: &Arc<Atomic>,
+        mut arrivals: Option<&Arrivals>,
     ) -> Result<Evaluated> {
         loop {
             let (reply, verdict) = Reply::new();
             let member = Member { atomic: Arc::clone(atomic), reply };
-            if let Some((latches, members)) =
-                self.groups.form(&self.pipeline.latches, member).await?
-            {
-                let (group, replies): (Vec<_>, Vec<_>) =
-                    members.into_iter().map(|member| (member.atomic, member.reply)).unzip();
-                match self.pipeline.perform_latched(context, Group(group), latches).await {
-                    Ok(verdicts) => respond(replies, verdicts),
-                    // Dropping the replies tells the others that their outcome is unknown, too.
-                    Err(error) if error.is_undetermined() => return Err(error),
-                    Err(error) => {
-                        respond(replies, std::iter::repeat_with(|| Verdict::Retry));
-                        return Err(error);
-                    }
-                }
+            // Only the first try gathers. After a region error, each member would otherwise lead the same group once more.
+            let leader = match arrivals.take() {
+                Some(arrivals) => arrivals.gather(context.region, member).await,
+                None => Some((member, Gathered::default())),
+            };
+            if let Some((own, gathered)) = leader {
+                // Most operations of a message lead no group, and their futures should stay small.
+                Box::pin(self.lead(context, own, gathered)).await?;
             }
             if let Verdict::Ended(result) = verdict.await {
                 return result;
             }
         }
+    }
+
+    /// Forms a group and executes it, unless another leader takes the operation first.
+    async fn lead(
+        &self,
+        context: RequestContext<'_>,
+        own: Member,
+        gathered: Gathered,
+    ) -> Result<()> {
+        let formed = self.groups.form(&self.pipeline.latches, own, gathered).await?;
+        let Some((latches, members)) = formed else { return Ok(()) };
+        let (members, replies): (Vec<_>, Vec<_>) =
+            members.into_iter().map(|member| (member.atomic, member.reply)).unzip();
+        match self.pipeline.perform_latched(context, self.group(context, members), latches).await {
+            Ok(verdicts) => respond(replies, verdicts),
+            // Dropping the replies tells the others that their outcome is unknown, too.
+            Err(error) if error.is_undetermined() => return Err(error),
+            Err(error) => {
+                respond(replies, std::iter::repeat_with(|| Verdict::Retry));
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn group(&self, context: RequestContext<'_>, members: Vec<Arc<Atomic>>) -> Group {
+        let region = RegionId::new(context.region.region_id);
+        Group { members, region, bounds: Arc::clone(self.bounds) }
     }
 }
 
