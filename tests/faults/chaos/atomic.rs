@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tinykv_client::{Atomic, Entry, Timestamp};
 
@@ -83,6 +84,26 @@ pub(crate) async fn count(mut task: Task, counter: Arc<Mutex<Counter>>) {
             }
             Err(error) if error.is_undetermined() => {}
             Err(_) => counter.possible -= 1,
+        }
+    }
+}
+
+/// Writes its own keys blindly, several in each message. Each must then have the value and the version of its put.
+pub(crate) async fn bursts(mut task: Task) {
+    let keys: Vec<String> = (0..16).map(|number| format!("h/burst/{number}")).collect();
+    for round in 1.. {
+        if !task.pace(50).await {
+            return;
+        }
+        let puts = join_all(keys.iter().map(|key| task.client.put(key, value(round, 8)))).await;
+        let gets = join_all(keys.iter().map(|key| task.client.get(key))).await;
+        for (put, get) in puts.into_iter().zip(gets) {
+            let (Ok(version), Ok(found)) = (put, get) else { continue };
+            let found = found.expect("an acknowledged put is not lost");
+            // A put with an unknown outcome may commit after this one.
+            let is_own = found.version == version && number_of(Some(&found.value)) == round;
+            assert!(is_own || found.version > version, "the put at {version} is hidden");
+            task.count_success();
         }
     }
 }

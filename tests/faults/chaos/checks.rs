@@ -128,6 +128,7 @@ impl Run {
         self.expect_health().await;
         self.expect_progress().await;
         self.testbed.count_hibernated();
+        self.testbed.count_blind_writes();
     }
 
     /// `status` must report a problem of this kind. Returns its text.
@@ -181,6 +182,7 @@ impl Run {
             if run.testbed.peak_hibernated > 0 { Ok(()) } else { Err("none has".to_owned()) }
         })
         .await;
+        assert_ne!(self.testbed.peak_blind_writes, 0, "no write has skipped its seek");
         let operations: u64 = self.load.successes().iter().map(|(_, count)| count).sum();
         let memory = self.testbed.peak_memory_mib;
         self.testbed

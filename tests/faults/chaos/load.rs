@@ -104,6 +104,7 @@ impl Load {
                 workloads::mirror(task, late_ms)
             });
         }
+        load.spawn(source, "puts".to_owned(), atomic::bursts);
         load.spawn(source, "expiring".to_owned(), workloads::expiring);
         for queue in Queue::ALL {
             load.spawn(source, queue.name.to_owned(), |task| queue.run(task));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rpc::Cluster as _;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::cluster::{Cluster, DiskFault, Settings, SmallDisk, status_page};
+use test_support::cluster::{Cluster, DiskFault, Settings, SmallDisk, cores_for, status_page};
 use tinykv_client::Client;
 use util::Rng;
 use util::clock::{Clock, Instant, SystemClock};
@@ -78,6 +78,7 @@ pub(crate) struct Testbed {
     /// The highest values that [`Testbed::check_stores`] has seen.
     pub(crate) peak_memory_mib: u64,
     pub(crate) peak_hibernated: u64,
+    pub(crate) peak_blind_writes: u64,
     library: PathBuf,
     _library_dir: TempDir,
     seed: u64,
@@ -91,11 +92,13 @@ impl Testbed {
         let schedulers = std::env::var("SCHEDULERS").map_or(3, |count| count.parse().unwrap());
         // Otherwise all timeouts that decide a failover are the defaults: those of the schedulers, etcd, Raft and clients.
         let lease = rng.chance(1, 3).then_some("lease=4s");
+        let cores = cores_for(seed);
         let library_dir = TempDir::new().unwrap();
         let library = DiskFault::library(library_dir.path());
         let settings = Settings {
             environment: vec![("LD_PRELOAD", library.clone())],
             schedulers: Some(schedulers),
+            cores: Some(cores),
             scheduler: SCHEDULER.into_iter().chain(lease).collect(),
             store: [&STORE[..], &variants[..]].concat(),
             ..Settings::default()
@@ -113,13 +116,14 @@ impl Testbed {
             is_faulty: [false; STORES],
             peak_memory_mib: 0,
             peak_hibernated: 0,
+            peak_blind_writes: 0,
             library,
             _library_dir: library_dir,
             seed,
             started: SystemClock.now(),
         };
         testbed.note(&format!(
-            "zones={has_zones} {} {}",
+            "cores={cores} zones={has_zones} {} {}",
             lease.unwrap_or("lease=default"),
             variants.join(" ")
         ));
@@ -204,6 +208,15 @@ impl Testbed {
         let metrics = self.page(0, "/metrics").unwrap();
         let count = number_after(&metrics, "tinykv_raftstore_regions_hibernated ").unwrap();
         self.peak_hibernated = self.peak_hibernated.max(count);
+    }
+
+    /// Updates [`Testbed::peak_blind_writes`]. No store may be faulty.
+    pub(crate) fn count_blind_writes(&mut self) {
+        for index in 0..STORES {
+            let metrics = self.page(index, "/metrics").unwrap();
+            let count = number_after(&metrics, "\ntinykv_blind_writes_total ").unwrap();
+            self.peak_blind_writes = self.peak_blind_writes.max(count);
+        }
     }
 
     fn save_diagnostics(&self, dir: &Path) -> std::io::Result<()> {

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -125,13 +126,31 @@ func (p *Process) End(signal syscall.Signal) {
 func (p *Process) Signal(signal syscall.Signal) { _ = p.command.Process.Signal(signal) }
 
 // PeakMiB returns the largest resident size of the process so far.
-func (p *Process) PeakMiB() (mib int) {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.command.Process.Pid))
-	Must(p.t, err)
-	_, rest, _ := strings.Cut(string(status), "VmHWM:")
-	_, err = fmt.Sscan(rest, &mib)
+func (p *Process) PeakMiB() int { return p.memoryMiB("VmHWM:") }
+
+// ResidentMiB returns the resident size of the process.
+func (p *Process) ResidentMiB() int { return p.memoryMiB("VmRSS:") }
+
+func (p *Process) memoryMiB(field string) (mib int) {
+	_, rest, _ := strings.Cut(p.proc("status"), field)
+	_, err := fmt.Sscan(rest, &mib)
 	Must(p.t, err)
 	return mib >> 10
+}
+
+// CPUTime returns the time that all threads of the process have run.
+func (p *Process) CPUTime() time.Duration {
+	_, rest, _ := strings.Cut(p.proc("stat"), ") ")
+	var user, system time.Duration
+	_, err := fmt.Sscan(strings.Join(strings.Fields(rest)[11:], " "), &user, &system)
+	Must(p.t, err)
+	return (user + system) * 10 * time.Millisecond
+}
+
+func (p *Process) proc(file string) string {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", p.command.Process.Pid, file))
+	Must(p.t, err)
+	return string(text)
 }
 
 // A Cluster has a scheduler, three stores and some gateways.
@@ -154,6 +173,8 @@ type Options struct {
 	Host                      string
 	Gateways                  int
 	Scheduler, Store, Gateway []string
+	// IsMeasured keeps the default of the setting cores. Otherwise half of the tests run as if on 16 cores.
+	IsMeasured bool
 	// Proxies sends all traffic to the stores through the test, so that Cut can stop it.
 	Proxies bool
 }
@@ -171,6 +192,12 @@ func Start(t testing.TB, options Options) *Cluster {
 	host := cmp.Or(options.Host, Loopback())
 	port := func(number int) string { return fmt.Sprintf("%s:%d", host, number) }
 	c := &Cluster{t: t, Address: port(12000)}
+	if !options.IsMeasured {
+		cores := "cores=" + cmp.Or(os.Getenv("CORES"), []string{"2", "16"}[crc32.ChecksumIEEE([]byte(t.Name()))%2])
+		for _, settings := range []*[]string{&options.Scheduler, &options.Store, &options.Gateway} {
+			*settings = append([]string{cores}, *settings...)
+		}
+	}
 	c.Scheduler = Run(t, "scheduler", Program("tinyscheduler-server", Set(options.Scheduler,
 		"--data-dir", t.TempDir(), "--client-urls", "http://"+c.Address, "--status-addr", port(12001), "--http-addr", port(12002))...))
 	for i := range 3 {
@@ -280,7 +307,13 @@ func (c *Cluster) InjectFaults(pause time.Duration, splitKey func() string) (sto
 }
 
 // StartEtcd returns the endpoints of a real etcd.
-func StartEtcd(t testing.TB, members int, arguments ...string) (endpoints []string) {
+func StartEtcd(t testing.TB, members int, arguments ...string) []string {
+	endpoints, _ := StartEtcdProcesses(t, members, arguments...)
+	return endpoints
+}
+
+// StartEtcdProcesses also returns the members.
+func StartEtcdProcesses(t testing.TB, members int, arguments ...string) (endpoints []string, processes []*Process) {
 	host := Loopback()
 	var peers []string
 	for i := range members {
@@ -289,12 +322,12 @@ func StartEtcd(t testing.TB, members int, arguments ...string) (endpoints []stri
 	}
 	for i, peer := range peers {
 		name, url, _ := strings.Cut(peer, "=")
-		Run(t, "etcd-"+name, Program(os.Getenv("ETCD"), append([]string{"--name", name, "--data-dir", t.TempDir(),
+		processes = append(processes, Run(t, "etcd-"+name, Program(os.Getenv("ETCD"), append([]string{"--name", name, "--data-dir", t.TempDir(),
 			"--listen-peer-urls", url, "--initial-advertise-peer-urls", url, "--initial-cluster", strings.Join(peers, ","),
-			"--listen-client-urls", endpoints[i], "--advertise-client-urls", endpoints[i], "--log-level", "error"}, arguments...)...))
+			"--listen-client-urls", endpoints[i], "--advertise-client-urls", endpoints[i], "--log-level", "error"}, arguments...)...)))
 	}
 	awaitEndpoints(t, endpoints)
-	return endpoints
+	return endpoints, processes
 }
 
 // Connect returns a client of etcd.

@@ -2,6 +2,7 @@
 package speed
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -29,7 +30,7 @@ var value = string(make([]byte, 100))
 func key(number int) string { return fmt.Sprintf("key/%08d", number) }
 
 // rate returns the operations per second of all clients. Each of them has an operation of its own.
-func rate(t *testing.T, duration time.Duration, operation func(client int) func() error) float64 {
+func rate(t *testing.T, clients int, duration time.Duration, operation func(client int) func() error) float64 {
 	var count atomic.Int64
 	var workers sync.WaitGroup
 	start := time.Now()
@@ -108,16 +109,99 @@ func eventDelay(t *testing.T, client *clientv3.Client, distinct int) float64 {
 	return median(delays)
 }
 
+// list reads all keys in pages of 500, as Kubernetes does, and returns the keys per second.
+func list(t *testing.T, client *clientv3.Client) float64 {
+	start := time.Now()
+	from, revision := "key/", int64(0)
+	for left := int64(keys); left > 0; {
+		page, err := client.Get(t.Context(), from, clientv3.WithRange("key0"), clientv3.WithLimit(500), clientv3.WithRev(revision))
+		if cluster.Must(t, err); page.Count != left {
+			t.Fatalf("a page counts %d keys instead of %d", page.Count, left)
+		}
+		left -= int64(len(page.Kvs))
+		from, revision = string(page.Kvs[len(page.Kvs)-1].Key)+"\x00", cmp.Or(revision, page.Header.Revision)
+	}
+	return keys / time.Since(start).Seconds()
+}
+
+// A side is one of the two systems.
+type side struct {
+	endpoints []string
+	processes []*cluster.Process
+}
+
+func startSides(t *testing.T, options cluster.Options) [2]side {
+	options.IsMeasured = true
+	c := cluster.Start(t, options)
+	endpoints, members := cluster.StartEtcdProcesses(t, 3)
+	return [2]side{{c.Endpoints, slices.Concat(c.Stores, c.Gateways, []*cluster.Process{c.Scheduler})}, {endpoints, members}}
+}
+
+func (s side) sum(of func(*cluster.Process) float64) (sum float64) {
+	for _, process := range s.processes {
+		sum += of(process)
+	}
+	return sum
+}
+
+func (s side) mib() float64 {
+	return s.sum(func(p *cluster.Process) float64 { return float64(p.ResidentMiB()) })
+}
+
+// cores returns the number of cores that the servers keep busy for a while.
+func (s side) cores(duration time.Duration) float64 {
+	seconds := func(p *cluster.Process) float64 { return p.CPUTime().Seconds() }
+	before := s.sum(seconds)
+	time.Sleep(duration)
+	return (s.sum(seconds) - before) / duration.Seconds()
+}
+
+func TestIdle(t *testing.T) {
+	sides := startSides(t, cluster.Options{Gateway: []string{"etcd.streams=65536"}})
+	// An idle watcher has work to do every ten seconds, and some more every thirty.
+	const period = 30 * time.Second
+	t.Logf("ours without clients: %.3f cores", sides[0].cores(period/2))
+	t.Logf("MiB: ours %.0f, etcd %.0f, ratio %.2f", sides[0].mib(), sides[1].mib(), sides[0].mib()/sides[1].mib())
+	client := cluster.Connect(t, sides[0].endpoints...)
+	var watchers []clientv3.WatchChan
+	for _, count := range []int{8000, 30_000} {
+		for len(watchers) < count {
+			watchers = append(watchers, client.Watch(t.Context(), key(len(watchers)), clientv3.WithCreatedNotify()))
+			created := <-watchers[len(watchers)-1]
+			cluster.Must(t, created.Err())
+		}
+		cores := sides[0].cores(period)
+		var delays []float64
+		for range 100 {
+			number, start := mathrand.IntN(count), time.Now()
+			_, err := client.Put(t.Context(), key(number), value)
+			cluster.Must(t, err)
+			<-watchers[number]
+			delays = append(delays, time.Since(start).Seconds()*1000)
+		}
+		t.Logf("%d watchers of a key each: %.3f cores, %.0f MiB, %.1f ms from a put to its event", count, cores, sides[0].mib(), median(delays))
+	}
+}
+
 func TestBesideEtcd(t *testing.T) {
 	ctx := t.Context()
-	sides := [2]*clientv3.Client{
-		cluster.Connect(t, cluster.Start(t, cluster.Options{}).Endpoints...),
-		cluster.Connect(t, cluster.StartEtcd(t, 3)...),
-	}
+	systems := startSides(t, cluster.Options{Gateways: 2})
+	sides := [2]*clientv3.Client{cluster.Connect(t, systems[0].endpoints[0]), cluster.Connect(t, systems[1].endpoints...)}
 	for _, client := range sides {
 		fill(t, client, 0, keys, len(value))
 	}
-	duration := time.Duration(cluster.Size(8, 2)) * time.Second
+	// Our cluster is not new.
+	var commits atomic.Int64
+	for commits.Load() < int64(cluster.Size(1_000_000, 0)) && !t.Failed() {
+		rate(t, clients, time.Second, func(int) func() error {
+			return func() error {
+				commits.Add(1)
+				_, err := sides[0].Put(ctx, key(mathrand.IntN(keys)), value)
+				return err
+			}
+		})
+	}
+	duration := time.Duration(cluster.Size(5, 2)) * time.Second
 	compare := func(name string, measure func(*clientv3.Client) float64) {
 		var figures [2][]float64
 		for range rounds {
@@ -129,7 +213,7 @@ func TestBesideEtcd(t *testing.T) {
 		t.Logf("%s: ours %.1f, etcd %.1f, ratio %.2f; all rounds %.1f", name, ours, theirs, ours/theirs, figures)
 	}
 	compare("puts/s", func(client *clientv3.Client) float64 {
-		return rate(t, duration, func(int) func() error {
+		return rate(t, clients, duration, func(int) func() error {
 			return func() error {
 				_, err := client.Put(ctx, key(mathrand.IntN(keys)), value)
 				return err
@@ -137,7 +221,7 @@ func TestBesideEtcd(t *testing.T) {
 		})
 	})
 	compare("conditional updates/s", func(client *clientv3.Client) float64 {
-		return rate(t, duration, func(number int) func() error {
+		return rate(t, clients, duration, func(number int) func() error {
 			own := key(number * (keys / clients))
 			var revision int64
 			return func() error {
@@ -153,21 +237,34 @@ func TestBesideEtcd(t *testing.T) {
 		})
 	})
 	compare("gets/s", func(client *clientv3.Client) float64 {
-		return rate(t, duration, func(int) func() error {
+		return rate(t, clients, duration, func(int) func() error {
 			return func() error {
 				_, err := client.Get(ctx, key(mathrand.IntN(keys)))
 				return err
 			}
 		})
 	})
+	hotKeys := func(client *clientv3.Client) float64 {
+		return rate(t, 32, duration, func(number int) func() error {
+			return func() error {
+				_, err := client.Put(ctx, fmt.Sprint("hot/", number%2), value)
+				return err
+			}
+		})
+	}
+	compare("puts/s, 32 clients on two keys", hotKeys)
+	compare("keys/s of a list in pages", func(client *clientv3.Client) float64 { return list(t, client) })
 	compare("ms to an event, 1,000 watchers of one key", func(client *clientv3.Client) float64 { return eventDelay(t, client, 1) })
 	compare("ms to an event, watchers of 1,000 keys", func(client *clientv3.Client) float64 { return eventDelay(t, client, 1000) })
+	sides[0] = cluster.Connect(t, systems[0].endpoints...)
+	compare("through two gateways: puts/s, 32 clients on two keys", hotKeys)
+	compare("through two gateways: keys/s of a list in pages", func(client *clientv3.Client) float64 { return list(t, client) })
 }
 
 // The values are as large as those of Kubernetes, and do not compress. This needs about 45 GB of disk.
 func TestWithMuchData(t *testing.T) {
 	const bytes = 4 << 10
-	c := cluster.Start(t, cluster.Options{Store: []string{"memory=1GiB"}})
+	c := cluster.Start(t, cluster.Options{IsMeasured: true, Store: []string{"memory=1GiB"}})
 	client := cluster.Connect(t, c.Endpoints...)
 	written := 0
 	var medians []float64
@@ -181,7 +278,7 @@ func TestWithMuchData(t *testing.T) {
 		t.Logf("filled to %d MiB in %v; %d regions", mib, time.Since(start).Round(time.Second), strings.Count(regions, "\n")-1)
 		var figures []float64
 		for range rounds {
-			figures = append(figures, rate(t, 8*time.Second, func(int) func() error {
+			figures = append(figures, rate(t, clients, 8*time.Second, func(int) func() error {
 				value := random(bytes)
 				return func() error {
 					_, err := client.Put(t.Context(), key(mathrand.IntN(count)), value)

@@ -51,11 +51,20 @@ pub struct Settings {
     pub store: Vec<&'static str>,
     /// Variables in the environment of all binaries.
     pub environment: Vec<(&'static str, PathBuf)>,
+    /// The setting `cores` of all servers. By default, it follows from the name of the test.
+    pub cores: Option<u8>,
     /// The directory with the binaries, unless they are those of this build.
     pub binaries: Option<PathBuf>,
     /// Whether many clusters run side by side. Each server then has an IP address of its own, so that no other process
     /// takes its port while it is stopped. The data is in memory, if there is room.
     pub is_one_of_many: bool,
+}
+
+/// Returns the setting `cores` for a seed, unless the variable `CORES` has one. Most users have many cores, and so another
+/// runtime than a small test machine would choose.
+pub fn cores_for(seed: u64) -> u8 {
+    let drawn = if seed.is_multiple_of(2) { 16 } else { 2 };
+    std::env::var("CORES").map_or(drawn, |cores| cores.parse().expect("CORES is a number"))
 }
 
 /// A scheduler and its stores. All processes are killed when this value is dropped.
@@ -312,8 +321,13 @@ fn spawn(server: &mut Server, settings: &Settings) {
     if let Some(directory) = &settings.binaries {
         server.use_binary_in(directory);
     }
-    let environment = settings.environment.iter().cloned();
-    let started = server.start(at_default_level(&mut server.command()).envs(environment));
+    let mut command = server.command();
+    command.envs(settings.environment.iter().cloned());
+    let of_test = || util::Rng::new(0).fork(std::thread::current().name().unwrap_or_default());
+    let cores = settings.cores.unwrap_or_else(|| cores_for(of_test().next_u64()));
+    // Unlike a flag, an unknown variable does not stop an earlier version.
+    command.envs(["TINYKV_CORES", "TINYSCHEDULER_CORES"].map(|name| (name, cores.to_string())));
+    let started = server.start(at_default_level(&mut command));
     started.expect("the binary can be started");
 }
 
