@@ -199,12 +199,20 @@ fn put_blindly(kv: &Kv, id: u64, key: &'static str) -> Result<Evaluated> {
     wait(kv.atomic(&Context::default(), atomic, None))
 }
 
+fn skipped_seeks() -> u64 {
+    mark::hits("a blind write skips its seek")
+}
+
+fn second_runs() -> u64 {
+    mark::hits("a blind write runs again with its seek")
+}
+
 /// Writes until the store knows the bound of its region, and returns the number of these writes.
 fn learn_bound(store: &Clocked, kv: &Kv) -> usize {
     mark::reset();
     let skips = |_: &usize| {
         put_blindly(kv, store.ts(), "busy").unwrap();
-        mark::hits("a blind write skips its seek") > 0
+        skipped_seeks() > 0
     };
     (0..1000).find(skips).expect("the scan ends")
 }
@@ -228,10 +236,10 @@ fn a_blind_write_is_never_hidden_by_a_record_from_the_future() {
         store.term.fetch_add(u64::from(is_of_another_leader), Relaxed);
 
         learn_bound(&store, &kv);
-        assert_eq!(mark::hits("a blind write runs again with its seek"), 1);
+        assert_eq!(second_runs(), 1);
         assert_eq!(put_blindly(&kv, store.ts(), "future").unwrap(), Evaluated::Declined);
         assert_ne!(put_blindly(&kv, store.ts(), "busy").unwrap(), Evaluated::Declined);
-        assert_eq!(mark::hits("a blind write runs again with its seek"), 1);
+        assert_eq!(second_runs(), 1);
         store.pass_ms(501);
         assert_eq!(learn_bound(&store, &kv), 0);
     }
@@ -246,7 +254,7 @@ fn a_blind_write_finds_its_rollback_without_a_seek() {
     wait(kv.rollback(&Context::default(), rollback)).unwrap();
     let error = put_blindly(&kv, id, "k").unwrap_err();
     assert!(matches!(error.as_key_error(), Some(KeyError::Retryable(_))), "{error}");
-    assert_eq!(mark::hits("a blind write skips its seek"), 2);
+    assert_eq!(skipped_seeks(), 2);
 }
 
 #[test]

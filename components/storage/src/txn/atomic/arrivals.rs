@@ -13,8 +13,8 @@ use super::Verdict;
 use super::groups::Member;
 use crate::pipeline::YieldNow;
 
-/// The region, its version and the peer that an operation names. A group has the context of its leader.
-type Target = (u64, u64, u64);
+/// The region, its version, the peer and the timeout that an operation names. A group has those of its leader.
+type Target = [u64; 4];
 
 /// The operations of one stream that have just arrived. Streams do not share this, because a leader that is dropped
 /// leaves the outcome unknown for its whole group.
@@ -54,7 +54,8 @@ impl Arrivals {
         own: Member,
     ) -> Option<(Member, Gathered)> {
         let version = context.region_epoch.unwrap_or_default().version;
-        let target = (context.region_id, version, context.peer.unwrap_or_default().id);
+        let peer = context.peer.unwrap_or_default().id;
+        let target = [context.region_id, version, peer, context.max_execution_duration_ms];
         match self.0.lock().entry(target) {
             Entry::Occupied(mut open) => {
                 open.get_mut().0.push(own);
