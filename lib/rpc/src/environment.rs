@@ -35,7 +35,7 @@ use proto::Timestamp;
 /// A connection carries at most 1,024 RPCs, and further ones would queue behind idle waits.
 const WAITS_PER_CONNECTION: usize = 1000;
 
-/// Maximum number of connections to a store for waits. By default, a store accepts hardly more waits than they carry.
+/// Maximum number of connections to a store for waits.
 const WAIT_CONNECTIONS: usize = 32;
 
 /// Maximum number of concurrent reads at a store, for all watches that are catching up.

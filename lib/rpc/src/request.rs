@@ -143,7 +143,7 @@ pub struct Requests<E = Network> {
     pub clock: Arc<dyn Clock>,
     pub(crate) txn_outcomes: TxnOutcomes,
     pub(crate) leases: Mutex<Leases>,
-    regions: RegionCache,
+    pub(crate) regions: RegionCache,
     pub(crate) outages: Outages,
     rng: Mutex<Rng>,
 }
@@ -306,6 +306,9 @@ impl<E: Environment> Requests<E> {
             if let Some(route) = self.regions.find(key) {
                 return Ok(route);
             }
+            if let Err(cause) = self.outages.check_scheduler() {
+                return self.regions.reinstate(key).ok_or(cause);
+            }
             let failure = match self.look_up(operation, key).await {
                 Some(Ok(Some((region, leader)))) if region.contains(key) => {
                     match self.regions.insert(region, leader) {
@@ -381,7 +384,10 @@ impl<E: Environment> Requests<E> {
             peer: Some(route.peer),
             ..Context::default()
         };
-        let mut response = self.environment.call(request, context).await?;
+        let in_flight = self.outages.on_request(&route.region, R::EFFECT);
+        let response = self.environment.call(request, context).await;
+        in_flight.end();
+        let mut response = response?;
         check_region_error(R::take_region_error(&mut response))?;
         self.outages.on_response(route.region.id);
         Ok(response)

@@ -2,14 +2,19 @@ package applications
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
 	"tinykv/tests/clients/etcd-layer/cluster"
 )
@@ -70,6 +75,17 @@ func TestOnlyStaleWatchesEnd(t *testing.T) {
 		}
 	}
 	receive(t, put(t, writer, "key", ""))
+	// A candidate has written its key, so its error must not say that nothing was written.
+	locks := v3lockpb.NewLockClient(cluster.Connect(t, c.Endpoints[cutOff]).ActiveConnection())
+	put(t, writer, "lock/holder", "")
+	stale["Lock"] = sync.OnceValue(func() string {
+		return fmt.Sprint(locks.Lock(patient(t), &v3lockpb.LockRequest{Name: []byte("lock")}))
+	})
+	go stale["Lock"]()
+	cluster.WaitUntil(t, "the candidate waits", func() bool {
+		found, err := writer.Get(patient(t), "lock/", clientv3.WithPrefix())
+		return err == nil && found.Count == 2
+	})
 	c.Cut(cutOff, 0, 1, 2)
 	missed := []int64{put(t, writer, "key", ""), put(t, writer, "key", "")}
 	ends := map[string]chan string{}
@@ -81,7 +97,8 @@ func TestOnlyStaleWatchesEnd(t *testing.T) {
 	<-longIdle
 
 	t.Run("stale streams have ended", func(t *testing.T) {
-		for way, expected := range map[string]string{"Watch": "code = Unavailable", "Observe": "code = Unavailable", "JSON": `"code":14`, "HTTP": `"code":"unavailable"`} {
+		for way, expected := range map[string]string{"Watch": "code = Unavailable", "Observe": "code = Unavailable", "Lock": "request timed out",
+			"JSON": `"code":14`, "HTTP": `"code":"unavailable"`} {
 			if len(ends[way]) == 0 {
 				t.Errorf("%s is silent", way)
 			} else if end := <-ends[way]; !strings.Contains(end, expected) {
@@ -112,13 +129,25 @@ func TestAGatewayThatIsCutOffSendsRequestsElsewhere(t *testing.T) {
 	c := cluster.Start(t, cluster.Options{Gateways: 2, Proxies: true})
 	direct, both := cluster.Connect(t, c.Endpoints[cutOff]), cluster.Connect(t, c.Endpoints...)
 	put(t, direct, "key", "")
+	// The gateway's own watch for intents is in the first region, and must not find the outage for the requests.
+	c.MustCtl("split", cluster.Records+"l")
+	put(t, direct, "other", "")
 	readiness := web{url: c.Endpoints[cutOff]}
 
 	heal := c.Cut(cutOff, 0, 1, 2)
-	// This request finds the outage.
-	_, err := pb.NewKVClient(direct.ActiveConnection()).Range(patient(t), &pb.RangeRequest{Key: []byte("key")})
-	rejects(t, err, "there is no connection available")
-	readiness.find(t, "GET /readyz", `(region \d+ is unreachable)`)
+	// These requests end before any timeout of the gateway, which must find the outage nevertheless. etcd's client would hide the rejection.
+	plain, err := grpc.NewClient(strings.TrimPrefix(c.Endpoints[cutOff], "http://"), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	cluster.Must(t, err)
+	defer plain.Close()
+	cluster.WaitUntil(t, "the gateway rejects requests at once", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := pb.NewKVClient(plain).Range(ctx, &pb.RangeRequest{Key: []byte("other")})
+		return strings.Contains(fmt.Sprint(err), "there is no connection available")
+	})
+	cluster.WaitUntil(t, "the gateway names the reason", func() bool {
+		return strings.Contains(readiness.find(t, "GET /readyz", `"reason":"(.+)"`), "is unreachable")
+	})
 	const puts = 50
 	for range puts {
 		put(t, both, "key", "")
