@@ -64,7 +64,7 @@ const REQUESTS_PER_STREAM: usize = 32;
 const STREAMS_MIN: usize = 256;
 
 /// One wait for changes is allowed per this many `limits.bytes`, which is about the memory that it takes.
-const BYTES_PER_WAIT: usize = 8 << 10;
+const BYTES_PER_WAIT: usize = 16 << 10;
 
 /// Maximum memory for the messages of vital streams that are not processed yet.
 const VITAL_BYTES_MAX: usize = 64 << 20;

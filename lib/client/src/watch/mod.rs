@@ -63,12 +63,15 @@ struct Topic {
 /// The watches of a client and its clones.
 pub(crate) struct Watches {
     memory: Arc<MemoryQuota>,
+    /// Idle feeds never release their waits, so these must not take memory for which events wait.
+    wait_memory: Arc<MemoryQuota>,
     topics: Mutex<BTreeMap<Topic, Feeds>>,
 }
 
 impl Watches {
     pub(crate) fn new(memory: Arc<MemoryQuota>) -> Arc<Self> {
-        Arc::new(Watches { memory, topics: Mutex::default() })
+        let wait_memory = MemoryQuota::new(memory.capacity() / 2, None);
+        Arc::new(Watches { memory, wait_memory, topics: Mutex::default() })
     }
 
     fn open(&self, topic: &Topic, since: u64) -> Cursor {

@@ -44,7 +44,7 @@ pub(super) fn spawn<E: Environment>(client: &Client<E>, topic: Topic, feed: Hand
         client: client.clone(),
         reader: Reader::new(client.clone(), topic.clone(), feed.since),
         topic,
-        waits: Waits::default(),
+        waits: Waits::new(client.watches.wait_memory.charge()),
         head: feed.since,
         feed,
         pace: Pace::new(client.now()),

@@ -6,20 +6,31 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use proto::tinykvext::AwaitChangesRequest;
+use util_core::memory::Charge;
 
 use super::part::Part;
 use super::reader::RETRY_PAUSE;
 use rpc::Environment;
 use rpc::request::Requests;
 
+/// The approximate memory of a wait.
+const WAIT_BYTES: usize = 4 << 10;
+
 /// A request that ends when its part may have changed.
 type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// One wait for each part. It stays in flight over many rounds, unless its region changes.
-#[derive(Default)]
-pub(super) struct Waits(Vec<(Part, Wait)>);
+pub(super) struct Waits {
+    waits: Vec<(Part, Wait)>,
+    /// The first wait is a part of the cost of any watch. This is for the others.
+    memory: Charge,
+}
 
 impl Waits {
+    pub(super) fn new(memory: Charge) -> Self {
+        Waits { waits: Vec::new(), memory }
+    }
+
     /// Ends when one of the parts may have changed after `since`.
     pub(super) async fn any_change<E: Environment>(
         &mut self,
@@ -27,7 +38,13 @@ impl Waits {
         parts: Vec<Part>,
         since: u64,
     ) {
-        let waits = &mut self.0;
+        let Waits { waits, memory } = self;
+        let bytes = parts.len().saturating_sub(1) * WAIT_BYTES;
+        memory.shrink_to(bytes);
+        if !memory.grow_to(bytes) {
+            waits.clear();
+            return requests.environment.sleep(RETRY_PAUSE).await;
+        }
         let mut earlier = std::mem::take(waits).into_iter().peekable();
         for part in parts {
             while earlier.next_if(|(old, _)| old.start < part.start).is_some() {}
