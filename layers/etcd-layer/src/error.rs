@@ -101,6 +101,11 @@ impl Error {
         if matches!(self, Error::Unavailable(_)) { self } else { Error::Unavailable(self.into()) }
     }
 
+    /// Returns the error for a later step of a request that has written.
+    pub(crate) fn after_a_write(self) -> Self {
+        if matches!(self, Error::CutOff(_)) { self.with_unknown_outcome() } else { self }
+    }
+
     /// Returns the reason behind an error whose text is dictated by etcd's clients.
     pub fn hidden_cause(&self) -> Option<String> {
         let cause = std::error::Error::source(self)?;

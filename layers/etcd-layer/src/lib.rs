@@ -29,7 +29,7 @@ use std::time::Duration;
 use futures_util::future::join4;
 use proto::etcdserverpb::ResponseHeader;
 use tinykv_client::{Client, Environment, KeyRange, Network, Timestamp, Watch};
-use tokio::sync::RwLock;
+use tokio::sync::{Mutex, RwLock};
 
 pub use crate::error::{Error, Result};
 use crate::kv::{Counts, Intents};
@@ -79,10 +79,12 @@ pub struct Layer<E = Network> {
     scope: Scope,
     member: Member,
     leases: Arc<LeaseCounts>,
+    large_revoke: Arc<Mutex<()>>,
     intents: Arc<Intents>,
     counts: Arc<Counts>,
     /// The task of each candidate for a lock shares this until it has won or withdrawn.
     candidates: Arc<RwLock<()>>,
+    permit: Option<Arc<dyn Send + Sync>>,
 }
 
 #[derive(Default)]
@@ -98,9 +100,11 @@ impl<E> Clone for Layer<E> {
             scope: self.scope.clone(),
             member: self.member,
             leases: Arc::clone(&self.leases),
+            large_revoke: Arc::clone(&self.large_revoke),
             intents: Arc::clone(&self.intents),
             counts: Arc::clone(&self.counts),
             candidates: Arc::clone(&self.candidates),
+            permit: self.permit.clone(),
         }
     }
 }
@@ -113,9 +117,11 @@ impl<E: Environment> Layer<E> {
             scope: Scope::default(),
             member,
             leases: Arc::default(),
+            large_revoke: Arc::default(),
             intents: Arc::default(),
             counts: Arc::default(),
             candidates: Arc::default(),
+            permit: None,
         }
     }
 
@@ -123,6 +129,13 @@ impl<E: Environment> Layer<E> {
     #[must_use]
     pub fn for_application(&self, client: Client<E>, scope: Scope) -> Self {
         Layer { client: client.with_reserved_keys(), scope, ..self.clone() }
+    }
+
+    /// Returns this layer with the permit of a request. A candidate for a lock keeps it until it has withdrawn, so that
+    /// canceled requests cannot pile up during an outage.
+    #[must_use]
+    pub fn holding(self, permit: Arc<impl Send + Sync + 'static>) -> Self {
+        Layer { permit: Some(permit), ..self }
     }
 
     /// Does the background work, until the future is dropped.

@@ -9,6 +9,7 @@ use futures_util::stream::{BoxStream, try_unfold};
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     ResponseHeader, TxnRequest, TxnResponse,
@@ -63,7 +64,7 @@ impl<E: Environment> Layer<E> {
             let result = tokio::select! {
                 biased;
                 () = sender.closed() => Err(Error::SessionExpired),
-                result = layer.await_turn(&candidate) => result,
+                result = layer.await_turn(&candidate) => result.map_err(Error::after_a_write),
             };
             let has_won = result.is_ok();
             let result = result.map(|header| CampaignResponse { header, leader: Some(candidate) });
@@ -99,15 +100,23 @@ impl<E: Environment> Layer<E> {
         let sign = if lease < 0 { "-" } else { "" };
         let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
         let key = Bytes::from([&name, suffix.as_bytes()].concat());
-        let put =
-            PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };
-        let response = self.put(put, UNLIMITED).await?;
+        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
+        let is_missing = (CompareTarget::Create, TargetUnion::CreateRevision(0));
+        let mut request = guarded(&key, is_missing, Request::RequestPut(put));
+        // With `prev_kv`, the old value would stay in memory during the commit.
+        let read = RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
+        let read = RequestOp { request: Some(Request::RequestRange(read)) };
+        request.failure = [vec![read], request.success.clone()].concat();
+        let response = self.txn(request, UNLIMITED).await?;
         let written = response.header.unwrap_or_default().revision;
-        let withdrawal = response.prev_kv.is_none().then(|| {
+        let withdrawal = response.succeeded.then(|| {
             let unchanged = (CompareTarget::Mod, TargetUnion::ModRevision(written));
             guarded(&key, unchanged, delete(&key))
         });
-        let rev = response.prev_kv.map_or(written, |previous| previous.create_revision);
+        let rev = match &response.responses[0].response {
+            Some(Response::ResponseRange(found)) => found.kvs[0].create_revision,
+            Some(_) | None => written,
+        };
         Ok((LeaderKey { name, key, rev, lease }, withdrawal))
     }
 

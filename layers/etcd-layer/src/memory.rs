@@ -17,6 +17,13 @@ use crate::{Error, Layer, Result, STALL_TIMEOUT};
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// The memory of a pair beyond its key and value: the struct, as much room in a growing list, and two allocations.
+const PAIR_BYTES: usize = 2 * size_of::<KeyValue>() + 64;
+
+/// A written key is in the view, in the buffer of the transaction, and in the requests of its commit.
+const WRITE_BYTES: usize = 320;
+const KEY_COPIES: usize = 3;
+
 /// Acquires more bytes for a request, until it ends. Returns false at the limit.
 pub type Budget<'a> = &'a (dyn Fn(usize) -> bool + Sync);
 
@@ -64,7 +71,13 @@ impl<E: Environment> Layer<E> {
     }
 }
 
-/// Returns the memory of a pair.
+/// Returns the memory of a pair in a list.
 pub(crate) fn size(pair: &KeyValue) -> usize {
-    size_of::<KeyValue>() + pair.key.len() + pair.value.len()
+    PAIR_BYTES + pair.key.len() + pair.value.len()
+}
+
+/// Returns the memory that a transaction needs to write or delete a pair, without its value.
+pub(crate) fn write_size(pair: &KeyValue) -> usize {
+    let keys = if pair.lease == 0 { 1 } else { 2 };
+    keys * (WRITE_BYTES + KEY_COPIES * pair.key.len())
 }

@@ -39,7 +39,7 @@ pub struct Limits {
 }
 
 /// The port of etcd's API. It may take `limits.bytes` once more.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Etcd {
     /// IP address and port on which the gateway serves etcd's API. If it is empty, the gateway does not.
@@ -47,16 +47,11 @@ pub struct Etcd {
     /// The URLs in the member list, separated by commas: that of this gateway, and then those of the others. The default
     /// is the URL of `addr`.
     pub advertise_urls: String,
-    /// Maximum number of requests in progress. Further ones are rejected.
+    /// Maximum number of requests in progress. Further ones are rejected. `0` means one for each 32 KiB of `limits.bytes`.
     pub requests: u32,
-    /// Maximum number of streams, watchers, and requests that wait for a lock. A watcher takes up to 15 KiB.
+    /// Maximum number of streams, watchers, and requests that wait for a lock. `0` means one for each 16 KiB of
+    /// `limits.bytes`, which is about what each takes in addition to that limit.
     pub streams: u32,
-}
-
-impl Default for Etcd {
-    fn default() -> Self {
-        Etcd { addr: String::new(), advertise_urls: String::new(), requests: 8192, streams: 16_384 }
-    }
 }
 
 /// Lower bound of `limits.bytes`: the largest request and its response, with some headroom.
@@ -123,9 +118,6 @@ impl Etcd {
     fn validate(&self) -> Option<String> {
         let is_url =
             |url: &str| url.trim().starts_with("http://") || url.trim().starts_with("https://");
-        if self.requests == 0 || self.streams == 0 {
-            return Some("etcd.requests and etcd.streams must not be zero".to_owned());
-        }
         if !self.advertise_urls.is_empty() && !self.advertise_urls.split(',').all(is_url) {
             return Some("etcd.advertise-urls must be URLs, such as https://host:2384".to_owned());
         }

@@ -15,8 +15,8 @@ use tinykv_client::{Environment, Timestamp};
 
 use super::view::View;
 use crate::keys::{self, Span};
-use crate::lease::{ATTACHMENTS_MAX, CLOSED};
-use crate::memory::{Memory, size};
+use crate::lease::{CLOSED, attachments_max};
+use crate::memory::{Memory, size, write_size};
 use crate::revision::{revision, timestamp};
 use crate::{Error, Layer, Result};
 
@@ -148,11 +148,13 @@ impl<'a, E: Environment> Execution<'a, E> {
         let old_lease = previous.as_ref().map_or(0, |old| old.lease);
         let pair = self.successor(request, previous.clone().unwrap_or_default());
         let prev_kv = previous.filter(|_| request.prev_kv);
-        // The record is a copy of the pair. The request is charged already, but an old value is not.
+        // The record has a copy of the value. The request is charged already, but an old value is not.
         let copies = if request.ignore_value { 2 } else { 1 };
-        self.hold(copies * size(&pair) + prev_kv.as_ref().map_or(0, size))?;
+        self.hold(
+            write_size(&pair) + copies * pair.value.len() + prev_kv.as_ref().map_or(0, size),
+        )?;
         if pair.lease != 0 && self.commit.is_none() {
-            Box::pin(self.check_lease(pair.lease, pair.lease != old_lease)).await?;
+            Box::pin(self.check_lease(&pair, pair.lease != old_lease)).await?;
         }
         if !exists && (request.ignore_value || request.ignore_lease) {
             return Err(Error::KeyNotFound);
@@ -175,8 +177,9 @@ impl<'a, E: Environment> Execution<'a, E> {
         }
     }
 
-    /// Fails unless a lease is open, and has room for a key that `is_new` to it.
-    async fn check_lease(&mut self, lease: i64, is_new: bool) -> Result<()> {
+    /// Fails unless the lease of a pair is open, and has room for it if it `is_new` to that lease.
+    async fn check_lease(&mut self, pair: &KeyValue, is_new: bool) -> Result<()> {
+        let lease = pair.lease;
         let open = keys::open(lease);
         self.view.depend_on((open.clone()..=open.clone()).into());
         let Some(owner) = self.view.snapshot.get(open).await? else {
@@ -193,9 +196,10 @@ impl<'a, E: Environment> Execution<'a, E> {
             Some(count) => *count,
             None => self.view.snapshot.count(keys::attachments(lease)).await?,
         };
-        if count >= ATTACHMENTS_MAX {
+        let max = attachments_max(&pair.key);
+        if count >= max {
             return Err(Error::Limit(format!(
-                "a lease can have {ATTACHMENTS_MAX} keys, because they expire in one transaction; \
+                "a lease can have {max} keys of this length, because they expire in one transaction; \
                  grant another lease"
             )));
         }
@@ -240,7 +244,7 @@ impl<'a, E: Environment> Execution<'a, E> {
         self.view.delete(&pair);
         response.deleted += 1;
         let pair = if request.prev_kv { pair } else { KeyValue { value: Bytes::new(), ..pair } };
-        self.hold(size(&pair))?;
+        self.hold(write_size(&pair) + size(&pair))?;
         response.prev_kvs.extend(request.prev_kv.then_some(pair));
         Ok(())
     }

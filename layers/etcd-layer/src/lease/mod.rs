@@ -22,11 +22,19 @@ use crate::revision::revision;
 use crate::{Error, Layer, Result, keys};
 
 /// Maximum number of keys of a lease.
-pub(crate) const ATTACHMENTS_MAX: u64 = 10_000;
+const ATTACHMENTS_MAX: usize = 10_000;
+
+/// A lease with long keys has fewer of them: a key joins only while this many bytes would hold all, if they were as long.
+const ATTACHED_BYTES_MAX: usize = 2 << 20;
 
 /// The shortest and the longest TTL in seconds, as in etcd by default.
 const TTL_MIN: i64 = 2;
 const TTL_MAX: i64 = 9_000_000_000;
+
+/// Returns the number of keys at which a lease has no room for this one.
+pub(crate) fn attachments_max(key: &[u8]) -> u64 {
+    ATTACHMENTS_MAX.min(ATTACHED_BYTES_MAX / key.len().max(1)) as u64
+}
 
 impl<E: Environment> Layer<E> {
     /// Creates a lease.
@@ -53,9 +61,10 @@ impl<E: Environment> Layer<E> {
                 .put(keys::renewal(id), ttl.to_string());
             let executed = self.client.atomic(grant).await?;
             if executed.failed.is_none() {
+                let renewal = self.lease_keep_alive(LeaseKeepAliveRequest { id });
                 let ttl = match self.left(ttl, start) {
                     Some(ttl) => ttl,
-                    None => self.renew_granted(id).await?,
+                    None => renewal.await.map_err(Error::after_a_write)?.ttl,
                 };
                 let header = Some(self.header(executed.version)?);
                 return Ok(LeaseGrantResponse { header, id, ttl, error: String::new() });
@@ -64,12 +73,6 @@ impl<E: Environment> Layer<E> {
                 return Err(Error::LeaseExists);
             }
         }
-    }
-
-    /// Renews a lease whose grant has taken its whole TTL, and returns the TTL. The lease exists even after an error.
-    async fn renew_granted(&self, id: i64) -> Result<i64> {
-        let renewed = self.lease_keep_alive(LeaseKeepAliveRequest { id }).await;
-        Ok(renewed.map_err(Error::with_unknown_outcome)?.ttl)
     }
 
     /// Renews a lease. The TTL of the response is zero if the lease is gone.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use proto::etcdserverpb::{LeaseRevokeRequest, LeaseRevokeResponse};
 use tinykv_client::{Atomic, Environment, Options, Snapshot, Timestamp, Transaction};
+use tokio::sync::OnceCell;
 
 use crate::{Error, Layer, Result, keys};
 
@@ -12,6 +13,9 @@ pub(crate) const CLOSED: &str = "0";
 
 /// The number of records that a revoke reads at a time.
 const READS_MAX: usize = 32;
+
+/// A lease with more keys is large. Its revoke may take tens of MiB, so a layer runs only one such revoke at a time.
+const SMALL_LEASE_MAX: u64 = 16;
 
 impl<E: Environment> Layer<E> {
     /// Deletes a lease with its keys.
@@ -47,29 +51,38 @@ impl<E: Environment> Layer<E> {
     ///
     /// No key can join the lease any more, and one that leaves it is a write conflict. So this needs no validation.
     pub(crate) async fn finish_revoke(&self, lease: i64) -> Result<Option<Timestamp>> {
+        let large_revoke = &OnceCell::new();
         let finish = async move |txn: &mut Transaction<E>| -> Result<()> {
             if txn.get(keys::renewal(lease)).await?.is_none_or(|ttl| ttl != CLOSED) {
                 return Ok(());
             }
-            let mut attachments = txn.scan(keys::attachments(lease)).await?.into_iter();
-            let snapshot = self.client.snapshot(txn.version());
-            let mut reads = FuturesUnordered::new();
-            loop {
-                for (attachment, _) in attachments.by_ref().take(READS_MAX - reads.len()) {
-                    reads.push(leased_record(
-                        &snapshot,
-                        keys::key_of_attachment(&attachment),
-                        lease,
-                    ));
-                    txn.delete(attachment)?;
+            if txn.count(keys::attachments(lease)).await? > SMALL_LEASE_MAX {
+                large_revoke.get_or_init(|| self.large_revoke.lock()).await;
+                // Another request may have finished the revoke meanwhile.
+                let renewal = self.client.get(keys::renewal(lease)).await?;
+                if renewal.is_none_or(|it| it.value != CLOSED) {
+                    return Ok(());
                 }
-                let Some(record) = reads.try_next().await? else { break };
-                record.map_or(Ok(()), |stored| txn.delete(stored))?;
             }
+            self.delete_keys(txn, lease).await?;
             Ok(txn.delete(keys::renewal(lease))?)
         };
         let finished = Box::pin(self.client.transact_committed(Options::default(), finish)).await;
         Ok(finished?.1.at())
+    }
+
+    async fn delete_keys(&self, txn: &mut Transaction<E>, lease: i64) -> Result<()> {
+        let mut attachments = txn.scan(keys::attachments(lease)).await?.into_iter();
+        let snapshot = self.client.snapshot(txn.version());
+        let mut reads = FuturesUnordered::new();
+        loop {
+            for (attachment, _) in attachments.by_ref().take(READS_MAX - reads.len()) {
+                reads.push(leased_record(&snapshot, keys::key_of_attachment(&attachment), lease));
+                txn.delete(attachment)?;
+            }
+            let Some(record) = reads.try_next().await? else { return Ok(()) };
+            record.map_or(Ok(()), |stored| txn.delete(stored))?;
+        }
     }
 }
 

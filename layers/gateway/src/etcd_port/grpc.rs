@@ -287,7 +287,8 @@ impl Lease for Service {
 impl Lock for Service {
     async fn lock(&self, request: Request<lock::LockRequest>) -> Reply<lock::LockResponse> {
         let token = Credential::read(request.metadata().as_ref());
-        self.await_turn("Lock", token, layer(&request).lock(request.into_inner())).await
+        let layer = layer(&request).holding(permit(&request));
+        self.await_turn("Lock", token, layer.lock(request.into_inner())).await
     }
 
     async fn unlock(&self, request: Request<lock::UnlockRequest>) -> Reply<lock::UnlockResponse> {
@@ -305,7 +306,7 @@ impl Election for Service {
     ) -> Reply<election::CampaignResponse> {
         // The permit of a stream is no longer charged for its request, but the value stays until it is written.
         let memory = permit(&request).for_memory();
-        let layer = layer(&request);
+        let layer = layer(&request).holding(permit(&request));
         let token = Credential::read(request.metadata().as_ref());
         let mut request = request.into_inner();
         if !memory.acquire_bytes(request.value.len()) {

@@ -27,7 +27,7 @@ use tower::ServiceExt as _;
 
 use super::applications::Applications;
 use super::rpcs::{AUTHENTICATE, KEEP_ALIVE, SERVED, rejection};
-use super::status::of_error;
+use super::status::{of_error, too_much};
 use crate::data::caller::Caller;
 use crate::data::request::{ActiveRequest, keep};
 
@@ -37,8 +37,11 @@ const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Maximum size of a body that is exempt from the quota of its application.
 const EXEMPT_BYTES_MAX: usize = 8 << 10;
 
-/// Maximum number of values in a body, each of which takes hundreds of bytes when it is parsed. The largest Txn fits.
+/// Maximum number of values in a body. The largest Txn fits.
 const VALUES_MAX: usize = 64 << 10;
+
+/// The memory of a value while its body is parsed.
+const VALUE_BYTES: usize = 512;
 
 /// A response is in memory as received, as decoded, and as text.
 const COPIES: usize = 3;
@@ -87,14 +90,14 @@ pub(super) fn with_old_paths(routes: Router) -> Router {
 }
 
 async fn handle(State(rpc): State<Rpc>, mut head: Parts, body: Body) -> Response {
-    let mut caller = rpc.applications.identify(&mut head.extensions);
+    let mut caller = rpc.applications.identify(rpc.path, &mut head.extensions);
     let mut bytes_max = BODY_BYTES_MAX;
     if [KEEP_ALIVE, AUTHENTICATE].contains(&rpc.path) {
         bytes_max = EXEMPT_BYTES_MAX;
         head.extensions.insert(caller.exempt());
     }
     let requests = match ActiveRequest::receive(&caller, body, bytes_max).await {
-        Ok((_, body)) => rpc.parse(&body),
+        Ok((request, body)) => rpc.parse(&request, &body),
         Err(problem) => return problem.into_response(),
     };
     let body = async { rpc.respond(requests?, head, caller).await };
@@ -106,11 +109,13 @@ async fn handle(State(rpc): State<Rpc>, mut head: Parts, body: Body) -> Response
 
 impl Rpc {
     /// Returns the messages of a body. An empty one stands for an empty message.
-    fn parse(&self, body: &[u8]) -> Result<Vec<u8>, Status> {
+    fn parse(&self, request: &ActiveRequest, body: &[u8]) -> Result<Vec<u8>, Status> {
         let invalid = |error: serde_json::Error| Status::invalid_argument(error.to_string());
-        if body.iter().filter(|byte| matches!(byte, b'{' | b',')).count() > VALUES_MAX {
+        let values = body.iter().filter(|byte| matches!(byte, b'{' | b',')).count();
+        if values > VALUES_MAX {
             return Err(of_error(Error::TooManyOperations));
         }
+        request.count(values * VALUE_BYTES).map_err(|_| too_much())?;
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
         let max = if self.method.is_client_streaming() { MESSAGES_MAX } else { 1 };

@@ -52,6 +52,10 @@ const VERSION: &str = "3.6.0";
 const TRANSPORT: Transport =
     Transport { streams: 4096, stream_window: 128 << 10, small_frames: 16 << 10 };
 
+/// The approximate memory of a small request in progress, and of an idle stream or watcher. No other limit counts it.
+const REQUEST_BYTES: usize = 32 << 10;
+const STREAM_BYTES: usize = 16 << 10;
+
 /// How long the requests in progress may take after a signal. Watches and keep-alives do not end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -74,13 +78,18 @@ pub async fn serve_etcd(
     let address = listener.local_addr()?;
     let Etcd { requests, streams, .. } = config.etcd;
     let bytes = config.limits.bytes.as_usize();
-    let limiter = Limiter::with_streams(requests as usize, bytes, streams as usize);
+    let limit = |setting: u32, each| if setting == 0 { bytes / each } else { setting as usize };
+    let limiter =
+        Limiter::with_streams(limit(requests, REQUEST_BYTES), bytes, limit(streams, STREAM_BYTES));
     let urls = advertised_urls(config, address, security);
     let member =
         Member { cluster_id: client.scheduler().cluster_id(), member_id: member_id(&urls[0]) };
     let layer = Layer::new(client.clone(), member);
-    let applications =
-        Applications { layer: layer.clone(), callers: Callers::new(Arc::clone(&limiter), client) };
+    let applications = Applications {
+        layer: layer.clone(),
+        for_keep_alives: client.fork(),
+        callers: Callers::new(Arc::clone(&limiter), client),
+    };
     while has_outdated_peer(&layer).await {
         warn!(logger, "not serving etcd's API yet"; "reason" => OUTDATED_PEER);
         if timeout(PEER_CHECK, stopping.asked()).await.is_ok() {
@@ -102,9 +111,10 @@ pub async fn serve_etcd(
         .layer(peer_layer())
         .layer(security::Guard::new(security, logger.clone()).with_classes(rpcs::class))
         .layer(MapRequestLayer::new(move |mut request: Request<Watched<Body>>| {
-            let mut caller = applications.identify(request.extensions_mut());
+            let uri = request.uri().clone();
+            let mut caller = applications.identify(uri.path(), request.extensions_mut());
             // All clients that have not signed in yet would otherwise share one quota.
-            if request.uri().path() == rpcs::AUTHENTICATE {
+            if uri.path() == rpcs::AUTHENTICATE {
                 request.extensions_mut().insert(caller.exempt());
             }
             request

@@ -1,6 +1,7 @@
 package applications
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -10,9 +11,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -108,7 +111,8 @@ func TestMemoryOfManyReceivers(t *testing.T) {
 func TestMemoryOfBursts(t *testing.T) {
 	t.Parallel()
 	const keys = 40
-	key := func(i int) string { return fmt.Sprint("key/", i%keys) }
+	// The first one is the key of the lease 1 in the lock "key".
+	key := func(i int) string { return fmt.Sprint("key/", 1+i%keys) }
 	commit := func(client *clientv3.Client, compare []clientv3.Cmp, operations ...clientv3.Op) error {
 		_, err := client.Txn(t.Context()).If(compare...).Then(operations...).Commit()
 		return err
@@ -141,11 +145,21 @@ func TestMemoryOfBursts(t *testing.T) {
 			return err
 		}},
 		"watchers of long keys": {100, func(t *testing.T, client *clientv3.Client, i int) error {
-			stream := watch(t, client, "any")
-			for j := range 20 {
-				if _, err := addWatcher(stream, fmt.Sprintf("%d/%07000d", i, j)); err != nil {
-					return err
-				}
+			stream, err := pb.NewWatchClient(client.ActiveConnection()).Watch(t.Context())
+			for j := 0; err == nil && j < 20; j++ {
+				_, err = addWatcher(stream, fmt.Sprintf("%d/%07000d", i, j))
+			}
+			return err
+		}},
+		"candidates with an old value": {cluster.Size(600, 20), func(t *testing.T, client *clientv3.Client, _ int) error {
+			_, err := v3lockpb.NewLockClient(client.ActiveConnection()).Lock(patient(t), &v3lockpb.LockRequest{Name: []byte("key"), Lease: 1})
+			return err
+		}},
+		"candidates that give up": {500, func(t *testing.T, client *clientv3.Client, i int) error {
+			for j := range cluster.Size(100, 30) {
+				ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
+				_, _ = v3lockpb.NewLockClient(client.ActiveConnection()).Lock(ctx, &v3lockpb.LockRequest{Name: fmt.Append(nil, i, "-", j), Lease: 1})
+				cancel()
 			}
 			return nil
 		}},
@@ -184,6 +198,42 @@ func TestMemoryOfBursts(t *testing.T) {
 	}
 }
 
+func TestMemoryOfManyWrites(t *testing.T) {
+	t.Parallel()
+	// It takes minutes to fill a lease with short keys.
+	for _, length := range []int{8000, 8}[:cluster.Size(2, 1)] {
+		t.Run(fmt.Sprint("keys of ", length, " bytes"), func(t *testing.T) {
+			client := cluster.Connect(t, startMeasured(t))
+			var leases []clientv3.LeaseID
+			for number := range cluster.Size(8, 2) {
+				leases = append(leases, grant(t, client))
+				var err error
+				for first := 0; err == nil; first += 125 {
+					var puts []clientv3.Op
+					for i := range 125 {
+						puts = append(puts, clientv3.OpPut(fmt.Sprintf("%d/%0*d", number, length-2, first+i), "", clientv3.WithLease(leases[number])))
+					}
+					_, err = client.Txn(patient(t)).Then(puts...).Commit()
+				}
+				rejects(t, err, "grant another lease")
+			}
+			var requests sync.WaitGroup
+			for range 4 {
+				for _, lease := range leases {
+					// The gateway may reject these, but no lease may survive.
+					requests.Go(func() { _, _ = client.Revoke(patient(t), lease) })
+				}
+				requests.Go(func() { _, _ = client.Delete(patient(t), "0", clientv3.WithPrefix()) })
+			}
+			requests.Wait()
+			cluster.WaitUntil(t, "all keys are gone", func() bool {
+				left, err := client.Get(patient(t), "", clientv3.WithPrefix(), clientv3.WithCountOnly())
+				return err == nil && left.Count == 0
+			})
+		})
+	}
+}
+
 // takeAllWatchers fills one new connection after the other with watchers, until a connection does not even get a stream.
 func takeAllWatchers(t *testing.T, config clientv3.Config, endpoint string) {
 	for taken := 0; taken <= streams; {
@@ -213,6 +263,29 @@ func TestKeepAlivesGetThroughWithoutTLS(t *testing.T) {
 		t.Error(err)
 	}
 	web{url: endpoint}.find(t, fmt.Sprintf(`POST /v3/lease/keepalive {"ID": "%d"}`, lease), `"TTL":"([1-9]\d*)"`)
+}
+
+func TestKeepAlivesDoNotQueueBehindLargeReads(t *testing.T) {
+	t.Parallel()
+	const reads = 400
+	endpoint := cluster.Start(t, cluster.Options{}).Endpoints[0]
+	reader, holder := cluster.Connect(t, endpoint), cluster.Connect(t, endpoint)
+	put(t, reader, "key", large)
+	lease := grant(t, holder)
+	var requests sync.WaitGroup
+	var done atomic.Int32
+	for range reads {
+		requests.Go(func() {
+			_, _ = reader.Get(patient(t), "key", clientv3.WithKeysOnly())
+			done.Add(1)
+		})
+	}
+	defer requests.Wait()
+	cluster.WaitUntil(t, "the reads are under way", func() bool { return done.Load() > 0 })
+	_, err := holder.KeepAliveOnce(patient(t), lease)
+	if cluster.Must(t, err); done.Load() > reads*3/4 {
+		t.Errorf("the keep-alive has waited for %d reads", done.Load())
+	}
 }
 
 func TestAnIdentityCannotTakeAllWatchers(t *testing.T) {
