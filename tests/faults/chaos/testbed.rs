@@ -214,7 +214,7 @@ impl Testbed {
     pub(crate) fn count_blind_writes(&mut self) {
         for index in 0..STORES {
             let metrics = self.page(index, "/metrics").unwrap();
-            let count = number_after(&metrics, "\ntinykv_blind_writes_total ").unwrap();
+            let count = number_after(&metrics, "tinykv_blind_writes_total ").unwrap();
             self.peak_blind_writes = self.peak_blind_writes.max(count);
         }
     }
