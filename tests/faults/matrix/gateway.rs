@@ -14,7 +14,7 @@ use proto::etcdserverpb::{
 use rpc::dial::Connection;
 use tinykv_client::Client;
 use tokio::time::timeout;
-use tonic::{Code, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use crate::network::Rule;
 use crate::site::{GATEWAY, Outcome, Site, until};
@@ -43,9 +43,14 @@ pub(crate) async fn run(site: &Site, client: &Client, rule: Rule) -> String {
     let second = put().await;
     let during = next_revision(&mut responses).await;
     assert!(during == Ok(second) || during == Err(Code::Unavailable), "{during:?}");
-    until("a read succeeds or fails at once", async || timeout(PROMPT, read()).await?).await;
+    let read_promptly = async || match timeout(PROMPT, read()).await?? {
+        Err(status) if status.code() != Code::Unavailable => Err(status.into()),
+        Ok(()) | Err(_) => Ok(()),
+    };
+    until("a read succeeds or fails at once", read_promptly).await;
 
     *site.network.router.rule.lock() = None;
+    until("the gateway has noticed the repair", async || Ok(read().await??)).await;
     let mut resumed = until("the watcher resumes", async || watch(first + 1).await).await;
     assert_eq!(next_revision(&mut resumed).await, Ok(second));
     format!("the watch {}", if during.is_ok() { "continues" } else { "ends" })
@@ -56,13 +61,9 @@ async fn connect() -> Outcome<Connection> {
     Ok(rpc::dial::connect(&url, MARGIN, MARGIN, &security::Security::default()).await?)
 }
 
-/// Succeeds also if the gateway sends its client elsewhere.
-async fn read() -> Outcome<()> {
+async fn read() -> Outcome<Result<(), Status>> {
     let request = RangeRequest { key: KEY.into(), ..RangeRequest::default() };
-    match KvClient::new(connect().await?).range(request).await {
-        Err(status) if status.code() != Code::Unavailable => Err(status.into()),
-        Ok(_) | Err(_) => Ok(()),
-    }
+    Ok(KvClient::new(connect().await?).range(request).await.map(drop))
 }
 
 async fn watch(start_revision: i64) -> Outcome<Streaming<WatchResponse>> {
