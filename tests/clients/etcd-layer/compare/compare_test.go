@@ -99,6 +99,9 @@ func visit(message any, each func(revision *int64, isExact bool)) {
 		}
 	case *mvccpb.Event:
 		pairs(m.Kv, m.PrevKv)
+	case *pb.LeaseGrantResponse:
+		// We subtract the whole seconds that the grant has taken, so compare the minutes.
+		m.TTL = (m.TTL + 59) / 60
 	case *pb.LeaseTimeToLiveResponse:
 		m.TTL = min(m.TTL, 1)
 		slices.SortFunc(m.Keys, bytes.Compare)
