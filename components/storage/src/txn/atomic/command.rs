@@ -12,9 +12,7 @@ use util::metrics::Counter;
 
 use super::bounds::{Bound, Bounds};
 use super::{Atomic, Evaluated, Verdict};
-use crate::error::{
-    Error, KeyError, Locked, PessimisticallyLocked, RegionError, Result, Retryable,
-};
+use crate::error::{Error, KeyError, Locked, PessimisticallyLocked, Result, Retryable};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{MvccReader, Write, WriteKind, encode_key, encode_user_key};
 use crate::pipeline::{Command, Decision, Latched, Outcome, ReadPhase, View, Writer, YieldNow};
@@ -49,10 +47,12 @@ impl Command for Group {
 pub(super) struct Loaded {
     state: State,
     /// For each member, what it must commit after, or why it is not evaluated.
-    floors: Vec<std::result::Result<Floor, Verdict>>,
+    floors: Vec<Loading>,
     /// The number of seeks that a [bound](super::bounds) would have saved.
     seeks: usize,
 }
+
+type Loading = std::result::Result<Floor, Verdict>;
 
 /// The timestamps after which an operation must commit.
 #[derive(Clone, Copy)]
@@ -79,21 +79,10 @@ impl ReadPhase for Group {
         };
         let mut floors = Vec::new();
         for atomic in &self.members {
-            floors.push(match loader.load(atomic).await {
-                Ok(floor) => Ok(floor),
-                // All members share the memory of the leader's response.
-                Err(error) if lacks_memory(&error) && !floors.is_empty() => Err(Verdict::Retry),
-                Err(error) => Err(Verdict::Ended(Err(error))),
-            });
+            floors.push(loader.load(atomic, floors.is_empty()).await);
         }
         Ok(Loaded { state: loader.state, floors, seeks: loader.seeks })
     }
-}
-
-fn lacks_memory(error: &Error) -> bool {
-    let is_busy =
-        matches!(error, Error::Region(region) if matches!(**region, RegionError::Busy(_)));
-    is_busy || matches!(error, Error::TooLarge { .. })
 }
 
 /// Checks the keys of a group, and reads their values.
@@ -112,7 +101,7 @@ struct Loader<'a> {
 
 impl Loader<'_> {
     /// Checks the keys of an operation, and loads those that it reads.
-    async fn load(&mut self, atomic: &Atomic) -> Result<Floor> {
+    async fn load(&mut self, atomic: &Atomic, is_leader: bool) -> Loading {
         let read_keys: BTreeSet<_> = atomic.operation.read_keys().collect();
         let bound = self.bound.filter(|bound| atomic.id > bound.missed).map(|bound| bound.newest);
         let mut floor = Floor { exact: atomic.id, bound: None };
@@ -135,7 +124,9 @@ impl Loader<'_> {
             self.check_lock(key, |kind| kind != WriteKind::Lock)?;
             floor.exact = floor.exact.max(self.newest_ts(key)?);
             if let Some((value, version)) = self.reader.versioned(key, Timestamp::MAX)? {
-                self.size.add(key, &value)?;
+                // All members share the memory of the leader's response.
+                let verdict = |error| if is_leader { Verdict::from(error) } else { Verdict::Retry };
+                self.size.add(key, &value).map_err(verdict)?;
                 let found = Versioned { key: key.clone(), value, version: version.get() };
                 self.state.insert(key.clone(), found);
             }
@@ -217,50 +208,61 @@ impl Decision<Group> for Loaded {
         let Loaded { state, floors, seeks } = self;
         let term_epoch = writer.reader.term_epoch();
         group.bounds.on_seeks(group.region, term_epoch, seeks);
-        let members: Vec<_> = group.members.iter().zip(floors).collect();
-        let loaded = members.iter().filter(|(_, floor)| floor.is_ok());
-        let loaded: Vec<&Atomic> = loaded.map(|(atomic, _)| &***atomic).collect();
-        let mut timestamps = fetch_timestamps(&loaded, writer).await.into_iter();
+        let members: Vec<_> = group.members.iter().map(Arc::as_ref).zip(floors).collect();
+        let timestamps = fetch_timestamps(&members, writer).await;
         let short_value_bytes = writer.limits.short_value_bytes;
         let mut commits = Commits { state, short_value_bytes, writes: WriteBatch::new() };
-        let verdict = |(atomic, floor): (&Arc<Atomic>, std::result::Result<Floor, _>)| {
-            let floor = match floor {
-                Ok(floor) => floor,
-                Err(verdict) => return verdict,
-            };
-            if atomic.operation.writes.is_empty() {
-                return Verdict::Ended(commits.evaluate(atomic, Timestamp::ZERO, Timestamp::ZERO));
-            }
-            let commit_ts = timestamps.next().unwrap_or_default();
-            let next_id = timestamps.next().unwrap_or_default();
-            if commit_ts <= floor.exact {
-                util::mark!("an atomic operation is declined");
-                return Verdict::Ended(Ok(Evaluated::Declined));
-            }
-            if let Some(bound) = floor.bound {
-                if commit_ts <= bound {
-                    // Its id is before the bound, too. So the next attempt seeks.
-                    util::mark!("a blind write runs again with its seek");
-                    group.bounds.on_miss(group.region, term_epoch, bound);
-                    return Verdict::Retry;
+        let verdict =
+            |((atomic, floor), timestamps): ((&Atomic, Loading), Option<[Timestamp; 2]>)| {
+                let floor = match floor {
+                    Ok(floor) => floor,
+                    Err(verdict) => return verdict,
+                };
+                let Some([commit_ts, next_id]) = timestamps else {
+                    return Verdict::Ended(commits.evaluate(
+                        atomic,
+                        Timestamp::ZERO,
+                        Timestamp::ZERO,
+                    ));
+                };
+                if commit_ts <= floor.exact {
+                    util::mark!("an atomic operation is declined");
+                    return Verdict::Ended(Ok(Evaluated::Declined));
                 }
-                group.bounds.skipped.get().map(Counter::inc);
-            }
-            Verdict::Ended(commits.evaluate(atomic, commit_ts, next_id))
-        };
-        let response = members.into_iter().map(verdict).collect();
+                if let Some(bound) = floor.bound {
+                    if commit_ts <= bound {
+                        // Its id is before the bound, too. So the next attempt seeks.
+                        util::mark!("a blind write runs again with its seek");
+                        group.bounds.on_miss(group.region, term_epoch, bound);
+                        return Verdict::Retry;
+                    }
+                    group.bounds.skipped.get().map(Counter::inc);
+                }
+                Verdict::Ended(commits.evaluate(atomic, commit_ts, next_id))
+            };
+        let response = members.into_iter().zip(timestamps).map(verdict).collect();
         Ok(Outcome { writes: commits.writes, response })
     }
 }
 
-/// Returns two ascending timestamps for each operation with writes, or none if the scheduler does not respond.
-async fn fetch_timestamps(members: &[&Atomic], writer: &Writer<'_>) -> Vec<Timestamp> {
-    let writers = members.iter().filter(|atomic| !atomic.operation.writes.is_empty());
-    let Some(oldest_id) = writers.clone().map(|atomic| atomic.id).min() else { return Vec::new() };
-    let written: BTreeSet<_> = writers.clone().flat_map(|it| it.operation.written_keys()).collect();
-    let count = 2 * writers.count();
-    let fetched = writer.commit_timestamps(oldest_id, count, |key| written.contains(key));
-    fetched.await.unwrap_or_default()
+/// Returns a commit timestamp and a next id for each member that may write. They ascend, or are zero if the scheduler does not
+/// respond.
+async fn fetch_timestamps(
+    members: &[(&Atomic, Loading)],
+    writer: &Writer<'_>,
+) -> Vec<Option<[Timestamp; 2]>> {
+    let may_write =
+        |(atomic, floor): &(&Atomic, Loading)| floor.is_ok() && !atomic.operation.writes.is_empty();
+    let writers: Vec<_> = members.iter().filter(|it| may_write(it)).map(|(it, _)| *it).collect();
+    let Some(oldest_id) = writers.iter().map(|atomic| atomic.id).min() else {
+        return vec![None; members.len()];
+    };
+    let written: BTreeSet<_> = writers.iter().flat_map(|it| it.operation.written_keys()).collect();
+    let fetched =
+        writer.commit_timestamps(oldest_id, 2 * writers.len(), |key| written.contains(key));
+    let mut fetched = fetched.await.unwrap_or_default().into_iter();
+    let mut next = || fetched.next().unwrap_or_default();
+    members.iter().map(|member| may_write(member).then(|| [next(), next()])).collect()
 }
 
 /// The commits of a group so far.

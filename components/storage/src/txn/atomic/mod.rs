@@ -29,7 +29,7 @@ use self::groups::Member;
 use super::pessimistic::blocking_lock;
 use super::pessimistic::waits::LockWaits;
 use crate::budget::RequestContext;
-use crate::error::{RegionError, Result};
+use crate::error::{Error, RegionError, Result};
 use crate::pipeline::Pipeline;
 
 /// How long an operation waits for locks. Only its client can detect that the holder of a lock has died.
@@ -65,9 +65,15 @@ enum Verdict {
     Retry,
 }
 
+impl From<Error> for Verdict {
+    fn from(error: Error) -> Self {
+        Verdict::Ended(Err(error))
+    }
+}
+
 impl Abandoned for Verdict {
     fn abandoned() -> Self {
-        Verdict::Ended(Err(RegionError::StaleCommand.into()))
+        Error::from(RegionError::StaleCommand).into()
     }
 }
 
