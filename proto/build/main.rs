@@ -11,6 +11,8 @@ use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
 mod lists;
+#[cfg(feature = "grpc")]
+mod services;
 
 /// The directories with .proto files.
 const DIRECTORIES: [&str; 5] = ["tinykv", "tikv", "tipb", "etcd", "tinykvext"];
@@ -40,12 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         compiler.boxed(field);
     }
     #[cfg(feature = "grpc")]
-    compiler.service_generator(
-        tonic_prost_build::configure()
-            .build_transport(false)
-            .codec_path("crate::codec::MessageCodec")
-            .service_generator(),
-    );
+    compiler.service_generator(Box::new(services::Generator::default()));
     compiler.compile_fds(descriptors)?;
     Ok(())
 }

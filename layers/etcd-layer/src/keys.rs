@@ -180,9 +180,9 @@ pub(crate) fn decode(stored: &Bytes, mut record: Bytes, at: Timestamp) -> Result
     Ok(KeyValue { key, create_revision, mod_revision, version, value: record, lease })
 }
 
-/// Returns a copy of a pair that was read. A slice would keep the whole response of a store in memory.
+/// Returns the pair of a record that was read.
 pub(crate) fn decode_entry(entry: &Entry) -> Result<KeyValue> {
-    decode(&Bytes::copy_from_slice(&entry.key), Bytes::copy_from_slice(&entry.value), entry.version)
+    decode(&entry.key, entry.value.clone(), entry.version)
 }
 
 /// Parses the value of a renewal or the floor.

@@ -228,8 +228,7 @@ impl Position {
     pub(crate) fn resume_after(&mut self, last: &Bytes) {
         self.is_done = false;
         if self.is_reverse {
-            // A slice would keep the last page in memory while the next one is read.
-            self.end = Bytes::copy_from_slice(last);
+            self.end = last.clone();
         } else {
             self.start = after(last);
         }

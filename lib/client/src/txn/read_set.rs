@@ -37,7 +37,6 @@ impl ReadSet {
         if self.has_overflowed || !is_before_end(start, end) {
             return;
         }
-        // Copies, because the key of a row keeps its whole response in memory.
         let mut start = Bytes::copy_from_slice(start);
         let mut end = Bytes::copy_from_slice(end);
         if let Some((before, its_end)) = self.ends.range(..=start.clone()).next_back()

@@ -71,9 +71,7 @@ pub(super) async fn add_previous<E: Environment>(
 
 async fn read<E: Environment>(snapshot: &Snapshot<E>, key: Bytes) -> Result<Option<Entry>> {
     let found = retry(&snapshot.requests, || snapshot.get_versioned(key.clone())).await;
-    // A slice would keep the whole response in memory.
-    let copy = |entry: Entry| Entry { value: Bytes::copy_from_slice(&entry.value), ..entry };
-    Ok(found.map_err(below_safe_point)?.map(copy))
+    found.map_err(below_safe_point)
 }
 
 fn size(entry: &Entry) -> usize {

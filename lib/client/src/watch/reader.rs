@@ -187,7 +187,7 @@ impl<E: Environment> Reader<E> {
         let (request, values) =
             retry(requests, || read_values(requests, &self.window, &key, reads_ahead)).await?;
         for (change, value) in request.changes.iter().zip(values) {
-            self.window.set_value(change, &value);
+            self.window.set_value(change, value);
         }
         charge(&mut self.memory, &self.window)
     }

@@ -73,12 +73,11 @@ impl Window {
     pub(super) fn add(&mut self, changes: Vec<KeyChange>, complete_until: u64, bytes_max: usize) {
         self.until = self.until.min(complete_until);
         for change in changes.into_iter().filter(|change| change.commit_ts <= self.until) {
-            // Copies, because a slice would keep its whole response in memory.
-            let version = (change.commit_ts, Bytes::copy_from_slice(&change.key));
+            let version = (change.commit_ts, change.key.clone());
             if change.is_deferred {
                 self.deferred.insert(version.clone());
             }
-            let value = into_pair(change).1.as_deref().map(Bytes::copy_from_slice);
+            let value = into_pair(change).1;
             self.bytes += size((&version, &value));
             self.changes.insert(version, value);
         }
@@ -118,11 +117,11 @@ impl Window {
     }
 
     /// Completes a deferred change.
-    pub(super) fn set_value(&mut self, change: &KeyChange, value: &[u8]) {
+    pub(super) fn set_value(&mut self, change: &KeyChange, value: Bytes) {
         let version = (change.commit_ts, change.key.clone());
         self.deferred.remove(&version);
         self.bytes += value.len();
-        self.changes.insert(version, Some(Bytes::copy_from_slice(value)));
+        self.changes.insert(version, Some(value));
     }
 
     /// Removes the oldest transaction if it has all its values. It takes its share of `memory`.
