@@ -18,7 +18,8 @@ impl<E: Environment> View<E> {
         let span = Span::new(&compare.key, &compare.range_end);
         self.depend_on(span.range.clone());
         if span.is_single {
-            let pair = self.get(&span.range.start).await?;
+            let pair =
+                self.get(&span.range.start, compare.target() == CompareTarget::Value).await?;
             return Ok(pair.map_or_else(|| holds_without_keys(compare), |it| holds(compare, &it)));
         }
         let mut entries = self.scan(&span).into_stream();

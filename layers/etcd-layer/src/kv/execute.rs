@@ -143,7 +143,8 @@ impl<'a, E: Environment> Execution<'a, E> {
     }
 
     async fn put(&mut self, request: &PutRequest) -> Result<PutResponse> {
-        let previous = self.view.get(&keys::record(&request.key)).await?;
+        let needs_value = request.prev_kv || request.ignore_value;
+        let previous = self.view.get(&keys::record(&request.key), needs_value).await?;
         let exists = previous.is_some();
         let old_lease = previous.as_ref().map_or(0, |old| old.lease);
         let pair = self.successor(request, previous.clone().unwrap_or_default());
@@ -213,7 +214,7 @@ impl<'a, E: Environment> Execution<'a, E> {
         self.view.depend_on(span.range.clone());
         let mut response = DeleteRangeResponse::default();
         if span.is_single {
-            if let Some(pair) = self.view.get(&span.range.start).await? {
+            if let Some(pair) = self.view.get(&span.range.start, request.prev_kv).await? {
                 self.delete(pair, request, &mut response)?;
             }
             return Ok(response);

@@ -28,7 +28,8 @@ impl<E: Environment> View<E> {
         let span = Span::new(&request.key, &request.range_end);
         let mut selection = Selection::new(request, hold);
         if span.is_single {
-            self.get(&span.range.start).await?.map_or(Ok(()), |pair| selection.add(pair))?;
+            let pair = self.get(&span.range.start, !request.keys_only).await?;
+            pair.map_or(Ok(()), |pair| selection.add(pair))?;
         } else if selection.is_in_key_order() && self.written.range(span.bounds()).next().is_none()
         {
             Box::pin(self.select_first(&span, counts, &mut selection)).await?;

@@ -8,10 +8,6 @@ use tinykv_client::{Entry, Environment, KeyRange, Scan, Snapshot, Transaction};
 
 use crate::Result;
 use crate::keys::{self, Span};
-use crate::memory::size;
-
-/// A larger record is not cached, because nothing counts the memory of the cache.
-const CACHED_BYTES_MAX: usize = 8 << 10;
 
 /// See the [module](self).
 pub(super) struct View<E> {
@@ -21,7 +17,8 @@ pub(super) struct View<E> {
     /// The attachments to write, or with `false` to delete.
     attachments: BTreeMap<Bytes, bool>,
     dependencies: Vec<KeyRange>,
-    /// The last record that was read from the snapshot. Most Txns compare the key that they write.
+    /// The last record that was read from the snapshot, because most Txns compare the key that they write. It lacks its
+    /// value, whose memory nobody would count.
     last_read: Option<(Bytes, Option<KeyValue>)>,
 }
 
@@ -36,17 +33,21 @@ impl<E: Environment> View<E> {
         }
     }
 
-    /// Returns the pair of a record.
-    pub(super) async fn get(&mut self, stored: &Bytes) -> Result<Option<KeyValue>> {
+    /// Returns the pair of a record. It may lack its value, unless the caller `needs_value`.
+    pub(super) async fn get(
+        &mut self,
+        stored: &Bytes,
+        needs_value: bool,
+    ) -> Result<Option<KeyValue>> {
         let last = self.last_read.as_ref().filter(|(key, _)| key == stored).map(|(_, pair)| pair);
+        let last = last.filter(|pair| pair.is_none() || !needs_value);
         if let Some(known) = self.written.get(stored).or(last) {
             return Ok(known.clone());
         }
         let entry = self.snapshot.get_versioned(stored.clone()).await?;
         let pair = entry.as_ref().map(keys::decode_entry).transpose()?;
-        if pair.as_ref().map_or(0, size) <= CACHED_BYTES_MAX {
-            self.last_read = Some((stored.clone(), pair.clone()));
-        }
+        let without_value = pair.clone().map(|pair| KeyValue { value: Bytes::new(), ..pair });
+        self.last_read = Some((stored.clone(), without_value));
         Ok(pair)
     }
 
