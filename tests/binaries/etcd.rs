@@ -349,18 +349,94 @@ impl Wake for Wakeup {
     }
 }
 
+fn lock_of(lease: i64) -> LockRequest {
+    LockRequest { name: "mutex".into(), lease }
+}
+
+/// Starts a call, and returns it with the signal that its response is ready. The response is never received.
+fn unanswered_lock(layer: &Layer, lease: i64) -> (impl Future + use<'_>, Arc<Wakeup>) {
+    let wakeup = Arc::new(Wakeup::default());
+    let waker = Waker::from(Arc::clone(&wakeup));
+    let mut lock = Box::pin(layer.lock(lock_of(lease)));
+    assert!(lock.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+    (lock, wakeup)
+}
+
+/// Waits until this many calls have written the key of lease 2.
+async fn await_calls(layer: &Layer, calls: i64) {
+    let read =
+        || layer.range(RangeRequest { key: "mutex/2".into(), ..Default::default() }, UNLIMITED);
+    until("the write", async || read().await.unwrap().kvs.iter().any(|it| it.version == calls))
+        .await;
+}
+
+/// Returns a layer on which lease 1 holds the lock, and lease 2 exists.
+async fn with_holder(cluster: &Cluster) -> Layer {
+    let (layer, _) = connect(cluster).await;
+    grant_with_key(&layer, 1, 3600).await;
+    grant_with_key(&layer, 2, 3600).await;
+    layer.lock(lock_of(1)).await.unwrap();
+    layer
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_candidate_withdraws_if_its_victory_is_not_received() {
     let cluster = Cluster::start(1, &Settings::default());
     let (layer, _) = connect(&cluster).await;
     grant_with_key(&layer, 1, 3600).await;
-    let wakeup = Arc::new(Wakeup::default());
-    let waker = Waker::from(Arc::clone(&wakeup));
-    let mut lock = Box::pin(layer.lock(LockRequest { name: "mutex".into(), lease: 1 }));
-    assert!(lock.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-    wakeup.0.notified().await;
-    assert!(exists(&layer, "mutex/1").await);
-    drop(lock);
+    for holds_the_lock in [false, true] {
+        if holds_the_lock {
+            layer.lock(lock_of(1)).await.unwrap();
+        }
+        let (lock, wakeup) = unanswered_lock(&layer, 1);
+        wakeup.0.notified().await;
+        assert!(exists(&layer, "mutex/1").await);
+        drop(lock);
+        layer.await_withdrawals().await;
+        assert_eq!(exists(&layer, "mutex/1").await, holds_the_lock);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_repeated_call_withdraws_the_key_of_the_first_one() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let layer = with_holder(&cluster).await;
+    let first = unanswered_lock(&layer, 2);
+    await_calls(&layer, 1).await;
+    let repeated = unanswered_lock(&layer, 2);
+    await_calls(&layer, 2).await;
+    drop((first, repeated));
+    layer.await_withdrawals().await;
+    assert!(!exists(&layer, "mutex/2").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_late_call_cannot_withdraw_the_victory_of_an_earlier_one() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let layer = with_holder(&cluster).await;
+    let late = async {
+        await_calls(&layer, 1).await;
+        let late = unanswered_lock(&layer, 2);
+        await_calls(&layer, 2).await;
+        layer.lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
+        late
+    };
+    let (won, late) = tokio::join!(layer.lock(lock_of(2)), late);
+    won.unwrap();
+    drop(late);
+    layer.await_withdrawals().await;
+    assert!(exists(&layer, "mutex/2").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn calls_that_are_canceled_during_an_outage_leave_no_key() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (layer, client) = connect(&cluster).await;
+    grant_with_key(&layer, 1, 3600).await;
+    let outage = block(&client, record("mutex/1")).await;
+    let calls: Vec<_> = (0..16).map(|_| unanswered_lock(&layer, 1)).collect();
+    drop(calls);
+    drop(outage);
     layer.await_withdrawals().await;
     assert!(!exists(&layer, "mutex/1").await);
 }

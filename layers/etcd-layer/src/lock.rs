@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 use util_core::memory::MemoryQuota;
 
 use crate::keys::{self, Span};
+use crate::kv::{IsCanceled, NEVER};
 use crate::memory::{Budget, UNLIMITED};
 use crate::revision::{exact, timestamp};
 use crate::{Access, Error, Layer, REQUEST_BYTES_MAX, Result};
@@ -33,6 +34,15 @@ use crate::{Access, Error, Layer, REQUEST_BYTES_MAX, Result};
 const DEFAULT_TTL: i64 = 60;
 
 const WITHDRAWAL_RETRY: Duration = Duration::from_secs(1);
+
+/// One call of Lock or Campaign that has written its key. Calls with the same lease share that key.
+struct Candidate {
+    leader: LeaderKey,
+    /// The revision of that write.
+    written: i64,
+    /// Whether the key was in the lead before the call, in which case the client may know that.
+    has_led: bool,
+}
 
 impl<E: Environment> Layer<E> {
     /// Responds when the lease holds a lock.
@@ -57,8 +67,9 @@ impl<E: Environment> Layer<E> {
         // A task of its own, because it must learn the outcome of its put in order to withdraw.
         self.client.spawn(async move {
             let _running = running;
-            let (candidate, withdrawal) = match layer.enter(request).await {
-                Ok(entered) => entered,
+            let entered = layer.enter(request, &|| sender.is_closed()).await;
+            let candidate = match entered {
+                Ok(candidate) => candidate,
                 Err(error) => return drop(sender.send(Err(error))),
             };
             let result = tokio::select! {
@@ -67,15 +78,11 @@ impl<E: Environment> Layer<E> {
                 result = layer.await_turn(&candidate) => result.map_err(Error::after_a_write),
             };
             let has_won = result.is_ok();
-            let result = result.map(|header| CampaignResponse { header, leader: Some(candidate) });
+            let leader = Some(candidate.leader.clone());
+            let result = result.map(|header| CampaignResponse { header, leader });
             let is_delivered = sender.send(result).is_ok() && acknowledged.await.is_ok();
-            if let Some(withdrawal) = withdrawal.filter(|_| !(has_won && is_delivered)) {
-                // The client may keep its lease alive through another gateway, so the key would block the lock for ever.
-                while let Err(Error::Unavailable(_) | Error::CutOff(_)) =
-                    layer.commit(&withdrawal, UNLIMITED).await
-                {
-                    layer.client.sleep(WITHDRAWAL_RETRY).await;
-                }
+            if !(candidate.has_led || (has_won && is_delivered)) {
+                layer.withdraw(&candidate).await;
             }
         });
         let result = receiver.await.unwrap_or(Err(Error::SessionExpired));
@@ -88,8 +95,13 @@ impl<E: Environment> Layer<E> {
         drop(self.candidates.write().await);
     }
 
-    /// Puts the key of a candidate. If that is new, also returns the request that takes it back.
-    async fn enter(&self, request: CampaignRequest) -> Result<(LeaderKey, Option<TxnRequest>)> {
+    /// Puts the key of a candidate. A canceled call must not write: if it found the key of another canceled call in the
+    /// lead, neither of them would withdraw it.
+    async fn enter(
+        &self,
+        request: CampaignRequest,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<Candidate> {
         let CampaignRequest { name, mut lease, value } = request;
         let name = checked(&name)?;
         let RangeRequest { key, range_end, .. } = candidates(&name);
@@ -103,46 +115,75 @@ impl<E: Environment> Layer<E> {
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
         let is_missing = (CompareTarget::Create, TargetUnion::CreateRevision(0));
         let mut request = guarded(&key, is_missing, Request::RequestPut(put));
-        // With `prev_kv`, the old value would stay in memory during the commit.
-        let read = RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
-        let read = RequestOp { request: Some(Request::RequestRange(read)) };
-        request.failure = [vec![read], request.success.clone()].concat();
-        let response = self.txn(request, UNLIMITED).await?;
+        // The response has the results of these reads as of the commit.
+        let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+        let first = RangeRequest { limit: 1, ..candidates(&name) };
+        let reads = [own, first].map(|range| RangeRequest { keys_only: true, ..range });
+        let reads = reads.map(|range| RequestOp { request: Some(Request::RequestRange(range)) });
+        request.failure = [&reads, &request.success[..]].concat();
+        let response = self.txn_unless(request, UNLIMITED, is_canceled).await?;
         let written = response.header.unwrap_or_default().revision;
-        let withdrawal = response.succeeded.then(|| {
-            let unchanged = (CompareTarget::Mod, TargetUnion::ModRevision(written));
-            guarded(&key, unchanged, delete(&key))
+        let mut found = response.responses.iter().map_while(|it| match &it.response {
+            Some(Response::ResponseRange(range)) => range.kvs.first(),
+            Some(_) | None => None,
         });
-        let rev = match &response.responses[0].response {
-            Some(Response::ResponseRange(found)) => found.kvs[0].create_revision,
-            Some(_) | None => written,
-        };
-        Ok((LeaderKey { name, key, rev, lease }, withdrawal))
+        let rev = found.next().map_or(written, |own| own.create_revision);
+        let has_led = found.next().is_some_and(|first| first.create_revision == rev);
+        Ok(Candidate { leader: LeaderKey { name, key, rev, lease }, written, has_led })
+    }
+
+    /// Deletes the key of a candidate, unless another call has written it since, and has so taken it over.
+    async fn withdraw(&self, candidate: &Candidate) {
+        let key = &candidate.leader.key;
+        let unchanged = (CompareTarget::Mod, TargetUnion::ModRevision(candidate.written));
+        let withdrawal = guarded(key, unchanged, delete(key));
+        // The client may keep its lease alive through another gateway, so the key would block the lock for ever.
+        while let Err(Error::Unavailable(_) | Error::CutOff(_)) =
+            self.commit(&withdrawal, UNLIMITED, NEVER).await
+        {
+            self.client.sleep(WITHDRAWAL_RETRY).await;
+        }
     }
 
     /// Waits until all earlier candidates are gone.
-    async fn await_turn(&self, candidate: &LeaderKey) -> Result<Option<ResponseHeader>> {
+    async fn await_turn(&self, candidate: &Candidate) -> Result<Option<ResponseHeader>> {
+        if candidate.has_led {
+            return Ok(Some(self.header_of(candidate.written)));
+        }
+        let leader = &candidate.leader;
         loop {
             // The candidate itself, and the last one before it.
             let request = RangeRequest {
                 limit: 2,
                 sort_order: SortOrder::Descend.into(),
-                max_create_revision: candidate.rev,
+                max_create_revision: leader.rev,
                 keys_only: true,
-                ..candidates(&candidate.name)
+                ..candidates(&leader.name)
             };
-            let mut response = self.range(request, UNLIMITED).await?;
+            let response = self.range(request, UNLIMITED).await?;
             // A key that was deleted and put again is a later candidate, which this read does not return.
-            let count = response.kvs.len();
-            response.kvs.retain(|pair| pair.key != candidate.key);
-            if response.kvs.len() == count {
-                return Err(Error::SessionExpired);
-            }
-            let Some(earlier) = response.kvs.first() else { return Ok(response.header) };
+            let own = response.kvs.iter().find(|pair| pair.key == leader.key);
+            let is_last_writer =
+                own.ok_or(Error::SessionExpired)?.mod_revision == candidate.written;
+            let Some(earlier) = response.kvs.iter().find(|pair| pair.key != leader.key) else {
+                return if is_last_writer {
+                    Ok(response.header)
+                } else {
+                    self.take_back(leader).await
+                };
+            };
             let since = timestamp(response.header.unwrap_or_default().revision);
             let range = Span::new(&earlier.key, b"").range;
             await_change(&mut self.changes(range, since)).await?;
         }
+    }
+
+    /// Writes the key of a winner again, so that the call which has taken it over can no longer withdraw it.
+    async fn take_back(&self, leader: &LeaderKey) -> Result<Option<ResponseHeader>> {
+        let key = leader.key.clone();
+        let put = PutRequest { key, ignore_value: true, ignore_lease: true, ..Default::default() };
+        let response = Box::pin(self.as_candidate(leader, Request::RequestPut(put))).await?;
+        if response.succeeded { Ok(response.header) } else { Err(Error::SessionExpired) }
     }
 
     /// Changes the value of a leader.

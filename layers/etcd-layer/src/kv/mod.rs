@@ -35,6 +35,11 @@ pub(crate) use self::intent::Intents;
 use crate::memory::{Budget, Memory};
 use crate::{Access, Error, Layer, Result, revision};
 
+/// Returns whether the client of a request has gone. Most requests need none, because they are dropped at that moment.
+pub(crate) type IsCanceled<'a> = &'a (dyn Fn() -> bool + Sync);
+
+pub(crate) const NEVER: IsCanceled<'static> = &|| false;
+
 impl<E: Environment> Layer<E> {
     /// Reads a range. A serializable read is linearizable, too.
     pub async fn range(&self, request: RangeRequest, budget: Budget<'_>) -> Result<RangeResponse> {
@@ -79,13 +84,23 @@ impl<E: Environment> Layer<E> {
 
     /// Executes the operations that the compares choose, at one revision.
     pub async fn txn(&self, request: TxnRequest, budget: Budget<'_>) -> Result<TxnResponse> {
+        self.txn_unless(request, budget, NEVER).await
+    }
+
+    /// The same, but it begins no commit after the request is canceled.
+    pub(crate) async fn txn_unless(
+        &self,
+        request: TxnRequest,
+        budget: Budget<'_>,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<TxnResponse> {
         let writes = check::txn(&request)?;
         self.scope.check_txn(&request)?;
         self.yield_to_intents(&writes).await;
         if let Some(response) = self.put_directly(&request, budget).await? {
             return Ok(response);
         }
-        Box::pin(self.commit(&request, budget)).await
+        Box::pin(self.commit(&request, budget, is_canceled)).await
     }
 
     /// Executes a valid Txn, regardless of the intents of others.
@@ -93,6 +108,7 @@ impl<E: Environment> Layer<E> {
         &self,
         request: &TxnRequest,
         budget: Budget<'_>,
+        is_canceled: IsCanceled<'_>,
     ) -> Result<TxnResponse> {
         let memory = &Memory::new(budget);
         let attempts = &Attempts::new(self);
@@ -100,6 +116,9 @@ impl<E: Environment> Layer<E> {
         let attempt = async move |txn: &mut Transaction<E>| {
             let mut execution = Execution::new(self, txn.version(), memory);
             let result = execution.txn(request).await;
+            if is_canceled() {
+                return Err(Error::SessionExpired);
+            }
             if result.is_ok() {
                 execution.view.prepare(txn)?;
                 if let Some(range) = execution.view.contested_range() {

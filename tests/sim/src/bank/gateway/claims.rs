@@ -28,6 +28,9 @@ static LEASED: Property = Property {
 static EXCLUSIVE: Property =
     Property { name: "the holder of a lock is its oldest candidate", source: SOURCE };
 
+static KEPT: Property =
+    Property { name: "a holder keeps its lock as long as its lease", source: SOURCE };
+
 static GAPLESS: Property =
     Property { name: "a watcher gets each event once, and no progress before it", source: SOURCE };
 
@@ -81,6 +84,10 @@ pub(in crate::bank) enum Claim {
     },
     Holds {
         at: u64,
+        key: Bytes,
+    },
+    /// The key of a holder is gone, although its lease lives.
+    Withdrawn {
         key: Bytes,
     },
     Watched {
@@ -181,6 +188,7 @@ pub(in crate::bank) fn verify(claims: &[Claim], changes: BTreeSet<(Bytes, u64, b
                 let oldest = candidates.iter().min_by_key(|pair| pair.create_revision);
                 (&EXCLUSIVE, oldest.is_some_and(|pair| pair.key == key))
             }
+            Claim::Withdrawn { key } => return Err(KEPT.violated(format!("{key:?} is gone"))),
             Claim::Watched { range, after, until, events } => {
                 (&GAPLESS, after <= until && *events == truth.events(range, *after, *until))
             }

@@ -270,7 +270,13 @@ impl Gateway {
     }
 
     async fn lock(&self, lease: i64) -> Result<()> {
-        let lock = self.layer.lock(LockRequest { name: MUTEX.into(), lease });
+        let call = || Box::pin(self.layer.lock(LockRequest { name: MUTEX.into(), lease }));
+        // The client repeats a slow call, and cancels the other one when either has responded.
+        let repeated = Box::pin(async {
+            self.environment.time.sleep(self.environment.some_time(2000)).await;
+            call().await
+        });
+        let lock = async { select(call(), repeated).await.factor_first().0 };
         let patience = self.environment.some_time(8000);
         let Some(locked) = self.environment.time.within(patience, lock).await else {
             return Ok(());
@@ -279,6 +285,12 @@ impl Gateway {
         self.claim(Claim::Holds { at: read_at(locked.header), key: locked.key.clone() });
         self.environment.update_counts(|counts| counts.etcd_locks += 1);
         self.environment.think().await;
+        let read = RangeRequest { key: locked.key.clone(), ..RangeRequest::default() };
+        if self.layer.range(read, UNLIMITED).await?.count == 0
+            && self.layer.lease_keep_alive(LeaseKeepAliveRequest { id: lease }).await?.ttl > 0
+        {
+            self.claim(Claim::Withdrawn { key: locked.key.clone() });
+        }
         self.layer.unlock(UnlockRequest { key: locked.key }).await.map(drop)
     }
 
