@@ -165,7 +165,8 @@ func TestMemoryOfBursts(t *testing.T) {
 		}},
 		"renewals": {100, func(t *testing.T, client *clientv3.Client, _ int) error {
 			stream, err := pb.NewLeaseClient(client.ActiveConnection()).LeaseKeepAlive(t.Context())
-			for sent := 0; err == nil && sent < cluster.Size(200, 20); sent++ {
+			// The gateway would take more than 16,384 unread messages on one connection for a flood, and close it.
+			for sent := 0; err == nil && sent < cluster.Size(160, 20); sent++ {
 				err = stream.Send(&pb.LeaseKeepAliveRequest{ID: 1})
 			}
 			if err == nil {
@@ -183,16 +184,12 @@ func TestMemoryOfBursts(t *testing.T) {
 				put(t, client, key(i), large, clientv3.WithLease(1))
 			}
 			var requests sync.WaitGroup
-			var served atomic.Int32
-			for i := range burst.size {
-				requests.Go(func() {
-					if burst.send(t, client, i) == nil {
-						served.Add(1)
-					}
-				})
+			results := make([]error, burst.size)
+			for i := range results {
+				requests.Go(func() { results[i] = burst.send(t, client, i) })
 			}
-			if requests.Wait(); served.Load() == 0 {
-				t.Error("no request was served")
+			if requests.Wait(); !slices.Contains(results, nil) {
+				t.Errorf("no request was served; the first has failed with: %v", results[0])
 			}
 		})
 	}
