@@ -92,3 +92,10 @@ fn a_new_serializable_history_has_no_cycle() {
 fn new_clients_of_the_etcd_layer_violate_no_property() {
     check(new_seeds(2), |seed| bank::play(bank::Workload::Etcd, Scenario::default(), seed, 0));
 }
+
+#[test]
+fn a_withdrawal_ends_after_the_outage_of_its_region() {
+    check(vec![1_798_806_645_000_264], |seed| {
+        bank::play(bank::Workload::Etcd, Scenario::default(), seed, 0)
+    });
+}

@@ -110,7 +110,12 @@ impl Gateway {
                 self.environment.think().await;
             }
         };
-        select(Box::pin(join(keys, sessions)), Box::pin(restarts)).await;
+        let requests = async {
+            join(keys, sessions).await;
+            // Only the background work notices that a region is available again.
+            self.layer.await_withdrawals().await;
+        };
+        select(Box::pin(requests), Box::pin(restarts)).await;
     }
 
     /// Does the background work for a while. No commit is lost here, so its repair must delete nothing.
