@@ -78,9 +78,8 @@ pub use testing::memory::Memory;
 
 /// The format version of all data on disk, and of the messages between stores.
 ///
-/// The scheduler rejects a store that is more than one number apart from a running one. So a version with the next
-/// number must also read the messages of the previous number. Then a cluster can be upgraded store by store. A version
-/// that cannot do so skips a number.
+/// Each version must run beside its predecessor, and a cluster must be able to return to that one.
+/// `docs/internals/data-format.md` says how a new format is introduced under this rule.
 ///
 /// The number has been 18 since version 0.4.0, and no older data is read.
 pub const FORMAT: u32 = 18;

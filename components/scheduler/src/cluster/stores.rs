@@ -337,7 +337,7 @@ fn check_format(wanted: &metapb::Store, other: &metapb::Store) -> Result<()> {
     let known = other.format;
     Err(Error::invalid(format!(
         "this store has format {format} and store {id} has format {known}, but the formats of two stores may differ by \
-         at most 1; install the version of store {id}, or stop all stores and schedulers before you upgrade them"
+         at most 1; install the version of store {id}, and upgrade all stores by one release at a time"
     )))
 }
 
