@@ -121,6 +121,24 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "Clients reach a limit, and retry their requests."}
 
+      - alert: TinyKVRequestsSlow
+        expr: rate(tinykv_calls_slow_total[5m]) > 0.01 * sum without (call) (rate(tinykv_call_seconds_count[5m]))
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "More than one in a hundred requests to a store is slow."}
+
+      - alert: TinyKVRequestsFail
+        expr: rate(tinykv_calls_failed_total[5m]) > 0.01 * sum without (call) (rate(tinykv_call_seconds_count[5m]))
+        for: 10m
+        labels: {severity: critical}
+        annotations: {summary: "More than one in a hundred requests to a store fails."}
+
+      # A scheduler forgets the time when it restarts, so this looks back.
+      - alert: TinyKVBackupOld
+        expr: time() - max(max_over_time(tinyscheduler_last_backup_timestamp_seconds[15d]) > 0) > 36 * 3600
+        labels: {severity: warning}
+        annotations: {summary: "The last backup is more than 36 hours old."}
+
       - alert: TinyKVCertificateExpires
         expr: (tinykv_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
           or (tinyscheduler_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400

@@ -92,6 +92,9 @@ async fn every_query_finds_its_metrics_and_killed_servers_raise_alerts() {
         assert!(include_str!("../../docs/operate/alarms.md").contains(&name), "{name}");
     }
 
+    fixture.cluster.ctl("backup backup").success();
+    prometheus.finds("time() - (tinyscheduler_last_backup_timestamp_seconds > 0) < 60").await;
+
     fixture.cluster.kill_store(2);
     prometheus.fires("TinyKVStoreDown").await;
     fixture.cluster.kill_store(1);

@@ -58,6 +58,8 @@ pub struct Config {
     pub memory: ByteSize,
     /// Number of cores by which all thread pools are sized. `0` means the cores that the process may use.
     pub cores: u8,
+    /// Duration from which a request is logged as slow, with the time of each of its phases. `0s` disables that.
+    pub slow_threshold: Period,
     /// Time without progress of the Raft log or the apply thread after which the store fails `/livez` and exits. Choose
     /// more than the longest write stall of the engine. `0s` disables the watchdog.
     pub watchdog_timeout: Period,
@@ -132,6 +134,7 @@ impl Default for Config {
             scrub_period: Period::secs(60),
             memory: ByteSize::new(0),
             cores: 0,
+            slow_threshold: Period::secs(1),
             watchdog_timeout: Period::secs(60),
             cut_off: false,
             limits: Limits::default(),

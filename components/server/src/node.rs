@@ -148,7 +148,8 @@ fn run_until(
         &registry,
         logger.clone(),
     );
-    let service = service.with_disk(disk).with_cores(cores);
+    let service =
+        service.with_disk(disk).with_cores(cores).with_slow_threshold(config.slow_threshold.get());
     let reflection = config.reflection;
     let security = security.clone();
     let settings = about.settings.clone();

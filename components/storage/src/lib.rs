@@ -66,6 +66,7 @@ mod kv;
 mod limits;
 mod lock_table;
 pub mod mvcc;
+mod phases;
 pub mod pipeline;
 pub mod raw;
 #[cfg(any(test, feature = "testing"))]
@@ -86,6 +87,7 @@ pub use crate::error::{
 pub use crate::gc::worker::GcWorker;
 pub use crate::kv::Kv;
 pub use crate::limits::Limits;
+pub use crate::phases::{Phase, Stopwatch};
 pub use crate::pipeline::timestamps::Timestamps;
 pub use crate::pipeline::{DiskRead, ReadPool};
 pub use crate::txn::pessimistic::waits::WAIT_TICK;

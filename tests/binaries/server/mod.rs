@@ -8,5 +8,6 @@ mod ops;
 mod outages;
 mod pd;
 mod placement;
+mod slow;
 mod standalone;
 mod watchdog;

@@ -229,10 +229,8 @@ impl Plan {
         Err(Error::rejected(what, MAKE_FULL))
     }
 
-    /// Removes the run's service safe point. With `is_continued`, the backup is complete, and the chain's service safe
-    /// point advances to it.
-    pub(crate) async fn end(mut self, is_continued: bool, progress: Progress<'_>) {
-        self.renewal.shutdown().await;
+    /// Reports that the backup is complete. With `is_continued`, the chain's service safe point advances to it.
+    pub(crate) async fn complete(&self, is_continued: bool, progress: Progress<'_>) {
         if is_continued {
             let chain = ServiceSafePoint::of_chain(&self.client, self.timestamp.get());
             if let Err(error) = chain.set(CHAIN).await {
@@ -242,6 +240,13 @@ impl Plan {
                 ServiceSafePoint::of_chain(&self.client, base).release().await;
             }
         }
+        // A lost report only raises an alert, and a scheduler of version 0.4.0 takes none.
+        let _ = self.client.scheduler().report_backup().await;
+    }
+
+    /// Removes the run's service safe point.
+    pub(crate) async fn end(mut self) {
+        self.renewal.shutdown().await;
         ServiceSafePoint::of_run(&self.client, self.run, self.oldest()).release().await;
     }
 }

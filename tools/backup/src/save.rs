@@ -52,7 +52,7 @@ pub async fn save(
             end(plan, location, saved, is_continued, progress).await
         }
         Err(error) => {
-            plan.end(false, progress).await;
+            plan.end().await;
             Err(error)
         }
     }
@@ -95,7 +95,10 @@ async fn end(
             "what is complete remains; continue this backup with --resume".to_owned(),
         ));
     } else {
-        plan.end(saved.is_ok() && is_continued, progress).await;
+        if saved.is_ok() {
+            plan.complete(is_continued, progress).await;
+        }
+        plan.end().await;
     }
     saved
 }

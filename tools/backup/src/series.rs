@@ -214,7 +214,10 @@ impl Series {
             let saved = match Plan::new(client, &self.location, content, LEASE, progress).await {
                 Ok(plan) => {
                     let saved = write_once(&plan, &new, rate, progress).await;
-                    plan.end(saved.is_ok() && is_continued, progress).await;
+                    if saved.is_ok() {
+                        plan.complete(is_continued, progress).await;
+                    }
+                    plan.end().await;
                     saved
                 }
                 Err(error) => Err(error),

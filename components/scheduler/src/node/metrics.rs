@@ -35,6 +35,8 @@ pub struct SchedulerMetrics {
     pub replicas_missing: Gauge,
     /// Operators in progress.
     pub operators: Gauge,
+    /// When the last backup was reported, as a Unix timestamp.
+    pub last_backup: Gauge,
 }
 
 impl SchedulerMetrics {
@@ -64,6 +66,11 @@ impl SchedulerMetrics {
                 "Largest number of replicas that any region lacks",
             ),
             operators: gauge("operators", "Operators in progress"),
+            last_backup: registry.gauge(
+                "last_backup_timestamp",
+                Unit::Seconds,
+                "When a backup was last reported to this process, as a Unix timestamp; otherwise 0",
+            ),
         }
     }
 }

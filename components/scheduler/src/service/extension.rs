@@ -10,8 +10,9 @@ use proto::tinykvext::{
     ListStoresResponse, ListTokensRequest, ListTokensResponse, MembersResponse, MergeRegionRequest,
     MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutComparisonRequest,
     PutComparisonResponse, PutSettingRequest, PutSettingResponse, PutTokenRequest,
-    PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, ReportFailureRequest,
-    ReportFailureResponse, ResolveTimeRequest, ResolveTimeResponse, StoreChange, StoreStatus,
+    PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, ReportBackupRequest,
+    ReportBackupResponse, ReportFailureRequest, ReportFailureResponse, ResolveTimeRequest,
+    ResolveTimeResponse, StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
 use security::{Class, Identity, Peer, Security};
@@ -63,6 +64,17 @@ impl SchedulerExt for Service {
         let task = |reply| Task::ChangeStore(StoreId::new(request.store_id), change, reply);
         self.record(task).await?;
         Ok(Response::new(ChangeStoreResponse { header: self.state.header() }))
+    }
+
+    async fn report_backup(
+        &self,
+        request: Request<ReportBackupRequest>,
+    ) -> RpcResult<ReportBackupResponse> {
+        self.check(request.get_ref().header.as_ref())?;
+        // Nothing is stored, because Prometheus remembers the value when this process ends.
+        let now = self.state.clock.wall();
+        self.state.metrics.last_backup.set(now.as_secs().cast_signed());
+        Ok(Response::new(ReportBackupResponse { header: self.state.header() }))
     }
 
     async fn report_failure(

@@ -3,7 +3,7 @@
 use proto::kvrpcpb::{KeyError, KvPair};
 use proto::{errorpb, kvrpcpb, tikvpb, tinykvext};
 use storage::{Error, RegionError};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{abort, for_tikv, key_error, region_error};
 use crate::disk::NoSpace;
@@ -74,6 +74,20 @@ impl RequestError {
             return Status::aborted(error.to_string()).into();
         }
         error.into()
+    }
+
+    /// Returns whether the store has failed. That is not the case with a conflict, a stale route or a mistake of the client.
+    pub(crate) fn is_failure(&self) -> bool {
+        match self {
+            RequestError::Storage(Error::Region(error)) => {
+                error.is_undetermined() || matches!(**error, RegionError::Busy(_))
+            }
+            RequestError::Storage(Error::Corrupt { .. } | Error::Engine(_))
+            | RequestError::Undetermined(_) => true,
+            RequestError::Status(status) => status.code() != Code::InvalidArgument,
+            RequestError::Storage(Error::Key(_) | Error::Invalid(_) | Error::TooLarge { .. })
+            | RequestError::Rejected(_) => false,
+        }
     }
 
     /// Turns an unknown outcome into a text, the only form after which TiKV's clients do not send a raw write again.

@@ -330,7 +330,7 @@ impl PendingRequest {
         let limit = Duration::from_millis(limit);
         let result = {
             // Pinned here, so that the state of the request is in this future only once.
-            let executing = pin!(service.execute(Protocol::Tikv, call, &permit));
+            let executing = pin!(service.execute(Protocol::Tikv, call, &permit, None));
             if limit.is_zero() {
                 executing.await
             } else {

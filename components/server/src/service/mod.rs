@@ -7,6 +7,7 @@
 //! | `raw`, `txn`, `tikv`, `atomic`, `coprocessor` | the handlers of reads and writes |
 //! | `delete_range`, `split` | the handlers that take several steps |
 //! | `limiter` | the limits on requests in progress |
+//! | `slow` | the log of slow requests |
 //! | `table` | the response type, the effect and the metric of each request |
 //! | `watch` | the changes of a region, for watches and backups |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
@@ -29,6 +30,7 @@ mod limiter;
 mod raw;
 mod read_pool;
 mod rpcs;
+mod slow;
 mod split;
 mod store;
 mod table;
@@ -37,7 +39,9 @@ mod txn;
 mod unsupported;
 mod watch;
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::Message;
 use proto::RegionId;
@@ -50,8 +54,7 @@ use server_common::limiter::{Bounded, Limiter, Permit};
 use slog::{Logger, error, warn};
 use storage::RegionError;
 use storage::txn::Arrivals;
-use tonic::{Request, Response, Status};
-use util::clock::{Clock, SystemClock};
+use tonic::{Extensions, Request, Response, Status};
 use util::metrics::Registry;
 
 use crate::config::MESSAGE_BYTES_MAX;
@@ -63,6 +66,7 @@ use self::delete_range::LastLockScan;
 pub use self::dialect::Dialect;
 pub use self::limiter::bounded;
 pub(crate) use self::read_pool::BlockingPool;
+use self::slow::Timed;
 pub use self::store::StoreHandle;
 use self::table::{RequestMetrics, RpcRequest};
 
@@ -78,6 +82,8 @@ pub struct Service {
     metrics: RequestMetrics,
     limiter: Arc<Limiter>,
     last_lock_scan: LastLockScan,
+    /// Zero disables the log of slow requests.
+    slow_threshold: Duration,
     /// That of the caller, after [`Service::for_caller`].
     dialect: Dialect,
     /// Only the service of a batch stream has these.
@@ -98,8 +104,7 @@ impl Service {
         registry: &Registry,
         log: Logger,
     ) -> Self {
-        let help = "Latency of requests, without rejected ones";
-        let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
+        let metrics = RequestMetrics::new(registry);
         let disk = Arc::default();
         kv.register_metrics(registry);
         let plan_slots = Slots::new(server_common::cores(0));
@@ -113,6 +118,7 @@ impl Service {
             metrics,
             limiter,
             last_lock_scan,
+            slow_threshold: Duration::ZERO,
             dialect: Dialect::Generic,
             arrivals: None,
             log,
@@ -138,6 +144,11 @@ impl Service {
         Service { plan_slots: Slots::new(cores), ..self }
     }
 
+    /// Lets the service log the requests that take at least this long.
+    pub(crate) fn with_slow_threshold(self, slow_threshold: Duration) -> Self {
+        Service { slow_threshold, ..self }
+    }
+
     /// Lets the service reject new data while a disk is almost full.
     pub(crate) fn with_disk(self, disk: Arc<Disk>) -> Self {
         Service { disk, ..self }
@@ -152,13 +163,16 @@ impl Service {
     /// Returns a copy of the service that speaks the dialect of a request's sender, and names the sender in its log.
     fn for_caller<T>(&self, request: &Request<T>) -> Self {
         let user_agent = request.metadata().get("user-agent").and_then(|it| it.to_str().ok());
-        let mut service = self.with_dialect(Dialect::of(user_agent.unwrap_or_default()));
-        if let Some(peer) = request.extensions().get::<security::Peer>() {
-            let address = peer.address().to_string();
-            let name = peer.identity().map(|identity| identity.name().to_owned());
-            service.log = self.log.new(slog::o!("caller" => address, "identity" => name));
-        }
-        service
+        let dialect = Dialect::of(user_agent.unwrap_or_default());
+        Service { dialect, log: self.log_for(request.extensions()), ..self.clone() }
+    }
+
+    /// Returns a log that names the sender of a request, by its token or else by its certificate.
+    fn log_for(&self, request: &Extensions) -> Logger {
+        let Some(peer) = request.get::<security::Peer>() else { return self.log.clone() };
+        let of_token = request.get::<Arc<security::Identity>>().map(Arc::as_ref);
+        let name = of_token.or(peer.identity()).map(|identity| identity.name().to_owned());
+        self.log.new(slog::o!("caller" => peer.address().to_string(), "identity" => name))
     }
 
     /// Checks that a majority of a request's region has space for new data.
@@ -221,6 +235,9 @@ impl Service {
         if let RequestError::Storage(error) = &error {
             self.log_error(error);
         }
+        if error.is_failure() {
+            self.metrics.failed.inc();
+        }
         if protocol == Protocol::Tikv && effect == Effect::NonIdempotent {
             error = error.without_retry();
         }
@@ -254,14 +271,15 @@ impl Service {
         protocol: Protocol,
         call: C,
         permit: &Permit,
+        caller: Option<&Extensions>,
     ) -> Result<C::Response, Status> {
         const TOO_MANY_BYTES: &str = "too many bytes of responses wait for clients";
         if C::EFFECT == Effect::Read && !permit.has_room() {
             return Ok(C::busy(TOO_MANY_BYTES));
         }
-        let start = SystemClock.now();
-        let response = self.handle(protocol, call, permit).await?;
-        C::latency(&self.metrics).observe(SystemClock.now().since(start));
+        let mut timed = Timed::start(self, &call, caller);
+        let response = timed.run(pin!(self.handle(protocol, call, permit))).await?;
+        C::latency(&self.metrics).observe(timed.elapsed());
         // A write is done already, so its response must not say that the region is busy.
         if C::EFFECT != Effect::Read || permit.acquire_bytes(response.encoded_len()) {
             return Ok(response);
@@ -281,7 +299,9 @@ impl Service {
         };
         let named = C::NEEDS_CALLER.then(|| self.for_caller(&request));
         let service = named.as_ref().unwrap_or(self);
-        service.execute(protocol, request.into_inner(), &permit).await.map(Response::new)
+        let (_, extensions, call) = request.into_parts();
+        let caller = named.is_none().then_some(&extensions);
+        service.execute(protocol, call, &permit, caller).await.map(Response::new)
     }
 }
 

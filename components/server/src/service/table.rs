@@ -5,7 +5,7 @@ use proto::calls::Effect;
 use proto::kvrpcpb::{self, Context};
 use proto::tikvpb;
 use proto::tikvpb::batched_response::Response as AnyResponse;
-use util::metrics::{Labelled, Latency};
+use util::metrics::{Counter, Latency, Registry, Unit};
 
 use crate::respond::{ErrorResponse, busy};
 
@@ -13,6 +13,8 @@ use crate::respond::{ErrorResponse, busy};
 pub(super) trait RpcRequest: Send + 'static {
     type Response: Message + ErrorResponse + 'static;
     const EFFECT: Effect;
+    /// The name of the RPC in metrics and in the log.
+    const NAME: &str;
 
     /// Returns the metric for the latency of this RPC.
     fn latency(metrics: &RequestMetrics) -> &Latency;
@@ -35,6 +37,7 @@ macro_rules! request {
         impl RpcRequest for $request {
             type Response = $response;
             const EFFECT: Effect = Effect::$effect;
+            const NAME: &str = stringify!($metric);
 
             fn latency(metrics: &RequestMetrics) -> &Latency {
                 &metrics.$metric
@@ -49,17 +52,26 @@ macro_rules! request {
 
 macro_rules! table {
     ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
-        /// The latency of each RPC.
+        /// The latency of each RPC, and the counts for the alerts.
         #[derive(Clone)]
         pub(super) struct RequestMetrics {
             $($method: Latency,)+
             split_region: Latency,
+            pub(super) slow: Counter,
+            pub(super) failed: Counter,
         }
 
         impl RequestMetrics {
-            pub(super) fn new(latencies: &Labelled<Latency>) -> Self {
-                let split_region = latencies.of("split_region");
-                RequestMetrics { $($method: latencies.of(stringify!($method)),)+ split_region }
+            pub(super) fn new(registry: &Registry) -> Self {
+                let help = "Latency of requests, without rejected ones";
+                let latencies = registry.latency_by("call", help, "call");
+                let count = |name, help| registry.counter(name, Unit::Count, help);
+                RequestMetrics {
+                    $($method: latencies.of(stringify!($method)),)+
+                    split_region: latencies.of("split_region"),
+                    slow: count("calls_slow", "Requests that have taken slow-threshold or longer"),
+                    failed: count("calls_failed", "Requests that this store could not execute"),
+                }
             }
 
             /// Returns the effect and the latency of each RPC, except for lock scans, which GC sends even in an idle

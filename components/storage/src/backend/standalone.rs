@@ -18,6 +18,7 @@ use util::worker::{Runner, Tasks};
 use crate::backend::safe_point::SafePoint;
 use crate::backend::{Changes, Pending, Reader, Storage, TermEpoch};
 use crate::error::{Error, RegionError, Result};
+use crate::phases::Phase;
 
 /// The maximum size of the writes in one sync. Further writes are in the next one.
 const GROUP_BYTES_MAX: usize = 8 << 20;
@@ -90,12 +91,14 @@ impl Standalone {
 
 impl Storage for Standalone {
     fn snapshot<'a>(&'a self, _context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
+        Phase::Read.begin();
         let snapshot = self.engine.snapshot().map_err(Error::from);
         let reader = snapshot.map(|snapshot| Arc::new(EngineReader(snapshot)) as Arc<dyn Reader>);
         Box::pin(std::future::ready(reader))
     }
 
     fn write<'a>(&'a self, _context: &'a Context, changes: Changes) -> Pending<'a, ()> {
+        Phase::Write.begin();
         changes.assert_sound();
         if let Some(writer) = &self.writer {
             return self.enqueue(writer, changes);

@@ -16,6 +16,7 @@ use proto::schedulerpb::ExpiryTime;
 use crate::backend::Pending;
 use crate::error::{Error, Result};
 use crate::limits::Limits;
+use crate::phases::Phase;
 
 /// The margin while the scheduler is unreachable. A partitioned store must still commit in two phases.
 const AHEAD_UNVERIFIED_MAX_MS: u64 = 10 * 60 * 1000;
@@ -65,8 +66,7 @@ impl Oracle {
 
     /// Returns a new timestamp, or `fallback` on a standalone node.
     pub(crate) async fn next_or(&self, fallback: Timestamp) -> Result<Timestamp> {
-        let Some(timestamps) = &self.0 else { return Ok(fallback) };
-        timestamps.next().await
+        if self.0.is_some() { self.next().await } else { Ok(fallback) }
     }
 
     /// Returns a new timestamp.
@@ -80,12 +80,14 @@ impl Oracle {
     }
 
     fn source(&self) -> Result<&dyn Timestamps> {
+        Phase::Timestamp.begin();
         let why = "a standalone node has no timestamps; commit in two phases";
         self.0.as_deref().ok_or_else(|| Error::invalid(why))
     }
 
     /// Returns the time by which raw keys expire.
     pub(crate) async fn expiry_time(&self) -> Result<ExpiryTime> {
+        Phase::Timestamp.begin();
         let why = "a standalone node has no clock for a time to live";
         self.0.as_ref().ok_or_else(|| Error::invalid(why))?.expiry_time().await
     }
@@ -103,7 +105,7 @@ impl Oracle {
             return Ok(());
         }
         // The scheduler's clock may have jumped.
-        match timestamps.next().await {
+        match self.next().await {
             Ok(now) if ts.physical_ms() <= now.physical_ms() + Timestamp::AHEAD_MAX_MS => Ok(()),
             Ok(now) => {
                 util::mark!("a timestamp is in the future");

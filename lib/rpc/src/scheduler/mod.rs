@@ -222,6 +222,7 @@ has_header! {
     tinykvext::MergeRegionResponse, tinykvext::MovePeerResponse, tinykvext::PutTokenResponse,
     tinykvext::PutSettingResponse, tinykvext::ReleaseHoldResponse, tinykvext::ResolveTimeResponse,
     tinykvext::PutComparisonResponse, tinykvext::ReportFailureResponse,
+    tinykvext::ReportBackupResponse,
     pdpb::UpdateServiceGcSafePointResponse,
 }
 

@@ -6,7 +6,7 @@ use proto::pdpb::UpdateServiceGcSafePointRequest;
 use proto::pdpb::pd_client::PdClient;
 use proto::tinykvext::{
     GcHeartbeatRequest, GcStats, GcStatusRequest, GcStatusResponse, Hold, ListHoldsRequest,
-    ReleaseHoldRequest,
+    ReleaseHoldRequest, ReportBackupRequest,
 };
 
 use super::SchedulerClient;
@@ -29,6 +29,14 @@ impl SchedulerClient {
             leader.extension.gc_status(GcStatusRequest { header: leader.header }).await
         });
         asked.await
+    }
+
+    /// Tells the scheduler that a backup is complete, for the alert on old backups.
+    pub async fn report_backup(&self) -> Result<()> {
+        let reported = self.call("report a backup", |mut leader| async move {
+            leader.extension.report_backup(ReportBackupRequest { header: leader.header }).await
+        });
+        reported.await.map(drop)
     }
 
     /// Returns the service safe points of all clients, oldest timestamp first.
