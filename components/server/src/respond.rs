@@ -286,6 +286,11 @@ pub fn wrong_cluster(own: u64) -> Status {
     Status::failed_precondition(format!("this store belongs to cluster {own}"))
 }
 
+/// A stream has a message for another store. Its sender must look up the address again.
+pub fn wrong_store(own: u64) -> Status {
+    Status::failed_precondition(format!("this is store {own}"))
+}
+
 /// The store rejected a snapshot.
 pub fn snapshot_rejected(why: &str) -> Status {
     Status::aborted(format!("the snapshot was rejected: {why}"))

@@ -397,6 +397,10 @@ async fn streams_of_other_clusters_and_invalid_messages_are_rejected() {
         assert_eq!(rejected.code(), Code::FailedPrecondition, "{rejected}");
     }
     assert!((node.metric("tinykv_stores_foreign_total") - 4.0).abs() < 0.1);
+    let misrouted =
+        RaftMessage { to_peer: Some(Peer { id: 9, store_id: 9 }), ..RaftMessage::default() };
+    let rejected = client.raft(of_cluster(misrouted, Some(own))).await.unwrap_err();
+    assert_eq!(rejected.message(), "this is store 1");
     for message in invalid_messages() {
         client.raft(of_cluster(message.clone(), Some(own))).await.unwrap();
         let chunk = SnapshotChunk { message: Some(message), data: Bytes::from_static(b"x") };

@@ -23,7 +23,7 @@ use util::reply::Reply;
 use crate::disk::Disk;
 use crate::metrics::StreamMetrics;
 use crate::repair::Scrubber;
-use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster};
+use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster, wrong_store};
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::transport::{CLUSTER_KEY, CutOff, MessageTrace};
 
@@ -94,6 +94,11 @@ impl StoreHandle {
                 continue;
             }
             for message in unpack(message) {
+                // A name may still lead to an IP address that this store has taken over. An open stream would stay there for ever.
+                let own = self.router.store().get();
+                if message.to_peer.is_some_and(|to| to.store_id != own) {
+                    return Err(wrong_store(own));
+                }
                 disk.on_message(&message);
                 let bytes = message.encoded_len();
                 if self.has_no_space_for(&message, disk)
