@@ -1,4 +1,4 @@
-# Prometheus rules for one TinyKV cluster, whose stores and schedulers are the targets of the job "tinykv".
+# Prometheus rules for one TinyKV cluster, whose stores, schedulers and gateways are the targets of the job "tinykv".
 # docs/operate/alarms.md says what to do about each alert.
 groups:
   - name: tinykv
@@ -25,6 +25,19 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations: {summary: "A scheduler or a member of its etcd is down."}
+
+      - alert: TinyKVGatewayDown
+        expr: tinyscheduler_gateways_down > 0
+        for: 20s
+        labels: {severity: critical}
+        annotations: {summary: "A gateway sends no heartbeats to the scheduler."}
+
+      # No gateway reaches a store that is down.
+      - alert: TinyKVGatewayImpaired
+        expr: tinyscheduler_gateways_impaired > 0 and tinyscheduler_stores_down == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "A gateway cannot reach a store, needs a new certificate, or runs beside one of version 0.4.0."}
 
       - alert: TinyKVRegionsWithoutLeader
         expr: (sum(tinykv_raftstore_leaders) or vector(0)) < max(tinyscheduler_regions)

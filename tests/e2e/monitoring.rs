@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use test_support::cluster::{Cluster, Process};
+use test_support::cluster::{Cluster, Process, gateway_addresses};
 use test_support::wait::eventually;
 
 use crate::fixture::{Fixture, quick};
@@ -19,8 +19,8 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn watch(cluster: &Cluster) -> Self {
-        let targets = cluster.status_addresses();
+    fn watch(cluster: &Cluster, gateway: &str) -> Self {
+        let targets = [cluster.status_addresses(), vec![gateway]].concat();
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
             "rule_files": ["alerts.yml"],
@@ -70,9 +70,13 @@ async fn every_query_finds_its_metrics_and_killed_servers_raise_alerts() {
     settings.scheduler.push("schedule.max-store-disconnect-time=5s");
     let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
     fixture.wait_for_replicas().await;
-    let prometheus = Prometheus::watch(&fixture.cluster);
-    prometheus.finds("sum(up) == 4").await;
+    let addresses = gateway_addresses();
+    let gateway = fixture.cluster.start_gateway(&addresses);
+    let prometheus = Prometheus::watch(&fixture.cluster, &addresses[1]);
+    prometheus.finds("sum(up) == 5").await;
     fixture.fill(10).await;
+    let mut etcdctl = Command::new(test_support::etcd::binary("etcdctl"));
+    assert!(etcdctl.args(["--endpoints", &addresses[1], "get", "key"]).status().unwrap().success());
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().unwrap() {
@@ -95,10 +99,12 @@ async fn every_query_finds_its_metrics_and_killed_servers_raise_alerts() {
     fixture.cluster.ctl("backup backup").success();
     prometheus.finds("time() - (tinyscheduler_last_backup_timestamp_seconds > 0) < 60").await;
 
+    gateway.kill();
     fixture.cluster.kill_store(2);
     prometheus.fires("TinyKVStoreDown").await;
     fixture.cluster.kill_store(1);
     prometheus.fires("TinyKVRegionsWithoutLeader").await;
+    prometheus.fires("TinyKVGatewayDown").await;
     prometheus.fires("TinyKVServerDown").await;
     fixture.cluster.kill_scheduler();
     prometheus.fires("TinyKVNoScheduler").await;

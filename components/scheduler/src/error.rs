@@ -87,6 +87,9 @@ impl Error {
 /// The reason why a scheduler cannot serve.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
+    /// The data directory is read-only, or belongs to another user.
+    #[error(transparent)]
+    Directory(#[from] server_common::DirectoryError),
     /// A file in the scheduler's own directory is corrupt.
     #[error(
         "{0}; if other schedulers run, run `tinykv-ctl members replace NAME`, move the data directory away, and start this \

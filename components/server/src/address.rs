@@ -1,7 +1,8 @@
 //! The address that a store registers, and under which clients and other stores reach it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::SocketAddr;
 
+use server_common::local_ip;
 use slog::{Logger, warn};
 
 use crate::config::Config;
@@ -35,29 +36,6 @@ pub(crate) fn registered(
             "addr" => %address);
     }
     Ok(address.to_string())
-}
-
-/// Returns the address of this machine from which packets to the first possible scheduler leave.
-fn local_ip(schedulers: &str, listens_on: IpAddr) -> Option<IpAddr> {
-    schedulers.split(',').find_map(|scheduler| {
-        let scheduler = scheduler.trim().trim_end_matches('/');
-        let host = scheduler.split_once("://").map_or(scheduler, |(_, host)| host);
-        host.to_socket_addrs().ok()?.find_map(|target| local_end(target, listens_on))
-    })
-}
-
-/// Returns the local address of a route to `target`, if the store also serves on it. Connecting a UDP socket only looks
-/// up the route and sends nothing.
-fn local_end(target: SocketAddr, listens_on: IpAddr) -> Option<IpAddr> {
-    if target.is_ipv6() && listens_on.is_ipv4() {
-        return None;
-    }
-    let any: IpAddr =
-        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(target).ok()?;
-    let ip = socket.local_addr().ok()?.ip();
-    (!ip.is_unspecified()).then_some(ip)
 }
 
 /// Returns the address at which others reach a status port. One on all interfaces has the host of the store's address.

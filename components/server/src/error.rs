@@ -11,6 +11,9 @@ use util::worker::Panicked;
 /// Why a node stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
+    /// The data directory is read-only, or belongs to another user.
+    #[error(transparent)]
+    Directory(#[from] server_common::DirectoryError),
     /// The data directory is a copy of that of a running store.
     #[error(
         "the data directory is a clone of that of store {store}, which is running at {original}; to add a store, start \

@@ -60,6 +60,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
             warn!(logger, "every process that reaches this port has full access"; "addr" => %address);
         }
     }
+    server_common::check_directory(&config.path)?;
     let security = Security::of_server(&config.security, Arc::new(SystemClock), logger.clone())?;
     info!(logger, "memory divided"; "memory" => %config.memory,
         "block_cache" => %config.engine.block_cache, "open_files" => config.engine.kv.open_files);

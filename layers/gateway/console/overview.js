@@ -21,6 +21,7 @@ export function overview(main) {
   const regions = regionTable();
   const activity = activityList();
   const schedulers = element("p");
+  const gateways = element("p");
   const garbage = element("p");
   main.append(
     element("section", { "aria-label": "Summary", role: "status" }, heading, more),
@@ -28,6 +29,7 @@ export function overview(main) {
     stores.whole,
     element("div", { class: "thirds" }, ...charts.cards, activity.whole),
     card("Schedulers", "", schedulers),
+    card("Gateways", "", gateways),
     card("Garbage collection", "", garbage),
     regions.whole,
   );
@@ -45,6 +47,7 @@ export function overview(main) {
       write(advice, assessment.advice);
       write(facts, describe(state));
       write(schedulers, state.get("schedulers")?.join(" ") ?? "");
+      write(gateways, state.get("gateways")?.join(" ") || "No separate gateway has registered.");
       write(garbage, state.get("garbage") ?? "The scheduler has not reported yet.");
       picture.update(state);
       charts.update(state);

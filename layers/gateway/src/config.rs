@@ -1,5 +1,7 @@
 //! The settings of a gateway. [`server_common::arguments`] reads them from flags, files and environment variables.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
 use server_common::listen_address;
@@ -11,6 +13,9 @@ use util::units::ByteSize;
 pub struct Config {
     /// IP address and port on which the gateway serves HTTP.
     pub addr: String,
+    /// Name or IP address under which other machines reach the gateway. It appears in `status` and in etcd's member list. Empty
+    /// means the address on which the gateway listens, or else the one from which it reaches the scheduler.
+    pub advertise_host: String,
     /// Address of the scheduler. Several addresses are separated by commas.
     pub scheduler: String,
     /// Number of cores by which all thread pools are sized. `0` means the cores that the process may use.
@@ -44,8 +49,8 @@ pub struct Limits {
 pub struct Etcd {
     /// IP address and port on which the gateway serves etcd's API. If it is empty, the gateway does not.
     pub addr: String,
-    /// The URLs in the member list, separated by commas: that of this gateway, and then those of the others. The default
-    /// is the URL of `addr`.
+    /// URLs for the member list, separated by commas. Set them only if clients reach this gateway at another port, or through a
+    /// proxy. The other gateways are listed anyway.
     pub advertise_urls: String,
     /// Maximum number of requests in progress. Further ones are rejected. `0` means one for each 32 KiB of `limits.bytes`.
     pub requests: u32,
@@ -67,6 +72,7 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             addr: "127.0.0.1:2383".to_owned(),
+            advertise_host: String::new(),
             scheduler: "127.0.0.1:2379".to_owned(),
             cores: 0,
             limits: Limits::default(),
@@ -94,6 +100,9 @@ impl server_common::arguments::Config for Config {
                 self.addr
             ));
         }
+        if !self.advertise_host.is_empty() && !is_host(&self.advertise_host) {
+            problems.push("advertise-host must be a name or an IP address that others can reach, without a port".to_owned());
+        }
         problems.extend(self.etcd.validate());
         if self.scheduler.trim().is_empty() {
             problems.push("scheduler must name an address, such as 127.0.0.1:2379".to_owned());
@@ -114,6 +123,13 @@ impl server_common::arguments::Config for Config {
     }
 }
 
+/// Returns whether clients could connect to this name or IP address.
+pub fn is_host(text: &str) -> bool {
+    let is_name = !text.is_empty()
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    text.parse::<IpAddr>().map_or(is_name, |ip| !ip.is_unspecified())
+}
+
 impl Etcd {
     fn validate(&self) -> Option<String> {
         let is_url =
@@ -126,9 +142,6 @@ impl Etcd {
                 "etcd.addr must be an IP address and a port, such as 127.0.0.1:2384, not {:?}",
                 self.addr
             )),
-            Some(addr) if addr.ip().is_unspecified() && self.advertise_urls.is_empty() => {
-                Some(format!("etcd.advertise-urls must be set, because clients cannot use {addr}"))
-            }
             Some(_) | None => None,
         }
     }

@@ -8,7 +8,8 @@
 //!   `Sec-Fetch-Site` that it is another one. The gateway rejects such requests, except for a link to the console. It
 //!   sends no CORS headers, so browsers send no other requests.
 //! - DNS rebinding: a page can point its own name to 127.0.0.1, and then has the same origin as the gateway. So
-//!   without TLS, a loopback address serves only requests to an IP address or to `localhost`.
+//!   without TLS, a loopback address serves only requests to an IP address or to `localhost`. A container's
+//!   port may be published on such an address, so the same holds for a gateway that knows its own name, apart from that name.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,11 +21,13 @@ use axum::http::header::{HOST, HeaderName, HeaderValue, ORIGIN, X_CONTENT_TYPE_O
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
+use rpc::dial;
 use security::{Class, Identity, Peer};
 use server_common::http::is_local;
 use slog::{Logger, warn};
 use util::shutdown::Stopping;
 
+use crate::config::Config;
 use crate::login;
 use crate::problem::Problem;
 use crate::tokens::{Credential, Tokens};
@@ -35,8 +38,8 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 /// The access rules of a port.
 #[derive(Clone)]
 pub(crate) struct Guard {
-    /// Whether the port is on a loopback address, where DNS rebinding is possible.
-    is_loopback: bool,
+    /// The only name besides `localhost` under which plain requests are served. `None` permits all names.
+    own_name: Option<Arc<str>>,
     tokens: Tokens,
     stopping: Stopping,
     logger: Logger,
@@ -52,11 +55,14 @@ impl Guard {
     /// Returns the guard of a port.
     pub(crate) fn new(
         address: SocketAddr,
+        config: &Config,
         tokens: Tokens,
         stopping: Stopping,
         logger: Logger,
     ) -> Self {
-        Guard { is_loopback: address.ip().is_loopback(), tokens, stopping, logger }
+        let is_restricted = address.ip().is_loopback() || !config.advertise_host.is_empty();
+        let own_name = is_restricted.then(|| config.advertise_host.as_str().into());
+        Guard { own_name, tokens, stopping, logger }
     }
 
     /// Returns the credential, if the request is permitted because of it. On an encrypted connection, adds the
@@ -64,9 +70,15 @@ impl Guard {
     fn check(&self, peer: &Peer, request: &mut Request) -> Result<Option<Credential>, Problem> {
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         let identity = peer.identity().expect("it is known before the first request");
-        if self.is_loopback && identity.is_plain() && !host.is_none_or(is_local) {
-            let detail = "this port serves only its own machine; use an IP address or localhost in \
-                          the URL";
+        let is_own = |host| {
+            is_local(host)
+                || self
+                    .own_name
+                    .as_ref()
+                    .is_none_or(|own| own.eq_ignore_ascii_case(dial::host(host)))
+        };
+        if identity.is_plain() && !host.is_none_or(is_own) {
+            let detail = "without TLS, the URL must have an IP address, localhost, or the advertise-host of the gateway";
             return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "wrong-host", detail));
         }
         let origin =

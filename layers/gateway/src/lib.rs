@@ -14,6 +14,7 @@ mod console;
 mod data;
 mod etcd_port;
 mod guard;
+mod heartbeat;
 mod login;
 mod problem;
 mod server;
@@ -25,7 +26,7 @@ use tinykv_client::Client;
 pub use config::Config;
 pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
 pub use console::serve_playground;
-pub use etcd_port::serve_etcd;
+pub use etcd_port::{EtcdPort, serve_etcd};
 pub use server::{GatewayError, run, serve_console};
 
 /// Returns all routes of a cluster's gateway.

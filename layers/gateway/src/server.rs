@@ -22,11 +22,11 @@ use util::clock::SystemClock;
 use util::shutdown::{Stop, Stopping};
 
 use crate::config::Config;
-use crate::etcd_port::serve_etcd;
+use crate::etcd_port::{EtcdPort, serve_etcd};
 use crate::guard::{Guard, guard};
 use crate::login;
 use crate::tokens::Tokens;
-use crate::{console, data};
+use crate::{console, data, heartbeat};
 
 /// The delay between two attempts to connect to the scheduler.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -79,15 +79,30 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
         let (listener, addr) = listen(addr, "-addr").await?;
         let etcd = OptionFuture::from(etcd_addr.map(|addr| listen(addr, "-etcd-addr")));
         let (etcd, etcd_addr) = etcd.await.transpose()?.unzip();
-        let routes = |client| {
-            if let Some(addr) = etcd_addr {
-                info!(logger, "etcd port open"; "addr" => %addr);
-            }
-            info!(logger, "serving"; "addr" => %addr);
-            crate::routes(client, config)
+        let stopping = stop.stopping();
+        let Some(client) = connect(config, &security, &stopping, logger).await? else {
+            return Ok(());
         };
-        let ports = Ports { http: listener, etcd };
-        serve_cluster(ports, config, &security, &stop.stopping(), logger, routes).await
+        if let Some(addr) = etcd_addr {
+            info!(logger, "etcd port open"; "addr" => %addr);
+        }
+        info!(logger, "serving"; "addr" => %addr);
+        let routes = crate::routes(client.clone(), config);
+        let http = serve(listener, routes, config, &security, stopping.clone(), logger);
+        let peers = Arc::default();
+        let etcd = async {
+            let Some(listener) = etcd else { return Ok(()) };
+            let port = EtcdPort { listener, peers: Arc::clone(&peers) };
+            // Only this port fails fast, because its clients try another gateway by themselves.
+            serve_etcd(port, client.fork(), config, &security, &stopping, logger).await
+        };
+        let record = heartbeat::record(config, addr, etcd_addr);
+        let scheduler = client.scheduler();
+        tokio::select! {
+            served = try_join(http, etcd) => served.map(drop),
+            never = scheduler.follow_tokens(&security, logger) => match never {},
+            never = heartbeat::run(record, &peers, scheduler, &security, logger) => match never {},
+        }
     });
     if let Some(reason) = failure.reason() {
         return Err(GatewayError::Failed(reason.to_owned()));
@@ -120,36 +135,10 @@ pub async fn serve_console(
     logger: &Logger,
 ) -> Result<(), GatewayError> {
     let config = Config { scheduler: scheduler.to_owned(), ..Config::default() };
-    let routes = |client| console::routes(client, None).merge(data::no_routes());
-    serve_cluster(Ports { http: listener, etcd: None }, &config, security, stopping, logger, routes)
-        .await
-}
-
-/// The open ports of a gateway.
-struct Ports {
-    http: TcpListener,
-    etcd: Option<TcpListener>,
-}
-
-/// Connects to a cluster, and serves it until the process is asked to stop.
-async fn serve_cluster(
-    Ports { http, etcd }: Ports,
-    config: &Config,
-    security: &Security,
-    stopping: &Stopping,
-    logger: &Logger,
-    routes: impl FnOnce(Client) -> Router,
-) -> Result<(), GatewayError> {
-    let Some(client) = connect(config, security, stopping, logger).await? else { return Ok(()) };
-    let routes = routes(client.clone());
-    let http = serve(http, routes, config, security, stopping.clone(), logger);
-    let etcd = async {
-        let Some(etcd) = etcd else { return Ok(()) };
-        // Only this port fails fast, because its clients try another gateway by themselves.
-        serve_etcd(etcd, client.fork(), config, security, stopping, logger).await
-    };
+    let Some(client) = connect(&config, security, stopping, logger).await? else { return Ok(()) };
+    let routes = console::routes(client.clone(), None).merge(data::no_routes());
     tokio::select! {
-        served = try_join(http, etcd) => served.map(drop),
+        served = serve(listener, routes, &config, security, stopping.clone(), logger) => served,
         never = client.scheduler().follow_tokens(security, logger) => match never {},
     }
 }
@@ -197,7 +186,7 @@ pub(crate) async fn serve(
 ) -> Result<(), GatewayError> {
     let address = listener.local_addr()?;
     let tokens = Tokens::new(security.clone());
-    let guarding = Guard::new(address, tokens.clone(), stopping.clone(), logger.clone());
+    let guarding = Guard::new(address, config, tokens.clone(), stopping.clone(), logger.clone());
     let routes = routes.merge(login::routes(tokens)).layer(from_fn_with_state(guarding, guard));
     let limiter = Limiter::of_connections(config.limits.connections as usize);
     let listener = Listener::new(listener, security.http_acceptor(logger.clone()), limiter);

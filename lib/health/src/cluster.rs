@@ -8,6 +8,8 @@ use proto::tinykvext::{MemberStatus, ProblemKind};
 use proto::{PeerId, RegionId, StoreId};
 use serde::Serialize;
 
+use crate::gateways::Gateway;
+
 /// A cluster, as the scheduler and the stores describe it.
 #[expect(clippy::struct_excessive_bools, reason = "any of them may go with any other")]
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -16,6 +18,10 @@ pub struct Cluster {
     pub has_scheduler: bool,
     /// The schedulers, and the members of their etcd.
     pub members: Vec<MemberStatus>,
+    /// The gateways.
+    pub gateways: Vec<Gateway>,
+    /// The addresses of the servers that respond, by their version.
+    pub versions: BTreeMap<String, Vec<String>>,
     /// The number of replicas that the scheduler wants for each region.
     pub replicas: usize,
     /// The stores, in the order of their ids.

@@ -131,7 +131,9 @@ impl Monitor {
     async fn describe(&mut self) -> Option<Cluster> {
         let scheduler = self.admin.scheduler();
         let mut cluster = Cluster { has_scheduler: true, is_complete: true, ..Cluster::default() };
-        cluster.members = with_timeout(scheduler.member_statuses()).await?;
+        let listed = with_timeout(scheduler.members_and_gateways()).await?;
+        cluster.members = listed.members;
+        cluster.gateways = listed.gateways.into_iter().map(Into::into).collect();
         if self.may_take_timestamps {
             match timeout(SCHEDULER_TIMEOUT, scheduler.timestamp()).await {
                 Ok(Ok(_)) => {}

@@ -1,16 +1,19 @@
-//! The problems that stores and schedulers report about themselves.
+//! The problems that stores, schedulers and gateways report about themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse};
 use rpc::diagnostics::{InfoError, ServerClient};
+use rpc::dial;
 use security::Security;
 
 use crate::assess::{Assessment, Level, assessment};
 use crate::cluster::{Cluster, StoreState};
 use crate::fitness::Fitness;
+use crate::gateways::Gateway;
 use crate::schedulers;
+use crate::words::list;
 
 /// The connections to the servers, by their addresses.
 #[derive(Default)]
@@ -37,6 +40,7 @@ impl Servers {
             requests.push(async move { (client.info().await, name, address, client) });
         }
         cluster.reported.clear();
+        cluster.versions.clear();
         let responses = join_all(requests).await;
         let responding = responses.iter().filter(|(response, ..)| response.is_ok());
         let responding: BTreeSet<_> =
@@ -57,18 +61,52 @@ impl Servers {
                 let text = format!("{name} fails the TLS handshake: {why}.");
                 cluster.reported.push((ProblemKind::CertificateExpires, text));
             }
-            let problems = response.into_iter().flat_map(|info| info.problems);
-            // The links to a server that is down are no problems of their own.
-            let problems =
-                problems.filter(|it| it.peer.is_empty() || responding.contains(&it.peer));
-            cluster.reported.extend(problems.map(|it| (it.kind(), format!("{name} {}.", it.text))));
+            if let Ok(info) = response {
+                add_report(cluster, &name, &address, info, &responding);
+            }
             self.0.insert(address, client);
+        }
+        for Gateway { address, info, .. } in cluster.gateways.clone() {
+            if let Some(info) = info {
+                add_report(
+                    cluster,
+                    &format!("The gateway at {address}"),
+                    &address,
+                    info,
+                    &responding,
+                );
+            }
         }
         if let Some(warning) = security.expiry().and_then(security::Expiry::warning) {
             let text = format!("This client needs a new certificate: {warning}.");
             cluster.reported.push((ProblemKind::CertificateExpires, text));
         }
     }
+}
+
+fn add_report(
+    cluster: &mut Cluster,
+    name: &str,
+    url: &str,
+    info: ServerInfoResponse,
+    responding: &BTreeSet<String>,
+) {
+    // The links to a server that is down are no problems of their own.
+    let problems =
+        info.problems.iter().filter(|it| it.peer.is_empty() || responding.contains(&it.peer));
+    cluster.reported.extend(problems.map(|it| (it.kind(), format!("{name} {}.", it.text))));
+    let version = if info.version.is_empty() { "0.4.0".to_owned() } else { info.version };
+    cluster.versions.entry(version).or_default().push(dial::address(url).to_owned());
+}
+
+/// Returns a sentence that names the servers of each version, if there are several versions.
+pub(crate) fn mixed_versions(cluster: &Cluster) -> Option<String> {
+    let groups = cluster
+        .versions
+        .iter()
+        .map(|(version, addresses)| format!("{version} at {}", list(addresses)));
+    let groups: Vec<_> = groups.collect();
+    (groups.len() > 1).then(|| format!("The versions are mixed: {}.", groups.join("; ")))
 }
 
 /// Returns the state of a store after it has described itself, or has failed to.
@@ -134,9 +172,10 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
             "It gives what it leads to a fit server, if there is one.",
             "Check its disk, CPU, file descriptors, certificate and network. It leads again after a fit minute.",
         ),
-        ProblemKind::LinkCut => {
-            ("A failover may not work.", "Check the firewalls and the network between these two.")
-        }
+        ProblemKind::LinkCut => (
+            "Requests or a failover may not work.",
+            "Check the firewalls and the network between these two.",
+        ),
         ProblemKind::ClockOffset => (
             "The cluster follows only a majority of the clocks.",
             "Synchronize the clocks of all machines, with NTP.",
@@ -144,6 +183,10 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ProblemKind::TimestampsAhead => (
             "Most clocks were wrong once, and keys with a TTL may have expired early; see docs/operate/alarms.md.",
             "",
+        ),
+        ProblemKind::GatewayOutdated => (
+            "Their revisions differ, so a lock of etcd's API could get two holders.",
+            "Stop all gateways of version 0.4.0.",
         ),
         ProblemKind::RestartLoop => ("It may stop again.", "Its log says why."),
         ProblemKind::CertificateExpires => (

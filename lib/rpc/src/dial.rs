@@ -107,6 +107,16 @@ pub fn machine(url: &str) -> &str {
     if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) { "localhost" } else { host }
 }
 
+/// Returns whether only its own machine can reach a URL or an address.
+pub fn is_loopback(url: &str) -> bool {
+    machine(url) == "localhost"
+}
+
+/// Joins a host and a port.
+pub fn with_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 /// A connection to a scheduler or a store.
 pub type Connection = Bearer<Channel>;
 

@@ -54,6 +54,8 @@ pub(crate) struct Certificate {
     /// The validity period, as times since the Unix epoch.
     pub(crate) begins: Duration,
     pub(crate) ends: Duration,
+    /// Whether a server may present it.
+    pub(crate) is_for_servers: bool,
     fields: Vec<(Field, String)>,
 }
 
@@ -80,12 +82,14 @@ impl Certificate {
                 }
             }
         }
+        let usage = parsed.extended_key_usage().ok()?;
         Some(Certificate {
             serial: parsed.raw_serial().to_vec(),
             issuer: parsed.issuer().as_raw().to_vec(),
             subject: subject.as_raw().to_vec(),
             begins: unix_time(parsed.validity().not_before),
             ends: unix_time(parsed.validity().not_after),
+            is_for_servers: usage.is_none_or(|usage| usage.value.server_auth),
             fields,
         })
     }

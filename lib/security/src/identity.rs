@@ -135,12 +135,23 @@ pub struct Identity {
     name: String,
     roles: Vec<Role>,
     prefix: Option<Prefix>,
+    is_server: bool,
 }
 
 impl Identity {
     /// The owner of a certificate.
     pub(crate) fn new(name: &str, roles: Vec<Role>) -> Self {
-        Identity { name: name.to_owned(), roles, prefix: None }
+        Identity { name: name.to_owned(), roles, prefix: None, is_server: false }
+    }
+
+    /// Notes whether a server may present the certificate.
+    pub(crate) fn of_server(self, is_server: bool) -> Self {
+        Identity { is_server, ..self }
+    }
+
+    /// Whether this may be a gateway. A gateway has the role of an application, but the certificate of a server.
+    pub fn may_be_gateway(&self) -> bool {
+        self.is_plain() || (self.is_server && self.may(Class::Data))
     }
 
     /// The owner of a token, if the name of its role is valid.
@@ -151,6 +162,7 @@ impl Identity {
             name: format!("token {name}"),
             roles,
             prefix,
+            is_server: false,
         })
     }
 

@@ -126,11 +126,10 @@ fn scheduler_extension(method: &str) -> Option<Class> {
         // A joining scheduler adds itself. It becomes a voter only with a certificate of etcd's CA.
         "AddMember" => Class::Ids,
         "GcHeartbeat" | "ExchangeWaits" | "ReportFailure" => Class::Registration,
-        "ReportBackup" => Class::Data,
+        "ReportBackup" | "GatewayHeartbeat" => Class::Data,
         "ChangeStore" | "PutComparison" => Class::Repairs,
-        "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold" | "RemoveMember" | "PutSetting" => {
-            Class::Administration
-        }
+        "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold" | "RemoveMember" | "PutSetting"
+        | "ForgetGateway" => Class::Administration,
         _ => return None,
     })
 }

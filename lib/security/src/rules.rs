@@ -219,7 +219,7 @@ impl Rules {
         if roles.is_empty() {
             return Err(IdentityError::WithoutRole(name.to_owned()));
         }
-        Ok(Identity::new(name, roles))
+        Ok(Identity::new(name, roles).of_server(certificate.is_for_servers))
     }
 }
 

@@ -102,7 +102,8 @@ impl Diagnostics {
         }
     }
 
-    fn info(&self) -> ServerInfoResponse {
+    /// Returns what this process knows about itself.
+    pub fn info(&self) -> ServerInfoResponse {
         let Shared { clock, started, incarnation, source, certificates, crashes, .. } = &*self.0;
         let source = Arc::clone(&source.lock());
         let mut info = source();
@@ -118,7 +119,8 @@ impl Diagnostics {
             info.problems.push(problem(ProblemKind::CertificateExpires, text));
         }
         let wall_ms = u64::try_from(clock.wall().as_millis()).unwrap_or(u64::MAX);
-        ServerInfoResponse { wall_ms, incarnation: *incarnation, ..info }
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        ServerInfoResponse { wall_ms, incarnation: *incarnation, version, ..info }
     }
 
     /// Brings the gauges up to date.

@@ -18,6 +18,7 @@
 
 pub mod arguments;
 mod diagnostics;
+mod directory;
 mod entry;
 mod expiry_gauge;
 mod failure;
@@ -36,13 +37,14 @@ mod starting;
 mod transport;
 
 pub use diagnostics::{Diagnostics, problem};
+pub use directory::{DirectoryError, check_directory};
 pub use entry::{About, entry};
 pub use expiry_gauge::ExpiryGauge;
 pub use failure::Failure;
 pub use listener::Listener;
 pub use live_settings::{ChangeError, LiveSettings};
 pub use manual::write_man_pages;
-pub use serving::{ListenError, async_runtime, cores, listen, listen_address};
+pub use serving::{ListenError, async_runtime, cores, listen, listen_address, local_ip};
 pub use signals::{Signals, listen_to_signals, stop_on_panic};
 pub use starting::Starting;
 pub use transport::Transport;

@@ -1,7 +1,7 @@
 //! The async runtime and the listener of a server.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::thread::available_parallelism;
 
 use tokio::net::TcpListener;
@@ -44,6 +44,29 @@ pub async fn listen(
     let listener = TcpListener::bind(addr).await.map_err(rejected)?;
     let bound = listener.local_addr().map_err(rejected)?;
     Ok((listener, bound))
+}
+
+/// Returns the address of this machine from which packets to the first possible scheduler leave.
+pub fn local_ip(schedulers: &str, listens_on: IpAddr) -> Option<IpAddr> {
+    schedulers.split(',').find_map(|scheduler| {
+        let scheduler = scheduler.trim().trim_end_matches('/');
+        let host = scheduler.split_once("://").map_or(scheduler, |(_, host)| host);
+        host.to_socket_addrs().ok()?.find_map(|target| local_end(target, listens_on))
+    })
+}
+
+/// Returns the local address of a route to `target`, if the server also serves on it. Connecting a UDP socket only looks
+/// up the route and sends nothing.
+fn local_end(target: SocketAddr, listens_on: IpAddr) -> Option<IpAddr> {
+    if target.is_ipv6() && listens_on.is_ipv4() {
+        return None;
+    }
+    let any: IpAddr =
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(target).ok()?;
+    let ip = socket.local_addr().ok()?.ip();
+    (!ip.is_unspecified()).then_some(ip)
 }
 
 /// The number of tasks that a single thread runs before it polls for I/O. A few clients with expensive requests always

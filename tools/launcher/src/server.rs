@@ -34,6 +34,8 @@ pub struct Server {
     pub log: PathBuf,
     /// The process, if it was started. `None` kills the process.
     pub process: Option<Process>,
+    /// Whether the server listens on all interfaces without TLS, and only advertises its address. The port must not be 0.
+    pub is_exposed: bool,
     binary: PathBuf,
     /// `None` if the arguments are complete.
     address_flag: Option<&'static str>,
@@ -113,6 +115,7 @@ impl Server {
             address: ANY_PORT.to_owned(),
             status_address: String::new(),
             process: None,
+            is_exposed: false,
             binary,
             address_flag: Some(address_flag),
             arguments,
@@ -139,7 +142,15 @@ impl Server {
         let mut command = Command::new(&self.binary);
         command.args(&self.arguments);
         let Some(address_flag) = self.address_flag else { return command };
-        command.arg(format!("{address_flag}{}", self.address));
+        match self.address.rsplit_once(':').filter(|_| self.is_exposed) {
+            // Both servers have a setting `advertise-NAME` for their flag `-NAME`.
+            Some((_, port)) => command.args([
+                format!("{address_flag}0.0.0.0:{port}"),
+                format!("--set=advertise{address_flag}{}", self.address),
+                "--insecure".to_owned(),
+            ]),
+            None => command.arg(format!("{address_flag}{}", self.address)),
+        };
         command.args(["--status-addr", ANY_PORT]);
         // Several schedulers would want the same port. It is not a flag, because earlier versions do not know it.
         command.env("TINYSCHEDULER_HTTP_ADDR", "");
@@ -164,7 +175,9 @@ impl Server {
         let find = |what| log.lines().find_map(|line| address(line, what));
         let Some(address) = find("serving") else { return false };
         self.status_address = find("status port open").unwrap_or_default();
-        self.address = address;
+        if !self.is_exposed {
+            self.address = address;
+        }
         true
     }
 

@@ -9,7 +9,7 @@ pub(crate) const STORES_MAX: u16 = 32;
 
 /// Start a TinyKV cluster on this machine to try it out: a scheduler, some stores, and a prompt.
 ///
-/// All servers listen on 127.0.0.1 only. Ctrl-d stops the cluster. Without --dir, its data is then deleted. Commands
+/// Without --expose, all servers listen on 127.0.0.1 only. Ctrl-d stops the cluster. Without --dir, its data is then deleted. Commands
 /// can also come from a file or a pipe; the playground stops after the last one.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "tinykv-playground", version)]
@@ -46,6 +46,11 @@ pub(crate) struct CommandLine {
     #[arg(long, value_name = "PORT", default_value_t = 2384)]
     pub(crate) etcd_port: u16,
 
+    /// Listen on all interfaces, as a container must, and tell clients that the servers are at this host. Everybody who
+    /// reaches a port then has full access.
+    #[arg(long, value_name = "HOST", value_parser = host, conflicts_with_all = ["tls", "schedulers"])]
+    pub(crate) expose: Option<String>,
+
     /// Read no commands, and run until SIGINT or SIGTERM: a fixture for the tests of applications.
     #[arg(long)]
     pub(crate) no_prompt: bool,
@@ -60,7 +65,30 @@ pub(crate) struct CommandLine {
     pub(crate) tls: bool,
 }
 
+fn host(text: &str) -> Result<String, &'static str> {
+    let host = gateway::config::is_host(text).then(|| text.to_owned());
+    host.ok_or("name the host at which clients find the ports, such as 127.0.0.1")
+}
+
 impl CommandLine {
+    /// Returns the IP address on which all ports are opened.
+    pub(crate) fn ip(&self) -> &'static str {
+        if self.expose.is_some() { "0.0.0.0" } else { "127.0.0.1" }
+    }
+
+    /// Returns the address at which clients reach a port.
+    pub(crate) fn advertised(&self, port: u16) -> String {
+        rpc::dial::with_port(self.expose.as_deref().unwrap_or("127.0.0.1"), port)
+    }
+
+    /// Returns the settings of the console and of etcd's API.
+    pub(crate) fn gateway(&self) -> gateway::Config {
+        gateway::Config {
+            advertise_host: self.expose.clone().unwrap_or_default(),
+            ..Default::default()
+        }
+    }
+
     /// Returns the port of a store by its number from 1 on; 0 means any free port.
     pub(crate) fn port_of_store(&self, number: u16) -> u16 {
         if self.store_port == 0 { 0 } else { self.store_port + number - 1 }

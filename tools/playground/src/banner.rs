@@ -29,6 +29,12 @@ pub(crate) fn print_banner(
         }
         print("");
     }
+    if line.expose.is_some() {
+        print(
+            "Warning: the ports are open on all interfaces, and everybody who reaches one has full access.",
+        );
+        print("");
+    }
     print("The cluster is running:");
     print("");
     for server in cluster.servers() {

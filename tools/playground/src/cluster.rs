@@ -48,6 +48,12 @@ pub(crate) enum PlaygroundError {
         /// The process that listens on it.
         listener: Option<PortOwner>,
     },
+    /// A server would have to advertise a port that it does not know yet.
+    #[error("--expose needs fixed ports for the scheduler and the stores")]
+    ExposedAnyPort,
+    /// The directory for the data cannot be used.
+    #[error(transparent)]
+    Directory(#[from] server_common::DirectoryError),
     /// A server did not start.
     #[error("{name} did not start: {why}; its log is {}", log.display())]
     NotStarted {
@@ -123,6 +129,7 @@ impl Cluster {
     /// Creates the directory. No server runs yet.
     pub(crate) fn new(line: &CommandLine) -> Result<Self, PlaygroundError> {
         let (dir, temporary) = if let Some(dir) = &line.dir {
+            server_common::check_directory(dir)?;
             (dir.clone(), None)
         } else {
             let temporary = tempfile::Builder::new().prefix("tinykv-playground-").tempdir()?;
@@ -137,6 +144,15 @@ impl Cluster {
 
     /// Starts the scheduler, and then the stores, one after another.
     pub(crate) async fn start(&mut self) -> Result<(), PlaygroundError> {
+        // Stores that were added in an earlier run may have the only replicas of a region.
+        while self.line.stores < STORES_MAX
+            && self.dir.join(self.data_dir(self.line.stores + 1)).exists()
+        {
+            self.line.stores += 1;
+        }
+        if self.line.expose.is_some() && self.line.ports().any(|port| port == 0) {
+            return Err(PlaygroundError::ExposedAnyPort);
+        }
         for port in self.line.ports() {
             check_is_free(port)?;
         }
@@ -149,7 +165,8 @@ impl Cluster {
         let scheme = if self.line.tls { "https" } else { "http" };
         self.schedulers =
             Server::schedulers(&self.dir, self.line.schedulers.into(), scheme, &encryption)?;
-        self.schedulers[0].address = format!("127.0.0.1:{}", self.line.scheduler_port);
+        self.schedulers[0].address = self.line.advertised(self.line.scheduler_port);
+        self.schedulers[0].is_exposed = self.line.expose.is_some();
         self.start_schedulers().await?;
         for number in 1..=self.line.stores {
             // The id of a store is not its number, and is known only after its start.
@@ -187,7 +204,8 @@ impl Cluster {
             self.line.zones.map(|zones| format!("labels=zone=z{}", (number - 1) % zones + 1));
         let settings: Vec<&str> = settings.chain(zone.as_deref()).collect();
         let mut server = Server::store(&self.dir, data, &self.scheduler_address(), &settings)?;
-        server.address = format!("127.0.0.1:{}", self.line.port_of_store(number));
+        server.address = self.line.advertised(self.line.port_of_store(number));
+        server.is_exposed = self.line.expose.is_some();
         start(&mut server).await?;
         self.stores.push(Store { id: StoreId::INVALID, server });
         Ok(())

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use ctl::args::{Move, PeerLocation};
 use ctl::{Command, Session};
-use gateway::{Action, ActionError, ActionFuture, Actions, Config, Fault};
+use gateway::{Action, ActionError, ActionFuture, Actions, Fault};
 use proto::{RegionId, StoreId};
 use rpc::Cluster as _;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::arguments::CommandLine;
 use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::load::Load;
@@ -30,7 +31,7 @@ pub(crate) async fn serve(
     console: Option<Port>,
     session: &Session,
     cluster: &Arc<Mutex<Cluster>>,
-    is_raw: bool,
+    line: &CommandLine,
 ) -> Error {
     let Some(Port { listener, .. }) = console else { return std::future::pending().await };
     let faults = cluster.lock().await.faults.clone();
@@ -38,12 +39,12 @@ pub(crate) async fn serve(
         faults,
         cluster: Arc::clone(cluster),
         session: session.clone(),
-        is_raw,
+        is_raw: line.raw,
         load: Load::default(),
         changing: Mutex::default(),
         slowing: Mutex::default(),
     });
-    let config = Config::default();
+    let config = line.gateway();
     match gateway::serve_playground(listener, session.client().clone(), &config, buttons).await {
         Ok(()) => Error::other("the console ended"),
         Err(error) => Error::other(error),

@@ -116,15 +116,15 @@ async fn use_cluster(
     line: &CommandLine,
     signals: &mut Signals,
 ) -> Result<(), PlaygroundError> {
-    let console = Port::open(line.console_port, "its console", "--console-port").await;
-    let etcd = Port::open(line.etcd_port, "etcd's API", "--etcd-port").await;
+    let console = Port::open(line, line.console_port, "its console", "--console-port").await;
+    let etcd = Port::open(line, line.etcd_port, "etcd's API", "--etcd-port").await;
     let mut lines = Lines::open(session, line.no_prompt)?;
     let urls = [&console, &etcd].map(|port| port.as_ref().map(Port::url));
     print_banner(&*cluster.lock().await, line, urls, lines.is_terminal());
     let result = tokio::select! {
         result = run_commands(cluster, session, line.raw, &mut lines, signals) => result,
-        error = console::serve(console, session, cluster, line.raw) => Err(error.into()),
-        error = Box::pin(serve_etcd(etcd, session)) => Err(error.into()),
+        error = console::serve(console, session, cluster, line) => Err(error.into()),
+        error = Box::pin(serve_etcd(etcd, session, line)) => Err(error.into()),
     };
     lines.close().await;
     result

@@ -1,7 +1,6 @@
 //! The ports that the playground serves itself: the console and etcd's API.
 
 use std::io::{Error, ErrorKind};
-use std::net::SocketAddr;
 
 use ctl::Session;
 use security::Security;
@@ -10,20 +9,26 @@ use slog::{Discard, Logger, o};
 use tokio::net::TcpListener;
 use util::shutdown::Stop;
 
+use crate::arguments::CommandLine;
 use crate::output::print_error;
 
 /// An open port, which serves nothing yet.
 pub(crate) struct Port {
     pub(crate) listener: TcpListener,
-    address: SocketAddr,
+    address: String,
 }
 
 impl Port {
     /// Opens the port of `flag`. The cluster is usable without its `purpose`, so an error is only a warning.
-    pub(crate) async fn open(port: u16, purpose: &str, flag: &str) -> Option<Self> {
+    pub(crate) async fn open(
+        line: &CommandLine,
+        port: u16,
+        purpose: &str,
+        flag: &str,
+    ) -> Option<Self> {
         let listen = async {
-            let listener = TcpListener::bind(("127.0.0.1", port)).await?;
-            let address = listener.local_addr()?;
+            let listener = TcpListener::bind((line.ip(), port)).await?;
+            let address = line.advertised(listener.local_addr()?.port());
             Ok(Port { listener, address })
         };
         let warn = |error: &Error| {
@@ -49,15 +54,15 @@ fn describe(port: u16, error: &Error) -> String {
 }
 
 /// Serves etcd's API until the future is dropped or an error occurs. Without a port, waits forever.
-pub(crate) async fn serve_etcd(port: Option<Port>, session: &Session) -> Error {
+pub(crate) async fn serve_etcd(port: Option<Port>, session: &Session, line: &CommandLine) -> Error {
     let Some(Port { listener, .. }) = port else { return std::future::pending().await };
     let client = session.client().clone();
-    let config = gateway::Config::default();
+    let config = line.gateway();
     let security = Security::default();
     let stop = Stop::new();
     let logger = Logger::root(Discard, o!());
-    match gateway::serve_etcd(listener, client, &config, &security, &stop.stopping(), &logger).await
-    {
+    let port = gateway::EtcdPort::alone(listener);
+    match gateway::serve_etcd(port, client, &config, &security, &stop.stopping(), &logger).await {
         Ok(()) => Error::other("etcd's API ended"),
         Err(error) => Error::other(error),
     }

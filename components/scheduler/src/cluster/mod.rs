@@ -5,6 +5,7 @@
 
 pub(crate) mod comparer;
 pub(crate) mod differences;
+pub mod gateways;
 pub mod gc;
 pub mod heartbeat;
 pub mod lifecycle;
@@ -26,6 +27,7 @@ use util::clock::Instant;
 
 use crate::cluster::gc::Rounds;
 use crate::error::{Error, Result};
+use gateways::Gateways;
 use regions::Regions;
 use service_safe_points::ServiceSafePoints;
 use stores::{Store, Stores};
@@ -45,6 +47,8 @@ pub struct Cluster {
     pub meta: Option<metapb::Cluster>,
     /// The stores.
     pub stores: Stores,
+    /// The gateways.
+    pub gateways: Gateways,
     /// The regions.
     pub regions: Regions,
     /// The GC safe point. No transaction reads versions below it.
@@ -76,6 +80,7 @@ impl Cluster {
         Cluster {
             meta: None,
             stores: Stores::default(),
+            gateways: Gateways::default(),
             regions: Regions::default(),
             safe_point: Timestamp::ZERO,
             service_safe_points: ServiceSafePoints::default(),

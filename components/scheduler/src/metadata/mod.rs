@@ -12,6 +12,7 @@
 //! | `gc/services/<owner><tab><name>` | `tinykvext.Hold`: a service safe point |
 //! | `raft` | `metapb.Cluster`, written when the first store bootstraps the cluster |
 //! | `raft/s/<id>` | `metapb.Store`; the id has twenty digits |
+//! | `gateways/<address>` | `tinykvext.Gateway` |
 //! | `tokens/<name>` | `tinykvext.Token` |
 //! | `comparisons` | `tinykvext.Comparisons`: the ranges whose replicas differ |
 //!
@@ -40,7 +41,7 @@ use prost::Message;
 use proto::RegionId;
 use proto::Timestamp;
 use proto::metapb::{Cluster, Region, Store};
-use proto::tinykvext::{Comparisons, Hold, TimeRecord, Token};
+use proto::tinykvext::{Comparisons, Gateway, Hold, TimeRecord, Token};
 
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
@@ -67,6 +68,8 @@ pub enum Record {
     Cluster(Cluster),
     /// A store.
     Store(Store),
+    /// A gateway.
+    Gateway(Gateway),
     /// A token.
     Token(Token),
     /// What the comparisons of replicas have found.
@@ -89,6 +92,7 @@ const REQUESTED: &str = "gc/requested";
 const SERVICE_SAFE_POINTS: &str = "gc/services/";
 const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
+pub(crate) const GATEWAYS: &str = "gateways/";
 const TOKENS: &str = "tokens/";
 const COMPARISONS: &str = "comparisons";
 
@@ -108,6 +112,7 @@ impl Record {
             }
             Record::Cluster(_) => CLUSTER.to_owned(),
             Record::Store(store) => format!("{STORES}{:020}", store.id),
+            Record::Gateway(gateway) => format!("{GATEWAYS}{}", gateway.address),
             Record::Token(token) => format!("{TOKENS}{}", token.name),
             Record::Comparisons(_) => COMPARISONS.to_owned(),
             Record::Removed(name) => name.clone(),
@@ -129,6 +134,7 @@ impl Record {
             Record::Setting(_, value) => value.clone().into(),
             Record::Cluster(cluster) => cluster.encode_to_vec().into(),
             Record::Store(store) => store.encode_to_vec().into(),
+            Record::Gateway(gateway) => gateway.encode_to_vec().into(),
             Record::Token(token) => token.encode_to_vec().into(),
             Record::Comparisons(comparisons) => comparisons.encode_to_vec().into(),
             Record::Removed(_) => return None,
@@ -157,6 +163,8 @@ pub struct Loaded {
     pub cluster: Option<Cluster>,
     /// All stores.
     pub stores: Vec<Store>,
+    /// All gateways.
+    pub gateways: Vec<Gateway>,
     /// All tokens, including expired ones.
     pub tokens: Vec<Token>,
     /// What the comparisons of replicas have found.
@@ -188,6 +196,9 @@ impl Loaded {
             }
             name if name.starts_with(STORES) => {
                 self.stores.push(Store::decode(value).map_err(|_| bad())?);
+            }
+            name if name.starts_with(GATEWAYS) => {
+                self.gateways.push(Gateway::decode(value).map_err(|_| bad())?);
             }
             name if name.starts_with(TOKENS) => {
                 let token = Token::decode(value).map_err(|_| bad())?;
@@ -419,6 +430,7 @@ mod tests {
             service_safe_points,
             cluster,
             stores,
+            gateways: Vec::new(),
             tokens,
         };
         assert_eq!(metadata.load().unwrap(), expected);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use proto::StoreId;
 use proto::Timestamp;
 use proto::metapb::{Cluster, Store};
-use proto::tinykvext::{Comparison, Comparisons, Hold, StoreChange, Token};
+use proto::tinykvext::{Comparison, Comparisons, Gateway, Hold, StoreChange, Token};
 use server_common::{Failure, LiveSettings};
 use slog::{Logger, info, warn};
 use util::clock::Instant;
@@ -24,7 +24,9 @@ use crate::cluster::differences;
 use crate::cluster::gc::Rounds;
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
-use crate::metadata::{EngineMetadataStore, MAX_REPLICAS, MetadataStore, RECORDS_MAX, Record};
+use crate::metadata::{
+    EngineMetadataStore, GATEWAYS, MAX_REPLICAS, MetadataStore, RECORDS_MAX, Record,
+};
 use crate::node::state::State;
 use crate::time::LeaderTime;
 use crate::time::id::Ids;
@@ -57,6 +59,10 @@ pub enum Task {
     PutStore(Store, Reply<Done<()>>),
     /// Changes the lifecycle state of a store.
     ChangeStore(StoreId, StoreChange, Reply<Done<()>>),
+    /// Registers a gateway.
+    PutGateway(Gateway, Reply<Done<()>>),
+    /// Removes the gateway with this address.
+    ForgetGateway(String, Reply<Done<()>>),
     /// Adds a token, or changes its expiry time.
     PutToken(Token, Reply<Done<()>>),
     /// Changes the settings of the cluster.
@@ -163,6 +169,9 @@ impl MetadataWriter {
             core.cluster.gc = Rounds::new(loaded.requested, loaded.safe_point, time.now);
             for store in loaded.stores {
                 core.put_store(store, time.now);
+            }
+            for gateway in loaded.gateways {
+                core.cluster.gateways.put(gateway, time.now);
             }
             loaded.tokens.into_iter().for_each(|token| core.cluster.tokens.put(token));
             core.load_regions(regions);
@@ -276,6 +285,26 @@ impl MetadataWriter {
                 "state" => store.state().as_str_name(), "drained" => store.is_drained);
         }
         core.put_store(store, self.state.clock.now());
+        Ok(())
+    }
+
+    fn put_gateway(&mut self, gateway: Gateway) -> Result<()> {
+        self.check_leader()?;
+        // On a slow disk, several heartbeats may have asked for the same write.
+        if self.state.core().cluster.gateways.contains(&gateway) {
+            return Ok(());
+        }
+        self.state.core().cluster.gateways.check(&gateway)?;
+        self.save(&[Record::Gateway(gateway.clone())])?;
+        info!(self.logger, "a gateway is registered"; "addr" => &gateway.address);
+        self.state.core().cluster.gateways.put(gateway, self.state.clock.now());
+        Ok(())
+    }
+
+    fn forget_gateway(&mut self, address: &str) -> Result<()> {
+        self.check_leader()?;
+        self.save(&[Record::Removed(format!("{GATEWAYS}{address}"))])?;
+        self.state.core().cluster.gateways.remove(address);
         Ok(())
     }
 
@@ -477,6 +506,10 @@ impl Runner for MetadataWriter {
                 let now = self.state.clock.now();
                 let changed = self.put(|core| core.cluster.changed_store(id, change, now));
                 reply.respond(Done(changed));
+            }
+            Task::PutGateway(gateway, reply) => reply.respond(Done(self.put_gateway(gateway))),
+            Task::ForgetGateway(address, reply) => {
+                reply.respond(Done(self.forget_gateway(&address)));
             }
             Task::PutToken(token, reply) => reply.respond(Done(self.put_token(token))),
             Task::PutCluster(cluster, reply) => reply.respond(Done(self.put_cluster(cluster))),

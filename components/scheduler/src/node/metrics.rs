@@ -33,6 +33,10 @@ pub struct SchedulerMetrics {
     pub gc_stuck: Gauge,
     /// Largest number of replicas that any region lacks.
     pub replicas_missing: Gauge,
+    /// Registered gateways that send no heartbeats.
+    pub gateways_down: Gauge,
+    /// Gateways that report a problem.
+    pub gateways_impaired: Gauge,
     /// Operators in progress.
     pub operators: Gauge,
     /// When the last backup was reported, as a Unix timestamp.
@@ -65,6 +69,8 @@ impl SchedulerMetrics {
                 "replicas_missing",
                 "Largest number of replicas that any region lacks",
             ),
+            gateways_down: gauge("gateways_down", "Registered gateways that send no heartbeats"),
+            gateways_impaired: gauge("gateways_impaired", "Gateways that report a problem"),
             operators: gauge("operators", "Operators in progress"),
             last_backup: registry.gauge(
                 "last_backup_timestamp",

@@ -74,6 +74,7 @@ pub fn run<E: std::fmt::Display>(
     use util::clock::SystemClock;
     use util::shutdown::Stop;
 
+    server_common::check_directory(&config.data_dir())?;
     let path = config.data_dir().join("meta");
     let mode = OpenMode::CreateIfMissing;
     let recovery = Recovery::Strict;

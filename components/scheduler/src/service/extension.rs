@@ -1,20 +1,21 @@
 //! The RPCs of `tinykvext.SchedulerExt`, with which administrators manage stores, schedulers, tokens and service safe points.
 
-use prost::Message as _;
+use prost::Message;
 use proto::region::is_before_end;
 use proto::tinykvext::scheduler_ext_server::SchedulerExt;
 use proto::tinykvext::{
     ChangeMemberRequest, ChangeStoreRequest, ChangeStoreResponse, ExchangeWaitsRequest,
-    ExchangeWaitsResponse, GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest,
-    GcStatusResponse, ListHoldsRequest, ListHoldsResponse, ListMembersRequest, ListStoresRequest,
-    ListStoresResponse, ListTokensRequest, ListTokensResponse, MembersResponse, MergeRegionRequest,
-    MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutComparisonRequest,
-    PutComparisonResponse, PutSettingRequest, PutSettingResponse, PutTokenRequest,
-    PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, ReportBackupRequest,
-    ReportBackupResponse, ReportFailureRequest, ReportFailureResponse, ResolveTimeRequest,
-    ResolveTimeResponse, StoreChange, StoreStatus,
+    ExchangeWaitsResponse, ForgetGatewayRequest, GatewayHeartbeatRequest, GcHeartbeatRequest,
+    GcHeartbeatResponse, GcStatusRequest, GcStatusResponse, ListHoldsRequest, ListHoldsResponse,
+    ListMembersRequest, ListStoresRequest, ListStoresResponse, ListTokensRequest,
+    ListTokensResponse, MemberStatus, MembersResponse, MergeRegionRequest, MergeRegionResponse,
+    MovePeerRequest, MovePeerResponse, PutComparisonRequest, PutComparisonResponse,
+    PutSettingRequest, PutSettingResponse, PutTokenRequest, PutTokenResponse, ReleaseHoldRequest,
+    ReleaseHoldResponse, ReportBackupRequest, ReportBackupResponse, ReportFailureRequest,
+    ReportFailureResponse, ResolveTimeRequest, ResolveTimeResponse, StoreChange, StoreStatus,
 };
 use proto::{RegionId, StoreId};
+use rpc::dial;
 use security::{Class, Identity, Peer, Security};
 use tonic::{Request, Response, Status};
 use util::clock::Instant;
@@ -29,6 +30,24 @@ const COMPARISON_BYTES_MAX: usize = 24 << 10;
 
 /// Maximum length of the reason why a store does not start.
 const REASON_CHARS_MAX: usize = 1000;
+
+/// Maximum size of a request about a gateway. The list of all gateways must fit into one response.
+const GATEWAY_BYTES_MAX: usize = 8 << 10;
+
+impl Service {
+    fn with_gateways(&self, members: Vec<MemberStatus>) -> RpcResult<MembersResponse> {
+        let now = self.state.clock.now();
+        let gateways = self.state.run_as_leader(|core| Ok(core.cluster.gateways.statuses(now)))?;
+        Ok(Response::new(MembersResponse { header: self.state.header(), members, gateways }))
+    }
+}
+
+fn check_gateway_size(request: &impl Message) -> Result<(), Status> {
+    if request.encoded_len() > GATEWAY_BYTES_MAX {
+        return Err(Status::invalid_argument("the description of the gateway is too large"));
+    }
+    Ok(())
+}
 
 #[tonic::async_trait]
 impl SchedulerExt for Service {
@@ -246,13 +265,58 @@ impl SchedulerExt for Service {
         Ok(Response::new(ReleaseHoldResponse { header: self.state.header() }))
     }
 
+    async fn gateway_heartbeat(
+        &self,
+        request: Request<GatewayHeartbeatRequest>,
+    ) -> RpcResult<MembersResponse> {
+        let security = &self.state.security;
+        // Otherwise any application could put its own address into the member list of all others.
+        if security.is_on() && caller(security, &request, Identity::may_be_gateway).is_none() {
+            return Err(Status::permission_denied(
+                "a gateway needs a certificate from `tinykv-ctl cert gateway`",
+            ));
+        }
+        check_gateway_size(request.get_ref())?;
+        let GatewayHeartbeatRequest { header, gateway, info } = request.into_inner();
+        self.check(header.as_ref())?;
+        let gateway = gateway.unwrap_or_default();
+        let own_url = self.state.membership.me().client_urls.concat();
+        // In a cluster of several machines, a loopback address does not say which gateway it is.
+        if dial::is_loopback(&gateway.address) && !dial::is_loopback(&own_url) {
+            return Err(Status::invalid_argument(
+                "the gateway serves only its own machine; to register it, set advertise-host",
+            ));
+        }
+        if !self.state.core().cluster.gateways.contains(&gateway) {
+            self.record(|reply| Task::PutGateway(gateway.clone(), reply)).await?;
+        }
+        let now = self.state.clock.now();
+        self.state.core().cluster.gateways.on_heartbeat(
+            &gateway.address,
+            info.unwrap_or_default(),
+            now,
+        );
+        self.with_gateways(Vec::new())
+    }
+
+    async fn forget_gateway(
+        &self,
+        request: Request<ForgetGatewayRequest>,
+    ) -> RpcResult<MembersResponse> {
+        check_gateway_size(request.get_ref())?;
+        let ForgetGatewayRequest { header, address } = request.into_inner();
+        self.check(header.as_ref())?;
+        self.record(|reply| Task::ForgetGateway(address, reply)).await?;
+        self.with_gateways(Vec::new())
+    }
+
     async fn list_members(
         &self,
         request: Request<ListMembersRequest>,
     ) -> RpcResult<MembersResponse> {
         self.check(request.into_inner().header.as_ref())?;
         let members = self.state.membership.statuses();
-        Ok(Response::new(MembersResponse { header: self.state.header(), members }))
+        self.with_gateways(members)
     }
 
     async fn add_member(
@@ -263,7 +327,11 @@ impl SchedulerExt for Service {
         self.check(header.as_ref())?;
         let members = self.members.add(peer_url, &name).await?;
         self.state.membership.set_etcd_members(members.clone());
-        Ok(Response::new(MembersResponse { header: self.state.header(), members }))
+        Ok(Response::new(MembersResponse {
+            header: self.state.header(),
+            members,
+            gateways: Vec::new(),
+        }))
     }
 
     async fn remove_member(
@@ -274,7 +342,11 @@ impl SchedulerExt for Service {
         self.check(header.as_ref())?;
         let members = self.members.remove(&peer_url).await?;
         self.state.membership.set_etcd_members(members.clone());
-        Ok(Response::new(MembersResponse { header: self.state.header(), members }))
+        Ok(Response::new(MembersResponse {
+            header: self.state.header(),
+            members,
+            gateways: Vec::new(),
+        }))
     }
 }
 

@@ -33,7 +33,12 @@ fn measure_cluster(state: &State) {
     let members = || cluster.stores.members();
     let fewest = cluster.regions.fewest_replicas().unwrap_or(usize::MAX);
     let is_incomplete = cluster.meta.is_some() && !cluster.regions.covers_all_keys();
+    let gateways = cluster.gateways.statuses(now);
+    let gateways_down = gateways.iter().filter(|it| it.state() == MemberState::Down).count();
+    let reports = gateways.iter().filter_map(|it| it.info.as_ref());
     for (gauge, count) in [
+        (&metrics.gateways_down, gateways_down),
+        (&metrics.gateways_impaired, reports.filter(|it| !it.problems.is_empty()).count()),
         (&metrics.regions, cluster.regions.len()),
         (&metrics.regions_incomplete, usize::from(is_incomplete)),
         (&metrics.stores, cluster.stores.len()),

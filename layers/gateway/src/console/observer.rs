@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use health::{Cluster, Monitor, Region, StoreState, assess, describe_schedulers};
+use health::{
+    Cluster, Monitor, Region, StoreState, assess, describe_gateways, describe_schedulers,
+};
 use proto::RegionId;
 use rpc::Cluster as _;
 use serde::Serialize;
@@ -149,6 +151,7 @@ fn state(fault: Fault) -> StoreState {
 fn parts(cluster: &Cluster) -> Parts {
     let mut parts = Parts::default();
     parts.put("assessment", &assess(cluster));
+    parts.put("gateways", &describe_gateways(cluster));
     parts.put("schedulers", &describe_schedulers(cluster));
     parts.put("replicas", &cluster.replicas);
     parts.put("complete", &cluster.is_complete);

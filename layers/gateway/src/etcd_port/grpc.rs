@@ -30,6 +30,7 @@ use util::shutdown::Stopping;
 use super::rpcs::{KEEP_ALIVE, LONG, NO_DEFRAGMENT, NO_MEMBERS};
 use super::status::{of_candidate, of_error, stalled, timed_out, too_many_requests, too_much};
 use super::{VERSION, member_id};
+use crate::heartbeat::Peers;
 use crate::tokens::{Credential, Tokens};
 
 /// The transport accepts a little more than the layer, which has etcd's error for it.
@@ -71,6 +72,7 @@ type Responses<T> = BoxStream<'static, Result<T, Status>>;
 pub(super) struct Service {
     tokens: Tokens,
     urls: Vec<String>,
+    peers: Arc<Peers>,
     stopping: Stopping,
     durations: Labelled<Latency>,
     failures: Labelled<Counter>,
@@ -80,12 +82,13 @@ impl Service {
     pub(super) fn new(
         tokens: Tokens,
         urls: Vec<String>,
+        peers: Arc<Peers>,
         stopping: Stopping,
         registry: &Registry,
     ) -> Self {
         let durations = registry.latency_by("etcd_request", "Duration of etcd's requests", "rpc");
         let failures = registry.family("etcd_failures", Unit::Count, "Requests that failed", "rpc");
-        Service { tokens, urls, stopping, durations, failures }
+        Service { tokens, urls, peers, stopping, durations, failures }
     }
 
     /// Returns all services, with their limits.
@@ -394,7 +397,7 @@ impl Cluster for Service {
             ..pb::Member::default()
         };
         let header = Some(layer(&request).header_of(0));
-        let members = self.urls.iter().map(member).collect();
+        let members = self.peers.member_urls(&self.urls).iter().map(member).collect();
         Ok(Response::new(pb::MemberListResponse { header, members }))
     }
 

@@ -14,8 +14,8 @@ mod rpcs;
 mod status;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::http::Request;
@@ -42,6 +42,7 @@ use self::grpc::Service;
 use crate::config::{Config, Etcd};
 use crate::data::caller::Callers;
 use crate::guard::{Guard, guard};
+use crate::heartbeat::{Peers, etcd_urls};
 use crate::server::GatewayError;
 use crate::tokens::Tokens;
 
@@ -66,9 +67,22 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 const PEER_CHECK: Duration = Duration::from_secs(2);
 const OUTDATED_PEER: &str = "a gateway of version 0.4.0 is running, so a lock could get two holders; stop all gateways of that version";
 
+/// The open port, and the other gateways for its member list.
+pub struct EtcdPort {
+    pub(crate) listener: TcpListener,
+    pub(crate) peers: Arc<Peers>,
+}
+
+impl EtcdPort {
+    /// Returns the port of a process that does not register as a gateway, such as the playground.
+    pub fn alone(listener: TcpListener) -> Self {
+        EtcdPort { listener, peers: Arc::default() }
+    }
+}
+
 /// Serves etcd's API, and expires leases, until the process is asked to stop.
 pub async fn serve_etcd(
-    listener: TcpListener,
+    EtcdPort { listener, ref peers }: EtcdPort,
     client: Client,
     config: &Config,
     security: &Security,
@@ -81,7 +95,7 @@ pub async fn serve_etcd(
     let limit = |setting: u32, each| if setting == 0 { bytes / each } else { setting as usize };
     let limiter =
         Limiter::with_streams(limit(requests, REQUEST_BYTES), bytes, limit(streams, STREAM_BYTES));
-    let urls = advertised_urls(config, address, security);
+    let urls = etcd_urls(config, address);
     let member =
         Member { cluster_id: client.scheduler().cluster_id(), member_id: member_id(&urls[0]) };
     let layer = Layer::new(client.clone(), member);
@@ -90,7 +104,7 @@ pub async fn serve_etcd(
         for_keep_alives: client.fork(),
         callers: Callers::new(Arc::clone(&limiter), client),
     };
-    while has_outdated_peer(&layer).await {
+    while has_outdated_peer(&layer, peers).await {
         warn!(logger, "not serving etcd's API yet"; "reason" => OUTDATED_PEER);
         if timeout(PEER_CHECK, stopping.asked()).await.is_ok() {
             return Ok(());
@@ -98,9 +112,11 @@ pub async fn serve_etcd(
     }
     let tokens = Tokens::new(security.clone());
     let registry = Registry::new("tinygateway");
-    let services = Service::new(tokens.clone(), urls, stopping.clone(), &registry).routes(&limiter);
+    let services =
+        Service::new(tokens.clone(), urls, Arc::clone(peers), stopping.clone(), &registry)
+            .routes(&limiter);
 
-    let guarding = Guard::new(address, tokens, stopping.clone(), logger.clone());
+    let guarding = Guard::new(address, config, tokens, stopping.clone(), logger.clone());
     let routes = json::routes(&services, &applications)
         .merge(pages::routes(layer.clone(), registry, Arc::clone(&limiter)))
         .layer(from_fn_with_state(guarding, guard));
@@ -142,34 +158,30 @@ pub async fn serve_etcd(
     let served = tokio::select! {
         (served, ()) = async { tokio::join!(grpc, http) } => served,
         () = late => Ok(()),
-        never = report_outdated_peers(&layer, logger) => match never {},
+        never = report_outdated_peers(&layer, peers, logger) => match never {},
         never = Box::pin(layer.run(on_warning)) => match never {},
     };
     let _ = timeout(WITHDRAWAL_TIMEOUT, layer.await_withdrawals()).await;
     served.map_err(|error| GatewayError::Failed(error.to_string()))
 }
 
-async fn has_outdated_peer(layer: &Layer) -> bool {
-    matches!(timeout(PEER_CHECK, Box::pin(layer.has_outdated_peer())).await, Ok(Ok(true)))
+async fn has_outdated_peer(layer: &Layer, peers: &Peers) -> bool {
+    let found =
+        matches!(timeout(PEER_CHECK, Box::pin(layer.has_outdated_peer())).await, Ok(Ok(true)));
+    peers.has_outdated.store(found, Relaxed);
+    found
 }
 
 /// This gateway continues to serve. If it stopped, its clients would take their revisions to the old one, which is the danger.
-async fn report_outdated_peers(layer: &Layer, logger: &Logger) -> Infallible {
+async fn report_outdated_peers(layer: &Layer, peers: &Peers, logger: &Logger) -> Infallible {
     loop {
         sleep(PEER_CHECK).await;
         // Without leases, the check would only keep a region awake.
-        if layer.stats().leases > 0 && has_outdated_peer(layer).await {
+        let is_due = layer.stats().leases > 0 || peers.has_outdated.load(Relaxed);
+        if is_due && has_outdated_peer(layer, peers).await {
             error!(logger, "{OUTDATED_PEER}");
         }
     }
-}
-
-/// Returns the URLs of the member list, this gateway's own first.
-fn advertised_urls(config: &Config, address: SocketAddr, security: &Security) -> Vec<String> {
-    let scheme = if security.is_on() { "https" } else { "http" };
-    let urls = config.etcd.advertise_urls.split(',').map(str::trim).filter(|url| !url.is_empty());
-    let urls: Vec<String> = urls.map(str::to_owned).collect();
-    if urls.is_empty() { vec![format!("{scheme}://{address}")] } else { urls }
 }
 
 /// Returns the same id for a URL at every gateway.

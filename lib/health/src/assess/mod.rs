@@ -10,9 +10,9 @@ use proto::tinykvext::{MemberState, ProblemKind};
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Region, Store, StoreState};
-use crate::servers::{has_damage, reported};
+use crate::servers::{has_damage, mixed_versions, reported};
 use crate::words::{any, count, list, plural, stores};
-use crate::{schedulers, zones};
+use crate::{gateways, schedulers, zones};
 
 /// The warning of a full disk comes when less than `1 / DISK_PARTS` of it is free, before the store rejects data.
 const DISK_PARTS: u64 = 20;
@@ -50,7 +50,7 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 28] = [
+const CHECKS: [(&str, Check); 31] = [
     ("no-scheduler", no_scheduler),
     ("no-timestamps", no_timestamps),
     ("no-store", no_store),
@@ -60,9 +60,11 @@ const CHECKS: [(&str, Check); 28] = [
     ("stores-absent", absent_stores),
     ("stores-disconnected", disconnected_stores),
     ("schedulers-down", down_schedulers),
+    ("gateway-outdated", |cluster, _| reported(cluster, ProblemKind::GatewayOutdated)),
     ("repair-blocked", |cluster, _| reported(cluster, ProblemKind::RepairBlocked)),
     ("metadata-damaged", |cluster, _| reported(cluster, ProblemKind::MetadataDamaged)),
     ("metadata-stalled", |cluster, _| reported(cluster, ProblemKind::MetadataStalled)),
+    ("gateways-down", gateways::down),
     ("unfit", |cluster, _| reported(cluster, ProblemKind::Unfit)),
     ("link-cut", |cluster, _| reported(cluster, ProblemKind::LinkCut)),
     ("restart-loop", |cluster, _| reported(cluster, ProblemKind::RestartLoop)),
@@ -78,6 +80,7 @@ const CHECKS: [(&str, Check); 28] = [
     ("replicas-missing", few_replicas),
     ("gc-stuck", stuck_gc),
     ("schedulers-joining", joining_schedulers),
+    ("gateways-unreported", gateways::unreported),
     ("regions-changing", changing_regions),
 ];
 
@@ -116,6 +119,9 @@ pub fn assess(cluster: &Cluster) -> Assessment {
     // Nobody can take timestamps back, so this is a warning, and no problem that would last for ever.
     if let Some(ahead) = reported(cluster, ProblemKind::TimestampsAhead) {
         found.text = format!("{} Warning: {} {}", found.text, ahead.title, ahead.text);
+    }
+    if let Some(versions) = mixed_versions(cluster) {
+        found.text = format!("{} {versions}", found.text);
     }
     let survives_store_loss = cluster.is_complete && spare(cluster) > 0;
     Assessment { survives_store_loss, problems, ..found }

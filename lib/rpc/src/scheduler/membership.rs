@@ -1,6 +1,9 @@
-//! Lists, adds and removes schedulers.
+//! Lists, adds and removes schedulers and gateways.
 
-use proto::tinykvext::{ChangeMemberRequest, ListMembersRequest, MemberStatus};
+use proto::tinykvext::{
+    ChangeMemberRequest, ForgetGatewayRequest, Gateway, GatewayHeartbeatRequest, GatewayStatus,
+    ListMembersRequest, MemberStatus, MembersResponse, ServerInfoResponse,
+};
 
 use super::SchedulerClient;
 use crate::error::Result;
@@ -8,10 +11,41 @@ use crate::error::Result;
 impl SchedulerClient {
     /// Returns the state of the schedulers and of the members of their etcd.
     pub async fn member_statuses(&self) -> Result<Vec<MemberStatus>> {
+        Ok(self.members_and_gateways().await?.members)
+    }
+
+    /// Also returns the gateways. A scheduler of version 0.4.0 knows none.
+    pub async fn members_and_gateways(&self) -> Result<MembersResponse> {
         let listed = self.call("list the schedulers", |mut leader| async move {
             leader.extension.list_members(ListMembersRequest { header: leader.header }).await
         });
-        Ok(listed.await?.members)
+        listed.await
+    }
+
+    /// Registers a gateway, and returns all gateways.
+    pub async fn gateway_heartbeat(
+        &self,
+        gateway: &Gateway,
+        info: &ServerInfoResponse,
+    ) -> Result<Vec<GatewayStatus>> {
+        let sent = self.call("register a gateway", |mut leader| async move {
+            let request = GatewayHeartbeatRequest {
+                header: leader.header,
+                gateway: Some(gateway.clone()),
+                info: Some(info.clone()),
+            };
+            leader.extension.gateway_heartbeat(request).await
+        });
+        Ok(sent.await?.gateways)
+    }
+
+    /// Removes the registration of a gateway that has stopped.
+    pub async fn forget_gateway(&self, address: &str) -> Result<()> {
+        let removed = self.call("forget a gateway", |mut leader| async move {
+            let request = ForgetGatewayRequest { header: leader.header, address: address.into() };
+            leader.extension.forget_gateway(request).await
+        });
+        removed.await.map(drop)
     }
 
     /// Adds a scheduler whose etcd has this peer URL, and returns the members of etcd. `name` may be empty.

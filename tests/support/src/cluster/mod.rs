@@ -204,6 +204,15 @@ impl Cluster {
         self.schedulers.iter_mut().for_each(|scheduler| stop(take(scheduler)));
     }
 
+    /// Starts a gateway with its HTTP API and etcd's API at these addresses.
+    pub fn start_gateway(&self, [http, etcd]: &[String; 2]) -> Process {
+        let mut command = Command::new(binary("tinykv-gateway"));
+        command.args(["-scheduler", self.address(), "-addr", http, "-etcd-addr", etcd]);
+        let mut gateway = Process::start(&mut command);
+        gateway.wait_until_serving();
+        gateway
+    }
+
     /// Returns the schedulers.
     pub fn schedulers(&mut self) -> &mut [Server] {
         &mut self.schedulers
@@ -334,6 +343,12 @@ fn spawn(server: &mut Server, settings: &Settings) {
 fn wait_until_serving(server: &mut Server) {
     wait_for(server.process.as_mut().expect("the server was started"), 0, "serving");
     assert!(server.is_serving(), "the line names the address");
+}
+
+/// Returns addresses for [`Cluster::start_gateway`], which no other process takes while the gateway is stopped.
+pub fn gateway_addresses() -> [String; 2] {
+    let ip = next_loopback();
+    [2383, 2384].map(|port| format!("{ip}:{port}"))
 }
 
 /// Returns another address of this machine at each call. Test binaries differ in its second byte.
