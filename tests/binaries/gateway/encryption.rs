@@ -83,6 +83,11 @@ async fn only_certificates_and_tokens_that_permit_it_read_data() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).expect("it is text").trim().to_owned()
     };
+    let mut impostor =
+        Process::start(command(cluster.address()).envs(variables("TINYGATEWAY", &writer)));
+    impostor.wait_for("a gateway needs a certificate from");
+    eventually("the registration", async || ctl(&["gateways"]).contains(&address).then_some(()))
+        .await;
     let wait_for = async |token: &str, expected: &str| {
         let is_known =
             async || (status(&address, &ca, None, Some(token)) == expected).then_some(());

@@ -6,6 +6,7 @@ mod http;
 mod identities;
 mod keys;
 mod raw;
+mod registration;
 mod session;
 mod txn;
 mod watch;

@@ -17,6 +17,7 @@ use crate::certificates::Cert;
 use crate::error::CtlError;
 use crate::export::{Export, Import};
 use crate::form::Form;
+use crate::gateways::GatewayCommand;
 use crate::locks::Locks;
 use crate::members::MemberCommand;
 use crate::output::Style;
@@ -179,7 +180,7 @@ pub enum Command {
     /// Remove a store, or stop it for maintenance.
     #[command(subcommand)]
     Store(StoreCommand),
-    /// Restart all schedulers and stores, one after the other, without downtime.
+    /// Restart all schedulers, stores and gateways, one after the other, without downtime.
     ///
     /// Example: `tinykv-ctl rolling-restart 'ssh $SERVER_HOST sudo systemctl restart $SERVER'`
     RollingRestart(RollingRestart),
@@ -193,6 +194,12 @@ pub enum Command {
         /// The change.
         #[command(subcommand)]
         change: Option<MemberCommand>,
+    },
+    /// List the gateways, or forget one.
+    Gateways {
+        /// The change.
+        #[command(subcommand)]
+        change: Option<GatewayCommand>,
     },
     /// Show the scheduler's current or latest operator for each region.
     Operators {
@@ -575,7 +582,10 @@ mod tests {
             ("status", Command::Status),
             (
                 "rolling-restart reboot",
-                Command::RollingRestart(RollingRestart { command: text("reboot"), only: None }),
+                Command::RollingRestart(RollingRestart {
+                    command: text("reboot"),
+                    only: Vec::new(),
+                }),
             ),
             ("--scheduler a:1 members", Command::Members { change: None }),
             ("operators", Command::Operators { region: None }),

@@ -34,6 +34,7 @@ pub mod error;
 pub mod export;
 pub mod form;
 mod garbage;
+pub mod gateways;
 mod inventory;
 pub mod locks;
 pub mod members;

@@ -1,17 +1,16 @@
-//! Restarts all schedulers and stores, one after the other, without downtime.
+//! Restarts all schedulers, stores and gateways, one after the other, without downtime.
 //!
-//! Only the machine of a server can restart it, so a shell command of the administrator does that. Before the command,
-//! a store's leaders are evicted. After it, the next store has to wait until this one has caught up. A scheduler
-//! waits until all others work, and the leader is the last one.
+//! Only the machine of a server can restart it, so a shell command of the administrator does that. Each step begins when all
+//! servers work, and ends when the restarted one works in a new process. A store is also drained first, and has to catch up
+//! afterwards. Among the schedulers, the leader is the last one.
 
-use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use proto::StoreId;
 use proto::metapb::{Store, StoreState};
-use proto::tinykvext::{MemberState, ProblemKind, ServerProblem};
+use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse, ServerProblem, StoreChange};
 use rpc::Cluster as _;
 use rpc::diagnostics::ServerClient;
 use rpc::dial;
@@ -20,26 +19,29 @@ use tokio::time::{Instant, sleep};
 use crate::error::CtlError;
 use crate::output::{Cell, Output};
 use crate::store::{self, StoreCommand};
-use crate::{Progress, Report, Result, Session};
+use crate::{Progress, Report, Result, Session, gateways};
 
-/// How long a store may need until its first heartbeat after a restart, and until the next store may be drained.
+/// How long a server may need after a restart, and until the next store may be drained.
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The polling interval for the store.
+/// How long the command waits for a server that is down before anything was restarted.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// How often a wait for the schedulers says why it lasts.
+/// How often a wait says why it lasts.
 const NOTICE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The arguments of `rolling-restart`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct RollingRestart {
-    /// Shell command that restarts one server. Its variable `SERVER` is `tinykv-server` or `tinyscheduler-server`, and
-    /// `SERVER_HOST` and `SERVER_ADDRESS` say which one.
+    /// Shell command that restarts one server. Its variable `SERVER` is `tinyscheduler-server`, `tinykv-server` or
+    /// `tinykv-gateway`, and `SERVER_HOST` and `SERVER_ADDRESS` say which one.
     pub command: String,
-    /// Restart only these servers.
-    #[arg(long, value_enum)]
-    pub only: Option<Kind>,
+    /// Restart only these kinds of servers, separated by commas.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    pub only: Vec<Kind>,
 }
 
 /// A kind of server.
@@ -49,6 +51,47 @@ pub enum Kind {
     Schedulers,
     /// The stores.
     Stores,
+    /// The gateways.
+    Gateways,
+}
+
+impl Kind {
+    fn binary(self) -> &'static str {
+        match self {
+            Kind::Schedulers => "tinyscheduler-server",
+            Kind::Stores => "tinykv-server",
+            Kind::Gateways => "tinykv-gateway",
+        }
+    }
+}
+
+/// A server that works.
+struct Server {
+    kind: Kind,
+    /// Such as `store 4 at 10.0.0.2:20160`.
+    name: String,
+    address: String,
+    store: Option<Store>,
+    /// Changes with each start.
+    incarnation: u64,
+}
+
+impl Server {
+    /// Fails unless the server has described itself.
+    fn new(
+        kind: Kind,
+        name: &str,
+        address: &str,
+        info: Option<ServerInfoResponse>,
+    ) -> Result<Self> {
+        let name = format!("{name} at {address}");
+        let Some(incarnation) = info.map(|it| it.incarnation) else {
+            let hint =
+                "no other server is restarted meanwhile; start or remove it as `status` advises";
+            return Err(CtlError::failed(format!("{name} does not work")).hint(hint));
+        };
+        Ok(Server { kind, name, address: address.to_owned(), store: None, incarnation })
+    }
 }
 
 /// Restarts all servers.
@@ -63,155 +106,162 @@ pub(crate) async fn run(
             CtlError::usage("the variables are SERVER, SERVER_HOST and SERVER_ADDRESS").hint(hint)
         );
     }
-    let mut stores = session.client.scheduler().stores(false).await?;
-    stores.retain(|store| store.state() == StoreState::Up && args.only != Some(Kind::Schedulers));
-    if let Some(drained) = stores.iter().find(|store| store.is_drained) {
-        let id = drained.id;
+    // The shell command writes to the terminal too, and may ask for a password. A status line would overwrite that.
+    let report = &mut |line: Report| report(Report::Notice(line.into_text()));
+    let mut servers = retry(FIRST_TIMEOUT, report, || args.survey(session)).await?;
+    servers.retain(|server| args.includes(server.kind));
+    if let Some(Store { id, .. }) =
+        servers.iter().filter_map(|it| it.store.as_ref()).find(|it| it.is_drained)
+    {
         let what = format!("store {id} is drained: somebody may be working on its machine");
         return Err(CtlError::failed(what).hint(format!("if not, run `store resume {id}` first")));
     }
-    // The shell command writes to the terminal too, and may ask for a password. A status line would overwrite that.
-    let report = &mut |line: Report| report(Report::Notice(line.into_text()));
-    let mut schedulers = 0;
-    if args.only != Some(Kind::Stores) {
-        schedulers = restart_schedulers(session, &args.command, report).await?;
+    for (number, server) in (1..).zip(&servers) {
+        report(Report::Notice(format!("{}: {number} of {}", server.name, servers.len())));
+        match &server.store {
+            Some(store) => args.restart_store(session, server, store.store_id(), report).await?,
+            None => args.restart(session, server, report).await?,
+        }
     }
-    let total = stores.len();
-    for (number, store) in (1..).zip(&stores) {
-        let Store { id, address, .. } = store;
-        report(Report::Notice(format!("store {id} at {address}: {number} of {total}")));
-        restart(session, store, &args.command, report).await.map_err(|error| {
+    Ok(Output::Record(vec![("restarted", Cell::Number(servers.len() as u64))]))
+}
+
+impl RollingRestart {
+    fn includes(&self, kind: Kind) -> bool {
+        self.only.is_empty() || self.only.contains(&kind)
+    }
+
+    /// Returns the servers in the order of their restarts, or an error if one does not work. Gateways count only if they are
+    /// restarted too, because the other servers do not need them.
+    async fn survey(&self, session: &Session) -> Result<Vec<Server>> {
+        let scheduler = session.client.scheduler();
+        let admin = session.client.admin();
+        let ask = |address: &str| {
+            let mut client = ServerClient::new(address, admin.security());
+            async move { client.info().await.ok() }
+        };
+        let mut servers = Vec::new();
+
+        let leader = session.leading_scheduler().await?;
+        let mut members = scheduler.member_statuses().await?;
+        members.retain(|member| !member.client_url.is_empty());
+        members.sort_by_key(|member| Some(&member.name) == leader.as_ref());
+        for member in members {
+            let address = dial::address(&member.client_url);
+            let info =
+                ask(address).await.filter(|it| member.state() == MemberState::Up && could_lead(it));
+            servers.push(Server::new(
+                Kind::Schedulers,
+                &format!("scheduler {}", member.name),
+                address,
+                info,
+            )?);
+        }
+
+        let mut stores = scheduler.stores(false).await?;
+        stores.retain(|store| store.state() == StoreState::Up);
+        for store in stores {
+            let info = ask(&store.address).await.filter(|it| !it.is_repairing);
+            let server =
+                Server::new(Kind::Stores, &format!("store {}", store.id), &store.address, info)?;
+            servers.push(Server { store: Some(store), ..server });
+        }
+
+        if self.includes(Kind::Gateways) {
+            for gateway in gateways::list(session).await? {
+                servers.push(Server::new(
+                    Kind::Gateways,
+                    "gateway",
+                    &gateway.address,
+                    gateway.info,
+                )?);
+            }
+        }
+        Ok(servers)
+    }
+
+    async fn restart(
+        &self,
+        session: &Session,
+        server: &Server,
+        report: Progress<'_>,
+    ) -> Result<()> {
+        // A store keeps its id if it returns with another address.
+        let identity =
+            |it: &Server| it.store.as_ref().map_or(it.name.clone(), |store| store.id.to_string());
+        let incarnation = || async {
+            let all = self.survey(session).await?;
+            let found = all.iter().find(|it| identity(it) == identity(server));
+            found
+                .map(|it| it.incarnation)
+                .ok_or_else(|| CtlError::failed(format!("{} is not registered", server.name)))
+        };
+        let before = retry(START_TIMEOUT, report, incarnation).await?;
+        execute(&self.command, server.kind.binary(), &server.address)?;
+        retry(START_TIMEOUT, report, || async {
+            if incarnation().await? != before {
+                return Ok(());
+            }
+            let what = format!("{} has not started again after the command", server.name);
+            Err(CtlError::failed(what).hint("check the command, and the log of the server"))
+        })
+        .await
+    }
+
+    async fn restart_store(
+        &self,
+        session: &Session,
+        server: &Server,
+        id: StoreId,
+        report: Progress<'_>,
+    ) -> Result<()> {
+        let steps = async {
+            // The scheduler rejects this until it knows that the previous store is back.
+            let drain = || async {
+                Ok(session.client.scheduler().change_store(id, StoreChange::Drain).await?)
+            };
+            retry(START_TIMEOUT, report, drain).await?;
+            store::run(session, StoreCommand::Drain { id }, report).await?;
+            self.restart(session, server, report).await?;
+            store::run(session, StoreCommand::Wait { id }, report).await?;
+            store::run(session, StoreCommand::Resume { id }, report).await
+        };
+        steps.await.map(drop).map_err(|error| {
             let hint = error.hint.clone().map(|hint| format!("{hint}; then ")).unwrap_or_default();
             error.hint(format!(
                 "{hint}end the maintenance with `store resume {id}`, and repeat this command"
             ))
-        })?;
+        })
     }
-    Ok(Output::Record(vec![("restarted", Cell::Number((schedulers + total) as u64))]))
 }
 
-/// Returns the number of schedulers.
-async fn restart_schedulers(
-    session: &Session,
-    command: &str,
-    report: Progress<'_>,
-) -> Result<usize> {
-    let mut before = await_schedulers(session, |_| true, report).await?;
-    let (mut members, leader) = session.client.scheduler().members().await?;
-    members.sort_by_key(|member| Some(member) == leader.as_ref());
-    for (number, member) in (1..).zip(&members) {
-        let url = member.client_urls.concat();
-        let address = dial::address(&url);
-        report(Report::Notice(format!(
-            "scheduler {} at {address}: {number} of {}",
-            member.name,
-            members.len()
-        )));
-        execute(command, "tinyscheduler-server", address)?;
-        let old = before.get(&member.name).copied();
-        let has_restarted =
-            |now: &Incarnations| now.get(&member.name).is_some_and(|new| Some(*new) != old);
-        before = await_schedulers(session, has_restarted, report).await?;
-    }
-    Ok(members.len())
+fn could_lead(scheduler: &ServerInfoResponse) -> bool {
+    let prevents_leading = |it: &ServerProblem| {
+        matches!(it.kind(), ProblemKind::MetadataDamaged | ProblemKind::MetadataStalled)
+    };
+    // A scheduler that knows no servers is still starting.
+    !scheduler.servers.is_empty() && !scheduler.problems.iter().any(prevents_leading)
 }
 
-/// The incarnation of each scheduler, by its name.
-type Incarnations = BTreeMap<String, u64>;
-
-/// Waits until all schedulers could lead, and a restart has happened.
-async fn await_schedulers(
-    session: &Session,
-    has_restarted: impl Fn(&Incarnations) -> bool,
+/// Repeats an attempt until it succeeds. After the timeout, returns its last error.
+async fn retry<T, F: Future<Output = Result<T>>>(
+    timeout: Duration,
     report: Progress<'_>,
-) -> Result<Incarnations> {
-    let deadline = Instant::now() + START_TIMEOUT;
+    attempt: impl Fn() -> F,
+) -> Result<T> {
+    let deadline = Instant::now() + timeout;
     let mut next_notice = Instant::now() + NOTICE_PERIOD;
     loop {
-        let error = match working_schedulers(session).await {
-            Ok(found) if has_restarted(&found) => return Ok(found),
-            Ok(_) => CtlError::failed("the scheduler has not started again after the command"),
-            Err(error) => error,
+        let error = match attempt().await {
+            Err(error) if Instant::now() < deadline => error,
+            result => return result,
         };
-        if Instant::now() > deadline {
-            return Err(error.hint("check the command, and `status`"));
-        }
         if Instant::now() > next_notice {
             report(Report::Notice(format!("waiting: {}", error.what)));
             next_notice += NOTICE_PERIOD;
         }
         sleep(PAUSE).await;
     }
-}
-
-async fn working_schedulers(session: &Session) -> Result<Incarnations> {
-    let prevents_leading = |it: &ServerProblem| {
-        matches!(it.kind(), ProblemKind::MetadataDamaged | ProblemKind::MetadataStalled)
-    };
-    let mut found = Incarnations::new();
-    for member in session.client.scheduler().member_statuses().await? {
-        if member.client_url.is_empty() {
-            continue;
-        }
-        let info =
-            ServerClient::new(&member.client_url, session.client.admin().security()).info().await;
-        // A scheduler that knows no servers is still starting.
-        let info = info
-            .ok()
-            .filter(|it| !it.servers.is_empty() && !it.problems.iter().any(prevents_leading));
-        let Some(info) = info.filter(|_| member.state() == MemberState::Up) else {
-            return Err(CtlError::failed(format!("the scheduler {} does not work", member.name)));
-        };
-        found.insert(member.name, info.incarnation);
-    }
-    Ok(found)
-}
-
-async fn restart(
-    session: &Session,
-    store: &Store,
-    command: &str,
-    report: Progress<'_>,
-) -> Result<()> {
-    let id = store.store_id();
-    drain(session, id, report).await?;
-    let before = started(session, id).await?;
-    execute(command, "tinykv-server", &store.address)?;
-    let deadline = Instant::now() + START_TIMEOUT;
-    while started(session, id).await? == before {
-        if Instant::now() > deadline {
-            let what =
-                format!("store {id} has not started again {START_TIMEOUT:?} after the command");
-            return Err(CtlError::failed(what).hint("check the command and the log of the store"));
-        }
-        sleep(PAUSE).await;
-    }
-    store::run(session, StoreCommand::Wait { id }, report).await?;
-    store::run(session, StoreCommand::Resume { id }, report).await?;
-    Ok(())
-}
-
-/// Drains a store. The scheduler may reject that for a while, until it knows that the previous store is back.
-async fn drain(session: &Session, id: StoreId, report: Progress<'_>) -> Result<()> {
-    let deadline = Instant::now() + START_TIMEOUT;
-    let mut reason = String::new();
-    while let Err(error) = store::run(session, StoreCommand::Drain { id }, report).await {
-        if Instant::now() > deadline {
-            return Err(error);
-        }
-        if error.what != reason {
-            report(Report::Notice(format!("waiting: {}", error.what)));
-            reason = error.what;
-        }
-        sleep(PAUSE).await;
-    }
-    Ok(())
-}
-
-/// Returns when the process of a store started, as its heartbeats say.
-async fn started(session: &Session, id: StoreId) -> Result<Option<u32>> {
-    let status = store::status(session, id).await?;
-    Ok(status.stats.map(|stats| stats.start_time))
 }
 
 fn execute(command: &str, server: &str, address: &str) -> Result<()> {

@@ -15,9 +15,9 @@ use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Output, Style};
 use crate::{
-    Progress, Result, backup, certificates, change, check, data, export, garbage, inventory, locks,
-    members, offline, proxy, recover, rolling_restart, safe_point, settings, setup, show, status,
-    store, token, watch,
+    Progress, Result, backup, certificates, change, check, data, export, garbage, gateways,
+    inventory, locks, members, offline, proxy, recover, rolling_restart, safe_point, settings,
+    setup, show, status, store, token, watch,
 };
 
 /// The timeout for connecting to a scheduler. A running scheduler responds immediately.
@@ -89,6 +89,7 @@ impl Session {
             Command::Config(command) => settings::run(self, command).await,
             Command::Status => status::run(self).await,
             Command::Members { change } => members::run(self, change.as_ref()).await,
+            Command::Gateways { change } => gateways::run(self, change.as_ref()).await,
             Command::Operators { region } => show::operators(self, *region).await,
             Command::Split { key, raw } => change::split(self, key, *raw).await,
             Command::Merge { region } => change::merge(self, *region).await,
@@ -189,6 +190,7 @@ impl Session {
             | Command::Config(_)
             | Command::Status
             | Command::Members { .. }
+            | Command::Gateways { .. }
             | Command::Operators { .. }
             | Command::Split { .. }
             | Command::Merge { .. }
