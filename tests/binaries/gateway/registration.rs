@@ -32,6 +32,8 @@ async fn a_gateway_counts_from_its_first_start_until_it_is_forgotten() {
     .await;
 
     drop(gateways);
+    let rejected = cluster.ctl("rolling-restart false").result().unwrap_err();
+    assert!(rejected.contains("gateway at") && rejected.contains("does not work"), "{rejected}");
     cluster.kill_scheduler();
     cluster.start_scheduler();
     assert_ne!(
@@ -40,8 +42,6 @@ async fn a_gateway_counts_from_its_first_start_until_it_is_forgotten() {
         "a new scheduler must not assume that the gateways run"
     );
     await_status(&cluster, "its leases do not expire").await;
-    let rejected = cluster.ctl("rolling-restart false").result().unwrap_err();
-    assert!(rejected.contains("gateway at") && rejected.contains("does not work"), "{rejected}");
 
     let _running = cluster.start_gateway(first);
     await_status(&cluster, &format!("The gateway at {} sends no", second[0])).await;

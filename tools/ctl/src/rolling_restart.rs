@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use health::Gateway;
 use proto::StoreId;
 use proto::metapb::{Store, StoreState};
 use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse, ServerProblem, StoreChange};
@@ -26,6 +27,9 @@ const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long the command waits for a server that is down before anything was restarted.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A gateway works if it sends another heartbeat within this time. The wait also lets clients reconnect before the next one stops.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(2500);
 
 /// The polling interval.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -168,7 +172,7 @@ impl RollingRestart {
         }
 
         if self.includes(Kind::Gateways) {
-            for gateway in gateways::list(session).await? {
+            for gateway in live_gateways(session).await? {
                 servers.push(Server::new(
                     Kind::Gateways,
                     "gateway",
@@ -233,6 +237,20 @@ impl RollingRestart {
             ))
         })
     }
+}
+
+/// Returns the gateways, with only those reports that are new. The scheduler keeps that of a dead gateway for some seconds.
+async fn live_gateways(session: &Session) -> Result<Vec<Gateway>> {
+    let earlier = gateways::list(session).await?;
+    if earlier.is_empty() {
+        return Ok(earlier);
+    }
+    sleep(HEARTBEAT_WAIT).await;
+    let mut later = gateways::list(session).await?;
+    for gateway in later.iter_mut().filter(|gateway| earlier.contains(gateway)) {
+        gateway.info = None;
+    }
+    Ok(later)
 }
 
 fn could_lead(scheduler: &ServerInfoResponse) -> bool {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::tinykvext::{Gateway, GatewayStatus, MemberState, ServerInfoResponse};
+use rpc::dial;
 use util::clock::Instant;
 
 use crate::config::has_host;
@@ -46,14 +47,16 @@ impl Gateways {
     /// Checks a gateway before its record is written.
     pub fn check(&self, gateway: &Gateway) -> Result<()> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:/[]".contains(&byte);
-        let is_url =
-            |url: &str| url.len() <= URL_BYTES_MAX && url.bytes().all(is_plain) && has_host(url);
+        let is_text = |text: &str| text.len() <= URL_BYTES_MAX && text.bytes().all(is_plain);
         let Gateway { address, etcd_url } = gateway;
         // The shell command of a rolling restart gets the host, and must not take it for an option.
-        let is_address = !address.starts_with('-')
-            && !address.contains('/')
-            && is_url(&format!("http://{address}"));
-        if !is_address || !(etcd_url.is_empty() || is_url(etcd_url)) {
+        let is_host =
+            dial::host(address).starts_with(|first: char| first.is_alphanumeric() || first == ':');
+        if !(is_host
+            && has_host(&format!("http://{address}"))
+            && is_text(address)
+            && is_text(etcd_url))
+        {
             return Err(Error::invalid("the addresses of a gateway consist of a host and a port"));
         }
         if self.0.len() >= GATEWAYS_MAX && !self.0.contains_key(address) {
@@ -75,7 +78,11 @@ impl Gateways {
     }
 
     /// Notes a heartbeat.
-    pub fn on_heartbeat(&mut self, address: &str, info: ServerInfoResponse, now: Instant) {
+    pub fn on_heartbeat(&mut self, address: &str, mut info: ServerInfoResponse, now: Instant) {
+        // These texts end up in the terminal of an administrator.
+        for text in info.problems.iter_mut().map(|it| &mut it.text).chain([&mut info.version]) {
+            text.retain(|letter| !letter.is_control());
+        }
         if let Some(known) = self.0.get_mut(address) {
             known.seen = now;
             known.info = Some(info);
@@ -126,9 +133,13 @@ mod tests {
     #[test]
     fn addresses_and_their_number_are_checked() {
         let mut gateways = Gateways::default();
-        for address in ["", "a", "a b:1", "-oProxyCommand:1", "a://-b:1", "$(a):1"] {
+        for address in
+            ["", "a", "a b:1", "-oProxyCommand:1", "a://-b:1", "[-b]:1", "[]:1", "$(a):1"]
+        {
             assert!(gateways.check(&at(address)).is_err(), "{address}");
         }
+        let behind_a_proxy = Gateway { etcd_url: "https://example.org".to_owned(), ..at("a:1") };
+        assert!(gateways.check(&behind_a_proxy).is_ok());
         for port in 0..GATEWAYS_MAX {
             gateways.put(at(&format!("[::1]:{port}")), Instant::default());
         }
