@@ -134,7 +134,8 @@ impl Default for Config {
             scrub_period: Period::secs(60),
             memory: ByteSize::new(0),
             cores: 0,
-            slow_threshold: Period::secs(1),
+            // A put waits a little longer than this for a lock, before its client has to try again.
+            slow_threshold: Period::millis(200),
             watchdog_timeout: Period::secs(60),
             cut_off: false,
             limits: Limits::default(),

@@ -8,10 +8,9 @@ use tinykv_client::Client;
 
 const SECRET: &str = "secret";
 
-/// Starts a store with a threshold, and with a disk that can become faulty.
-async fn start(threshold: &'static str) -> (Cluster, Client) {
-    let mut cluster =
-        Cluster::start(0, &Settings { store: vec![threshold], ..Settings::default() });
+/// Starts a store with a setting, and with a disk that can become faulty.
+async fn start(setting: &'static str) -> (Cluster, Client) {
+    let mut cluster = Cluster::start(0, &Settings { store: vec![setting], ..Settings::default() });
     DiskFault::None.inject(&cluster.home().join("store0"));
     cluster.set_environment(vec![("LD_PRELOAD", DiskFault::library(cluster.home()))]);
     cluster.add_store();
@@ -54,16 +53,20 @@ async fn a_request_is_logged_although_its_client_has_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_held_lock_is_named() {
-    let (mut cluster, client) = start("slow-threshold=150ms").await;
+async fn a_held_lock_is_named_at_the_default_threshold() {
+    let (mut cluster, client) = start("log.level=info").await;
     let mut holder = client.begin().await.unwrap();
     holder.lock_keys([SECRET]).await.unwrap();
     let mut waiter = client.begin().await.unwrap();
     let released = async {
         await_lines(&mut cluster, 1, &["call: kv_pessimistic_lock", "mostly: locks"]).await;
+        await_lines(&mut cluster, 1, &["call: kv_atomic", "mostly: locks"]).await;
         drop(holder);
     };
-    tokio::join!(waiter.lock_keys([SECRET]), released).0.unwrap();
+    let locked = async move { waiter.lock_keys([SECRET]).await };
+    let (locked, put, ()) = tokio::join!(locked, client.put(SECRET, SECRET), released);
+    locked.unwrap();
+    put.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
