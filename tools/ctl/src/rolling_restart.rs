@@ -239,7 +239,8 @@ impl RollingRestart {
     }
 }
 
-/// Returns the gateways, with only those reports that are new. The scheduler keeps that of a dead gateway for some seconds.
+/// Returns the gateways, with the reports of only those that reach all stores. A report must also be new, because the scheduler keeps
+/// that of a dead gateway for some seconds.
 async fn live_gateways(session: &Session) -> Result<Vec<Gateway>> {
     let earlier = gateways::list(session).await?;
     if earlier.is_empty() {
@@ -247,8 +248,11 @@ async fn live_gateways(session: &Session) -> Result<Vec<Gateway>> {
     }
     sleep(HEARTBEAT_WAIT).await;
     let mut later = gateways::list(session).await?;
-    for gateway in later.iter_mut().filter(|gateway| earlier.contains(gateway)) {
-        gateway.info = None;
+    for gateway in &mut later {
+        let is_old = earlier.contains(gateway);
+        gateway.info.take_if(|info| {
+            is_old || info.problems.iter().any(|it| it.kind() == ProblemKind::LinkCut)
+        });
     }
     Ok(later)
 }

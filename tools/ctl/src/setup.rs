@@ -13,7 +13,7 @@
 use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -217,6 +217,7 @@ fn write_secrets(
     create_private(directory)?;
     let file = directory.join("secrets.json");
     write(&file, &format!("{list:#}\n"))?;
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).map_err(failed(&file))?;
     Ok(Output::Record(vec![("secrets", Cell::Text(file.display().to_string()))]))
 }
 
@@ -237,9 +238,18 @@ fn listen_address(host: &str, port: u16) -> String {
     address(if host.parse::<IpAddr>().is_ok() { host } else { "0.0.0.0" }, port)
 }
 
+/// Only etcd has a CA of its own. All servers share the other one's file, so that a rotation cannot miss a copy.
+fn file_name(prefix: &str, kind: &str) -> String {
+    if kind == "ca" && prefix != "etcd-" {
+        "ca.pem".to_owned()
+    } else {
+        format!("{prefix}{kind}.pem")
+    }
+}
+
 /// Returns a section of settings that names the files of [`copy`].
 fn certificate_section(name: &str, prefix: &str) -> String {
-    let line = |file| format!("{file} = \"/etc/tinykv/{prefix}{file}.pem\"\n");
+    let line = |kind| format!("{kind} = \"/etc/tinykv/{}\"\n", file_name(prefix, kind));
     format!("\n[{name}]\n{}", ["ca", "certificate", "key"].map(line).concat())
 }
 
@@ -276,7 +286,7 @@ fn copy(bundle: &Path, prefix: &str, ca: &str, files: &CertificateFiles) -> Resu
     create_private(bundle)?;
     let ca: PathBuf = [ca, "ca.pem"].iter().collect();
     for (name, from) in [("ca", &ca), ("certificate", &files.certificate), ("key", &files.key)] {
-        fs::copy(from, bundle.join(format!("{prefix}{name}.pem"))).map_err(failed(bundle))?;
+        fs::copy(from, bundle.join(file_name(prefix, name))).map_err(failed(bundle))?;
     }
     Ok(())
 }
