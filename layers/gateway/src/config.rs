@@ -103,6 +103,15 @@ impl server_common::arguments::Config for Config {
         if !self.advertise_host.is_empty() && !is_host(&self.advertise_host) {
             problems.push("advertise-host must be a name or an IP address that others can reach, without a port".to_owned());
         }
+        let is_wildcard =
+            listen_address(&self.etcd.addr).is_some_and(|addr| addr.ip().is_unspecified());
+        let has_name = !self.advertise_host.is_empty() || !self.etcd.advertise_urls.is_empty();
+        if is_wildcard && !has_name {
+            problems.push(format!(
+                "advertise-host must be set, because etcd's clients cannot use {}",
+                self.etcd.addr
+            ));
+        }
         problems.extend(self.etcd.validate());
         if self.scheduler.trim().is_empty() {
             problems.push("scheduler must name an address, such as 127.0.0.1:2379".to_owned());

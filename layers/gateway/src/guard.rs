@@ -78,7 +78,7 @@ impl Guard {
                     .is_none_or(|own| own.eq_ignore_ascii_case(dial::host(host)))
         };
         if identity.is_plain() && !host.is_none_or(is_own) {
-            let detail = "without TLS, the URL must have an IP address, localhost, or the advertise-host of the gateway";
+            let detail = "without TLS, the URL must have an IP address, localhost, or the name in advertise-host (for a playground, in --expose)";
             return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "wrong-host", detail));
         }
         let origin =

@@ -9,9 +9,8 @@ use rustix::process::getuid;
 /// The process may not write to its data directory.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot write to {}: {source}; mount it for writing, and give it to the user of this process with `chown -R {}`, or choose another directory",
-    path.display(),
-    getuid().as_raw()
+    "cannot write to {path}: {source}; create it on a writable file system (under systemd, see ReadWritePaths=), and run `chown -R {user} {path}`",
+    user = getuid().as_raw()
 )]
 pub struct DirectoryError {
     path: PathBuf,
@@ -20,6 +19,7 @@ pub struct DirectoryError {
 
 /// Fails if a directory is read-only or belongs to another user. If it does not exist yet, its nearest ancestor counts.
 pub fn check_directory(path: &Path) -> Result<(), DirectoryError> {
+    let path = std::path::absolute(path).unwrap_or_default();
     let Some(existing) = path.ancestors().find(|it| it.is_dir()) else { return Ok(()) };
     match access(existing, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from) {
         Err(source)
@@ -28,7 +28,7 @@ pub fn check_directory(path: &Path) -> Result<(), DirectoryError> {
                 ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
             ) =>
         {
-            Err(DirectoryError { path: existing.to_owned(), source })
+            Err(DirectoryError { path, source })
         }
         Ok(()) | Err(_) => Ok(()),
     }

@@ -13,6 +13,7 @@ use launcher::{FAST_HEARTBEATS, Process, Server};
 use proto::StoreId;
 use server_common::port_owner::{PortOwner, by};
 use tempfile::TempDir;
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use util::units::Period;
 
@@ -27,6 +28,9 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
 
 /// The timeout for starting a server.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The timeout for reaching a server that runs.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for stopping a server. Then the playground kills it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,6 +55,11 @@ pub(crate) enum PlaygroundError {
     /// A server would have to advertise a port that it does not know yet.
     #[error("--expose needs fixed ports for the scheduler and the stores")]
     ExposedAnyPort,
+    /// The servers cannot reach each other at the advertised host.
+    #[error(
+        "cannot connect to {0}; --expose needs a name or an IPv4 address under which this machine also reaches itself"
+    )]
+    ExposedUnreachable(String),
     /// The directory for the data cannot be used.
     #[error(transparent)]
     Directory(#[from] server_common::DirectoryError),
@@ -168,6 +177,13 @@ impl Cluster {
         self.schedulers[0].address = self.line.advertised(self.line.scheduler_port);
         self.schedulers[0].is_exposed = self.line.expose.is_some();
         self.start_schedulers().await?;
+        // The stores use the advertised address too, and would only keep trying.
+        let address = &self.schedulers[0].address;
+        if self.line.expose.is_some()
+            && !matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+        {
+            return Err(PlaygroundError::ExposedUnreachable(address.clone()));
+        }
         for number in 1..=self.line.stores {
             // The id of a store is not its number, and is known only after its start.
             print(&format!("starting the stores: {number} of {} ...", self.line.stores));
