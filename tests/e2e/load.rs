@@ -1,18 +1,15 @@
-//! Writes without pause, while every store is restarted.
+//! Writes without pause, and checks afterwards that no write is lost.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use bytes::Bytes;
-use test_support::cluster::binary;
-use test_support::cluster::{Cluster, Settings};
 use test_support::wait::eventually;
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 
-use crate::fixture::{Fixture, key, quick, value};
+use crate::fixture::{Fixture, key, value};
 
 const WRITERS: u32 = 4;
 
@@ -121,35 +118,5 @@ impl Fixture {
             let known = written.done.get(key).or(written.unknown.get(key));
             assert_eq!(known, Some(value), "no client wrote this value of {key:?}");
         }
-    }
-}
-
-/// `EARLIER` names a directory with the binaries of an earlier version. Without it, both versions are this one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_cluster_is_upgraded_and_no_write_fails() {
-    let own = binary("tinykv-server").parent().unwrap().to_owned();
-    let earlier = std::env::var_os("EARLIER").map_or(own.clone(), PathBuf::from);
-    let settings = Settings { binaries: Some(earlier.clone()), ..quick() };
-    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
-    fixture.wait_for_replicas().await;
-    let load = Load::start(&fixture.client);
-    eventually("six regions", async || (fixture.regions().await.len() >= 6).then_some(())).await;
-    for version in [own, earlier] {
-        fixture.cluster.use_binaries_in(version);
-        restart_one_by_one(&mut fixture.cluster, &load).await;
-    }
-    let written = load.stop().await;
-    fixture.expect_written(&written).await;
-}
-
-async fn restart_one_by_one(cluster: &mut Cluster, load: &Load) {
-    cluster.stop_scheduler();
-    cluster.start_scheduler();
-    load.wait_for_writes(50).await;
-    for index in 0..3 {
-        cluster.stop_store(index);
-        load.wait_for_writes(50).await;
-        cluster.start_store(index);
-        load.wait_for_writes(50).await;
     }
 }

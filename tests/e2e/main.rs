@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `crashes` | the scheduler is killed, or stops before the stores |
 //! | `stores` | a store is added, another one is removed |
-//! | `load` | all servers are replaced by another version |
+//! | `upgrade` | all servers go from the last release to this version, and back |
 //! | `disk` | the disk of a store is full |
 //! | `power` | all stores lose their power, and with it what they have not synced |
 //! | `recover` | two of three stores are lost permanently |
@@ -37,3 +37,4 @@ mod proxy;
 mod recover;
 mod s3;
 mod stores;
+mod upgrade;

@@ -1,8 +1,5 @@
 //! Adds, removes, drains, loses and replaces stores with `tinykv-ctl`, as an administrator does. No data may get lost.
 
-use std::process::{Command, Stdio};
-
-use test_support::cluster::binary;
 use test_support::wait::eventually;
 
 use crate::fixture::Fixture;
@@ -12,7 +9,7 @@ fn store(fixture: &Fixture, command: &str, id: u64) -> Result<String, String> {
 }
 
 /// Returns the number of regions that a store leads.
-async fn leaders(fixture: &Fixture, id: u64) -> usize {
+pub(crate) async fn leaders(fixture: &Fixture, id: u64) -> usize {
     let regions = fixture.regions().await;
     regions.iter().filter(|found| found.leader.is_some_and(|leader| leader.store_id == id)).count()
 }
@@ -89,38 +86,5 @@ async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
     fixture.cluster.start_store(1);
     assert_ne!(fixture.store_id(1).await, second, "the address belongs to a new store");
     fixture.wait_for_replicas().await;
-    fixture.expect(&rows).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn all_servers_restart_one_after_the_other_while_the_cluster_serves() {
-    let mut fixture = Fixture::start(3).await;
-    let rows = fixture.fill(300).await;
-    let home = tempfile::tempdir().unwrap();
-    // The command asks this test to restart a store, and waits until that has happened.
-    let command = "echo $SERVER_ADDRESS > asking; mv asking asked; until rm done; do sleep 0.1; done 2> /dev/null";
-    let mut ctl = Command::new(binary("tinykv-ctl"));
-    ctl.args(["--scheduler", fixture.cluster.address(), "rolling-restart", command]);
-    let restarting = ctl.current_dir(home.path()).stdout(Stdio::piped()).spawn().unwrap();
-    for number in 0..4 {
-        let asked = home.path().join("asked");
-        let address =
-            eventually("the next store", async || std::fs::read_to_string(&asked).ok()).await;
-        std::fs::remove_file(asked).unwrap();
-        if number == 0 {
-            assert_eq!(address.trim(), fixture.cluster.address());
-            fixture.cluster.stop_scheduler();
-            fixture.cluster.start_scheduler();
-        } else {
-            let index = fixture.cluster.index_of(address.trim());
-            assert_eq!(leaders(&fixture, fixture.store_id(index).await).await, 0);
-            fixture.cluster.stop_store(index);
-            fixture.expect(&rows).await;
-            fixture.cluster.start_store(index);
-        }
-        std::fs::write(home.path().join("done"), "").unwrap();
-    }
-    let output = restarting.wait_with_output().unwrap();
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), "restarted  4\n");
     fixture.expect(&rows).await;
 }

@@ -1,0 +1,186 @@
+//! Takes a cluster from the last release to this version and back with `rolling-restart`, while a bank runs.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Process, Settings, binary, gateway_addresses};
+use test_support::wait::eventually;
+use tinykv_client::{Client, Transaction};
+use util::clock::{Clock as _, SystemClock};
+
+use crate::fixture::{Fixture, quick};
+use crate::stores::leaders;
+
+const SCHEDULERS: usize = 3;
+const SERVERS: usize = SCHEDULERS + 3;
+const TELLERS: usize = 3;
+const ACCOUNTS: usize = 4;
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Returns the directory with the binaries of the last release. Without it, both versions are this one.
+fn last_release() -> Option<PathBuf> {
+    std::env::var_os("EARLIER").filter(|it| !it.is_empty()).map(PathBuf::from)
+}
+
+async fn number(txn: &mut Transaction, key: &str) -> tinykv_client::Result<i64> {
+    Ok(txn.get(key).await?.map_or(0, |text| str::from_utf8(&text).unwrap().parse().unwrap()))
+}
+
+/// Moves money between the accounts of one teller, which are in different regions. Returns the longest time of a transfer.
+async fn teller(client: Client, id: usize, is_over: Arc<AtomicBool>) -> Duration {
+    let account = |index: usize| format!("account{}/{id}", index % ACCOUNTS);
+    let journal = format!("journal{id}");
+    let mut longest = Duration::ZERO;
+    let mut done = 0_i64;
+    while !is_over.load(Relaxed) {
+        let transfer = || async {
+            let mut txn = client.begin().await?;
+            let counted = number(&mut txn, &journal).await?;
+            assert!([done, done + 1].contains(&counted), "{counted} of {done} transfers exist");
+            let mut balances = Vec::new();
+            for index in 0..ACCOUNTS {
+                balances.push(number(&mut txn, &account(index)).await?);
+            }
+            assert_eq!(balances.iter().sum::<i64>(), 0);
+            // Otherwise an attempt with an unknown outcome has succeeded.
+            if counted == done {
+                let from = usize::try_from(done).unwrap() % ACCOUNTS;
+                txn.put(account(from), (balances[from] - done).to_string())?;
+                txn.put(account(from + 1), (balances[(from + 1) % ACCOUNTS] + done).to_string())?;
+                txn.put(journal.clone(), (done + 1).to_string())?;
+            }
+            txn.commit().await
+        };
+        let start = SystemClock.now();
+        while let Err(error) = transfer().await {
+            assert!(SystemClock.now().since(start) < WAIT_MAX, "{error}");
+        }
+        longest = longest.max(SystemClock.now().since(start));
+        done += 1;
+    }
+    longest
+}
+
+/// A running `rolling-restart`, whose shell command asks this test to restart a server.
+struct Rolling {
+    ctl: Process,
+    home: PathBuf,
+}
+
+impl Rolling {
+    fn start(cluster: &Cluster, only: &str) -> Self {
+        let ask =
+            "echo $SERVER_ADDRESS >asking; mv asking asked; while [ -e asked ]; do sleep 0.1; done";
+        let mut ctl = Command::new(binary("tinykv-ctl"));
+        ctl.args(["--scheduler", cluster.address(), "rolling-restart", "--only", only, ask]);
+        Rolling {
+            ctl: Process::start(ctl.current_dir(cluster.home())),
+            home: cluster.home().to_owned(),
+        }
+    }
+
+    /// Returns the address of the next server.
+    async fn next(&self) -> String {
+        let asked = async || fs::read_to_string(self.home.join("asked")).ok();
+        eventually("the next restart", asked).await.trim().to_owned()
+    }
+
+    fn proceed(&self) {
+        fs::remove_file(self.home.join("asked")).unwrap();
+    }
+
+    fn finish(self) {
+        let (status, log) = self.ctl.finish();
+        assert!(status.success(), "{log:#?}");
+    }
+}
+
+/// Restarts all schedulers and stores in another version. Between the two kinds, a store is killed.
+async fn change_version(fixture: &mut Fixture, binaries: &Path) {
+    fixture.cluster.use_binaries_in(binaries.to_owned());
+    let mut rolling = Rolling::start(&fixture.cluster, "schedulers,stores");
+    for step in 1..=SERVERS {
+        let address = rolling.next().await;
+        let position = fixture.cluster.servers().position(|it| it.address == address).unwrap();
+        if let Some(index) = position.checked_sub(SCHEDULERS) {
+            assert_eq!(leaders(fixture, fixture.store_id(index).await).await, 0);
+            fixture.cluster.stop_store(index);
+            fixture.cluster.start_store(index);
+        } else {
+            let process = Process::from(fixture.cluster.server(position).process.take().unwrap());
+            process.terminate();
+            assert!(process.finish().0.success());
+            fixture.cluster.start_scheduler();
+        }
+        if step != SCHEDULERS {
+            rolling.proceed();
+            continue;
+        }
+        await_status(fixture, |text| {
+            text.contains("The versions are mixed") == last_release().is_some()
+        })
+        .await;
+        fixture.cluster.kill_store(2);
+        rolling.proceed();
+        rolling.ctl.wait_for(&format!("at {} does not work", fixture.cluster.store_address(2)));
+        // As with a package, it starts in the version that is installed now.
+        fixture.cluster.start_store(2);
+    }
+    rolling.finish();
+    await_status(fixture, |text| text.contains("Healthy.") && !text.contains("mixed")).await;
+}
+
+async fn await_status(fixture: &Fixture, holds: impl Fn(&str) -> bool) {
+    eventually("the status", async || holds(&fixture.cluster.ctl("status").stdout).then_some(()))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[expect(clippy::print_stdout, reason = "the figure is for the release notes")]
+async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
+    let own = binary("tinykv-server").parent().unwrap().to_owned();
+    let release = last_release().unwrap_or(own.clone());
+    let settings =
+        Settings { schedulers: Some(SCHEDULERS), binaries: Some(release.clone()), ..quick() };
+    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
+    fixture.wait_for_replicas().await;
+    for index in 1..ACCOUNTS {
+        fixture.cluster.ctl(&format!("split account{index}")).success();
+    }
+    let rows = fixture.fill(300).await;
+    let is_over = Arc::new(AtomicBool::new(false));
+    let start = |id| tokio::spawn(teller(fixture.client.clone(), id, Arc::clone(&is_over)));
+    let tellers: Vec<_> = (0..TELLERS).map(start).collect();
+
+    change_version(&mut fixture, &own).await;
+    fixture.expect(&rows).await;
+
+    // The earlier version must also cope with the record of this gateway.
+    let addresses = gateway_addresses();
+    let gateway = fixture.cluster.start_gateway(&addresses);
+    let registered =
+        async || fixture.client.scheduler().members_and_gateways().await.ok()?.gateways.pop();
+    eventually("the gateway", registered).await;
+    let rolling = Rolling::start(&fixture.cluster, "gateways");
+    assert_eq!(rolling.next().await, addresses[0]);
+    gateway.kill();
+    let gateway = fixture.cluster.start_gateway(&addresses);
+    rolling.proceed();
+    rolling.finish();
+    gateway.kill();
+
+    change_version(&mut fixture, &release).await;
+    is_over.store(true, Relaxed);
+    for teller in tellers {
+        let longest = teller.await.unwrap();
+        println!("The longest transfer took {longest:?}.");
+        assert!(longest < WAIT_MAX);
+    }
+    fixture.expect(&rows).await;
+    fixture.cluster.ctl("check").success();
+}
