@@ -46,8 +46,8 @@ PACKAGES := $(TARGET_DIR)/packages
 pack = scripts/package $(1) $(PACKAGES) $(PROGRAMS:%=bin/%)
 format.tar = package=$$($(call pack,tar)) && scripts/check-package "$$package"
 format.deb = scripts/system-packages dpkg-shlibdeps:dpkg-dev && package=$$($(call pack,deb)) && scripts/check-package "$$package"
-format.image = scripts/system-packages dpkg-shlibdeps:dpkg-dev mmdebstrap:mmdebstrap && $(call pack,image)
-package: python ## a tarball; FORMAT=deb or FORMAT=image
+format.image = scripts/system-packages dpkg-shlibdeps:dpkg-dev buildah:buildah $(if $(BASE),,mmdebstrap:mmdebstrap) && BASE=$(BASE) $(call pack,image)
+package: ## a tarball; FORMAT=deb or FORMAT=image
 	@$(AGAIN) build S3=1
 	@$(call variant,format,$(or $(FORMAT),tar))
 
@@ -115,9 +115,10 @@ define suite.unit
 $(TEST) --no-fail-fast $(ONLY) -- $(THREADS) $(if $(ONLY),,--and --test binaries failover_takes_at_most_two_leases)
 endef
 suite.binaries = $(TEST) --no-fail-fast --test binaries --test model --test scenarios $(ONLY) -- $(THREADS)
-suite.e2e = $(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(TEST_IN_PROFILE) $(E2E) $(ONLY) -- \
+suite.e2e = EARLIER="$$(scripts/last-release --if-built)" $(TEST_IN_PROFILE) $(E2E) $(ONLY) -- \
 	--test-threads 2 --skip abuse:: --skip browser:: \
 	$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
+suite.upgrade = earlier=$$(scripts/last-release) && EARLIER="$$earlier" $(TEST_IN_PROFILE) $(E2E) upgrade:: -- --nocapture
 define suite.browser
 @scripts/system-packages chromium:chromium chromedriver:chromium-driver
 $(TEST_IN_PROFILE) $(E2E) browser:: -- --test-threads 1
@@ -147,12 +148,16 @@ define suite.hosts
 @scripts/system-packages mmdebstrap:mmdebstrap
 @tests/e2e/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar
 endef
+define suite.containers
+@$(AGAIN) package FORMAT=image
+@tests/e2e/containers/run "$$(ls -t $(PACKAGES)/tinykv-*-image.tar.gz | head -n 1)" $(ONLY)
+endef
 suite.fuzz = FUZZ_CASES=$(FUZZ_CASES) PROPTEST_CASES=$(FUZZ_CASES) $(TEST) --release --lib --test served \
 	$(addprefix -p ,tinykv tinykv-codec raft coprocessor server-common server scheduler) -- fuzzed_
 define suite.all
 for suite in unit binaries long docs course; do $(AGAIN) test SUITE=$$suite || exit 1; done
 $(AGAIN) chaos RELEASE=1
-for suite in e2e matrix model browser abuse http clients current-etcd; do $(AGAIN) test SUITE=$$suite RELEASE=1 || exit 1; done
+for suite in upgrade e2e matrix model browser abuse http clients current-etcd; do $(AGAIN) test SUITE=$$suite RELEASE=1 || exit 1; done
 endef
 
 chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause RELEASE=1

@@ -18,6 +18,12 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            ~/.cache/tinykv
+          key: ci-${{ hashFiles('Cargo.lock', 'scripts/c++', 'scripts/last-release') }}
       - uses: actions/setup-go@v5
         with:
           go-version: stable
@@ -27,6 +33,7 @@ jobs:
           rustup component add clippy rustfmt
           # .ci/run clears the environment, so rustup looks for its toolchains in the home directory.
           ln -s "$RUSTUP_HOME" "$HOME/.rustup"
+      - run: make packages && scripts/last-release
       - run: .ci/run
 
   # What a student and a new user run first.
@@ -40,6 +47,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
       - run: make progress JSON=1 SEEDS=1 | tee /dev/stderr | grep '"next":.null'
       - run: make project2b SEEDS=1
       - run: cargo test -p tinykv-client

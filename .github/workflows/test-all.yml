@@ -26,6 +26,9 @@ jobs:
           git config --global --add safe.directory '*'
           rustup component add clippy rustfmt
           apt-get update && apt-get install --yes python3-venv default-jdk-headless maven
+      - uses: Swatinem/rust-cache@v2
+        with:
+          cache-directories: ~/.cache/tinykv
       - run: make test SUITE=all
       - if: failure()
         uses: actions/upload-artifact@v4

@@ -398,27 +398,6 @@ async fn bundles_form_an_encrypted_cluster_whose_members_only_administrators_cha
     second.wait_for("rejected connection");
 }
 
-/// No container engine takes part: each command runs in a directory of its own, on a loopback address.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn commands_of_the_compose_file_form_a_healthy_cluster() {
-    let machines = Machines::new();
-    let compose = include_str!("../../../packaging/compose.yml").replace("172.28.0.", "@");
-    let commands = compose.lines().filter_map(|line| line.trim().strip_prefix("command: "));
-    let start = |(number, line): (usize, &str)| {
-        let volume = machines.home.path().join(number.to_string());
-        fs::create_dir(&volume).unwrap();
-        Process::start(machines.command(line).current_dir(volume).env("TINYKV_RESERVE", "0"))
-    };
-    let servers: Vec<_> = commands.enumerate().map(start).collect();
-    assert_eq!(servers.len(), 6);
-    let (_, status) = compose.split_once("tinykv-ctl ").unwrap();
-    eventually("a healthy cluster", async || {
-        let found = machines.ctl(status.lines().next()?).ok()?;
-        found["summary"].as_str()?.contains("any one scheduler").then_some(())
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cluster_is_formed_only_if_all_founders_are_blank() {
     let machines = Machines::new();

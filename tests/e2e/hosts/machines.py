@@ -40,7 +40,34 @@ class Network:
         return machine
 
 
-class Machine:
+class Typist:
+    """Types the commands of a document into its `shell`."""
+
+    def run(self, block):
+        """Types the commands of a block. Each must succeed, and print what the block shows."""
+        for command, expected in commands(block):
+            output = self.shell.type(command)
+            lacking = missing(expected, output)
+            if lacking:
+                raise Failure(f"$ {command}\n{output}\nThe text shows lines that are not there:\n" + "\n".join(lacking))
+        return output
+
+    def until(self, block, contains=""):
+        """Repeats each command of a block until it prints what the block shows, and a text that it `contains`."""
+        for command, expected in commands(block):
+            output = ""
+
+            def is_true():
+                nonlocal output
+                output = self.shell.ask(command)
+                return contains in " ".join(output.split()) and not missing(expected, output)
+
+            shown = "\n".join([*expected, contains])
+            wait(lambda: f"$ {command}\n{output}\nThe text promises:\n{shown}", is_true)
+        return output
+
+
+class Machine(Typist):
     def __init__(self, network, address):
         self.network, self.address = network, address
         self.name = "machine-" + address.rpartition(".")[2]
@@ -106,29 +133,6 @@ class Machine:
         run("ip", "netns", "delete", self.name)
         run("rm", "-r", "--one-file-system", self.directory)
         del self.network.machines[self.address]
-
-    def run(self, block):
-        """Types the commands of a block. Each must succeed, and print what the block shows."""
-        for command, expected in commands(block):
-            output = self.shell.type(command)
-            lacking = missing(expected, output)
-            if lacking:
-                raise Failure(f"$ {command}\n{output}\nThe text shows lines that are not there:\n" + "\n".join(lacking))
-        return output
-
-    def until(self, block, contains=""):
-        """Repeats each command of a block until it prints what the block shows, and a text that it `contains`."""
-        for command, expected in commands(block):
-            output = ""
-
-            def is_true():
-                nonlocal output
-                output = self.shell.ask(command)
-                return contains in " ".join(output.split()) and not missing(expected, output)
-
-            shown = "\n".join([*expected, contains])
-            wait(lambda: f"$ {command}\n{output}\nThe text promises:\n{shown}", is_true)
-        return output
 
     def login(self, command):
         return self.enter + ["runuser", "--login", "ada", "--command", command]

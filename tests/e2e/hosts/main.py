@@ -50,6 +50,7 @@ def first_cluster(network, package):
     own.run(connect)
     own.until(look)
     until_healthy(own)
+    own.run(read(THREE, "Connect an application").blocks[0])
     install_wrongly(own, servers[0])
     return own
 
@@ -69,6 +70,13 @@ def install_wrongly(own, server):
     server.until(f"sudo tinykv-install {SERVERS[1]}", f"this bundle is for {SERVERS[1]}")
     server.run(f"tinykv-ctl setup {server.address}")
     server.until(f"sudo tinykv-install bundles/{server.address}", "a cluster with another CA")
+    server.run(f"cp -r {server.address} old; rm old/*gateway*")
+    server.until("sudo tinykv-install old", "tinykv-ctl setup --renew")
+    server.run("sudo runuser -u $(sudo systemctl show -P User tinykv-gateway) -- test ! -r /etc/tinykv/key.pem")
+    # Another process takes the port of the gateway.
+    server.run(f"sudo systemctl stop tinykv-gateway; sudo /usr/sbin/sshd -o ListenAddress={server.address}:2383 -o PidFile=/run/other")
+    server.until(f"sudo tinykv-install {server.address}", "cannot listen on")
+    server.run(f"sudo sh -c 'kill $(cat /run/other)'; sudo tinykv-install {server.address}")
     if server.run(process) != before:
         raise Failure("the scheduler was restarted")
 
@@ -83,9 +91,11 @@ def renew_certificates(network, own):
     for address in SERVERS:
         server = network.machines[address]
         server.run(f"sudo sed -i '$a # edited' {settings}; cp /etc/tinykv/etcd-certificate.pem old.pem")
+        server.run("cp /etc/tinykv/gateway-certificate.pem gateway.pem")
         own.run(f"scp -r bundles/{address} {address}:")
         server.run(f"sudo tinykv-install {address}")
         server.run(f"grep -q '# edited' {settings} && ! cmp -s /etc/tinykv/etcd-certificate.pem old.pem")
+        server.run("if cmp -s /etc/tinykv/gateway-certificate.pem gateway.pem; then false; fi")
     until_healthy(own)
 
 
@@ -150,6 +160,8 @@ def lose_a_machine(network, own, address):
     store = store_at(own, lost)
     lost.destroy()
     own.until(THREE.section("3. Write something").blocks[0])
+    left = next(other for other in SERVERS if other != address)
+    own.run(replace(THREE.section("Connect an application").blocks[0], {f"{SERVERS[0]}:2383": f"{left}:2383"}))
     own.until(replace(forget, {"forget 4": f"forget {store}"}))
     new = network.machine(address)
     own.run(replace(replace_member, {SERVERS[2]: address}))
@@ -158,7 +170,7 @@ def lose_a_machine(network, own, address):
 
 
 def move_a_machine(network, own):
-    """10.0.0.4 takes the place of 10.0.0.2. It first gets only a store."""
+    """10.0.0.4 takes the place of 10.0.0.2. It first gets no scheduler."""
     old = network.machines[SERVERS[1]]
     new = add_store(network, own)
     step = read(CHANGE, "Move to a new machine")
@@ -167,6 +179,9 @@ def move_a_machine(network, own):
     install(new)
     own.until("tinykv-ctl members", f"{new.address}:2380 up ")
     remove_store(own, old)
+    gateway = read(CHANGE, "Add or remove a gateway")
+    old.run(gateway.code("sudo systemctl mask"))
+    own.run(gateway.code("tinykv-ctl gateways forget"))
     own.run(remove_member)
     old.until("$ systemctl is-active tinyscheduler-server\ninactive")
     old.run(step.code("sudo systemctl disable"))
