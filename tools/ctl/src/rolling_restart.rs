@@ -239,7 +239,7 @@ impl RollingRestart {
     }
 }
 
-/// Returns the gateways, with the reports of only those that reach all stores. A report must also be new, because the scheduler keeps
+/// Returns the gateways, with the reports of only those that serve all requests. A report must also be new, because the scheduler keeps
 /// that of a dead gateway for some seconds.
 async fn live_gateways(session: &Session) -> Result<Vec<Gateway>> {
     let earlier = gateways::list(session).await?;
@@ -251,7 +251,7 @@ async fn live_gateways(session: &Session) -> Result<Vec<Gateway>> {
     for gateway in &mut later {
         let is_old = earlier.contains(gateway);
         gateway.info.take_if(|info| {
-            is_old || info.problems.iter().any(|it| it.kind() == ProblemKind::LinkCut)
+            is_old || info.problems.iter().any(|it| it.kind() != ProblemKind::CertificateExpires)
         });
     }
     Ok(later)
