@@ -11,6 +11,7 @@ use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Process, Settings, binary, gateway_addresses};
 use test_support::wait::eventually;
 use tinykv_client::{Client, Transaction};
+use tokio::task::JoinSet;
 use util::clock::{Clock as _, SystemClock};
 
 use crate::fixture::{Fixture, quick};
@@ -154,8 +155,8 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
     }
     let rows = fixture.fill(300).await;
     let is_over = Arc::new(AtomicBool::new(false));
-    let start = |id| tokio::spawn(teller(fixture.client.clone(), id, Arc::clone(&is_over)));
-    let tellers: Vec<_> = (0..TELLERS).map(start).collect();
+    let start = |id| teller(fixture.client.clone(), id, Arc::clone(&is_over));
+    let tellers: JoinSet<_> = (0..TELLERS).map(start).collect();
 
     change_version(&mut fixture, &own).await;
     fixture.expect(&rows).await;
@@ -176,8 +177,7 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
 
     change_version(&mut fixture, &release).await;
     is_over.store(true, Relaxed);
-    for teller in tellers {
-        let longest = teller.await.unwrap();
+    for longest in tellers.join_all().await {
         println!("The longest transfer took {longest:?}.");
         assert!(longest < WAIT_MAX);
     }
