@@ -421,6 +421,18 @@ async fn no_snapshot_overwrites_a_replica_that_differs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn concurrent_comparisons_get_all_hashes() {
+    let fixture = Fixture::with(Cluster::start(3, &quick())).await;
+    fixture.wait_for_replicas().await;
+    fixture.expect_equal_replicas().await;
+    let compare = async || fixture.client.admin().hash_replicas(b"", &mut [].into()).await.unwrap();
+    for _ in 0..10 {
+        let both = tokio::join!(Box::pin(compare()), Box::pin(compare()));
+        assert_eq!(both.0.readable().chain(both.1.readable()).count(), 6, "{both:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_hole_in_files_without_a_proof_is_not_served() {
     let mut fixture = Fixture::with(Cluster::start(3, &quick())).await;
     fixture.wait_for_replicas().await;

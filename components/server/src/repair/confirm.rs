@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::member::give_up_leadership;
 use crate::scheduler_adapter::SchedulerAdapter;
 
-/// The pause after a failed comparison. It is random, because stores that compare at the same time disturb each other.
+/// The pause after a failed comparison. It is random, so that the stores of a region do not all try again at once.
 const PAUSE_MS: std::ops::Range<u64> = 200..2000;
 
 pub(crate) struct Confirmation {

@@ -233,28 +233,27 @@ impl Admin {
             let (response, region) = self.requests.send(operation, start, &request).await?;
             check_error(response.error)?;
             let region = Region::clone(&region);
-            let index = response.index;
             let replicas = region.peers.iter().map(|peer| (*peer, None)).collect();
-            let mut hashed = Hashed { region, index, replicas };
-            // These stores respond, but have no replica of this region yet, or already have the hash of a later entry.
+            let mut hashed = Hashed { region, index: response.index, replicas };
+            // These stores respond, but have no replica of this region yet, or their replica has changed since.
             let mut lacking = BTreeSet::new();
             // A replica that is created from a snapshot now never applies this log entry.
             let until = self.requests.clock.now() + self.requests.config.operation_total / 2;
             loop {
-                let mut is_complete = true;
-                for (peer, hash) in hashed.replicas.iter_mut().filter(|(_, hash)| hash.is_none()) {
+                for peer in hashed.missing().collect::<Vec<_>>() {
                     let store = peer.on_store();
                     if unresponsive.contains(&store) || lacking.contains(&store) {
                         continue;
                     }
-                    match self.try_region_state(store, hashed.region.region_id()).await {
-                        Ok(state) if state.hash_index == index => *hash = Some(state.hash),
-                        Ok(state) if state.hash_index > index => drop(lacking.insert(store)),
-                        Ok(_) | Err(Failure::Busy(_)) => is_complete = false,
-                        Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
+                    let state = self.try_region_state(store, hashed.region.region_id()).await;
+                    match state.map(|state| hashed.record(peer, &state)) {
+                        Ok(true) | Err(Failure::Busy(_)) => {}
+                        Ok(false) | Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
                         Err(_) => drop(unresponsive.insert(store)),
                     }
                 }
+                let skipped = &*unresponsive | &lacking;
+                let is_complete = hashed.missing().all(|peer| skipped.contains(&peer.on_store()));
                 if is_complete || is_enough(&hashed) || self.requests.clock.now() > until {
                     return Ok(hashed);
                 }
@@ -264,8 +263,8 @@ impl Admin {
         self.requests.run("compare the replicas", hash).await
     }
 
-    /// Like [`hash_replicas`](Self::hash_replicas), but tries a second time unless the replicas are equal. A store keeps
-    /// only a region's last hash, and a store that replays its log after a power cut may differ for a moment.
+    /// Like [`hash_replicas`](Self::hash_replicas), but tries a second time unless the replicas are equal. The region may
+    /// change meanwhile, and a store that replays its log after a power cut may differ for a moment.
     pub async fn compare_replicas(
         &self,
         start: &[u8],
@@ -379,6 +378,24 @@ pub struct Hashed {
 }
 
 impl Hashed {
+    /// Records the hash that a peer reports. Returns `false` if the hash belongs to a later epoch of the region.
+    ///
+    /// A store keeps only the last hash of a region. So if somebody else has requested a later one, the comparison moves to
+    /// that entry, which all replicas hash as well.
+    fn record(&mut self, peer: Peer, state: &RegionStateResponse) -> bool {
+        if state.hash_index > self.index {
+            if state.region.as_ref().map(Region::epoch) != Some(self.region.epoch()) {
+                return false;
+            }
+            self.index = state.hash_index;
+            self.replicas.iter_mut().for_each(|(_, hash)| *hash = None);
+        }
+        if let Some((_, hash)) = self.replicas.iter_mut().find(|(it, _)| *it == peer) {
+            *hash = (state.hash_index == self.index).then_some(state.hash);
+        }
+        true
+    }
+
     /// Returns the peers that have read all their data, with their hashes.
     pub fn readable(&self) -> impl Iterator<Item = (Peer, u64)> {
         self.replicas.iter().filter_map(|(peer, hash)| Some((*peer, hash.filter(|it| *it != 0)?)))
