@@ -1,5 +1,8 @@
 //! Stores continue without the scheduler, and stop without it.
 
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::process::Command;
 use std::time::Duration;
 
 use test_support::wait::eventually;
@@ -28,6 +31,29 @@ async fn stores_stop_in_time_after_the_scheduler() {
     // Each store tries to transfer its leaders for 3 seconds. A single request to the scheduler may take 10 seconds.
     let took = SystemClock.now().since(start);
     assert!(took < Duration::from_secs(8), "{took:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_store_waits_for_a_scheduler_that_fails_during_its_start() {
+    let mut fixture = Fixture::start(3).await;
+    fixture.cluster.stop_store(0);
+    // The store reads this file after it has connected, so a pipe in its place holds the store at that point.
+    let path = fixture.cluster.data_of(0).join("kv/SYNCED-MANIFEST");
+    let content = fs::read(&path).unwrap();
+    fs::remove_file(&path).unwrap();
+    assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+    let mut store = fixture.cluster.spawn_store(0);
+    store.wait_for("connected to the scheduler");
+    let mut pipe = File::create(&path).unwrap();
+    fixture.cluster.kill_scheduler();
+    fs::remove_file(&path).unwrap();
+    fs::write(&path, &content).unwrap();
+    pipe.write_all(&content).unwrap();
+    drop(pipe);
+
+    store.wait_for("the scheduler does not respond");
+    fixture.cluster.start_scheduler();
+    store.wait_until_serving();
 }
 
 /// Without the scheduler, new transactions wait for a timestamp. Reads and writes of raw keys succeed, for longer than

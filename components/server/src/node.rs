@@ -329,11 +329,11 @@ impl Backend {
             let (storage, writer, status) = standalone::open(config, &alarm, environment.registry)?;
             return Ok(Some((Backend::Standalone { storage: Arc::new(storage), writer }, status)));
         }
-        let is_stopping = || environment.stopping.is_asked();
+        let stopping = environment.stopping;
         let disk = Arc::clone(environment.disk);
         let security = environment.security;
         let Some(scheduler) =
-            SchedulerAdapter::connect(config, security, disk, failure, logger, is_stopping)?
+            SchedulerAdapter::connect(config, security, disk, failure, logger, stopping)?
         else {
             return Ok(None);
         };
@@ -343,7 +343,7 @@ impl Backend {
         environment
             .repair(config, &scheduler, logger)
             .map_err(|error| environment.fail(error, &scheduler))?;
-        if is_stopping() {
+        if stopping.is_asked() {
             return Ok(None);
         }
         environment.restart.note_start();
@@ -353,8 +353,11 @@ impl Backend {
             scheduler: Arc::clone(&scheduler),
             runtime: environment.runtime,
         };
-        let (member, storage) = Member::open(config, &alarm, context, environment.registry, logger)
-            .map_err(|error| environment.fail(error, &scheduler))?;
+        let opened = Member::open(config, &alarm, context, environment.registry, logger);
+        if opened.is_err() && stopping.is_asked() {
+            return Ok(None);
+        }
+        let (member, storage) = opened.map_err(|error| environment.fail(error, &scheduler))?;
         let status = member.status();
         let backend = Backend::Member { storage: Arc::new(storage), member: Box::new(member) };
         Ok(Some((backend, status)))

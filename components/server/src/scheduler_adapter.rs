@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use util::Rng;
 use util::clock::{Clock, SystemClock};
 use util::reply::Reply;
+use util::shutdown::Stopping;
 
 use crate::config::Config;
 use crate::disk::Disk;
@@ -67,6 +68,8 @@ pub(crate) struct SchedulerAdapter {
     /// The QPS of the store, and its hot regions.
     heat: Mutex<(u64, Vec<HotRegion>)>,
     cut_off: CutOff,
+    stopping: Stopping,
+    log: Logger,
 }
 
 /// After this time, a report of lock waits and its response are out of date.
@@ -79,14 +82,14 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_millis(300);
 const DIFFERENCES_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl SchedulerAdapter {
-    /// Tries to connect until it succeeds. Returns `None` if `is_stopping` becomes true first.
+    /// Tries to connect until it succeeds. Returns `None` if the store is asked to stop first.
     pub(crate) fn connect(
         settings: &Config,
         security: &Security,
         disk: Arc<Disk>,
         failure: &Arc<Failure>,
         log: &Logger,
-        is_stopping: impl Fn() -> bool,
+        stopping: &Stopping,
     ) -> std::io::Result<Option<Arc<Self>>> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -101,7 +104,7 @@ impl SchedulerAdapter {
             ..Default::default()
         };
         let client = loop {
-            if is_stopping() {
+            if stopping.is_asked() {
                 return Ok(None);
             }
             let rng = Rng::new(SystemClock.seed());
@@ -159,6 +162,8 @@ impl SchedulerAdapter {
             differences: Mutex::default(),
             heat: Mutex::default(),
             cut_off: CutOff::default(),
+            stopping: stopping.clone(),
+            log: log.clone(),
         })))
     }
 
@@ -309,15 +314,24 @@ impl SchedulerAdapter {
         *self.is_closed.borrow()
     }
 
+    /// A store that is starting has nothing else to do, so it repeats a request until the scheduler responds.
     fn call<T>(
         &self,
-        call: impl Future<Output = tinykv_client::Result<T>>,
+        call: impl AsyncFn() -> tinykv_client::Result<T>,
     ) -> Result<T, SchedulerError> {
         if self.cut_off.is_on() {
             return Err(cut_off());
         }
-        let response = self.run_until_closed(call);
-        let response = response.ok_or_else(|| SchedulerError("the store stops".to_owned()))?;
+        let is_starting = || self.router.lock().is_none() && !self.stopping.is_asked();
+        let response = loop {
+            match self.run_until_closed(call()) {
+                Some(Err(error)) if matches!(error.cause(), Cause::Exhausted) && is_starting() => {
+                    warn!(self.log, "the scheduler does not respond; trying again"; "error" => %error);
+                }
+                Some(response) => break response,
+                None => return Err(SchedulerError("the store stops".to_owned())),
+            }
+        };
         response.map_err(|error| {
             if matches!(error.cause(), Cause::Tombstone(_)) {
                 // The store has no region any more, or its regions work without it.
@@ -372,20 +386,20 @@ fn execute(router: &Mutex<Option<Router>>, command: &RegionHeartbeatResponse) {
 
 impl SchedulerClient for SchedulerAdapter {
     fn alloc_id(&self) -> Result<u64, SchedulerError> {
-        self.call(self.client.alloc_id())
+        self.call(async || self.client.alloc_id().await)
     }
 
     fn is_bootstrapped(&self) -> Result<bool, SchedulerError> {
-        self.call(self.client.is_bootstrapped())
+        self.call(async || self.client.is_bootstrapped().await)
     }
 
     /// The scheduler learns about the first region from the heartbeat of its leader.
     fn bootstrap(&self, store: &Store, _region: &Region) -> Result<bool, SchedulerError> {
-        self.call(self.client.bootstrap(&self.labelled(store)))
+        self.call(async || self.client.bootstrap(&self.labelled(store)).await)
     }
 
     fn put_store(&self, store: &Store) -> Result<(), SchedulerError> {
-        self.call(self.client.put_store(&self.labelled(store)))
+        self.call(async || self.client.put_store(&self.labelled(store)).await)
     }
 
     fn store_heartbeat(&self, stats: &StoreStats) -> Result<(), SchedulerError> {
@@ -399,7 +413,7 @@ impl SchedulerClient for SchedulerAdapter {
             // The remaining space is not for new data. So the scheduler adds no peers, and `status` shows a warning.
             stats.available = if self.disk.is_almost_full() { 0 } else { free };
         }
-        self.call(self.client.store_heartbeat(&stats))
+        self.call(async || self.client.store_heartbeat(&stats).await)
     }
 
     fn region_heartbeat(&self, heartbeat: RegionHeartbeat) -> Result<(), SchedulerError> {
@@ -423,16 +437,16 @@ impl SchedulerClient for SchedulerAdapter {
     }
 
     fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>), SchedulerError> {
-        let (region, peers) = self.call(self.client.ask_split(region))?;
+        let (region, peers) = self.call(async || self.client.ask_split(region).await)?;
         Ok((region, peers))
     }
 
     fn region_at(&self, key: &[u8]) -> Result<Option<Region>, SchedulerError> {
-        Ok(self.call(self.client.region(key))?.map(|found| found.region))
+        Ok(self.call(async || self.client.region(key).await)?.map(|found| found.region))
     }
 
     fn region(&self, id: RegionId) -> Result<Option<Region>, SchedulerError> {
-        let found = self.call(self.client.region_by_id(id))?;
+        let found = self.call(async || self.client.region_by_id(id).await)?;
         Ok(found.map(|found| found.region))
     }
 }

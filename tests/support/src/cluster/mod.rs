@@ -237,6 +237,12 @@ impl Cluster {
         start(&mut self.stores[index], &self.settings);
     }
 
+    /// Starts a store, and does not wait until it serves.
+    pub fn spawn_store(&mut self, index: usize) -> Process {
+        spawn(&mut self.stores[index], &self.settings);
+        self.take_store(index)
+    }
+
     /// Starts a store that was removed from the cluster, and waits until it has ended. Returns its log. It ends without an
     /// error, so that no supervisor starts it again.
     pub fn start_removed_store(&mut self, index: usize) -> String {
