@@ -1,5 +1,6 @@
 //! Clients of the etcd layer. Each has a layer of its own, as if it were a gateway.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use etcd_layer::{Budget, Layer, Member, Result};
@@ -11,7 +12,7 @@ use proto::etcdserverpb::{
     TxnRequest,
 };
 use proto::v3lockpb::{LockRequest, UnlockRequest};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::load::Task;
 
@@ -27,7 +28,7 @@ pub(crate) async fn lock(mut task: Task) {
     let turns = async {
         while task.pace(100).await {
             let unlocks = task.rng.chance(3, 4);
-            if let Ok(Ok(true)) = timeout(Duration::from_secs(8), hold(&layer, unlocks)).await {
+            if let Ok(Ok(true)) = timeout(Duration::from_secs(15), hold(&layer, unlocks)).await {
                 task.count_success();
             }
         }
@@ -38,11 +39,22 @@ pub(crate) async fn lock(mut task: Task) {
     }
 }
 
+/// Renews the lease of a client that waits for the lock. On a slow machine, it would otherwise always expire before its turn.
+async fn keep_alive(layer: &Layer, id: i64) -> Result<Infallible> {
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        layer.lease_keep_alive(LeaseKeepAliveRequest { id }).await?;
+    }
+}
+
 /// Returns whether the lock was still held at the write.
 async fn hold(layer: &Layer, unlocks: bool) -> Result<bool> {
     let id =
         layer.lease_grant(LeaseGrantRequest { ttl: if unlocks { 5 } else { 2 }, id: 0 }).await?.id;
-    let key = layer.lock(LockRequest { name: "mutex".into(), lease: id }).await?.key;
+    let key = tokio::select! {
+        locked = layer.lock(LockRequest { name: "mutex".into(), lease: id }) => locked?.key,
+        Err(error) = keep_alive(layer, id) => return Err(error),
+    };
     let renewed = Instant::now();
     let ttl = layer.lease_keep_alive(LeaseKeepAliveRequest { id }).await?.ttl;
     let read = RangeRequest { key: GUARDED.into(), ..RangeRequest::default() };
