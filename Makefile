@@ -146,7 +146,7 @@ define suite.hosts
 @tests/e2e/hosts/run
 @$(AGAIN) package FORMAT=deb
 @scripts/system-packages mmdebstrap:mmdebstrap
-@tests/e2e/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar
+@tests/e2e/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar $(EARLIER)
 endef
 define suite.containers
 @$(AGAIN) package FORMAT=image

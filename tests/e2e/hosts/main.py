@@ -243,6 +243,51 @@ def upgrade(network, own):
     until_healthy(own)
 
 
+def upgrade_from(earlier, network, package):
+    """A cluster with the package and the bundles of 0.4.0 goes to this version, and back."""
+    own = network.machine("10.0.0.9")
+    servers = [network.machine(address) for address in SERVERS]
+    shutil.copy(earlier, own.root / "home/ada")
+    for machine in (own, *servers):
+        shutil.copy(package, machine.root / "home/ada")
+    old_name = {package.name: earlier.name}
+    own.run(replace(THREE.section("1. Make the bundles").blocks[0], old_name))
+    for server in servers:
+        server.run(replace(THREE.section("2. Install them").blocks[0], {SERVERS[0]: server.address, **old_name}))
+    own.until(THREE.section("3. Write something").blocks[0])
+    own.run(THREE.section("Check the cluster").blocks[0])
+    until_healthy(own)
+
+    step = read(CHANGE, "From 0.4.0")
+    install_new = CHANGE.section("Upgrade").code("sudo apt install ./")
+    [(restart, _)] = commands(CHANGE.section("Restart all servers").blocks[1])
+
+    def restart_into(version):
+        own.run(f"{restart} {step.code('--only')}")
+        for server in servers:
+            for unit in ("tinyscheduler-server", "tinykv-server"):
+                server.until(f"sudo /proc/$(sudo systemctl show -P MainPID {unit})/exe --version", version)
+        own.run("$ tinykv-ctl txn get apple\nvalue  red")
+
+    for machine in (own, *servers):
+        machine.run(install_new)
+    restart_into(package.name.split("_")[1])
+    own.run(step.code("tinykv-ctl setup --renew"))
+    for server in servers:
+        own.run(f"scp -r bundles/{server.address} {server.address}:")
+        server.run(f"sudo tinykv-install {server.address}")
+    until_healthy(own)
+    own.run(THREE.section("Connect an application").blocks[0])
+
+    for server in servers:
+        server.run(replace(install_new, old_name))
+        server.until("$ sudo systemctl is-active tinykv-gateway\ninactive")
+    restart_into("0.4.0")
+    until_healthy(own)
+    for machine in (own, *servers):
+        machine.destroy()
+
+
 def until_healthy(own):
     own.until(STATUS)
     # The status also counts a new replica that has no data yet.
@@ -295,9 +340,11 @@ def lose_all_machines(network, own):
 
 
 def main():
-    package, work, cgroup = map(Path, sys.argv[1:])
+    work, cgroup, package, *earlier = map(Path, sys.argv[1:])
     network = Network(work, cgroup)
     try:
+        if earlier:
+            upgrade_from(earlier[0], network, package)
         own = first_cluster(network, package)
         lose_all_data(network, own)
         daily_backup(network, own)
