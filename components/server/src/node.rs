@@ -353,11 +353,8 @@ impl Backend {
             scheduler: Arc::clone(&scheduler),
             runtime: environment.runtime,
         };
-        let opened = Member::open(config, &alarm, context, environment.registry, logger);
-        if opened.is_err() && stopping.is_asked() {
-            return Ok(None);
-        }
-        let (member, storage) = opened.map_err(|error| environment.fail(error, &scheduler))?;
+        let (member, storage) = Member::open(config, &alarm, context, environment.registry, logger)
+            .map_err(|error| environment.fail(error, &scheduler))?;
         let status = member.status();
         let backend = Backend::Member { storage: Arc::new(storage), member: Box::new(member) };
         Ok(Some((backend, status)))
