@@ -215,12 +215,16 @@ impl Suite<'_> {
 
 /// Returns whether a test has passed, and its output.
 fn execute(command: &mut Command) -> (bool, String) {
-    match command.output() {
-        Ok(output) => {
-            (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
-        }
-        Err(error) => (false, format!("The test cannot be started: {error}")),
+    let Output { status, stdout, .. } = match command.output() {
+        Ok(output) => output,
+        Err(error) => return (false, format!("The test cannot be started: {error}")),
+    };
+    let text = String::from_utf8_lossy(&stdout).into_owned();
+    // The exit code proves nothing, because the code under test may call `exit(0)`.
+    if status.success() && !text.lines().any(|line| line.starts_with("test result: ok. 1 passed")) {
+        return (false, format!("{text}\nThe process has exited before the end of the test."));
     }
+    (status.success(), text)
 }
 
 /// Returns the name of a test within its lesson.
@@ -228,4 +232,12 @@ fn short_name(test: &str) -> &str {
     let test = test.strip_prefix("tests::").unwrap_or(test);
     let within = test.split_once("project").and_then(|(_, rest)| rest.split_once("::"));
     within.map_or(test, |(_, name)| name)
+}
+
+#[test]
+fn a_test_passes_only_if_it_reaches_its_end() {
+    let passes = |script| execute(Command::new("sh").args(["-c", script])).0;
+    assert!(passes("echo 'test result: ok. 1 passed; 0 failed'"));
+    assert!(!passes("echo 'test result: ok. 0 passed; 0 failed'"));
+    assert!(!passes("echo 'running 1 test'; exit 0"));
 }
