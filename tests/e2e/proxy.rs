@@ -22,7 +22,7 @@ fn start_proxy(cluster: &Cluster, certificates: &Certificates) -> (Process, Stri
     command.arg("--certificate").arg(&certificates.client.certificate);
     command.arg("--key").arg(&certificates.client.key);
     let mut proxy = Process::start(&mut command);
-    let line = proxy.wait_for("tinysql-server");
+    let line = proxy.wait_for("tidb-server");
     let (_, address) = line.split_once("--path=").expect("the line names the address");
     (proxy, address.to_owned())
 }
