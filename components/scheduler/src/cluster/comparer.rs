@@ -58,7 +58,8 @@ impl Comparer {
             }
             start = hashed.region.end_key;
             record(&self.writer, |reply| Task::AdvanceComparisons(start.clone(), reply)).await?;
-            sleep((took * PAUSES).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            // Whoever has asked for frequent passes should not wait for minutes after a short outage.
+            sleep((took * PAUSES).clamp(PAUSE_MIN, PAUSE_MAX).min(self.period)).await;
             if start.is_empty() {
                 return Ok(());
             }
