@@ -18,9 +18,8 @@ use crate::service::record;
 /// The pause after a region is this multiple of the time that it took, so a store hashes for a hundredth of the time.
 const PAUSES: u32 = 99;
 
-/// The bounds of that pause. A comparison that took longer has mostly waited for a store.
+/// The shortest pause, so that many small regions do not keep the stores busy.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_mins(3);
 
 pub(crate) struct Comparer {
     pub(crate) state: Arc<State>,
@@ -58,8 +57,8 @@ impl Comparer {
             }
             start = hashed.region.end_key;
             record(&self.writer, |reply| Task::AdvanceComparisons(start.clone(), reply)).await?;
-            // Whoever has asked for frequent passes should not wait for minutes after a short outage.
-            sleep((took * PAUSES).clamp(PAUSE_MIN, PAUSE_MAX).min(self.period)).await;
+            // The pause is limited, because a long comparison has mostly waited for a store.
+            sleep((took * PAUSES).max(PAUSE_MIN).min(self.period)).await;
             if start.is_empty() {
                 return Ok(());
             }
