@@ -49,6 +49,25 @@ fn transactions_continue_after_the_leading_scheduler_is_killed() {
 }
 
 #[test]
+fn a_transaction_sees_its_own_writes_and_commits_all_or_none() {
+    let script = "put a 1\nbegin\ndelete a\nput b 2\nscan\nrollback\nscan\n\
+                  begin\nput a 3\nbegin\nput c 4\nget c\ncommit\ncommit\nscan\nstatus\nbegin\n";
+    let result = run_script(&[], script);
+    let output = text(&result.stdout) + &text(&result.stderr);
+    for part in [
+        "key  value\nb    2\nrolled back\nkey  value\na    1\nstarted",
+        "value  4\ncommitted at ",
+        "key  value\na    3\nc    4\n",
+        "the open transaction is rolled back",
+        "a transaction is already open",
+        "no transaction is open",
+        "commands that failed: 2",
+    ] {
+        assert!(output.contains(part), "{part:?} is not in\n{output}");
+    }
+}
+
+#[test]
 fn a_script_runs_line_by_line() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().to_str().expect("the path is text").to_owned();
@@ -72,7 +91,7 @@ fn a_script_runs_line_by_line() {
     }
 
     // The data is still there. Errors are printed and counted.
-    let script = "get pear\nget apple\ndance\nkill 99\n";
+    let script = "get pear\nget apple\ndance\nkill 2\n";
     let result = run_script(&["--dir", &dir], script);
     let output = text(&result.stdout);
     let errors = text(&result.stderr);
@@ -81,7 +100,8 @@ fn a_script_runs_line_by_line() {
     for part in [
         "there is no key apple",
         "there is no command \"dance\"",
-        "no store 99",
+        "no store 2; there are 1, 4, ",
+        "Did you mean 4?",
         "commands that failed: 3",
     ] {
         assert!(errors.contains(part), "{part:?} is not in\n{errors}");

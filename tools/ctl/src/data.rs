@@ -1,7 +1,7 @@
 //! Commands that read and write keys.
 
 use bytes::Bytes;
-use tinykv_client::{Atomic, Direction, KeyRange, Snapshot, Swap, Timestamp};
+use tinykv_client::{Atomic, Direction, KeyRange, Snapshot, Swap, Timestamp, Transaction};
 use util::units::Period;
 
 use crate::args::{Data, Moment, Scan};
@@ -118,6 +118,35 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             }
             list(form, args, snapshot.scan(range)).await
         }
+    }
+}
+
+/// Runs a get, a put, a delete or a scan inside an open transaction.
+pub(crate) async fn within(form: Form, txn: &mut Transaction, args: &Data) -> Result<Output> {
+    let pending = |key: &str| Output::Record(vec![("pending", Cell::Key(key.to_owned()))]);
+    match args {
+        Data::Get { key, at: None } => {
+            let key = form.read(key)?;
+            one(form, &key, txn.get(key.clone()).await?).map(Output::Record)
+        }
+        Data::Put { key, value, ttl: None } => {
+            txn.put(form.read(key)?, form.read(value)?)?;
+            Ok(pending(key))
+        }
+        Data::Delete { key } => {
+            txn.delete(form.read(key)?)?;
+            Ok(pending(key))
+        }
+        Data::Scan(args @ Scan { at: None, count: false, .. }) => {
+            list(form, args, txn.scan(range(form, args)?)).await
+        }
+        Data::Get { .. }
+        | Data::Put { .. }
+        | Data::Scan(_)
+        | Data::Add { .. }
+        | Data::BatchGet { .. }
+        | Data::Cas { .. }
+        | Data::DeleteRange { .. } => Err(CtlError::usage("a transaction cannot run this command")),
     }
 }
 

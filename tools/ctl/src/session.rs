@@ -8,9 +8,9 @@ use clap_complete::Shell;
 use proto::{RegionId, StoreId};
 use rpc::Cluster as _;
 use slog::{Discard, Logger, o};
-use tinykv_client::{Client, Config, Timestamp};
+use tinykv_client::{Client, Config, Timestamp, Transaction};
 
-use crate::args::{Command, CommandLine, Files, Moment, Options};
+use crate::args::{Command, CommandLine, Data, Files, Moment, Options};
 use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Output, Style};
@@ -73,6 +73,15 @@ impl Session {
         progress: Progress<'a>,
     ) -> BoxedFuture<'a, Output> {
         Box::pin(self.execute(command, progress))
+    }
+
+    /// Runs a command on keys inside an open transaction.
+    pub fn run_within<'a>(
+        &self,
+        txn: &'a mut Transaction,
+        args: &'a Data,
+    ) -> BoxedFuture<'a, Output> {
+        Box::pin(data::within(self.form, txn, args))
     }
 
     async fn execute(&self, command: &Command, progress: Progress<'_>) -> Result<Output> {

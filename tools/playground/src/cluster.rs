@@ -41,6 +41,10 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a slow store pauses at a time. Then it runs for a quarter of this time.
 const SLOW_PAUSE: Duration = Duration::from_millis(40);
 
+/// Why the second store is not store 2.
+pub(crate) const ID_GAPS: &str =
+    "Store ids have gaps, because regions and their replicas take ids from the same sequence.";
+
 /// Why the cluster does not run, or why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlaygroundError {
@@ -82,6 +86,12 @@ pub(crate) enum PlaygroundError {
     /// A command on the cluster failed.
     #[error("{}{}", .0.what, .0.hint.as_ref().map(|hint| format!("\n  {hint}")).unwrap_or_default())]
     Ctl(#[from] ctl::CtlError),
+    /// `begin` has come twice.
+    #[error("a transaction is already open; `commit` or `rollback` ends it")]
+    OpenTransaction,
+    /// `commit` or `rollback` has come without `begin`.
+    #[error("no transaction is open; `begin` starts one")]
+    NoTransaction,
     /// The user pressed ctrl-c during a command.
     #[error("cancelled; the command may have taken effect")]
     Cancelled,
@@ -155,7 +165,7 @@ impl Cluster {
     pub(crate) async fn start(&mut self) -> Result<(), PlaygroundError> {
         // Stores that were added in an earlier run may have the only replicas of a region.
         while self.line.stores < STORES_MAX
-            && self.dir.join(self.data_dir(self.line.stores + 1)).exists()
+            && self.dir.join(data_dir(self.line.stores + 1)).exists()
         {
             self.line.stores += 1;
         }
@@ -213,7 +223,7 @@ impl Cluster {
 
     /// Starts a store, by its number from 1 on.
     async fn start_store(&mut self, number: u16) -> Result<(), PlaygroundError> {
-        let data = self.data_dir(number);
+        let data = data_dir(number);
         let encryption = &self.certificates.store_settings;
         let settings = FAST_HEARTBEATS.into_iter().chain(encryption.iter().map(String::as_str));
         let zone =
@@ -225,17 +235,6 @@ impl Cluster {
         start(&mut server).await?;
         self.stores.push(Store { id: StoreId::INVALID, server });
         Ok(())
-    }
-
-    /// Returns the name of a store's data directory, which is also that of its log. It is not `store2`, because the
-    /// second store gets the id 4: stores, regions and peers take their ids from one sequence.
-    fn data_dir(&self, number: u16) -> String {
-        let of_version_0_2 = format!("store{number}");
-        if self.dir.join(&of_version_0_2).exists() {
-            of_version_0_2
-        } else {
-            format!("node{number}")
-        }
     }
 
     /// Starts one more store. Returns its id.
@@ -349,12 +348,9 @@ impl Cluster {
 
     /// Returns the server of a store, whether or not its process runs.
     pub(crate) fn store(&mut self, id: StoreId) -> Result<&mut Server, PlaygroundError> {
-        let known: Vec<String> = self.stores.iter().map(|store| store.id.to_string()).collect();
+        let ids: Vec<StoreId> = self.stores.iter().map(|store| store.id).collect();
         let found = self.stores.iter_mut().find(|store| store.id == id);
-        found.map(|store| &mut store.server).ok_or_else(|| {
-            let known = known.join(", ");
-            PlaygroundError::Store(format!("there is no store {id}; there are {known}"))
-        })
+        found.map(|store| &mut store.server).ok_or_else(|| unknown_store(id, &ids))
     }
 
     /// Returns all servers, the scheduler first.
@@ -393,6 +389,23 @@ impl Cluster {
         }
         join_all(self.schedulers.drain(..).map(stop)).await;
     }
+}
+
+/// Returns the name of a store's data directory and of its log. It is not `store2`, because the second store has the id 4.
+fn data_dir(number: u16) -> String {
+    format!("node{number}")
+}
+
+/// Returns the error for a wrong id. A small number is usually meant as a position among the stores.
+fn unknown_store(id: StoreId, ids: &[StoreId]) -> PlaygroundError {
+    let known: Vec<String> = ids.iter().map(StoreId::to_string).collect();
+    let meant = (1..).zip(ids).find(|(position, _)| *position == id.get());
+    let hint = meant.map(|(_, meant)| format!("\n  {ID_GAPS} Did you mean {meant}?"));
+    PlaygroundError::Store(format!(
+        "there is no store {id}; there are {}{}",
+        known.join(", "),
+        hint.unwrap_or_default()
+    ))
 }
 
 fn not_running(id: StoreId) -> PlaygroundError {

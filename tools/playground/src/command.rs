@@ -15,8 +15,12 @@ put KEY VALUE             write a key; the value is the rest of the line
 get KEY                   read a key
 delete KEY                delete a key
 scan [START [END]]        list keys and values
+begin                     start a transaction for the following reads and writes
+commit                    commit the transaction
+rollback                  discard the transaction
 watch [PREFIX]            show the changes of keys from now on
 unwatch                   stop showing them
+status                    show the health of the cluster
 regions                   list the regions
 region REGION             show a region and the state of its peers
 leaders                   list the leader of each region
@@ -39,6 +43,12 @@ quit                      stop the cluster and exit";
 pub(crate) enum Input {
     /// A command of `tinykv-ctl`.
     Ctl(Command),
+    /// Start a transaction.
+    Begin,
+    /// Commit the open transaction.
+    Commit,
+    /// Discard the open transaction.
+    Rollback,
     /// Show the changes of the keys with a prefix, or stop that.
     Watch(Option<String>),
     /// List the leader of each region.
@@ -86,6 +96,13 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
             let word = |at: usize| words.get(at).copied().unwrap_or_default().to_owned();
             data(Data::Scan(Scan { start: word(0), end: word(1), limit: 100, ..Scan::default() }))
         }
+        ("begin", _) if is_raw => {
+            return Err(UsageError("raw keys have no transactions".to_owned()));
+        }
+        ("begin", []) => Input::Begin,
+        ("commit", []) => Input::Commit,
+        ("rollback", []) => Input::Rollback,
+        ("status", []) => Input::Ctl(Command::Status),
         ("watch", _) if is_raw => return Err(UsageError("raw keys cannot be watched".to_owned())),
         ("watch", [] | [_]) => Input::Watch(Some(rest.to_owned())),
         ("unwatch", []) => Input::Watch(None),

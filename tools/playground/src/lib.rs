@@ -27,8 +27,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser as _};
-use ctl::{Session, watch};
+use ctl::output::Style;
+use ctl::{Command, CtlError, Session, watch};
 use server_common::Signals;
+use tinykv_client::Transaction;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::Mutex;
 use util::clock::{Clock, SystemClock};
@@ -145,6 +147,7 @@ async fn run_commands(
     let is_ctrl_c = |signal| is_terminal && signal == SignalKind::interrupt();
     let mut failed = 0;
     let mut watch = None;
+    let mut txn = None;
     loop {
         let line = tokio::select! {
             line = lines.next() => line,
@@ -163,7 +166,7 @@ async fn run_commands(
         let result = match command::parse(&line, is_raw) {
             Ok(Input::Quit) => break,
             Ok(input) => tokio::select! {
-                result = execute(cluster, session, &mut watch, input) => result,
+                result = execute(cluster, session, &mut watch, &mut txn, input) => result,
                 signal = signals.next() => {
                     if is_ctrl_c(signal) { Err(PlaygroundError::Cancelled) } else { break }
                 }
@@ -174,6 +177,9 @@ async fn run_commands(
             print_error(&error.to_string());
             failed += 1;
         }
+    }
+    if txn.is_some() {
+        print("the open transaction is rolled back");
     }
     // At a terminal, the user has seen the errors.
     if failed > 0 && !is_terminal {
@@ -202,10 +208,30 @@ async fn execute(
     cluster: &Mutex<Cluster>,
     session: &Session,
     watch: &mut Option<watch::Lines>,
+    txn: &mut Option<Transaction>,
     input: Input,
 ) -> Result<(), PlaygroundError> {
     let text = match input {
+        Input::Ctl(Command::Txn(data)) if let Some(txn) = txn => {
+            session.run_within(txn, &data).await?.render(Style::Table)
+        }
         Input::Ctl(command) => command::run(session, &command).await?,
+        Input::Begin if txn.is_some() => return Err(PlaygroundError::OpenTransaction),
+        Input::Begin => {
+            let started = session.client().begin().await.map_err(CtlError::from)?;
+            format!("started a transaction at {}", txn.insert(started).start())
+        }
+        Input::Commit => {
+            let open = txn.take().ok_or(PlaygroundError::NoTransaction)?;
+            match open.commit().await.map_err(CtlError::from)?.at() {
+                Some(at) => format!("committed at {at}"),
+                None => "committed without writes".to_owned(),
+            }
+        }
+        Input::Rollback => {
+            txn.take().ok_or(PlaygroundError::NoTransaction)?;
+            "rolled back".to_owned()
+        }
         Input::Watch(Some(prefix)) => {
             *watch = Some(watch::Watch::of_prefix(&prefix).open(session).await?);
             "watching; `unwatch` stops it".to_owned()
