@@ -33,6 +33,10 @@ pub(crate) fn by_key(entries: Vec<Entry>) -> BTreeMap<Bytes, Entry> {
 
 impl Raw {
     /// Returns the values of those keys that exist. The result is not a snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn batch_get(
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,
@@ -65,6 +69,10 @@ impl Raw {
 
 impl<E: Environment> Snapshot<E> {
     /// Returns the values of those keys that exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn batch_get(
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,
@@ -73,6 +81,10 @@ impl<E: Environment> Snapshot<E> {
     }
 
     /// Returns the values of those keys that exist, with their versions.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn batch_get_versioned(
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,

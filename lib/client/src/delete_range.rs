@@ -16,6 +16,11 @@ impl Client {
     /// error, part of the range may be deleted. A running backup fails, and the next one is a full backup.
     ///
     /// The [keys of the etcd layer](crate::RESERVED_PREFIX) remain, unless the range is exactly theirs.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the [general causes](crate#errors), or with
+    /// [`Cause::Undetermined`](crate::error::Cause::Undetermined). Call it again to delete the rest.
     pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<()> {
         let range = range.into();
         let parts = spare_reserved(range.clone());
@@ -33,6 +38,11 @@ impl Raw {
     /// Deletes the keys of a range.
     ///
     /// After any error, part of the range may be deleted.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the [general causes](crate#errors), or with
+    /// [`Cause::Undetermined`](crate::error::Cause::Undetermined). Call it again to delete the rest.
     pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<()> {
         let KeyRange { start: start_key, end: end_key } = range.into();
         let mut request =

@@ -3,11 +3,13 @@
 //! Regions move between the stores of a cluster, stores restart, and leaders change. The client hides this: for an
 //! application, the cluster is a map from keys to values.
 //!
-//! ```no_run
-//! # async fn example() -> tinykv_client::Result<()> {
+//! ```
+//! # example_cluster::run_at(async |address| {
 //! use tinykv_client::{Client, KeyRange};
 //!
-//! let client = Client::connect("127.0.0.1:2379").await?;
+//! let scheduler = "127.0.0.1:2379";
+//! # let scheduler = address;
+//! let client = Client::connect(scheduler).await?;
 //! let fruits = client
 //!     .transact(async |txn| {
 //!         txn.put("fruit/apple", "red")?;
@@ -15,9 +17,9 @@
 //!         txn.scan(KeyRange::prefix("fruit/")).await
 //!     })
 //!     .await?;
-//! assert!(fruits.len() >= 2);
+//! assert_eq!(fruits.len(), 2);
 //! # Ok(())
-//! # }
+//! # });
 //! ```
 //!
 //! This is a transaction, which writes everything or nothing. If another transaction writes the same keys at the same
@@ -27,16 +29,47 @@
 //!
 //! The raw API has neither transactions nor versions, and costs even less:
 //!
-//! ```no_run
-//! # async fn example(client: tinykv_client::Client) -> tinykv_client::Result<()> {
+//! ```
+//! # example_cluster::run(async |client| {
 //! let raw = client.raw();
 //! raw.put("apple", "red").await?;
 //! assert_eq!(raw.get("apple").await?, Some("red".into()));
 //! # Ok(())
-//! # }
+//! # });
 //! ```
 //!
 //! Raw keys and transactional keys are separate: neither kind sees the other.
+//!
+//! # Errors
+//!
+//! The client retries by itself when a leader changes or a store restarts. If a request still fails, [`Error::cause`]
+//! says why. Any request can fail with one of these general causes:
+//!
+//! | cause | meaning |
+//! |---|---|
+//! | [`Exhausted`](error::Cause::Exhausted) | the scheduler or a region was unavailable, or a key stayed locked, until the timeout |
+//! | [`Invalid`](error::Cause::Invalid) | an argument is invalid, such as an empty key, a key over 8 KiB or a value over 6 MiB |
+//! | [`Rejected`](error::Cause::Rejected) | a server has refused the request, for example a read from before the safe point of GC |
+//! | [`Corrupt`](error::Cause::Corrupt) | a store has found a damaged record |
+//!
+//! Most applications only need to distinguish three cases:
+//!
+//! ```
+//! # example_cluster::run(async |client| {
+//! let mut txn = client.begin().await?;
+//! txn.put("apple", "red")?;
+//! client.put("apple", "green").await?; // Another writer comes first.
+//!
+//! let outcome = match txn.commit().await {
+//!     Ok(_) => "committed",
+//!     Err(error) if error.is_retryable() => "nothing was written; run it again",
+//!     Err(error) if error.is_undetermined() => "it may have committed; check before you repeat it",
+//!     Err(_) => "nothing was written, and it would fail again",
+//! };
+//! assert_eq!(outcome, "nothing was written; run it again");
+//! # Ok(())
+//! # });
+//! ```
 //!
 //! # Guarantees
 //!
@@ -47,6 +80,8 @@
 //! # Not supported
 //!
 //! Follower reads.
+
+#![warn(clippy::missing_errors_doc)]
 
 mod atomic;
 mod batch_get;
@@ -109,11 +144,19 @@ impl<E> Clone for Client<E> {
 impl Client {
     /// Connects to the cluster of the scheduler at this address, such as `127.0.0.1:2379`. Several addresses are
     /// separated by commas. The caller must be inside an async runtime, because the client spawns tasks.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Exhausted`](crate::error::Cause::Exhausted) if no scheduler responds in time.
     pub async fn connect(addresses: &str) -> Result<Self> {
         Client::connect_with(addresses, Config::default()).await
     }
 
     /// Connects with custom settings.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Exhausted`](crate::error::Cause::Exhausted) if no scheduler responds in time.
     pub async fn connect_with(addresses: &str, config: Config) -> Result<Self> {
         let clock = Arc::new(SystemClock);
         let rng = Rng::new(clock.seed());
@@ -189,6 +232,10 @@ impl<E: Environment> Client<E> {
     }
 
     /// Returns a timestamp that is greater than that of every commit that has ended.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Exhausted`](crate::error::Cause::Exhausted) if no scheduler responds in time.
     pub async fn timestamp(&self) -> Result<Timestamp> {
         self.requests.timestamp().await
     }
@@ -204,6 +251,10 @@ impl<E: Environment> Client<E> {
     /// name replaces this one, and a period of zero ends it.
     ///
     /// Returns the safe point of GC. If that is after `at`, the call came too late and has no effect.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn set_service_safe_point(
         &self,
         name: &str,
@@ -215,6 +266,10 @@ impl<E: Environment> Client<E> {
 
     /// Returns the highest generation among the regions of a range of transactional keys. It is zero until
     /// `tinykv-ctl recover` may have lost commits there, and rises with each recovery.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Exhausted`](crate::error::Cause::Exhausted) if no scheduler responds in time.
     pub async fn generation(&self, range: &KeyRange) -> Result<u64> {
         let mut key = encode(&range.start);
         let end = encode_end(&range.end);
@@ -233,11 +288,19 @@ impl<E: Environment> Client<E> {
     }
 
     /// Starts a transaction. [`transact`](Client::transact) also runs it again after a conflict.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Exhausted`](crate::error::Cause::Exhausted) if no scheduler responds in time.
     pub async fn begin(&self) -> Result<Transaction<E>> {
         self.begin_with(Options::default()).await
     }
 
     /// Starts a transaction with custom options.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Exhausted`](crate::error::Cause::Exhausted) if no scheduler responds in time.
     pub async fn begin_with(&self, options: Options) -> Result<Transaction<E>> {
         let start = self.timestamp().await?;
         Ok(Transaction::new(&self.requests, start, options, self.access))
@@ -245,6 +308,15 @@ impl<E: Environment> Client<E> {
 
     /// Returns a snapshot at a timestamp of the scheduler, which must not be older than the safe point. Unlike a
     /// transaction, a snapshot registers no [service safe point](Self::set_service_safe_point).
+    ///
+    /// ```
+    /// # example_cluster::run(async |client| {
+    /// let version = client.put("apple", "green").await?;
+    /// client.put("apple", "red").await?;
+    /// assert_eq!(client.snapshot(version).get("apple").await?, Some("green".into()));
+    /// # Ok(())
+    /// # });
+    /// ```
     pub fn snapshot(&self, version: Timestamp) -> Snapshot<E> {
         Snapshot::new(Arc::clone(&self.requests), version)
     }

@@ -74,11 +74,19 @@ impl Raw {
     }
 
     /// Returns the value of a key, which may be empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         Ok(self.get_with_ttl(key).await?.map(|(value, _)| value))
     }
 
     /// Returns the value of a key, and the time until it expires, if it does.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn get_with_ttl(
         &self,
         key: impl IntoBytes,
@@ -96,6 +104,11 @@ impl Raw {
     }
 
     /// Writes a key.
+    ///
+    /// # Errors
+    ///
+    /// Besides the [general causes](crate#errors), [`Cause::Undetermined`] means that the write may or may not take
+    /// effect.
     pub async fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Result<()> {
         let key = key.into_bytes();
         let value = value.into_bytes();
@@ -110,6 +123,10 @@ impl Raw {
 
     /// Writes pairs, with one request for consecutive keys of a region. So sorted keys are fastest. After any error,
     /// some of the pairs may be written.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the [general causes](crate#errors), or with [`Cause::Undetermined`].
     pub async fn batch_put(&self, pairs: &[(Bytes, Bytes)]) -> Result<()> {
         let put = async |operation: &mut Operation| {
             for (key, value) in pairs {
@@ -149,6 +166,11 @@ impl Raw {
     }
 
     /// Writes a key only if it has the `expected` value, or with `None` only if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Besides the [general causes](crate#errors), [`Cause::Undetermined`] means that the write may or may not take
+    /// effect. An unexpected value is not an error, but [`Swap::Found`].
     pub async fn compare_and_swap(
         &self,
         key: impl IntoBytes,
@@ -180,6 +202,11 @@ impl Raw {
     }
 
     /// Deletes a key. It succeeds even if the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Besides the [general causes](crate#errors), [`Cause::Undetermined`] means that the write may or may not take
+    /// effect.
     pub async fn delete(&self, key: impl IntoBytes) -> Result<()> {
         let key = key.into_bytes();
         let delete = async |operation: &mut Operation| {

@@ -45,19 +45,24 @@ pub(crate) trait Source: Send + Sync {
 
 /// A scan of a range. Await it for all pairs, or turn it into a stream.
 ///
-/// ```no_run
-/// # async fn example(txn: tinykv_client::Transaction) -> tinykv_client::Result<()> {
+/// ```
+/// # example_cluster::run(async |client| {
 /// use futures_util::TryStreamExt as _;
 /// use tinykv_client::{Direction, KeyRange};
 ///
+/// client.put("fruit/apple", "red").await?;
+/// client.put("fruit/banana", "yellow").await?;
+/// let txn = client.begin().await?;
+///
 /// let last_ten = txn.scan("a".."m").direction(Direction::Reverse).limit(10).await?;
+/// assert_eq!(last_ten[0].0, "fruit/banana");
 ///
 /// let mut fruits = txn.scan(KeyRange::prefix("fruit/")).into_stream();
 /// while let Some((key, value)) = fruits.try_next().await? {
 ///     println!("{key:?} is {value:?}");
 /// }
 /// # Ok(())
-/// # }
+/// # });
 /// ```
 ///
 /// It reads one page after the other, and each page has its own timeout.
@@ -122,6 +127,10 @@ impl<'a, T: From<Entry> + Send + 'a> Scan<'a, T> {
 
     /// Returns the first pairs as one response of a store contains them: at most the limit, and about 1 MiB, or with raw keys 64 MiB. This is
     /// for a caller that continues later, or in another process.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn page(mut self) -> Result<Page<T>> {
         if let Some(limit) = self.limit {
             self.position.page = u32::try_from(limit).unwrap_or(u32::MAX);

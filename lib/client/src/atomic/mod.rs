@@ -35,17 +35,18 @@ const NAME: &str = "execute an atomic operation";
 
 /// Conditions, reads and writes for [`Client::atomic`]. Conditions and reads see the state before the writes.
 ///
-/// ```no_run
-/// # async fn example(client: tinykv_client::Client) -> tinykv_client::Result<()> {
+/// ```
+/// # example_cluster::run(async |client| {
 /// use tinykv_client::Atomic;
 ///
 /// let sign_up = Atomic::new().if_missing("user/ada").put("user/ada", "Ada").add("users", 1);
-/// let executed = client.atomic(sign_up).await?;
-/// if executed.failed.is_none() {
-///     println!("user number {}", executed.sums[0]);
-/// }
+/// let executed = client.atomic(sign_up.clone()).await?;
+/// assert_eq!(executed.sums, [1]);
+///
+/// // Now the condition fails, so nothing is written.
+/// assert!(client.atomic(sign_up).await?.failed.is_some());
 /// # Ok(())
-/// # }
+/// # });
 /// ```
 #[derive(Clone, Debug, Default, PartialEq)]
 #[must_use = "it does nothing until a client executes it"]
@@ -161,6 +162,10 @@ impl From<AtomicResult> for Executed {
 
 impl<E: Environment> Client<E> {
     /// Returns the newest value of a transactional key. This is linearizable, and usually takes one round trip.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Entry>> {
         let request = GetRequest {
             context: None,
@@ -185,16 +190,31 @@ impl<E: Environment> Client<E> {
     }
 
     /// Writes a transactional key, and returns its new version.
+    ///
+    /// # Errors
+    ///
+    /// Besides the [general causes](crate#errors), [`Cause::Undetermined`] means that the write may or may not take
+    /// effect.
     pub async fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Result<Timestamp> {
         Ok(self.execute("put", Atomic::new().put(key, value)).await?.version)
     }
 
     /// Deletes a transactional key, which need not exist. Returns the commit timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Besides the [general causes](crate#errors), [`Cause::Undetermined`] means that the write may or may not take
+    /// effect.
     pub async fn delete(&self, key: impl IntoBytes) -> Result<Timestamp> {
         Ok(self.execute("delete", Atomic::new().delete(key)).await?.version)
     }
 
     /// Adds to the decimal number in a transactional key, and returns the sum. A key without a value counts as zero.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`put`](Self::put). It also fails with [`Cause::Rejected`] if the value is not a number or the
+    /// sum overflows.
     pub async fn add(&self, key: impl IntoBytes, delta: i64) -> Result<i64> {
         let sum = self.execute("add", Atomic::new().add(key, delta)).await?.sums.pop();
         sum.ok_or_else(|| Error::without_attempts("add", Cause::Undetermined))
@@ -203,6 +223,11 @@ impl<E: Environment> Client<E> {
     /// Checks the conditions of an operation, reads its keys, and writes if all conditions hold, all at one moment.
     ///
     /// It has no write conflicts, and is applied at most once. If its keys are in one region, it takes one request.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`add`](Self::add). A condition that does not hold is not an error, and is reported in
+    /// [`Executed::failed`].
     pub async fn atomic(&self, atomic: Atomic) -> Result<Executed> {
         self.execute(NAME, atomic).await
     }

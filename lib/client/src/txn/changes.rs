@@ -26,6 +26,10 @@ impl Snapshot {
     /// of a store contains them. An empty `end` stands for the end of the key space.
     ///
     /// Stores reject the request if the safe point is after `since`, because GC removes delete records.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn changes_page(
         &self,
         since: Timestamp,

@@ -15,6 +15,10 @@ use crate::entry::Versions;
 
 impl<E: Environment> Snapshot<E> {
     /// Returns the number of keys in a range. The stores read each of them, and each page has its own timeout.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn count(&self, range: impl Into<KeyRange>) -> Result<u64> {
         let KeyRange { start: start_key, end: end_key } = range.into();
         let version = self.version.get();
@@ -46,6 +50,10 @@ impl<E: Environment> Snapshot<E> {
 
 impl<E: Environment> Transaction<E> {
     /// Returns the number of keys in a range, with the transaction's own writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn count(&self, range: impl Into<KeyRange>) -> Result<u64> {
         let range = range.into();
         let mut count = self.noting_failure(self.snapshot.count(range.clone()).await)?;

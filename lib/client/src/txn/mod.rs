@@ -142,11 +142,19 @@ impl<E: Environment> Transaction<E> {
     }
 
     /// Returns the value of a key: the one that the transaction has written, or the one in its snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         Ok(self.entry(key.into_bytes(), Versions::Without).await?.map(|entry| entry.value))
     }
 
     /// Like [`get`](Self::get), with the version of the value.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn get_versioned(&self, key: impl IntoBytes) -> Result<Option<Entry>> {
         self.entry(key.into_bytes(), Versions::With).await
     }
@@ -172,6 +180,10 @@ impl<E: Environment> Transaction<E> {
     }
 
     /// Returns the values of those keys that exist, as [`get`](Self::get) does, with fewer requests.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn batch_get(
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,
@@ -180,6 +192,10 @@ impl<E: Environment> Transaction<E> {
     }
 
     /// Like [`batch_get`](Self::batch_get), with the versions of the values.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn batch_get_versioned(
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,
@@ -238,6 +254,11 @@ impl<E: Environment> Transaction<E> {
     }
 
     /// Writes a key. The value may be empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Invalid`] if the key is empty, longer than 8 KiB or [reserved](crate::RESERVED_PREFIX), or
+    /// if the value is larger than 6 MiB.
     pub fn put(&mut self, key: impl IntoBytes, value: impl IntoBytes) -> Result<()> {
         let key = key.into_bytes();
         let value = value.into_bytes();
@@ -246,12 +267,20 @@ impl<E: Environment> Transaction<E> {
     }
 
     /// Deletes a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Invalid`] if the key is empty, longer than 8 KiB or [reserved](crate::RESERVED_PREFIX).
     pub fn delete(&mut self, key: impl IntoBytes) -> Result<()> {
         self.write("delete", key.into_bytes(), Write::Delete)
     }
 
     /// Locks a key at the commit, without writing it: if another transaction writes it between the snapshot and the
     /// commit, one of the two fails.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Invalid`] if the key is empty, longer than 8 KiB or [reserved](crate::RESERVED_PREFIX).
     pub fn lock(&mut self, key: impl IntoBytes) -> Result<()> {
         self.write("lock", key.into_bytes(), Write::Lock)
     }
@@ -289,6 +318,12 @@ impl<E: Environment> Transaction<E> {
     /// Commits all writes or none. The error says which, or that the outcome is unknown.
     ///
     /// The commit continues in the background if the caller stops waiting for it.
+    ///
+    /// # Errors
+    ///
+    /// After [`Cause::Conflict`], [`Cause::Locked`], [`Cause::Deadlock`] or [`Cause::RolledBack`], nothing was written,
+    /// and you can run the transaction again from its start. After [`Cause::Undetermined`], it may have committed. The
+    /// [general causes](crate#errors) also apply.
     pub async fn commit(self) -> Result<Committed> {
         self.commit_until(None).await
     }

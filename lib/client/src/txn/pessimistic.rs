@@ -61,6 +61,21 @@ impl<E: Environment> Transaction<E> {
     /// older one. Later gets of the key return this value as well; scans continue to read the snapshot.
     ///
     /// A newer value is a conflict, as for `lock_keys`, only if the transaction is serializable or has written the key.
+    ///
+    /// ```
+    /// # example_cluster::run(async |client| {
+    /// let mut txn = client.begin().await?;
+    /// client.put("seat/12", "Ada").await?;
+    /// assert_eq!(txn.get_for_update("seat/12").await?, Some("Ada".into()));
+    /// txn.put("seat/12", "Grace")?;
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`lock_keys`](Self::lock_keys).
     pub async fn get_for_update(&mut self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         let key = key.into_bytes();
         let may_be_newer = !self.options.serializable && self.buffer.get(&key).is_none();
@@ -78,6 +93,11 @@ impl<E: Environment> Transaction<E> {
     ///
     /// Lock before you read: the snapshot then moves forward to the newest values of the keys. After a get or a scan,
     /// a key that has changed since the snapshot is a conflict.
+    ///
+    /// # Errors
+    ///
+    /// Besides the [general causes](crate#errors), it fails with [`Cause::Deadlock`] if transactions wait for each
+    /// other, and with [`Cause::Conflict`] as described above. Run the transaction again in both cases.
     pub async fn lock_keys(&mut self, keys: impl IntoIterator<Item: IntoBytes>) -> Result<()> {
         let keys: BTreeSet<Bytes> = keys.into_iter().map(IntoBytes::into_bytes).collect();
         for key in keys {

@@ -52,11 +52,19 @@ impl<E: Environment> Snapshot<E> {
     }
 
     /// Returns the value of a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         Ok(self.entry(key.into_bytes(), Versions::Without).await?.map(|entry| entry.value))
     }
 
     /// Returns the value of a key with its version.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
     pub async fn get_versioned(&self, key: impl IntoBytes) -> Result<Option<Entry>> {
         self.entry(key.into_bytes(), Versions::With).await
     }

@@ -41,10 +41,10 @@ impl<A: From<Error>> From<Error> for FailedRun<A> {
 impl<E: Environment> Client<E> {
     /// Runs `work` as a transaction, and returns its result.
     ///
-    /// ```no_run
+    /// ```
     /// type AppError = Box<dyn std::error::Error + Send + Sync>;
     ///
-    /// # async fn example(client: tinykv_client::Client) -> Result<(), AppError> {
+    /// # example_cluster::run(async |client| {
     /// let visits = client
     ///     .transact(async |txn| -> Result<u64, AppError> {
     ///         let visits: u64 = match txn.get("visits").await? {
@@ -55,14 +55,18 @@ impl<E: Environment> Client<E> {
     ///         Ok(visits + 1)
     ///     })
     ///     .await?;
-    /// println!("visitor number {visits}");
+    /// assert_eq!(visits, 1);
     /// # Ok(())
-    /// # }
+    /// # });
     /// ```
     ///
     /// The client may run `work` several times, and commits only the writes of the last run. So `work` should
     /// have no effects outside the transaction. If it returns an error, the transaction writes nothing.
     /// The error may have any type into which an [`Error`] converts.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `work` or of the commit, if the client cannot retry it or has run out of time.
     ///
     /// | result | what was written |
     /// |---|---|
@@ -77,6 +81,10 @@ impl<E: Environment> Client<E> {
     }
 
     /// Like [`transact`](Self::transact), with custom options.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`transact`](Self::transact).
     pub async fn transact_with<T, A: From<Error>>(
         &self,
         options: Options,
@@ -86,6 +94,10 @@ impl<E: Environment> Client<E> {
     }
 
     /// Like [`transact_with`](Self::transact_with), and also returns the commit with its timestamp.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`transact`](Self::transact).
     pub async fn transact_committed<T, A: From<Error>>(
         &self,
         options: Options,

@@ -116,6 +116,21 @@ pub struct Watch<E = Network> {
 impl<E: Environment> Client<E> {
     /// Watches the transactional keys of a range. The watch has the changes after `since`, which is typically the
     /// timestamp of a scan or of an event.
+    ///
+    /// ```
+    /// # example_cluster::run(async |client| {
+    /// let mut watch = client.watch("a".."z", client.timestamp().await?);
+    /// let version = client.put("apple", "red").await?;
+    ///
+    /// // An event without changes only reports progress.
+    /// let mut event = watch.recv().await?;
+    /// while event.changes.is_empty() {
+    ///     event = watch.recv().await?;
+    /// }
+    /// assert_eq!(event.at, version);
+    /// # Ok(())
+    /// # });
+    /// ```
     pub fn watch(&self, range: impl Into<KeyRange>, since: Timestamp) -> Watch<E> {
         let KeyRange { start, end } = range.into();
         let topic = Topic { range: (start, end), with_previous: false };
@@ -168,7 +183,11 @@ impl<E: Environment> Watch<E> {
     /// [`watch_progress`](crate::Config::watch_progress), or more.
     ///
     /// While a part of the range is unavailable, this keeps trying. The caller may drop the future, and loses no event.
-    /// After [`Cause::HistoryLost`], scan the range again.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Invalid`] if the range is empty or the watch starts in the future. [`Cause::HistoryLost`]
+    /// means that changes are gone before the watch has delivered them, so you have to scan the range again.
     pub async fn recv(&mut self) -> Result<Event> {
         let Some(timeout) = self.stall_timeout else { return self.next_event().await };
         let requests = Arc::clone(&self.client.requests);
