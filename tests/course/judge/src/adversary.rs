@@ -70,6 +70,8 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
 
     pub(crate) fn attack(mut self) {
         for _ in 0..self.rng.range(2..7) {
+            // A snapshot only gets old if its node stops compacting for a while.
+            self.odds.compact = Odds::draw(&mut self.rng, self.group.setup).compact;
             let candidate = self.choose_candidate();
             self.elect(candidate);
             for _ in 0..self.rng.below(4) {
@@ -86,6 +88,11 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
 
     fn term(&self, id: NodeId) -> u64 {
         self.group.servers[&id].memory.status.term
+    }
+
+    /// Returns `None` for a client.
+    fn first_index(&self, id: u64) -> Option<u64> {
+        self.group.servers.get(&id).map(|server| server.memory.status.first_index)
     }
 
     fn any_node(&mut self) -> NodeId {
@@ -225,6 +232,7 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
 
     /// Plays an event of a node or a client, and perhaps a fault right after it.
     fn play(&mut self, id: u64, event: Event) {
+        let first_index = self.first_index(id);
         self.group.play(event);
         if self.group.servers.contains_key(&id) {
             if self.rng.chance(self.odds.compact[&id], Odds::OF) {
@@ -237,7 +245,9 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
                 self.group.play(Event::Start(id));
             }
         }
-        if self.rng.chance(self.odds.old_messages, Odds::OF) {
+        // Right after a snapshot, most old messages refer to entries that the node no longer has.
+        let boost = if self.first_index(id) > first_index { 4 } else { 1 };
+        if self.rng.chance(boost * self.odds.old_messages, Odds::OF) {
             self.deliver_old_messages(id);
         }
     }

@@ -1,6 +1,7 @@
 //! Chooses the events of a run in simulated time, which advances in steps of one millisecond.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use test_support::trace::Kind;
@@ -21,6 +22,9 @@ const TICKS_MAX: u64 = 20 * ELECTION_TICKS as u64;
 
 /// With more messages in flight, the nodes respond to each other without end.
 const IN_FLIGHT_MAX: usize = 20_000;
+
+/// The number of old messages that [`Cluster::redeliver`] chooses.
+const REDELIVERIES_MAX: usize = 40;
 
 /// The nodes, their clocks, and the network between them.
 pub struct Cluster<'a, N: Node, S: Service = NoService> {
@@ -114,6 +118,10 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         self.group.record(|trace| trace.recording.text(Kind::Fault, text()));
     }
 
+    fn record_stall(&mut self, since: u64, stuck: &[NodeId]) {
+        self.group.record(|trace| trace.stall(Duration::from_millis(since), stuck));
+    }
+
     /// Lets these nodes reach only each other.
     pub fn isolate(&mut self, ids: &[NodeId]) {
         self.record_fault(|| format!("the nodes {ids:?} are cut off"));
@@ -143,6 +151,21 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         }
     }
 
+    /// Delivers old messages again, in a random order, and calls `check` after each, before the next can undo its harm.
+    /// `sent` is a range between two results of [`Cluster::sent`].
+    pub fn redeliver(&mut self, sent: Range<usize>, check: impl Fn(&mut Self)) {
+        let mut old: Vec<_> = self.group.network.all()[sent].iter().map(|it| it.address).collect();
+        self.rng.shuffle(&mut old);
+        // Any current acknowledgement would repair most harm, so each old message gets a quiet network.
+        let is_quiet = |it: &Self| it.in_flight.is_empty().then_some(());
+        for address in old.into_iter().take(REDELIVERIES_MAX) {
+            self.wait(ELECTION_TICKS.into(), is_quiet);
+            self.play(Event::Deliver(address));
+            self.wait(ELECTION_TICKS.into(), is_quiet);
+            check(self);
+        }
+    }
+
     /// Ends all partitions, makes the network reliable, and starts all nodes.
     pub fn repair(&mut self) {
         self.heal();
@@ -158,6 +181,11 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
     /// Starts a node from its disk, unless it runs.
     pub fn start(&mut self, id: NodeId) {
         self.play(Event::Start(id));
+    }
+
+    /// Lets a node compact its log, as far as it has applied it.
+    pub fn compact(&mut self, id: NodeId) {
+        self.play(Event::Compact(id));
     }
 
     /// Proposes a new command to a node, and returns it if the node has accepted it.
@@ -284,7 +312,9 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
             let mut all = ids.iter().map(|id| cluster.status(*id));
             all.all(|it| it.term == term && it.role != Role::Candidate).then_some(leader)
         };
+        let since = self.now;
         let Some(leader) = self.wait(TICKS_MAX, look) else {
+            self.record_stall(since, &[]);
             panic!(
                 "A majority elects a leader, but after {TICKS_MAX} ticks the nodes {ids:?} do not follow one of them."
             )
@@ -292,9 +322,28 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         leader
     }
 
+    /// Deposes one leader of these nodes after the other, until `wanted` leads. Returns the leader, which is another node if
+    /// `wanted` loses fifty elections.
+    #[track_caller]
+    pub fn elect(&mut self, wanted: NodeId, ids: &[NodeId]) -> NodeId {
+        let mut leader = self.leader_of(ids);
+        for _ in 0..50 {
+            if leader == wanted {
+                break;
+            }
+            self.isolate(&[leader]);
+            let others: Vec<_> = ids.iter().copied().filter(|id| *id != leader).collect();
+            leader = self.leader_of(&others);
+            self.isolate(ids);
+            self.run_for(5);
+        }
+        leader
+    }
+
     /// Proposes commands to the leader of these nodes, until all of them have applied one.
     #[track_caller]
     pub fn commit_on(&mut self, ids: &[NodeId]) -> Command {
+        let since = self.now;
         let mut behind = Vec::new();
         // A message from before a repair may still depose the leader.
         for _ in 0..3 {
@@ -307,8 +356,9 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
             if self.wait(TICKS_MAX, is_applied).is_some() {
                 return command;
             }
-            behind = ids.iter().filter(|id| !self.has_applied(**id, command)).collect();
+            behind = ids.iter().copied().filter(|id| !self.has_applied(*id, command)).collect();
         }
+        self.record_stall(since, &behind);
         panic!(
             "Connected nodes apply what their leader accepts, but after {TICKS_MAX} ticks the nodes {behind:?} have not applied the last command."
         );
@@ -321,8 +371,10 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
             it.group.setup.clients().find_map(|id| Some((id, it.group.operations.pending(id)?)))
         };
         let ticks = 3 * TICKS_MAX;
+        let since = self.now;
         self.wait(ticks, |it| pending(it).is_none().then_some(()));
         if let Some((client, operation)) = pending(self) {
+            self.record_stall(since, &[]);
             panic!(
                 "An operation returns while a majority is connected, but after {ticks} ticks {operation:?} of client {client} has not."
             );

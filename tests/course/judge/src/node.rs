@@ -1,4 +1,4 @@
-//! The interface between a student's Raft and the judge.
+//! The interface between a student's Raft and the judge. It is stable, so a solution keeps compiling.
 
 use std::fmt::Debug;
 
@@ -43,6 +43,7 @@ pub trait Node: Sized {
     fn propose(&mut self, command: Command) -> bool;
 
     /// Takes the state of the state machine after the applied entry `index`. The node discards its log up to there.
+    /// The index is always after that of the node's last snapshot.
     fn compact(&mut self, index: u64, state: Vec<u8>);
 
     /// Returns the effects of all calls since the last `Ready`, each once.

@@ -1,4 +1,4 @@
-//! The interface between a student's key-value service and the judge.
+//! The interface between a student's key-value service and the judge. It is stable, so a solution keeps compiling.
 
 use std::convert::Infallible;
 use std::fmt::Debug;

@@ -1,6 +1,7 @@
 //! The trace of a run: one line for each event, and a page.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use test_support::trace::{Kind, Recording};
 
@@ -32,12 +33,14 @@ pub(crate) struct Trace {
     /// All events but the ticks.
     lines: Vec<Line>,
     views: BTreeMap<NodeId, View>,
+    /// When each node has last changed its log or applied an entry.
+    progressed: BTreeMap<NodeId, Duration>,
 }
 
 impl Trace {
     pub(crate) fn new(mut recording: Recording) -> Self {
         recording.keep_long_logs();
-        Trace { recording, lines: Vec::new(), views: BTreeMap::new() }
+        Trace { recording, lines: Vec::new(), views: BTreeMap::new(), progressed: BTreeMap::new() }
     }
 
     /// Begins the event at `position`. `detail` is the text of its message or its command.
@@ -156,10 +159,24 @@ impl Trace {
         let before = self.views.get(&id);
         let role = Some(view.role()).filter(|role| before.is_none_or(|it| it.role() != *role));
         let log = Some(view.log()).filter(|log| before.is_none_or(|it| it.log() != *log));
+        if log.is_some() || before.is_some_and(|it| it.applied != view.applied) {
+            self.progressed.insert(id, self.recording.time());
+        }
         role.into_iter()
             .chain(log.map(|log| format!("log {log}")))
             .for_each(|it| self.add_to_line(it));
         self.views.insert(id, view);
+    }
+
+    /// Lets the page open where the progress has stopped: at the start of a wait, or at the last progress of a stuck node.
+    pub(crate) fn stall(&mut self, since: Duration, stuck: &[NodeId]) {
+        let progress = stuck.iter().filter_map(|id| self.progressed.get(id).copied());
+        let stopped = progress.fold(since, Duration::max);
+        let now = self.recording.time();
+        self.recording.set_time(stopped);
+        self.recording.text(Kind::Fault, "from here on, the test waits in vain".to_owned());
+        self.recording.set_time(now);
+        self.recording.open_at(stopped);
     }
 
     /// Returns the text for the terminal. The events from the position `recovery` on are those of the recovery.

@@ -102,6 +102,11 @@ impl Recording {
         self.now = now;
     }
 
+    /// Returns the time of the next events.
+    pub fn time(&self) -> Duration {
+        self.now
+    }
+
     /// Lets the page open at this time. After a timeout, the cause is usually at the start of the wait.
     pub fn open_at(&mut self, time: Duration) {
         self.opens_at = Some(time);

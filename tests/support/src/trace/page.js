@@ -16,6 +16,9 @@ const STATUS = /^\d+ (\w+) t(\d+).*? log=(\d+)\.\.(\d+) commit=(\d+) applied=(\d
 /** An entry in the text of a violation. */
 const ENTRY = /(\d+)@\d+|(?:entry|index) (\d+)/i;
 
+/** A node in the text of a violation. */
+const NODE = /\bnode (\d+)/gi;
+
 /** The kind of a message, by the text of `raft::Message`, or by the usual words in a student's own type. All others are drawn like heartbeats. */
 const BODIES = [
   ["rejected", /\b(reject|vote no)|(granted|success): false/i],
@@ -74,13 +77,17 @@ function drawnMessage({ at, text, kind, store, to }) {
 }
 
 /** Converts a peer and its disk to the console's format. A peer that is down shows its last log. */
-function drawnPeer({ store, states, disks }, step) {
+function drawnPeer({ store, states, disks }, step, namedNodes) {
   const known = upTo(states, step);
   const state = states[known - 1];
   if (!state || state.role === "removed") return [];
   const memory = state.role === "down" ? { ...states[known - 2], store, role: null, text: "down" } : state;
   const disk = disks[upTo(disks, step) - 1];
-  return disk ? [memory, { ...disk, name: "its disk" }] : memory;
+  // A status begins with the id of the node, which need not be that of its store.
+  const isNamed = namedNodes.includes(parseInt(state.role === "down" ? states[known - 2]?.text : state.text));
+  // Only the end of a disk's log is recorded, so what comes before it need not be in a snapshot.
+  const rows = disk ? [memory, { ...disk, first: Math.min(disk.first, memory.first), name: "its disk" }] : [memory];
+  return rows.map((row) => ({ ...row, isNamed }));
 }
 
 /** Returns the names and the lanes of a region. `last` is the last step. */
@@ -136,6 +143,7 @@ function show() {
   const ids = [...new Set(all.filter(({ kind }) => kind === "peer").map(({ region }) => region))].sort((a, b) => a - b);
   const named = Number(/region (\d+)/.exec(run.headline)?.[1]);
   const entry = Number(ENTRY.exec(run.headline)?.slice(1).find(Boolean));
+  const namedNodes = [...run.headline.matchAll(NODE)].map(([, id]) => Number(id));
   // A run ends at its first violation.
   let [region, step] = [undefined, all.findLastIndex(({ at }) => at <= (run.opensAt ?? Infinity))];
 
@@ -159,7 +167,7 @@ function show() {
     element("label", { hidden: ids.length < 2 }, "region ", choice),
     element("ul", { class: "legend", "aria-label": "Legend", hidden: ids.length === 0 }, ...roles),
   );
-  const [messages, logs] = [messagePicture(run.noun, seconds, true), logPicture(run.noun)];
+  const [messages, logs] = [messagePicture(run.noun, seconds, true), logPicture(run.noun, true)];
   const [statuses, events] = [element("tbody"), element("ol", { class: "events" })];
   const happened = card("Events", "the latest first", events);
   happened.firstElementChild.append(element("label", { class: "check" }, withWork, "ticks and threads"));
@@ -173,7 +181,7 @@ function show() {
     lanes.style.setProperty("--step", step / last);
     write(place, `Step ${step.toLocaleString("en")} of ${last.toLocaleString("en")}, at ${seconds(all[step]?.at ?? 0)}`);
     const latest = (some, most) => some.slice(Math.max(upTo(some, step) - most, 0), upTo(some, step));
-    const states = region.stores.flatMap((store) => drawnPeer(store, step));
+    const states = region.stores.flatMap((store) => drawnPeer(store, step, namedNodes));
     messages.update(latest(region.messages, MESSAGES_SHOWN).map(drawnMessage), region.stores, new Set());
     logs.update(states, entry);
     const keys = region.keys.flatMap((versions) => latest(versions, 1));

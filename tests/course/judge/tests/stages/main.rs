@@ -1,5 +1,6 @@
 //! The stages of the second track. They run the student's crates `my-raft` and `my-kv`, or in this repository the references.
 
+mod interface;
 mod project6a;
 mod project6b;
 mod project6c;

@@ -1,6 +1,8 @@
 //! Stage 6B: replication.
 
-use judge::Stage;
+use std::ops::Range;
+
+use judge::{NodeId, Role, Stage};
 
 use crate::{Cluster, Judge};
 
@@ -44,7 +46,8 @@ fn a_follower_catches_up() {
 /// A leader in a minority commits nothing, because the majority may elect a leader without its entries.
 #[test]
 fn a_minority_commits_nothing() {
-    JUDGE.run(5, |cluster| {
+    for size in [4, 5] {
+        JUDGE.run(size, |cluster| {
         cluster.commit_on(&cluster.ids());
         let leader = cluster.leader_of(&cluster.ids());
         let minority = [leader, cluster.except(&[leader])[0]];
@@ -54,12 +57,13 @@ fn a_minority_commits_nothing() {
             cluster.wait(50, |it| minority.into_iter().find(|id| it.has_applied(*id, command)));
         assert_eq!(
             early, None,
-            "A commit needs a majority, but two of five nodes have committed command {command}."
+            "A commit needs a majority, but two of {size} nodes have committed command {command}."
         );
-        cluster.commit_on(&cluster.except(&minority));
+if size == 5 { cluster.commit_on(&cluster.except(&minority)); }
         cluster.heal();
         cluster.commit_on(&cluster.ids());
     });
+    }
 }
 
 /// A node that lacks a committed entry never becomes leader, even if it has the highest term and the longest log.
@@ -129,15 +133,7 @@ fn an_old_acknowledgement_commits_nothing() {
         let rest = cluster.except(&[witness]);
         cluster.isolate(&rest);
         cluster.commit_on(&rest);
-        let mut leader = cluster.leader_of(&rest);
-        for _ in 0..50 {
-            if leader != first {
-                cluster.isolate(&[leader]);
-                leader = cluster.leader_of(&cluster.except(&[witness, leader]));
-                cluster.isolate(&rest);
-                cluster.run_for(5);
-            }
-        }
+        let leader = cluster.elect(first, &rest);
 
         cluster.isolate(&[leader, cluster.except(&[leader, witness])[0]]);
         let commands = cluster.propose_many(leader, 60);
@@ -149,6 +145,48 @@ fn an_old_acknowledgement_commits_nothing() {
             "A commit needs a majority in the leader's term, but node {leader} has reached only one of four followers."
         );
     });
+}
+
+/// A follower keeps up, although the messages with which it has caught up, rejections among them, arrive once more.
+#[test]
+fn a_late_rejection_stops_nobody() {
+    JUDGE.run(3, |cluster| {
+        let (_, sent) = catch_up_with_a_stale_tail(cluster, |_, _| ());
+        cluster.redeliver(sent, |cluster| _ = cluster.commit_on(&cluster.ids()));
+    });
+}
+
+/// Lets a deposed leader with uncommitted entries catch up with a later leader, which has to search for their common
+/// entries. `prepare` gets each other node while all logs are still equal. Returns the deposed node, and the messages.
+pub(crate) fn catch_up_with_a_stale_tail<'a>(
+    cluster: &mut Cluster<'a>,
+    prepare: impl Fn(&mut Cluster<'a>, NodeId),
+) -> (NodeId, Range<usize>) {
+    for _ in 0..3 {
+        cluster.commit_on(&cluster.ids());
+    }
+    let stale = cluster.leader_of(&cluster.ids());
+    let others = cluster.except(&[stale]);
+    for id in &others {
+        prepare(cluster, *id);
+    }
+    cluster.isolate(&[stale]);
+    cluster.propose_many(stale, 8);
+    for _ in 0..3 {
+        cluster.commit_on(&others);
+    }
+    // Only the third node can win now, and it commits nothing without the stale one.
+    let second = cluster.leader_of(&others);
+    let rest = cluster.except(&[second]);
+    cluster.isolate(&rest);
+    cluster.wait(200, |it| {
+        rest.iter().find(|id| **id != stale && it.status(**id).role == Role::Leader)
+    });
+    let before = cluster.sent();
+    cluster.commit_on(&rest);
+    let sent = before..cluster.sent();
+    cluster.heal();
+    (stale, sent)
 }
 
 /// A leader sends only the entries that a follower may lack, so the cost of a command does not grow with the log.

@@ -2,7 +2,8 @@
 
 use judge::Stage;
 
-use crate::Judge;
+use crate::project6b::catch_up_with_a_stale_tail;
+use crate::{Cluster, Judge};
 
 const JUDGE: Judge = Judge::new(Stage::Snapshots);
 
@@ -80,6 +81,31 @@ fn a_snapshot_keeps_acknowledged_entries() {
         cluster.release(slow, leader);
         cluster.commit_on(&[slow, absent]);
     });
+}
+
+/// A follower that gets a snapshot older than its commit index acknowledges no entry after it, because that may be stale.
+#[test]
+fn an_old_snapshot_confirms_no_stale_tail() {
+    JUDGE.run(3, |cluster| {
+        catch_up_with_a_stale_tail(cluster, Cluster::compact);
+        cluster.commit_on(&cluster.ids());
+    });
+}
+
+/// A follower keeps up, although old messages refer to entries that it, its leader, or both have compacted since.
+#[test]
+fn old_messages_arrive_after_a_snapshot() {
+    for (follower_compacts, others_compact) in [(true, false), (false, true), (true, true)] {
+        JUDGE.run(3, |cluster| {
+            let (follower, sent) = catch_up_with_a_stale_tail(cluster, |_, _| ());
+            let compacts =
+                |id: &u64| if *id == follower { follower_compacts } else { others_compact };
+            cluster.redeliver(sent, |cluster| {
+                cluster.commit_on(&cluster.ids());
+                cluster.ids().into_iter().filter(compacts).for_each(|id| cluster.compact(id));
+            });
+        });
+    }
 }
 
 /// No state machine goes back or skips a command, although snapshots are delayed, duplicated and interrupted by crashes.

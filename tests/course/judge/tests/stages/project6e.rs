@@ -1,6 +1,6 @@
 //! Stage 6E: a key-value service. The judge checks each result for linearizability, in all of these tests.
 
-use judge::{Judge, Operation, Stage};
+use judge::{Judge, Key, Operation, Stage};
 
 type Cluster<'a> = judge::Cluster<'a, my_raft::Raft, my_kv::Store>;
 
@@ -82,6 +82,57 @@ fn a_snapshot_recognizes_a_retry() {
         cluster.run_for(5);
         cluster.ids().into_iter().for_each(|id| cluster.crash(id));
         cluster.recover();
+    });
+}
+
+/// A snapshot replaces all values and all sessions of a service that is in use.
+#[test]
+fn a_snapshot_replaces_an_older_state() {
+    JUDGE.run(3, |cluster| {
+        let ids = cluster.ids();
+        let [deaf, other, ..] = cluster.clients()[..] else { unreachable!("there are three") };
+        cluster.begin(deaf, Operation::Put(0, 10));
+        cluster.begin(other, Operation::Put(1, 20));
+        cluster.finish();
+        cluster.run_for(10);
+        let leader = cluster.leader_of(&ids);
+        let absent = cluster.except(&[leader])[0];
+        cluster.isolate(&[absent]);
+        for id in &ids {
+            cluster.delay(*id, deaf);
+        }
+        cluster.begin(deaf, Operation::Add(0, 1));
+        cluster.begin(other, Operation::Put(1, 0));
+        cluster.run_for(10);
+        cluster.except(&[absent]).into_iter().for_each(|id| cluster.compact(id));
+        cluster.isolate(&ids);
+        cluster.run_for(30);
+        // The clients see the state of a node only while it leads.
+        cluster.elect(absent, &ids);
+        cluster.recover();
+    });
+}
+
+/// Keys, values and the numbers of operations keep all their bits, in a command and in a snapshot.
+#[test]
+fn large_numbers_stay_whole() {
+    const ADD: Operation = Operation::Add(Key::MAX, u16::MAX);
+    JUDGE.run(1, |cluster| {
+        cluster.compacts_every = Some(1);
+        let client = cluster.clients()[0];
+        for _ in 0..300 {
+            cluster.begin(client, ADD);
+            cluster.finish();
+        }
+        cluster.delay(1, client);
+        cluster.begin(client, ADD);
+        cluster.run_for(5);
+        cluster.crash(1);
+        cluster.recover();
+        cluster.redeliver(0..cluster.sent(), |cluster| {
+            cluster.begin(client, ADD);
+            cluster.finish();
+        });
     });
 }
 
