@@ -19,6 +19,7 @@ mod project2ab;
 mod project2ac;
 mod project2c;
 mod project3a;
+mod quorum;
 mod regressions;
 mod rejections;
 mod script;

@@ -198,23 +198,6 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_waits_for_older_locks_that_will_change_the_key() {
-        let cases = [
-            (WriteKind::Put, 9, false),
-            (WriteKind::Put, 10, true),
-            (WriteKind::Delete, 11, true),
-            (WriteKind::Lock, 11, false),
-        ];
-        for (kind, version, blocks) in cases {
-            assert_eq!(
-                lock(b"p", kind, 10, 0).blocks_read_at(version.into()),
-                blocks,
-                "{kind:?} {version}"
-            );
-        }
-    }
-
-    #[test]
     fn a_lock_expires_at_the_end_of_its_time_to_live() {
         let at = Timestamp::from_physical_ms;
         let lock = lock(b"p", WriteKind::Put, at(1000).get() + 7, 50);

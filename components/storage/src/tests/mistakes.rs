@@ -92,8 +92,23 @@ mod project4a {
 mod project4b {
     use crate::KeyError;
     use crate::mvcc::Lock;
-    use crate::mvcc::WriteKind::{Put, Rollback};
+    use crate::mvcc::WriteKind::{self, Put, Rollback};
     use crate::tests::fixture::{Builder, Row, put, write};
+
+    /// A lock blocks a reader only if its transaction may commit a change at or before the reader's version.
+    #[test]
+    fn a_reader_waits_for_older_locks_that_will_change_the_key() {
+        let cases = [
+            (Put, 9, false),
+            (Put, 10, true),
+            (WriteKind::Delete, 11, true),
+            (WriteKind::Lock, 11, false),
+        ];
+        for (kind, version, blocks) in cases {
+            let lock = Lock { kind, ts: 10.into(), ..Lock::default() };
+            assert_eq!(lock.blocks_read_at(version.into()), blocks, "{kind:?} {version}");
+        }
+    }
 
     /// Returns whether a prewrite that starts at 100 has a conflict with these records.
     fn has_conflict(rows: &[Row]) -> bool {
