@@ -75,7 +75,9 @@ pub(crate) fn print_banner(
         print(&format!("  bin/tinykv-ctl --scheduler {scheduler} proxy --listen {PROXY}"));
     } else {
         print(&format!("  etcdctl --endpoints {scheduler} get --prefix /tidb/"));
-        print(&format!("  tidb-server -host 127.0.0.1 --store=tikv --path={scheduler}"));
+        print(&format!(
+            "  tidb-server -host 127.0.0.1 -status-host 127.0.0.1 --store=tikv --path={scheduler}"
+        ));
         print("  mysql -h 127.0.0.1 -P 4000 -u root");
     }
     if let Some(url) = etcd {

@@ -69,7 +69,7 @@ fn banner(address: SocketAddr) -> String {
     format!(
         "Local applications reach the cluster at {address}, with the rights of your \
          certificate:\n\n  \
-         tidb-server -host 127.0.0.1 --store=tikv --path={address}\n  \
+         tidb-server -host 127.0.0.1 -status-host 127.0.0.1 --store=tikv --path={address}\n  \
          etcdctl --endpoints {address} get --prefix /tidb/\n\n\
          Ctrl-c stops the proxy."
     )
