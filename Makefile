@@ -63,7 +63,7 @@ workspace = $(patsubst ~/%,$(HOME)/%,$(DIR))
 
 SKELETON := "$(TARGET_DIR)/debug/skeleton"
 
-.PHONY: course progress hint skeleton
+.PHONY: course progress hint grade skeleton
 course: skeleton ## a skeleton to fill in; DIR=../my-tinykv FROM=3a BUG=n
 	@$(SKELETON) course "$(workspace)" "$(FROM)" "$(BUG)"
 	@$(CARGO) update --quiet --workspace --manifest-path "$(workspace)/Cargo.toml"
@@ -73,6 +73,8 @@ progress: skeleton ## the state of all lessons; JSON=1 SEED=n SEEDS=n
 	@$(SKELETON) progress
 hint: skeleton ## the next of three hints for a function; FOR=Raft::campaign
 	@$(SKELETON) hint "$(FOR)"
+grade: skeleton ## points for a directory of submissions; DIR=../class LESSONS=2a,2b SEED=n SEEDS=n
+	@$(SKELETON) grade "$(workspace)"
 # It is not started by `cargo run`, whose variables would make the Cargo that it calls compile some libraries again.
 skeleton: compiler
 	@$(CARGO) build -p skeleton $$([ ! -e $(SKELETON) ] || echo --quiet)
@@ -146,7 +148,7 @@ define suite.hosts
 @tests/e2e/hosts/run
 @$(AGAIN) package FORMAT=deb
 @scripts/system-packages mmdebstrap:mmdebstrap
-@tests/e2e/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar $(EARLIER)
+@tests/e2e/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar $(EARLIER_PACKAGE)
 endef
 define suite.containers
 @$(AGAIN) package FORMAT=image

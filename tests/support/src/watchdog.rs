@@ -1,4 +1,4 @@
-//! Ends a test that is in an endless loop, and prints where it is.
+//! Ends a test that is in an endless loop, and prints where it is. It also fails a test whose code calls `exit`.
 //!
 //! A single thread cannot be killed, so the watchdog exits. It is therefore off unless `STUCK_AFTER` contains a
 //! number of seconds. `make project` sets this variable, and gives each test a process of its own.
@@ -9,6 +9,7 @@
 #![expect(unsafe_code, reason = "only a signal can interrupt a loop")]
 
 use std::backtrace::Backtrace;
+use std::cell::Cell;
 use std::io::Write as _;
 use std::sync::OnceLock;
 
@@ -17,6 +18,10 @@ use std::sync::OnceLock;
 const BACKTRACE_SECONDS: u32 = 20;
 
 static SECONDS: OnceLock<libc::time_t> = OnceLock::new();
+
+thread_local! {
+    static IS_MAIN: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Runs before `main` in every test binary that uses this crate, so that no test has to start the watchdog.
 #[used]
@@ -30,7 +35,19 @@ extern "C" fn start() {
         let handler: extern "C" fn(libc::c_int) = end_stuck_test;
         // SAFETY: the handler never returns to the code that it has interrupted.
         unsafe { libc::signal(libc::SIGPROF, handler as libc::sighandler_t) };
+        IS_MAIN.set(true);
+        // SAFETY: the handler uses nothing that is destroyed before it runs.
+        unsafe { libc::atexit(reject_early_exit) };
         feed();
+    }
+}
+
+/// A test has a thread of its own, and the harness exits from the main thread. So this does not depend on the exit code or
+/// on the output, both of which the code under test can choose.
+extern "C" fn reject_early_exit() {
+    if !IS_MAIN.get() {
+        // SAFETY: the call runs no more code of this process.
+        unsafe { libc::_exit(101) }
     }
 }
 

@@ -76,7 +76,27 @@ pub fn from<'a>(lessons: &'a [Lesson], name: &str) -> Result<&'a [Lesson]> {
     Ok(&lessons[first..])
 }
 
+/// Returns the lessons whose names begin with one of these words. Without a word, it returns all.
+pub(crate) fn chosen<'a>(lessons: &'a [Lesson], words: &str) -> Result<Vec<&'a Lesson>> {
+    let words = words.to_lowercase().replace(',', " ");
+    let words: Vec<_> = words.split_whitespace().collect();
+    if let Some(word) =
+        words.iter().find(|word| !lessons.iter().any(|it| it.name.starts_with(**word)))
+    {
+        let names = names(lessons).join(" ");
+        return Err(format!("there is no lesson {word}. The lessons are: {names}").into());
+    }
+    let is_chosen =
+        |it: &&Lesson| words.is_empty() || words.iter().any(|word| it.name.starts_with(word));
+    Ok(lessons.iter().filter(is_chosen).collect())
+}
+
 impl Lesson {
+    /// Returns whether the lesson belongs to the second track, in which the student begins with empty files.
+    pub fn is_second_track(&self) -> bool {
+        self.name.starts_with('6')
+    }
+
     /// Replaces the solutions in a copy of the sources by the exercises. Returns the number of lines of code removed.
     pub fn cut(&self, workspace: &Path) -> Result<usize> {
         let mut lines = 0;

@@ -5,8 +5,9 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use skeleton::tutor::Tutor;
-use skeleton::{Result, bug, experiments, lesson, workspace};
+use skeleton::tutor::{Tutor, grade};
+use skeleton::workspace::Track;
+use skeleton::{Result, bug, experiments, lesson, root, workspace};
 
 const USAGE: &str = "make course DIR=../my-tinykv, with either FROM=lesson or BUG=number, or none";
 
@@ -30,6 +31,8 @@ fn run(arguments: &[&str]) -> Result<bool> {
         ["hint", function] => tutor()?.hint(function)?,
         ["pages"] => experiments::write_pages(Path::new("."))?,
         ["progress"] => tutor()?.progress()?,
+        ["count", lesson] => tutor()?.count(lesson)?,
+        ["grade", class] => grade::grade(Path::new(class))?,
         ["course", directory, from, bug]
             if !directory.is_empty() && (from.is_empty() || bug.is_empty()) =>
         {
@@ -42,11 +45,16 @@ fn run(arguments: &[&str]) -> Result<bool> {
 
 /// Writes the workspace, and returns what the student does next.
 fn create(directory: &Path, from: &str, bug: &str) -> Result<String> {
+    let absolute = std::path::absolute(directory)?;
+    let parent = absolute.ancestors().find_map(|parent| parent.canonicalize().ok());
+    if parent.unwrap_or_default().starts_with(root().canonicalize()?) {
+        return Err("DIR must be outside of this repository, such as DIR=../my-tinykv".into());
+    }
     let lessons = lesson::all()?;
     let shown = directory.display();
     if bug.is_empty() {
         let open = if from.is_empty() { &lessons } else { lesson::from(&lessons, from)? };
-        workspace::create(directory, |directory| {
+        workspace::create(directory, Track::of(&open[0]), |directory| {
             open.iter().try_for_each(|it| it.cut(directory).map(drop))
         })?;
         let first = &open[0].name;
@@ -59,7 +67,7 @@ fn create(directory: &Path, from: &str, bug: &str) -> Result<String> {
     let bug = bug::numbered(&bugs, bug)?;
     let task =
         format!("This TinyKV has one bug. Find it, so that this passes:\n\n    {}", bug.command());
-    workspace::create(directory, |directory| {
+    workspace::create(directory, Track::First, |directory| {
         bug.apply(directory)?;
         Ok(std::fs::write(directory.join("README.md"), format!("# Find the bug\n\n{task}\n"))?)
     })?;

@@ -3,16 +3,62 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::lesson::Lesson;
 use crate::{Result, experiments, read, root};
 
-/// What the lessons need. The last step of the course, the playground, needs the rest of the servers and two tools.
+/// The track that a workspace is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Track {
+    /// The whole store, and the lessons of both tracks.
+    First,
+    /// Only the judge, its handouts, and the student's two crates.
+    Second,
+}
+
+impl Track {
+    /// Returns the smallest workspace that has this lesson and all later ones.
+    pub fn of(lesson: &Lesson) -> Self {
+        if lesson.is_second_track() { Track::Second } else { Track::First }
+    }
+
+    pub(crate) fn has(self, lesson: &Lesson) -> bool {
+        self == Track::First || lesson.is_second_track()
+    }
+}
+
+/// What both tracks need. A path that ends in a star stands for all files that begin like it.
 const COPIED: &[&str] = &[
-    ".cargo",
-    ".devcontainer",
     ".gitignore",
-    "ARCHITECTURE.md",
     "Cargo.lock",
     "LICENSE",
+    "docs/course/2a*",
+    "docs/course/2c.md",
+    "docs/course/6*",
+    "docs/course/README.md",
+    "docs/course/consistency.md",
+    "docs/course/figures",
+    "docs/course/page.png",
+    "layers/gateway/console/elements.js",
+    "layers/gateway/console/logs.js",
+    "layers/gateway/console/messages.js",
+    "layers/gateway/console/style.css",
+    "lib/util-core",
+    "rustfmt.toml",
+    "scripts/system-packages",
+    "tests/course/judge",
+    "tests/course/lessons/6*",
+    "tests/support/src/property.rs",
+    "tests/support/src/rules",
+    "tests/support/src/trace",
+    "tests/support/src/watchdog.rs",
+    "tools/skeleton/src",
+];
+
+/// What the first track needs besides. Its last step, the playground, needs the rest of the servers and some tools.
+const COPIED_FOR_FIRST: &[&str] = &[
+    ".cargo",
+    ".devcontainer",
+    "ARCHITECTURE.md",
     "SECURITY.md",
     "cmd/tinykv-ctl.rs",
     "cmd/tinykv-playground.rs",
@@ -23,85 +69,91 @@ const COPIED: &[&str] = &[
     "layers",
     "lib",
     "proto",
-    "rustfmt.toml",
     "scripts/c++",
     "scripts/first-build",
-    "scripts/system-packages",
     "tests/course/clusters",
     "tests/course/lessons",
-    "tests/course/judge",
+    "tests/example-cluster",
     "tests/support",
     "tools/backup",
     "tools/ctl",
     "tools/launcher",
     "tools/playground",
-    "tools/skeleton/src",
-    "tools/skeleton/template",
 ];
 
-/// The files that exist only in the student's workspace.
-const OWN: [(&str, &str); 7] = [
-    ("components/my-kv/Cargo.toml", include_str!("../template/my-kv.toml")),
-    ("components/my-kv/src/lib.rs", include_str!("../template/my-kv.txt")),
-    ("components/my-raft/Cargo.toml", include_str!("../template/my-raft.toml")),
-    ("components/my-raft/src/lib.rs", include_str!("../template/my-raft.txt")),
-    ("README.md", include_str!("../template/README.txt")),
-    ("Makefile", include_str!("../template/Makefile")),
-    (".cargo/optimised.toml", include_str!("../template/optimised.toml")),
+/// Files that exist only in the student's workspace, each with the parts in `template` that it consists of.
+type Written = &'static [(&'static str, &'static [&'static str])];
+
+const WRITTEN: Written = &[
+    ("components/my-kv/Cargo.toml", &["my-kv.toml"]),
+    ("components/my-kv/src/lib.rs", &["my-kv.txt"]),
+    ("components/my-raft/Cargo.toml", &["my-raft.toml"]),
+    ("components/my-raft/src/lib.rs", &["my-raft.txt"]),
 ];
 
-/// The beginning of its manifest.
-const MANIFEST: &str = include_str!("../template/manifest.toml");
+const WRITTEN_FOR_FIRST: Written = &[
+    ("Cargo.toml", &["first/manifest.toml", "manifest.toml"]),
+    ("Makefile", &["Makefile", "first/Makefile"]),
+    ("README.md", &["first/README.txt"]),
+    (".cargo/optimised.toml", &["first/optimised.toml"]),
+];
+
+const WRITTEN_FOR_SECOND: Written = &[
+    ("Cargo.toml", &["second/manifest.toml", "manifest.toml"]),
+    ("Makefile", &["Makefile"]),
+    ("README.md", &["second/README.txt"]),
+    ("tests/support/Cargo.toml", &["second/support.toml"]),
+    ("tests/support/src/lib.rs", &["second/support.txt"]),
+];
 
 /// The manifest of this crate.
 const OWN_MANIFEST: &str = include_str!("../Cargo.toml");
 
 /// Creates a solved workspace in a new directory, and calls `change` with it. After an error, the directory is gone
 /// again.
-pub fn create(directory: &Path, change: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+pub fn create(
+    directory: &Path,
+    track: Track,
+    change: impl FnOnce(&Path) -> Result<()>,
+) -> Result<()> {
     if directory.symlink_metadata().is_ok() {
         return Err(format!("{} exists already; choose another DIR", directory.display()).into());
     }
-    let absolute = std::path::absolute(directory)?;
-    let parent = absolute.ancestors().find_map(|parent| parent.canonicalize().ok());
-    if parent.unwrap_or_default().starts_with(root().canonicalize()?) {
-        return Err("DIR must be outside of this repository, such as DIR=../my-tinykv".into());
-    }
     fs::create_dir_all(directory)
         .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
-    let result = fill(directory).and_then(|()| change(directory));
+    let result = fill(directory, track).and_then(|()| change(directory));
     if result.is_err() {
         fs::remove_dir_all(directory)?;
     }
     result
 }
 
-fn fill(directory: &Path) -> Result<()> {
-    let mut files = Vec::new();
-    for path in COPIED {
-        copy(&root().join(path), &directory.join(path), &mut files)?;
+fn fill(directory: &Path, track: Track) -> Result<()> {
+    let (copied, written) = match track {
+        Track::First => (COPIED_FOR_FIRST, WRITTEN_FOR_FIRST),
+        Track::Second => (&[][..], WRITTEN_FOR_SECOND),
+    };
+    for pattern in COPIED.iter().chain(copied) {
+        copy(pattern, directory)?;
     }
-    experiments::write_pages(directory)?;
-    for document in files.iter().filter(|file| file.extension().is_some_and(|it| it == "md")) {
-        let exists = |target: &str| document.with_file_name(target).exists();
-        fs::write(
-            document,
-            without_dead_links(&experiments::with_links(&read(document)?), exists),
-        )?;
+    for file in files_in(directory, Path::new(""))? {
+        if file.extension().is_some_and(|it| it == "md") {
+            let document = directory.join(file);
+            let linked = experiments::link_pages(&read(&document)?, directory)?;
+            let exists = |target: &str| document.with_file_name(target).exists();
+            fs::write(&document, without_dead_links(&linked, exists))?;
+        }
     }
-    for (path, text) in OWN {
-        let path = directory.join(path);
-        fs::create_dir_all(path.parent().expect("it is in the workspace"))?;
-        fs::write(path, text)?;
+    for (path, parts) in WRITTEN.iter().chain(written) {
+        let parts =
+            parts.iter().map(|part| read(&root().join("tools/skeleton/template").join(part)));
+        write(&directory.join(path), parts.collect::<Result<Vec<_>>>()?.join("\n"))?;
     }
     let (own_manifest, _tests) =
         OWN_MANIFEST.split_once("\n# The workspace of a student").expect("it has this line");
     fs::write(directory.join("tools/skeleton/Cargo.toml"), own_manifest)?;
-    fs::write(
-        directory.join("Cargo.toml"),
-        format!("{MANIFEST}\n{}", shared_manifest(directory)?),
-    )?;
-    Ok(())
+    let manifest = directory.join("Cargo.toml");
+    write(&manifest, format!("{}\n{}", read(&manifest)?, shared_manifest(directory)?))
 }
 
 /// Returns the version and the dependencies from our manifest, without the crates that are not in `directory`.
@@ -111,7 +163,7 @@ fn shared_manifest(directory: &Path) -> Result<String> {
     let lines = lines.take_while(|line| !line.starts_with("[workspace.lints"));
     let is_there = |line: &&str| {
         let path = line.split("path = \"").nth(1).and_then(|rest| rest.split('"').next());
-        path.is_none_or(|path| directory.join(path).exists())
+        path.is_none_or(|path| directory.join(path).join("Cargo.toml").exists())
     };
     Ok(lines.filter(is_there).collect::<Vec<_>>().join("\n"))
 }
@@ -134,19 +186,41 @@ fn without_dead_links(document: &str, exists: impl Fn(&str) -> bool) -> String {
     result
 }
 
-/// Copies a file or a directory, and adds the new files to `files`.
-fn copy(from: &Path, to: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    if from.is_dir() {
-        for entry in fs::read_dir(from)? {
-            let name = entry?.file_name();
-            copy(&from.join(&name), &to.join(&name), files)?;
+/// Copies the files of the repository that match a pattern of [`COPIED`].
+fn copy(pattern: &str, directory: &Path) -> Result<()> {
+    let prefix = pattern.trim_end_matches('*');
+    let path = Path::new(prefix);
+    let searched = path.parent().filter(|_| prefix != pattern).unwrap_or(path);
+    for file in files_in(root(), searched)? {
+        let to = directory.join(&file);
+        if file.to_string_lossy().starts_with(prefix) && !to.exists() {
+            fs::create_dir_all(to.parent().expect("it is in the workspace"))?;
+            fs::copy(root().join(&file), to)
+                .map_err(|error| format!("cannot copy {}: {error}", file.display()))?;
         }
-        return Ok(());
     }
-    fs::create_dir_all(to.parent().expect("it is in the workspace"))?;
-    fs::copy(from, to).map_err(|error| format!("cannot copy {}: {error}", from.display()))?;
-    files.push(to.to_owned());
     Ok(())
+}
+
+/// Returns the regular files at or below `path`. All paths are relative to `base`, and links are left out.
+pub(crate) fn files_in(base: &Path, path: &Path) -> Result<Vec<PathBuf>> {
+    let whole = base.join(path);
+    let kind = whole.symlink_metadata().map_err(|error| format!("{}: {error}", whole.display()))?;
+    let mut files = Vec::new();
+    if kind.is_file() {
+        files.push(path.to_owned());
+    } else if kind.is_dir() {
+        for entry in fs::read_dir(whole)? {
+            files.extend(files_in(base, &path.join(entry?.file_name()))?);
+        }
+    }
+    Ok(files)
+}
+
+/// Writes a file, and creates its directory.
+pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
+    fs::create_dir_all(path.parent().expect("it is in the workspace"))?;
+    Ok(fs::write(path, content)?)
 }
 
 #[test]

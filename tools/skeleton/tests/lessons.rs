@@ -46,7 +46,7 @@ fn the_student_writes_at_least_1300_lines() {
         assert!(lines >= 1300, "{lines}");
         Ok(())
     };
-    workspace::create(&home.path().join("mine"), count).unwrap();
+    workspace::create(&home.path().join("mine"), workspace::Track::First, count).unwrap();
 }
 
 #[test]
@@ -102,6 +102,17 @@ fn earlier_lessons_stay_solved() {
     assert!(course(&directory, "3A", "").unwrap().contains("make project3a"));
     let leader = source(&directory, "raft/src/leader.rs");
     assert!(leader.contains("todo!(\"3A:") && !leader.contains("todo!(\"2"));
+}
+
+#[test]
+fn the_second_track_gets_no_solution_of_the_first() {
+    let home = tempfile::tempdir().unwrap();
+    let directory = home.path().join("mine");
+    course(&directory, "6a", "").unwrap();
+    let crates = fs::read_dir(directory.join("components")).unwrap();
+    let crates: BTreeSet<_> = crates.map(|it| it.unwrap().file_name()).collect();
+    assert_eq!(crates, ["my-kv".into(), "my-raft".into()].into());
+    assert_eq!(read_all(directory.join("tests/course/lessons"), ".toml").unwrap().len(), 5);
 }
 
 #[test]

@@ -8,7 +8,6 @@
 use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io::Write as _;
-use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -147,9 +146,16 @@ pub fn setting<T: FromStr>(name: &str, otherwise: T) -> T {
 }
 
 /// Returns `SEEDS` seeds from `SEED` on.
-pub fn seeds() -> Range<u64> {
+///
+/// In a lesson, each seed is announced, so that `make project` knows the failing one however the process ends.
+pub fn seeds() -> impl Iterator<Item = u64> {
     let first = setting("SEED", 1);
-    first..first + setting("SEEDS", 1)
+    let is_lesson = std::env::var_os("LESSON").is_some();
+    (first..first + setting("SEEDS", 1)).inspect(move |seed| {
+        if is_lesson {
+            eprintln!("\nrunning seed {seed}");
+        }
+    })
 }
 
 /// Calls `play` for each of the [`seeds`]. A recording is slow, so only a seed that fails runs again with one.

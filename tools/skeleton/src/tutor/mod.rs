@@ -1,4 +1,5 @@
 //! The commands of a student: `make project2ab`, `make hint` and `make progress`. They run in the root of a workspace.
+//! The command of a teacher, [`grade`], runs `make progress` for each submission.
 //!
 //! `docs/course/README.md` explains the variables that they read.
 
@@ -8,23 +9,36 @@
     reason = "these commands print their results"
 )]
 
+pub mod grade;
 mod hint;
 mod output;
 mod progress;
+mod seeds;
 mod suite;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::str::FromStr;
+use std::time::Duration;
 use std::{env, fs};
 
 use self::output::wrap;
-use self::suite::{Backend, Outcome, Suite};
+use self::suite::{Backend, Outcome, Suite, Test};
+use crate::Result;
 use crate::lesson::{self, Exercise, Lesson};
-use crate::{Result, read};
+use crate::workspace::files_in;
 
-/// The outcomes of the tests of a lesson, by name. A test that has also run on real disks has its last outcome.
+/// Unless the student chooses seeds, each test begins with those from 1 to this one.
+const FIXED_SEEDS: u64 = 5;
+
+/// How long a lesson then tries new seeds.
+const SEARCH_TIME: Duration = Duration::from_secs(20);
+
+/// The number of lines that are shown of a failure.
+const LINES: usize = 60;
+
+/// The outcomes of the tests of a lesson, by name.
 type Outcomes = BTreeMap<String, Outcome>;
 
 /// Returns an environment variable. `make` passes an empty one for `ONLY=`.
@@ -44,6 +58,8 @@ struct Options {
     /// The first seed of the simulated clusters, and their number.
     seed: u64,
     seeds: u64,
+    /// How long new seeds are tried, or `None` if the student has chosen the seeds, so that no others run.
+    search_time: Option<Duration>,
     /// Whether the tests of a cluster also run on real threads and disks.
     is_real: bool,
     /// Whether the output of Cargo and the line for each test are left out.
@@ -52,10 +68,18 @@ struct Options {
 
 impl Options {
     fn from_environment() -> Result<Self> {
+        let only = variable("ONLY");
+        let seed: u64 = number("SEED", 1)?;
+        let seeds = number("SEEDS", FIXED_SEEDS)?;
+        seed.checked_add(seeds).ok_or("SEED is too large")?;
+        let has_chosen_seeds = variable("SEED").or_else(|| variable("SEEDS")).is_some();
+        let is_debugging = only.is_some() || number("TRACE", 0)? != 0;
+        let search_time = if is_debugging { Duration::ZERO } else { SEARCH_TIME };
         Ok(Options {
-            only: variable("ONLY"),
-            seed: number("SEED", 1)?,
-            seeds: number("SEEDS", 5)?,
+            only,
+            seed,
+            seeds,
+            search_time: (!has_chosen_seeds).then_some(search_time),
             is_real: number("REAL", 1)? != 0,
             is_quiet: false,
         })
@@ -75,7 +99,11 @@ impl Tutor {
     pub fn open(root: &Path) -> Result<Self> {
         let root = root.canonicalize()?;
         let mut sources = String::new();
-        read_sources(&root.join("components"), &mut sources)?;
+        for file in files_in(&root, Path::new("components"))? {
+            if file.extension().is_some_and(|it| it == "rs") {
+                sources.push_str(&String::from_utf8_lossy(&fs::read(root.join(file))?));
+            }
+        }
         Ok(Tutor { lessons: lesson::all_in(&root)?, root, sources })
     }
 
@@ -83,24 +111,16 @@ impl Tutor {
     /// full. Returns whether all are complete.
     pub fn test(&self, prefix: &str) -> Result<bool> {
         let options = Options::from_environment()?;
-        let is_chosen = |lesson: &&Lesson| lesson.name.starts_with(&prefix.to_lowercase());
-        let chosen: Vec<_> = self.lessons.iter().filter(is_chosen).collect();
-        if chosen.is_empty() {
-            let names = lesson::names(&self.lessons).join(" ");
-            return Err(format!("there is no lesson {prefix}. The lessons are: {names}").into());
-        }
         let mut passed = 0;
         let mut unwritten = Vec::new();
-        for lesson in chosen {
+        for lesson in lesson::chosen(&self.lessons, prefix)? {
             println!("Lesson {}: {}", lesson.name, lesson.title);
             let outcomes = self.run(lesson, &options)?;
             let failed = failures(&outcomes).count();
             passed += outcomes.len() - failed;
             unwritten = self.unwritten(lesson);
-            let clearest =
-                failures(&outcomes).min_by_key(|(_, it)| it.history_length().unwrap_or(u64::MAX));
-            if let Some((name, outcome)) = clearest {
-                print_failure(lesson, name, outcome, &options)?;
+            if let Some((name, outcome)) = clearest_first(&outcomes).first() {
+                print_failure(lesson, name, outcome)?;
                 let handout = format!("The handout is docs/course/{}.md.", lesson.name);
                 println!("\n{passed} of {} tests pass. {handout}", passed + failed);
                 if !unwritten.is_empty() {
@@ -125,25 +145,47 @@ impl Tutor {
     }
 
     fn run(&self, lesson: &Lesson, options: &Options) -> Result<Outcomes> {
-        let run = |arguments: &str, backend| {
-            Suite { root: &self.root, lesson: &lesson.name, options, backend }.run(arguments)
-        };
+        let suite = Suite { root: &self.root, lesson: &lesson.name, options };
         let mut outcomes = Outcomes::new();
-        if let Some(unit) = &lesson.unit {
-            outcomes.extend(run(unit, Backend::None)?);
+        let mut tests = Vec::new();
+        for (arguments, backend) in parts(lesson, options) {
+            let part = suite.tests(arguments, backend)?;
+            merge(&mut outcomes, suite.run_each(&part));
+            tests.extend(part);
         }
-        let Some(cluster) = &lesson.cluster else { return Ok(outcomes) };
-        if options.seeds != 0 {
-            outcomes.extend(run(cluster, Backend::Simulated)?);
+        if let Some(time) = options.search_time.filter(|_| all_pass(&outcomes)) {
+            let seeded: Vec<_> =
+                tests.iter().filter(|it| outcomes[it.name()].seed.is_some()).collect();
+            suite.replay_failed_seeds(&seeded, &mut outcomes)?;
+            if all_pass(&outcomes) {
+                suite.try_new_seeds(&seeded, time, &mut outcomes);
+            }
         }
-        if options.is_real && failures(&outcomes).next().is_none() {
+        suite.remember_failed_seeds(&outcomes)?;
+        if let Some(cluster) = &lesson.cluster
+            && options.is_real
+            && all_pass(&outcomes)
+        {
             println!("On real threads and disks:");
             let target = variable("CARGO_TARGET_DIR").unwrap_or_else(|| "target".to_owned());
             self.script("system-packages", &[])?;
             self.script("first-build", &[&target, "6 to 12"])?;
-            outcomes.extend(run(cluster, Backend::Real)?);
+            merge(&mut outcomes, suite.run_each(&suite.tests(cluster, Backend::Real)?));
         }
         Ok(outcomes)
+    }
+
+    /// Builds the tests of a lesson, and prints how many there are.
+    pub fn count(&self, name: &str) -> Result<()> {
+        let options = &Options::from_environment()?;
+        let lesson = &lesson::from(&self.lessons, name)?[0];
+        let suite = Suite { root: &self.root, lesson: name, options };
+        let mut names = BTreeSet::new();
+        for (arguments, backend) in parts(lesson, options) {
+            names.extend(suite.tests(arguments, backend)?.iter().map(|it| it.name().to_owned()));
+        }
+        println!("{}", names.len());
+        Ok(())
     }
 
     fn script(&self, name: &str, arguments: &[&str]) -> Result<()> {
@@ -162,37 +204,46 @@ impl Tutor {
     }
 }
 
+/// Returns the arguments of Cargo for the tests of a lesson that need no real disks.
+fn parts<'a>(lesson: &'a Lesson, options: &Options) -> Vec<(&'a str, Backend)> {
+    let unit = lesson.unit.as_deref().map(|unit| (unit, Backend::None));
+    let cluster = lesson.cluster.as_deref().filter(|_| options.seeds != 0);
+    unit.into_iter().chain(cluster.map(|cluster| (cluster, Backend::Simulated))).collect()
+}
+
 fn failures(outcomes: &Outcomes) -> impl Iterator<Item = (&String, &Outcome)> {
     outcomes.iter().filter(|(_, outcome)| !outcome.has_passed)
 }
 
-fn print_failure(lesson: &Lesson, name: &str, outcome: &Outcome, options: &Options) -> Result<()> {
+/// Returns the failures, beginning with the shortest history.
+fn clearest_first(outcomes: &Outcomes) -> Vec<(&String, &Outcome)> {
+    let mut failures: Vec<_> = failures(outcomes).collect();
+    failures.sort_by_key(|(_, outcome)| outcome.history_length().unwrap_or(u64::MAX));
+    failures
+}
+
+fn all_pass(outcomes: &Outcomes) -> bool {
+    failures(outcomes).next().is_none()
+}
+
+/// Adds the outcomes of further runs. A test that has failed once has failed.
+fn merge(outcomes: &mut Outcomes, runs: Vec<(&Test, Outcome)>) {
+    for (test, outcome) in runs {
+        if outcomes.get(test.name()).is_none_or(|earlier| earlier.has_passed) {
+            outcomes.insert(test.name().to_owned(), outcome);
+        }
+    }
+}
+
+fn print_failure(lesson: &Lesson, name: &str, outcome: &Outcome) -> Result<()> {
     println!("\nThe output of {name}:");
-    let lines: Vec<&str> = outcome.output.lines().collect();
-    for line in &lines[lines.len().saturating_sub(number("LINES", 60)?)..] {
+    let lines = outcome.last_lines(number("LINES", LINES)?);
+    for line in &lines {
         println!("{line}");
     }
     if !lines.iter().any(|it| it.starts_with("replay with: ") || it.starts_with("once more: ")) {
-        let seeds = format!(" SEED={} SEEDS={}", options.seed, options.seeds);
-        let seeds = if lesson.cluster.is_some() || outcome.history_length().is_some() {
-            seeds.as_str()
-        } else {
-            ""
-        };
+        let seeds = outcome.seed.map(|seed| format!(" SEED={seed} SEEDS=1")).unwrap_or_default();
         println!("replay with: make project{} ONLY={name}{seeds}", lesson.name);
-    }
-    Ok(())
-}
-
-fn read_sources(directory: &Path, sources: &mut String) -> Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let path = entry.path();
-        if entry.file_type()?.is_dir() {
-            read_sources(&path, sources)?;
-        } else if path.is_file() && path.extension().is_some_and(|it| it == "rs") {
-            sources.push_str(&read(&path)?);
-        }
     }
     Ok(())
 }

@@ -6,6 +6,9 @@ use std::path::Path;
 /// The beginning of the line that names the page of a trace.
 pub(super) const PAGE: &str = "open in a browser: ";
 
+/// The beginning of the line with which a test announces each seed.
+pub(super) const SEED: &str = "running seed ";
+
 const UNFINISHED_PAGE: &str = "the unfinished page: ";
 const FAILED_AT: &str = "Failed at ";
 const STUCK: &str = "The test is stuck";
@@ -13,7 +16,8 @@ const OUT_OF_MEMORY: &str = "memory allocation";
 const OVERFLOW: &str = "overflowed its stack";
 
 /// The beginnings of lines that say nothing. The last two are long texts that a golden script compares.
-const NOISE: [&str; 6] = [
+const NOISE: [&str; 7] = [
+    SEED,
     "stack backtrace:",
     "running 1 test",
     "note: Some details",

@@ -1,35 +1,62 @@
 //! Runs the tests of all lessons that the student has started, and says what comes next.
 
 use std::io::{Write as _, stdout};
+use std::time::Duration;
 
-use super::{Options, Outcomes, Tutor, failures, variable};
+use serde::{Deserialize, Serialize};
+
+use super::{Options, Outcomes, Tutor, all_pass, clearest_first, variable};
 use crate::Result;
-use crate::lesson::Lesson;
+use crate::lesson::{self, Lesson};
 
 const PASSES: &str = "passes";
 
+/// The output of `make progress JSON=1`.
+#[derive(Deserialize, Serialize)]
+pub(super) struct Report {
+    seed: u64,
+    seeds: u64,
+    next: Option<String>,
+    pub(super) lessons: Vec<Row>,
+}
+
 /// The state of one lesson.
-struct Row<'a> {
-    lesson: &'a Lesson,
-    state: &'static str,
+#[derive(Deserialize, Serialize)]
+pub(super) struct Row {
+    lesson: String,
+    title: String,
+    pub(super) state: String,
     /// The number of functions that are not written yet.
     open: usize,
     hints: usize,
-    outcomes: Outcomes,
+    pub(super) tests: usize,
+    passed: usize,
+    /// The clearest failure comes first.
+    pub(super) failed: Vec<Failure>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Failure {
+    pub(super) test: String,
+    pub(super) seed: Option<u64>,
+    pub(super) page: Option<String>,
+    pub(super) output: String,
 }
 
 impl Tutor {
     /// Prints the state of each lesson, as a table or as JSON.
     pub fn progress(&self) -> Result<()> {
+        let options = Options::from_environment()?;
+        let search_time = options.search_time.and(Some(Duration::ZERO));
         let options =
-            Options { only: None, is_real: false, is_quiet: true, ..Options::from_environment()? };
+            Options { only: None, search_time, is_real: false, is_quiet: true, ..options };
         if options.seeds == 0 {
             return Err("SEEDS must be at least 1".into());
         }
         let is_json = variable("JSON").is_some();
         let mut next = None;
         let mut rows = Vec::new();
-        for lesson in &self.lessons {
+        for lesson in lesson::chosen(&self.lessons, &variable("LESSONS").unwrap_or_default())? {
             if !is_json {
                 print!("{:5}{:34}", lesson.name, lesson.title);
                 stdout().flush()?;
@@ -39,19 +66,18 @@ impl Tutor {
                 next.get_or_insert(&lesson.name);
             }
             if !is_json {
-                println!("{}", row.text());
+                println!("{}", row.text(lesson));
             }
-            rows.push(row.json());
+            rows.push(row);
         }
         if is_json {
             let Options { seed, seeds, .. } = options;
-            let next = serde_json::to_string(&next)?;
-            let rows = rows.join(",\n  ");
-            println!(
-                "{{\"seed\": {seed}, \"seeds\": {seeds}, \"next\": {next}, \"lessons\": [\n  {rows}\n]}}"
-            );
+            let report = Report { seed, seeds, next: next.cloned(), lessons: rows };
+            println!("{}", serde_json::to_string_pretty(&report)?);
         } else if let Some(next) = next {
             println!("\nNext: read docs/course/{next}.md, and run make project{next}");
+        } else if self.lessons.iter().all(Lesson::is_second_track) {
+            println!("\nAll lessons pass.");
         } else {
             println!("\nAll lessons pass. Run your own cluster with: make playground");
         }
@@ -59,10 +85,10 @@ impl Tutor {
     }
 
     /// Does not compile a lesson that has not been started. One without exercises starts when all earlier ones pass.
-    fn row<'a>(&self, lesson: &'a Lesson, options: &Options, do_earlier_pass: bool) -> Row<'a> {
+    fn row(&self, lesson: &Lesson, options: &Options, do_earlier_pass: bool) -> Row {
         let open = self.unwritten(lesson).len();
         let hints = self.hints_revealed(lesson);
-        let row = |state, outcomes| Row { lesson, state, open, hints, outcomes };
+        let row = |state, outcomes| Row { open, hints, ..Row::new(lesson, state, &outcomes) };
         let is_begun = if lesson.exercises.is_empty() {
             do_earlier_pass
         } else {
@@ -73,7 +99,7 @@ impl Tutor {
         }
         match self.run(lesson, options) {
             Ok(outcomes) => {
-                let passes = open == 0 && !outcomes.is_empty() && failures(&outcomes).count() == 0;
+                let passes = open == 0 && !outcomes.is_empty() && all_pass(&outcomes);
                 row(if passes { PASSES } else { "fails" }, outcomes)
             }
             Err(error) => {
@@ -84,39 +110,34 @@ impl Tutor {
     }
 }
 
-impl Row<'_> {
-    fn passed(&self) -> usize {
-        self.outcomes.len() - failures(&self.outcomes).count()
+impl Row {
+    pub(super) fn new(lesson: &Lesson, state: &str, outcomes: &Outcomes) -> Self {
+        let failed = clearest_first(outcomes).into_iter().map(|(test, outcome)| Failure {
+            test: test.clone(),
+            seed: outcome.seed,
+            page: outcome.page().map(str::to_owned),
+            output: outcome.last_lines(super::LINES).join("\n"),
+        });
+        Row {
+            lesson: lesson.name.clone(),
+            title: lesson.title.clone(),
+            state: state.to_owned(),
+            open: 0,
+            hints: 0,
+            tests: outcomes.len(),
+            passed: outcomes.len() - failed.len(),
+            failed: failed.collect(),
+        }
     }
 
-    fn text(&self) -> String {
-        let mut parts = vec![self.state.to_owned()];
-        if !self.outcomes.is_empty() {
-            parts.push(format!(": {} of {} tests", self.passed(), self.outcomes.len()));
+    fn text(&self, lesson: &Lesson) -> String {
+        let mut parts = vec![self.state.clone()];
+        if self.tests > 0 {
+            parts.push(format!(": {} of {} tests", self.passed, self.tests));
         }
         if self.open > 0 {
-            parts.push(format!(
-                "; {} of {} functions to write",
-                self.open,
-                self.lesson.exercises.len()
-            ));
+            parts.push(format!("; {} of {} functions to write", self.open, lesson.exercises.len()));
         }
         parts.concat()
-    }
-
-    /// Returns one line, so that a teacher can also use `grep`.
-    fn json(&self) -> String {
-        let Row { lesson: Lesson { name, title, .. }, state, open, hints, outcomes } = self;
-        let failed = failures(outcomes).map(|(test, outcome)| {
-            let seed = outcome.seed().map_or("null".to_owned(), |seed| seed.to_string());
-            format!("{{\"test\": {test:?}, \"seed\": {seed}}}")
-        });
-        format!(
-            "{{\"lesson\": {name:?}, \"title\": {title:?}, \"state\": {state:?}, \"open\": {open}, \"hints\": {hints}, \
-             \"tests\": {}, \"passed\": {}, \"failed\": [{}]}}",
-            outcomes.len(),
-            self.passed(),
-            failed.collect::<Vec<_>>().join(", ")
-        )
     }
 }

@@ -1,7 +1,9 @@
 //! Builds the tests of a lesson, and runs each in a process of its own, so that an endless loop fails only that test.
 
+use std::io::{self, Read as _};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::output::{self, wrap};
-use super::{Options, Outcomes, variable};
+use super::{Options, variable};
 use crate::Result;
 
 /// Starts a test. A loop that allocates must not exhaust the machine's memory, but not every system has this limit.
@@ -18,6 +20,12 @@ const LAUNCH: &str = r#"ulimit -d 2097152 2>/dev/null; exec "$0" "$@" 2>&1"#;
 
 /// After this time, the student is told that a test is still running.
 const SLOW: Duration = Duration::from_secs(20);
+
+/// The reason for a failure that has left no message.
+const EXITED: &str = "The process has exited before the end of the test.";
+
+/// How much of the end of a test's output is kept. A loop that prints must not exhaust the memory of this process.
+const OUTPUT_BYTES_MAX: usize = 16 << 20;
 
 /// What the cluster of a test runs on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,6 +40,8 @@ pub(super) enum Backend {
 /// The result of one test.
 pub(super) struct Outcome {
     pub(super) has_passed: bool,
+    /// The last seed that the test has started, if it uses seeds.
+    pub(super) seed: Option<u64>,
     /// What the test has printed, as far as a student needs it.
     pub(super) output: String,
 }
@@ -45,30 +55,58 @@ impl Outcome {
         before.rsplit(' ').next()?.parse().ok()
     }
 
-    /// Returns the seed with which a failure can be replayed.
-    pub(super) fn seed(&self) -> Option<u64> {
-        let command = self.output.lines().find_map(|line| line.strip_prefix("replay with: "))?;
-        command.split(' ').find_map(|word| word.strip_prefix("SEED="))?.parse().ok()
+    pub(super) fn last_lines(&self, count: usize) -> Vec<&str> {
+        let mut lines: Vec<&str> = self.output.lines().collect();
+        lines.split_off(lines.len().saturating_sub(count))
+    }
+
+    /// Returns the path of the page of a failure.
+    pub(super) fn page(&self) -> Option<&str> {
+        self.output.lines().rev().find_map(|line| line.strip_prefix(output::PAGE))
     }
 }
 
-/// One run of the tests that some arguments of `cargo test` select.
+/// A test that is built.
+pub(super) struct Test {
+    binary: Binary,
+    /// Its full name in the binary.
+    path: String,
+    backend: Backend,
+}
+
+impl Test {
+    /// Returns its name within its lesson.
+    pub(super) fn name(&self) -> &str {
+        let path = self.path.strip_prefix("tests::").unwrap_or(&self.path);
+        let within = path.split_once("project").and_then(|(_, rest)| rest.split_once("::"));
+        within.map_or(path, |(_, name)| name)
+    }
+}
+
+/// One process of a test.
+pub(super) struct Run<'a> {
+    pub(super) test: &'a Test,
+    pub(super) seeds: Range<u64>,
+    /// Whether the test has already passed with other seeds. Then only a failure is printed, and it ends the search.
+    pub(super) is_repeat: bool,
+}
+
+/// Builds and runs the tests of a lesson.
 pub(super) struct Suite<'a> {
     pub(super) root: &'a Path,
     pub(super) lesson: &'a str,
     pub(super) options: &'a Options,
-    pub(super) backend: Backend,
 }
 
 /// A test binary, as Cargo reports it.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Binary {
     executable: PathBuf,
     manifest_path: PathBuf,
     profile: Profile,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Profile {
     test: bool,
 }
@@ -80,25 +118,25 @@ impl Binary {
 }
 
 impl Suite<'_> {
-    /// `arguments` are those of Cargo, and after `--` the filters for the names of tests.
-    pub(super) fn run(&self, arguments: &str) -> Result<Outcomes> {
+    /// Builds tests. `arguments` are those of Cargo, and after `--` the filters for the names of tests.
+    pub(super) fn tests(&self, arguments: &str, backend: Backend) -> Result<Vec<Test>> {
         let (targets, filters) = arguments.split_once(" -- ").unwrap_or((arguments, ""));
-        let mut outcomes = Outcomes::new();
-        for binary in self.build(targets)? {
-            let tests = self.list(&binary, filters)?;
-            outcomes.extend(self.run_all(&binary, &tests));
+        let mut tests = Vec::new();
+        for binary in self.build(targets, backend)? {
+            let paths = self.list(&binary, filters)?.into_iter();
+            tests.extend(paths.map(|path| Test { binary: binary.clone(), path, backend }));
         }
-        Ok(outcomes)
+        Ok(tests)
     }
 
-    fn build(&self, targets: &str) -> Result<Vec<Binary>> {
+    fn build(&self, targets: &str, backend: Backend) -> Result<Vec<Binary>> {
         let mut cargo = Command::new(variable("CARGO").unwrap_or_else(|| "cargo".to_owned()));
         cargo.args(["test", "--no-run", "--message-format=json-render-diagnostics"]);
         cargo.args(targets.split_whitespace());
-        if self.backend != Backend::None {
+        if backend != Backend::None {
             cargo.args(variable("CLUSTER_OPTIONS"));
         }
-        if self.backend != Backend::Real {
+        if backend != Backend::Real {
             cargo.arg("--no-default-features");
         }
         if !self.options.is_quiet {
@@ -125,17 +163,35 @@ impl Suite<'_> {
         Ok(tests.filter(|test| test.ends_with(&suffix)).map(str::to_owned).collect())
     }
 
-    fn run_all(&self, binary: &Binary, tests: &[String]) -> Outcomes {
+    /// Runs each test with the seeds of the options.
+    pub(super) fn run_each<'t>(&self, tests: &'t [Test]) -> Vec<(&'t Test, Outcome)> {
+        let seeds = self.options.seed..self.options.seed + self.options.seeds;
+        self.run_all(|number| {
+            Some(Run { test: tests.get(number)?, seeds: seeds.clone(), is_repeat: false })
+        })
+    }
+
+    /// Executes the runs with the numbers from zero on, in parallel, until `numbered` returns none.
+    pub(super) fn run_all<'t>(
+        &self,
+        numbered: impl Fn(usize) -> Option<Run<'t>> + Sync,
+    ) -> Vec<(&'t Test, Outcome)> {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let jobs = if self.backend == Backend::Real { 2 } else { cores };
+        let is_real = numbered(0).is_some_and(|run| run.test.backend == Backend::Real);
+        let jobs = if is_real { 2 } else { cores };
         let next = AtomicUsize::new(0);
         let is_any_stuck = AtomicBool::new(false);
+        let is_over = AtomicBool::new(false);
         let work = || {
-            let taken = std::iter::from_fn(|| tests.get(next.fetch_add(1, Relaxed)));
-            let run = |test: &String| {
-                (short_name(test).to_owned(), self.run_one(binary, test, &is_any_stuck))
-            };
-            taken.map(run).collect::<Vec<_>>()
+            let mut outcomes = Vec::new();
+            while !is_over.load(Relaxed)
+                && let Some(run) = numbered(next.fetch_add(1, Relaxed))
+            {
+                let outcome = self.run_one(&run, &is_any_stuck);
+                is_over.fetch_or(run.is_repeat && !outcome.has_passed, Relaxed);
+                outcomes.push((run.test, outcome));
+            }
+            outcomes
         };
         thread::scope(|scope| {
             let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
@@ -144,13 +200,16 @@ impl Suite<'_> {
     }
 
     /// Runs a test, and prints its line.
-    fn run_one(&self, binary: &Binary, test: &str, is_any_stuck: &AtomicBool) -> Outcome {
-        let name = short_name(test);
+    fn run_one(&self, run: &Run<'_>, is_any_stuck: &AtomicBool) -> Outcome {
+        let Test { binary, path, .. } = run.test;
+        let name = run.test.name();
         // One endless loop usually blocks all tests.
         let patience =
             if is_any_stuck.load(Relaxed) { Some("1".to_owned()) } else { variable("STUCK_AFTER") };
-        let mut command = self.command(binary, test, patience.as_deref().unwrap_or("5"));
+        let mut command = self.command(run, patience.as_deref().unwrap_or("5"));
         let (has_passed, whole) = self.announce_if_slow(name, || execute(&mut command));
+        let seed =
+            whole.lines().rev().find_map(|line| line.strip_prefix(output::SEED)?.parse().ok());
         let package = binary.package().strip_prefix(self.root).unwrap_or(binary.package());
         let mut lines = output::shorten(&whole, self.root, package);
         if has_passed {
@@ -158,35 +217,39 @@ impl Suite<'_> {
                 |line: &&String| line.starts_with("Verdict: ") || line.starts_with(output::PAGE);
             let notes: Vec<_> =
                 lines.iter().filter(is_note).map(|it| format!("\n       {it}")).collect();
-            self.say(&format!("ok     {name}{}", notes.concat()));
-            return Outcome { has_passed, output: lines.join("\n") };
+            if !run.is_repeat {
+                self.say(&format!("ok     {name}{}", notes.concat()));
+            }
+            return Outcome { has_passed, seed, output: String::new() };
         }
-        let expected = output::expectation(binary.package(), test);
+        let expected = output::expectation(binary.package(), path);
         if output::abort(&lines).is_some() {
             is_any_stuck.store(true, Relaxed);
             // The process has ended without its page. A traced run writes the page as it goes.
-            let (_, traced) = execute(self.command(binary, test, "1").env("TRACE", "1"));
+            let (_, traced) = execute(self.command(run, "1").env("TRACE", "1"));
             lines.extend(output::unfinished_page(&traced));
         }
-        let reason = output::reason(&lines, expected.as_deref()).map(|it| format!(": {it}"));
-        self.say(&format!("FAILED {name}{}", reason.unwrap_or_default()));
+        let reason = output::reason(&lines, expected.as_deref()).unwrap_or_else(|| {
+            lines.push(EXITED.to_owned());
+            EXITED.to_owned()
+        });
+        self.say(&format!("FAILED {name}: {reason}"));
         if let Some(expected) = expected {
             lines.insert(0, wrap(&format!("Expected: {expected}")));
         }
-        Outcome { has_passed, output: lines.join("\n") }
+        Outcome { has_passed, seed, output: lines.join("\n") }
     }
 
     /// The watchdog in `tests/support` ends the test after `stuck_after` seconds without progress.
-    fn command(&self, binary: &Binary, test: &str, stuck_after: &str) -> Command {
+    fn command(&self, Run { test, seeds, .. }: &Run<'_>, stuck_after: &str) -> Command {
+        let Test { binary, path, backend } = test;
         let mut command = Command::new("sh");
         command.args(["-c", LAUNCH]).arg(&binary.executable).current_dir(binary.package());
-        command.args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads", "1"]);
+        command.args(["--exact", path, "--include-ignored", "--nocapture", "--test-threads", "1"]);
         command.env("STUCK_AFTER", stuck_after).env("RUST_BACKTRACE", "1");
-        command.env("LESSON", self.lesson).env("SEEDS", self.options.seeds.to_string());
-        if self.options.is_quiet {
-            command.env("SEED", self.options.seed.to_string());
-        }
-        if self.backend == Backend::Real {
+        command.env("LESSON", self.lesson).env("SEED", seeds.start.to_string());
+        command.env("SEEDS", (seeds.end - seeds.start).to_string());
+        if *backend == Backend::Real {
             command.env("BACKEND", "real");
         }
         command
@@ -206,7 +269,7 @@ impl Suite<'_> {
         })
     }
 
-    fn say(&self, text: &str) {
+    pub(super) fn say(&self, text: &str) {
         if !self.options.is_quiet {
             println!("{text}");
         }
@@ -215,23 +278,23 @@ impl Suite<'_> {
 
 /// Returns whether a test has passed, and its output.
 fn execute(command: &mut Command) -> (bool, String) {
-    let Output { status, stdout, .. } = match command.output() {
-        Ok(output) => output,
+    let (status, text) = match end_of_output(command) {
+        Ok(ended) => ended,
         Err(error) => return (false, format!("The test cannot be started: {error}")),
     };
-    let text = String::from_utf8_lossy(&stdout).into_owned();
     // The exit code proves nothing, because the code under test may call `exit(0)`.
-    if status.success() && !text.lines().any(|line| line.starts_with("test result: ok. 1 passed")) {
-        return (false, format!("{text}\nThe process has exited before the end of the test."));
-    }
-    (status.success(), text)
+    let has_ended = text.lines().any(|line| line.starts_with("test result: ok. 1 passed"));
+    (status.success() && has_ended, text)
 }
 
-/// Returns the name of a test within its lesson.
-fn short_name(test: &str) -> &str {
-    let test = test.strip_prefix("tests::").unwrap_or(test);
-    let within = test.split_once("project").and_then(|(_, rest)| rest.split_once("::"));
-    within.map_or(test, |(_, name)| name)
+fn end_of_output(command: &mut Command) -> io::Result<(ExitStatus, String)> {
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    let mut pipe = child.stdout.take().expect("the pipe was requested");
+    let mut kept = Vec::new();
+    while (&mut pipe).take(OUTPUT_BYTES_MAX as u64).read_to_end(&mut kept)? > 0 {
+        kept.drain(..kept.len().saturating_sub(OUTPUT_BYTES_MAX));
+    }
+    Ok((child.wait()?, String::from_utf8_lossy(&kept).into_owned()))
 }
 
 #[test]

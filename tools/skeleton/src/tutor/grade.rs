@@ -1,0 +1,282 @@
+//! Grades a directory of submissions, for `make grade`.
+//!
+//! Each submission gets a new skeleton, with only the files of the exercises from the student. Each lesson then runs there as
+//! `make progress JSON=1` would, in a process group of its own, which is killed at the time limit.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
+use std::{env, thread};
+
+use super::progress::{Report, Row};
+use super::seeds::new_seed;
+use super::{FIXED_SEEDS, Outcomes, number, variable};
+use crate::lesson::{self, Lesson};
+use crate::workspace::{self, Track, files_in};
+use crate::{Result, read, root};
+
+const USAGE: &str = "the command is: make grade DIR=../class LESSONS=2aa,2ab";
+
+const COLUMNS: &str = "student,lesson,points,maximum,state,test,seed,trace,log";
+
+/// The student owns all files in these directories, because a solution of the second track may have modules.
+const OWN_DIRECTORIES: [&str; 2] = ["components/my-raft/src", "components/my-kv/src"];
+
+/// Runs a command, and kills its process group as soon as the input is closed. That also happens if the grader is killed.
+const SUPERVISE: &str =
+    r#"exec 3<&0; (read -r _ <&3; kill -s KILL 0) & exec "$0" "$@" </dev/null 3<&-"#;
+
+struct Grader<'a> {
+    all_lessons: &'a [Lesson],
+    track: Track,
+    /// The directory with the workspace and its build. Its path stays the same, so that the libraries are compiled once.
+    home: PathBuf,
+    /// The directory for the grades, the logs and the pages.
+    results: PathBuf,
+    seed: u64,
+    seeds: u64,
+    limit: Duration,
+}
+
+/// Grades each subdirectory of `class`.
+pub fn grade(class: &Path) -> Result<()> {
+    let words = variable("LESSONS").filter(|_| class != "").ok_or(USAGE)?;
+    let all_lessons = &lesson::all()?;
+    let lessons = lesson::chosen(all_lessons, &words)?;
+    let class = class.canonicalize().map_err(|error| format!("{}: {error}", class.display()))?;
+    let students = students_in(&class)?;
+    let grader = Grader::new(all_lessons, Track::of(lessons[0]), &class)?;
+    let lock = File::create(grader.home.join("lock"))?;
+    lock.try_lock().map_err(|_| "another `make grade` is running in this clone")?;
+
+    println!("This is no sandbox: the code of the students runs with your privileges.");
+    println!("Grading with SEED={} SEEDS={}. Building the tests ...", grader.seed, grader.seeds);
+    grader.prepare(None)?;
+    let maxima: Vec<usize> = lessons.iter().map(|it| grader.count(it)).collect::<Result<_>>()?;
+    fs::create_dir_all(&grader.results)?;
+    let path = grader.results.join("grades.csv");
+    let mut table = File::create(&path)?;
+    writeln!(table, "{COLUMNS}")?;
+    for submission in students {
+        let student = submission.file_name().unwrap_or_default().to_string_lossy();
+        fs::create_dir_all(grader.results.join(&*student))?;
+        for (lesson, maximum) in lessons.iter().zip(&maxima) {
+            let fields = grader.grade(&submission, &student, lesson, *maximum)?;
+            writeln!(table, "{}", fields.map(|field| quoted(&field)).join(","))?;
+        }
+    }
+    println!("The grades are in {}.", path.display());
+    Ok(())
+}
+
+fn students_in(class: &Path) -> Result<Vec<PathBuf>> {
+    let mut students = Vec::new();
+    for entry in fs::read_dir(class)? {
+        let entry = entry?;
+        if entry.path().is_dir() && !entry.file_name().to_string_lossy().starts_with('.') {
+            students.push(entry.path());
+        }
+    }
+    if !students.iter().any(|student| student.join("components").is_dir()) {
+        let class = class.display();
+        return Err(format!("{class} has no submission, such as {class}/ada/components").into());
+    }
+    students.sort();
+    Ok(students)
+}
+
+impl<'a> Grader<'a> {
+    fn new(all_lessons: &'a [Lesson], track: Track, class: &Path) -> Result<Self> {
+        let results = variable("OUT").unwrap_or_else(|| format!("{}-grades", class.display()));
+        if Path::new(&results).exists() {
+            return Err(
+                format!("{results} exists already; delete it, or choose another OUT").into()
+            );
+        }
+        let seeds = number("SEEDS", FIXED_SEEDS)?;
+        if seeds == 0 {
+            return Err("SEEDS must be at least 1".into());
+        }
+        let target = variable("CARGO_TARGET_DIR").unwrap_or_else(|| "target".to_owned());
+        let home = root().join(target).join("grading");
+        fs::create_dir_all(&home)?;
+        // The slowest lesson takes about a minute for each seed.
+        let limit =
+            Duration::from_secs(number("LIMIT", seeds.saturating_add(2).saturating_mul(120))?);
+        let seed = number("SEED", new_seed())?;
+        Ok(Grader { all_lessons, track, home, results: results.into(), seed, seeds, limit })
+    }
+
+    /// Runs one lesson of a submission, keeps its log and its page, and returns the [`COLUMNS`].
+    fn grade(
+        &self,
+        submission: &Path,
+        student: &str,
+        lesson: &Lesson,
+        maximum: usize,
+    ) -> Result<[String; 9]> {
+        let name = &lesson.name;
+        let log_name = format!("{student}/{name}.txt");
+        let mut log = File::create(self.results.join(&log_name))?;
+        let row = match self.prepare(Some(submission)).and_then(|()| self.run(lesson, &log)) {
+            Ok(row) => row,
+            Err(error) => {
+                writeln!(log, "{error}")?;
+                Row::new(lesson, "cannot be graded", &Outcomes::new())
+            }
+        };
+        for failure in &row.failed {
+            writeln!(log, "The output of {}:\n{}\n", failure.test, failure.output)?;
+        }
+        // Tests that a student has added earn nothing.
+        let points = row.tests.min(maximum).saturating_sub(row.failed.len());
+        println!("{student:24} {name:4}{points:3} of {maximum:<3} {}", row.state);
+
+        let clearest = row.failed.first();
+        let test = clearest.map(|failure| failure.test.clone());
+        let seed = clearest.and_then(|failure| failure.seed).map(|seed| seed.to_string());
+        let trace = clearest.and_then(|failure| {
+            let copy = format!("{student}/{name}.html");
+            let page = Path::new(failure.page.as_ref()?).file_name()?;
+            let copied =
+                fs::copy(self.home.join("target/traces").join(page), self.results.join(&copy));
+            copied.is_ok().then_some(copy)
+        });
+        let [test, seed, trace] = [test, seed, trace].map(Option::unwrap_or_default);
+        let [points, maximum] = [points, maximum].map(|number| number.to_string());
+        Ok([
+            student.to_owned(),
+            name.clone(),
+            points,
+            maximum,
+            row.state,
+            test,
+            seed,
+            trace,
+            log_name,
+        ])
+    }
+
+    /// Makes the workspace equal to a new skeleton with the files of a submission.
+    fn prepare(&self, submission: Option<&Path>) -> Result<()> {
+        let fresh = self.home.join("fresh");
+        remove(&fresh)?;
+        remove(&self.home.join("target/traces"))?;
+        workspace::create(&fresh, self.track, |fresh| {
+            let lessons = self.all_lessons.iter().filter(|it| self.track.has(it));
+            lessons.clone().try_for_each(|lesson| lesson.cut(fresh).map(drop))?;
+            submission.map_or(Ok(()), |submission| copy_exercises(lessons, submission, fresh))
+        })?;
+        replace(&self.home.join("workspace"), &fresh)
+    }
+
+    /// Returns the number of tests that a lesson has in the skeleton. This builds the libraries, outside of any time limit.
+    fn count(&self, lesson: &Lesson) -> Result<usize> {
+        let mut command = self.in_workspace(Command::new(env::current_exe()?));
+        let output = command.args(["count", &lesson.name]).stderr(Stdio::inherit()).output()?;
+        let count = String::from_utf8(output.stdout)?.trim().parse();
+        count.map_err(|_| format!("the skeleton of lesson {} does not build", lesson.name).into())
+    }
+
+    fn run(&self, lesson: &Lesson, log: &File) -> Result<Row> {
+        let report = self.home.join("report.json");
+        let mut command = self.in_workspace(Command::new("sh"));
+        command.args(["-c", SUPERVISE]).arg(env::current_exe()?).arg("progress");
+        command.env("JSON", "1").env("LESSONS", &lesson.name);
+        command.stdout(File::create(&report)?).stderr(log.try_clone()?);
+        if !ends_within(&mut command, self.limit)? {
+            return Ok(Row::new(lesson, "timed out", &Outcomes::new()));
+        }
+        let report = serde_json::from_str::<Report>(&read(&report)?).ok();
+        let row = report.and_then(|mut report| report.lessons.pop());
+        row.ok_or_else(|| "the lesson has ended without a result".into())
+    }
+
+    fn in_workspace(&self, mut command: Command) -> Command {
+        command.current_dir(self.home.join("workspace"));
+        command.env("CARGO_TARGET_DIR", self.home.join("target"));
+        command.env("CLUSTER_OPTIONS", "--config=.cargo/optimised.toml");
+        command.env("SEED", self.seed.to_string()).env("SEEDS", self.seeds.to_string());
+        for name in ["ONLY", "REPLAY", "TRACE", "UPDATE_GOLDENFILES"] {
+            command.env_remove(name);
+        }
+        command
+    }
+}
+
+/// Copies the files that a student has to change. It follows no link, which could lead to the solution of somebody else.
+fn copy_exercises<'a>(
+    lessons: impl Iterator<Item = &'a Lesson>,
+    submission: &Path,
+    fresh: &Path,
+) -> Result<()> {
+    let exercises = lessons.flat_map(|lesson| &lesson.exercises);
+    let mut wanted: Vec<_> =
+        exercises.filter_map(|it| Some(Path::new("components").join(it.file.as_ref()?))).collect();
+    wanted.extend(OWN_DIRECTORIES.map(PathBuf::from));
+    let mut files = files_in(submission, Path::new("components"))?;
+    files.retain(|file| wanted.iter().any(|wanted| file.starts_with(wanted)));
+    if files.is_empty() {
+        return Err(
+            format!("{}/components has no file of an exercise", submission.display()).into()
+        );
+    }
+    files
+        .iter()
+        .try_for_each(|file| workspace::write(&fresh.join(file), fs::read(submission.join(file))?))
+}
+
+/// Replaces a workspace by a fresh one. Unchanged files keep their times, so that Cargo compiles only the others again.
+fn replace(workspace: &Path, fresh: &Path) -> Result<()> {
+    for file in files_in(fresh, Path::new(""))? {
+        let [old, new] = [workspace, fresh].map(|directory| directory.join(&file));
+        if old.is_file() && fs::read(&old).ok() == Some(fs::read(&new)?) {
+            File::open(new)?.set_modified(old.metadata()?.modified()?)?;
+        }
+    }
+    remove(workspace)?;
+    Ok(fs::rename(fresh, workspace)?)
+}
+
+fn remove(directory: &Path) -> Result<()> {
+    if directory.exists() { Ok(fs::remove_dir_all(directory)?) } else { Ok(()) }
+}
+
+/// Runs a command that begins with [`SUPERVISE`], and returns whether it has ended by itself.
+fn ends_within(command: &mut Command, limit: Duration) -> Result<bool> {
+    let mut child = command.process_group(0).stdin(Stdio::piped()).spawn()?;
+    let input = child.stdin.take();
+    let (running, ended) = sync_channel::<()>(0);
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            let _running = running;
+            child.wait()
+        });
+        let has_ended = ended.recv_timeout(limit) != Err(RecvTimeoutError::Timeout);
+        drop(input);
+        Ok(has_ended)
+    })
+}
+
+/// Returns a field of a CSV file.
+fn quoted(field: &str) -> String {
+    if field.contains([',', '"', '\n', '\r']) {
+        format!("\"{}\"", field.replace('"', "\"\""))
+    } else {
+        field.to_owned()
+    }
+}
+
+#[test]
+fn the_time_limit_ends_all_processes_of_a_lesson() {
+    let (output, writer) = std::io::pipe().unwrap();
+    let mut command = Command::new("sh");
+    command.args(["-c", SUPERVISE, "sh", "-c", "(sleep 30; echo survived) & wait"]).stdout(writer);
+    assert!(!ends_within(&mut command, Duration::from_millis(200)).unwrap());
+    drop(command);
+    assert_eq!(std::io::read_to_string(output).unwrap(), "");
+}
