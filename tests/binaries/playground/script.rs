@@ -51,7 +51,7 @@ fn transactions_continue_after_the_leading_scheduler_is_killed() {
 #[test]
 fn a_transaction_sees_its_own_writes_and_commits_all_or_none() {
     let script = "put a 1\nbegin\ndelete a\nput b 2\nscan\nrollback\nscan\n\
-                  begin\nput a 3\nbegin\nput c 4\nget c\ncommit\ncommit\nscan\nstatus\nbegin\n";
+                  begin\nput a 3\nput c 4\nget c\ncommit\ncommit\nscan\nstatus\nbegin\nbegin\ncommit\n";
     let result = run_script(&[], script);
     let output = text(&result.stdout) + &text(&result.stderr);
     for part in [
@@ -61,7 +61,7 @@ fn a_transaction_sees_its_own_writes_and_commits_all_or_none() {
         "the open transaction is rolled back",
         "a transaction is already open",
         "no transaction is open",
-        "commands that failed: 2",
+        "commands that failed: 3",
     ] {
         assert!(output.contains(part), "{part:?} is not in\n{output}");
     }

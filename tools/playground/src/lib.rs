@@ -176,10 +176,15 @@ async fn run_commands(
         if let Err(error) = result {
             print_error(&error.to_string());
             failed += 1;
+            // The rest of a script would write half of its transaction.
+            if !is_terminal && (txn.is_some() || line.trim().starts_with("begin")) {
+                break;
+            }
         }
     }
     if txn.is_some() {
-        print("the open transaction is rolled back");
+        print_error("the open transaction is rolled back");
+        failed += 1;
     }
     // At a terminal, the user has seen the errors.
     if failed > 0 && !is_terminal {
@@ -223,7 +228,7 @@ async fn execute(
         }
         Input::Commit => {
             let open = txn.take().ok_or(PlaygroundError::NoTransaction)?;
-            match open.commit().await.map_err(CtlError::from)?.at() {
+            match open.commit().await.map_err(failed_commit)?.at() {
                 Some(at) => format!("committed at {at}"),
                 None => "committed without writes".to_owned(),
             }
@@ -265,4 +270,14 @@ async fn execute(
     };
     print(text.trim_end());
     Ok(())
+}
+
+/// The usual advice is to repeat the command, but a commit ends its transaction even if it fails.
+fn failed_commit(error: tinykv_client::Error) -> CtlError {
+    let hint = if error.is_undetermined() {
+        "the transaction has ended, and may have committed: check before you `begin` again"
+    } else {
+        "the transaction is rolled back; repeat it from `begin`"
+    };
+    CtlError { hint: Some(hint.to_owned()), ..error.into() }
 }
