@@ -190,7 +190,7 @@ fn transactions(cluster: &Cluster) -> &'static str {
 }
 
 fn no_store(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
-    cluster.stores.is_empty().then(|| {
+    (cluster.has_scheduler && cluster.stores.is_empty()).then(|| {
         let advice = "Start one: tinykv-server -path=data -scheduler=ADDRESS";
         assessment(Level::Action, "No store yet.", "The cluster cannot keep data.", advice)
     })
@@ -225,7 +225,7 @@ fn no_majority(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
 /// A new scheduler learns of each region from its leader's heartbeat, so it does not know leaderless regions.
 fn unreported(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     let is_known = !cluster.regions.is_empty() && !cluster.regions.iter().any(Region::is_unknown);
-    if is_known && !cluster.has_gaps {
+    if !cluster.has_scheduler || (is_known && !cluster.has_gaps) {
         return None;
     }
     let title = "Some regions have not reported yet.";

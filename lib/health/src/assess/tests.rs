@@ -69,6 +69,12 @@ fn check(cluster: &Cluster, level: Level, expected: &str) {
 const ALL: &[u64] = &[1, 4, 5];
 
 #[test]
+fn a_cluster_without_a_scheduler_is_not_taken_for_empty() {
+    let unknown = but(cluster(&[], &[], &[]), |cluster| cluster.has_scheduler = false);
+    assert_eq!(assess(&unknown).problems.len(), 1);
+}
+
+#[test]
 fn healthy_cluster_reports_fault_tolerance() {
     let five = &[1, 2, 3, 4, 5];
     let leaving = but(cluster(&[1, 4, 5, 6], &[], &[ALL]), |cluster| {
