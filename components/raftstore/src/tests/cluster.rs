@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use engine::{Cf, WriteBatch};
-use proto::eraftpb::ConfChangeType;
+use proto::eraftpb::{ConfChangeType, MessageType};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::RaftMessage;
 use proto::{PeerId, RegionId, StoreId};
@@ -15,7 +15,7 @@ use util::reply::{self, Reply};
 use util::units::Period;
 
 use super::machine::{Environment, Machine, TICK};
-use super::net::{Net, from_store, to_store};
+use super::net::{Net, from_store, kind, to_store};
 use crate::bootstrap;
 use crate::config::Config;
 use crate::error::RegionError;
@@ -231,6 +231,15 @@ impl Cluster {
             leader.and_then(applied_own).is_some()
         });
         self.leader(region).unwrap()
+    }
+
+    /// Lets a store win the first election. Unlike [`Self::lead`], this works in the lessons before the leader transfer.
+    pub(crate) fn elect_first(&mut self, store: u64) {
+        self.net.lose(move |message| {
+            from_store(message) != store && kind(message) == Some(MessageType::MsgRequestVote)
+        });
+        assert_eq!(self.wait_for_leader(FIRST), store);
+        self.net.heal();
     }
 
     /// Transfers the leadership of a region until this store has it.

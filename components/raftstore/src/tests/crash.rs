@@ -44,6 +44,7 @@ fn crash_everywhere(
         for after in 0.. {
             let mut happened = 0;
             for loss in 0..LOSSES {
+                test_support::watchdog::feed();
                 let mut cluster = begin();
                 cluster.crash_plan = Some(CrashPlan { store, loss, happened: 0 });
                 arm(&mut cluster, store, fault, after);
@@ -81,7 +82,7 @@ fn appending_and_applying_survive_a_crash_at_every_point() {
     for store in [1, 2] {
         let begin = || {
             let mut cluster = Cluster::new(3, &[1, 2, 3], short_logs());
-            cluster.lead(FIRST, 1);
+            cluster.elect_first(1);
             cluster
         };
         let crashes = crash_everywhere(store, begin, |cluster| {
@@ -150,7 +151,7 @@ fn a_snapshot_of_merged_regions_survives_a_crash_at_every_point() {
 fn installing_a_snapshot_survives_a_crash_at_every_point() {
     let begin = || {
         let mut cluster = Cluster::new(3, &[1, 2, 3], short_logs());
-        cluster.lead(FIRST, 1);
+        cluster.elect_first(1);
         cluster.put("a", "a");
         cluster.isolate(3);
         for key in ["b", "c", "d", "e", "f", "g", "h"] {

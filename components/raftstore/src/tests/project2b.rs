@@ -151,6 +151,17 @@ fn data_and_applied_index_are_written_atomically() {
     }
 }
 
+/// A write is rejected as a whole if any of its keys is outside the region.
+#[test]
+fn every_key_of_a_write_is_in_the_region() {
+    let mut fixture = Fixture::new();
+    fixture.region.end_key = "m".into();
+    fixture.register();
+    let entry = fixture.write(&[("a", "1"), ("x", "1"), ("b", "1")]);
+    assert!(matches!(fixture.apply_one(entry), Err(RegionError::KeyNotInRegion { .. })));
+    assert_eq!(fixture.kv.get(Cf::Default, b"a").unwrap(), None);
+}
+
 /// An entry that does not parse is rejected, and none of its changes is written.
 #[test]
 fn malformed_requests_are_rejected() {

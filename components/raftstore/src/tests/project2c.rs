@@ -7,9 +7,12 @@ use proto::raft_serverpb::RaftSnapshotData;
 use raft::{Ready, Storage as _, StorageError};
 
 use super::apply::Fixture;
+use super::cluster::{FIRST, short_logs};
 use super::course_storage::{entries, raft_keys, storage_with};
+use super::snapshots::left_behind;
 use crate::message::{Admin, AdminResponse, CommandResponse};
 use crate::snapshot::Offer;
+use crate::state;
 use crate::storage::PeerStorage;
 
 /// The log before the snapshot.
@@ -80,6 +83,16 @@ fn a_start_does_not_replace_the_log_again() {
     let storage = PeerStorage::recover(engines, &applying).unwrap();
     assert_eq!(storage.entries(21, 22, u64::MAX).unwrap(), ready.entries);
     assert_eq!(Some(storage.hard_state()), ready.hard_state);
+}
+
+/// The end of an install is synced before the files of the snapshot are deleted, because a start would need them again.
+#[test]
+fn a_finished_install_survives_a_power_failure() {
+    let mut cluster = left_behind(short_logs());
+    cluster.net.heal();
+    cluster.converge(FIRST);
+    cluster.at(3).crash(0);
+    assert_eq!(state::applying_states(&*cluster.at(3).kv.engine).unwrap().len(), 0);
 }
 
 /// A compaction has an effect only if its entry is applied, and not compacted yet.

@@ -27,7 +27,7 @@ use crate::{keys, state};
 /// Store 3 is cut off, and the entries that it needs are compacted everywhere.
 pub(super) fn left_behind(config: Config) -> Cluster {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
-    cluster.lead(FIRST, 1);
+    cluster.elect_first(1);
     cluster.put("a", "1");
     cluster.isolate(3);
     for key in ["b", "c", "d", "e", "f", "g", "h"] {

@@ -229,6 +229,25 @@ mod project3c {
         );
     }
 
+    /// A region stays if it is so large that its move would only reverse the imbalance.
+    #[test]
+    fn a_large_region_stays() {
+        for (size_mib, moves) in [(10, true), (80, false)] {
+            let mut fixture = Fixture::new(1);
+            fixture.set_regions(1, 9);
+            fixture.set_regions(2, 3);
+            let mut region = fixture.region(1, &[1]);
+            region.size_mib = size_mib;
+            fixture.put(region);
+            let operator = fixture.balance_region();
+            assert_eq!(
+                operator.is_some(),
+                moves,
+                "the stores differ by 60 MiB, and it has {size_mib}"
+            );
+        }
+    }
+
     /// A peer moves from the fullest store that can give one to the emptiest that can take it, if both are up and the move
     /// evens them out.
     #[test]
