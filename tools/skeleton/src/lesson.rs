@@ -76,7 +76,7 @@ pub fn from<'a>(lessons: &'a [Lesson], name: &str) -> Result<&'a [Lesson]> {
     Ok(&lessons[first..])
 }
 
-/// Returns the lessons whose names begin with one of these words. Without a word, it returns all.
+/// Returns the lessons whose names begin with one of these words.
 pub(crate) fn chosen<'a>(lessons: &'a [Lesson], words: &str) -> Result<Vec<&'a Lesson>> {
     let words = words.to_lowercase().replace(',', " ");
     let words: Vec<_> = words.split_whitespace().collect();
@@ -86,8 +86,7 @@ pub(crate) fn chosen<'a>(lessons: &'a [Lesson], words: &str) -> Result<Vec<&'a L
         let names = names(lessons).join(" ");
         return Err(format!("there is no lesson {word}. The lessons are: {names}").into());
     }
-    let is_chosen =
-        |it: &&Lesson| words.is_empty() || words.iter().any(|word| it.name.starts_with(word));
+    let is_chosen = |it: &&Lesson| words.iter().any(|word| it.name.starts_with(word));
     Ok(lessons.iter().filter(is_chosen).collect())
 }
 

@@ -31,7 +31,7 @@ fn run(arguments: &[&str]) -> Result<bool> {
         ["hint", function] => tutor()?.hint(function)?,
         ["pages"] => experiments::write_pages(Path::new("."))?,
         ["progress"] => tutor()?.progress()?,
-        ["count", lesson] => tutor()?.count(lesson)?,
+        ["report", lesson] => tutor()?.report(lesson)?,
         ["grade", class] => grade::grade(Path::new(class))?,
         ["course", directory, from, bug]
             if !directory.is_empty() && (from.is_empty() || bug.is_empty()) =>

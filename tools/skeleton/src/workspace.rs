@@ -28,7 +28,6 @@ impl Track {
 
 /// What both tracks need. A path that ends in a star stands for all files that begin like it.
 const COPIED: &[&str] = &[
-    ".gitignore",
     "Cargo.lock",
     "LICENSE",
     "docs/course/2a*",
@@ -85,6 +84,7 @@ const COPIED_FOR_FIRST: &[&str] = &[
 type Written = &'static [(&'static str, &'static [&'static str])];
 
 const WRITTEN: Written = &[
+    (".gitignore", &["gitignore"]),
     ("components/my-kv/Cargo.toml", &["my-kv.toml"]),
     ("components/my-kv/src/lib.rs", &["my-kv.txt"]),
     ("components/my-raft/Cargo.toml", &["my-raft.toml"]),

@@ -1,7 +1,7 @@
 //! Grades a directory of submissions, for `make grade`.
 //!
-//! Each submission gets a new skeleton, with only the files of the exercises from the student. Each lesson then runs there as
-//! `make progress JSON=1` would, in a process group of its own, which is killed at the time limit.
+//! Each submission gets a new skeleton, with only the files of the exercises from the student. Each lesson then runs there in a
+//! process group of its own, which is killed at the time limit.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -12,7 +12,8 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 use std::{env, thread};
 
-use super::progress::{Report, Row};
+use super::output::PAGE;
+use super::progress::Row;
 use super::seeds::new_seed;
 use super::{FIXED_SEEDS, Outcomes, number, variable};
 use crate::lesson::{self, Lesson};
@@ -22,9 +23,6 @@ use crate::{Result, read, root};
 const USAGE: &str = "the command is: make grade DIR=../class LESSONS=2aa,2ab";
 
 const COLUMNS: &str = "student,lesson,points,maximum,state,test,seed,trace,log";
-
-/// The student owns all files in these directories, because a solution of the second track may have modules.
-const OWN_DIRECTORIES: [&str; 2] = ["components/my-raft/src", "components/my-kv/src"];
 
 /// Runs a command, and kills its process group as soon as the input is closed. That also happens if the grader is killed.
 const SUPERVISE: &str =
@@ -49,15 +47,16 @@ pub fn grade(class: &Path) -> Result<()> {
     let lessons = lesson::chosen(all_lessons, &words)?;
     let class = class.canonicalize().map_err(|error| format!("{}: {error}", class.display()))?;
     let students = students_in(&class)?;
-    let grader = Grader::new(all_lessons, Track::of(lessons[0]), &class)?;
+    let grader = Grader::new(all_lessons, Track::of(lessons.first().ok_or(USAGE)?), &class)?;
     let lock = File::create(grader.home.join("lock"))?;
     lock.try_lock().map_err(|_| "another `make grade` is running in this clone")?;
 
     println!("This is no sandbox: the code of the students runs with your privileges.");
-    println!("Grading with SEED={} SEEDS={}. Building the tests ...", grader.seed, grader.seeds);
+    println!("Grading with SEED={} SEEDS={}.", grader.seed, grader.seeds);
     grader.prepare(None)?;
-    let maxima: Vec<usize> = lessons.iter().map(|it| grader.count(it)).collect::<Result<_>>()?;
-    fs::create_dir_all(&grader.results)?;
+    let maxima: Vec<usize> = lessons.iter().map(|it| grader.maximum(it)).collect::<Result<_>>()?;
+    fs::create_dir_all(&grader.results)
+        .map_err(|error| format!("{}: {error}", grader.results.display()))?;
     let path = grader.results.join("grades.csv");
     let mut table = File::create(&path)?;
     writeln!(table, "{COLUMNS}")?;
@@ -79,6 +78,11 @@ fn students_in(class: &Path) -> Result<Vec<PathBuf>> {
         let entry = entry?;
         if entry.path().is_dir() && !entry.file_name().to_string_lossy().starts_with('.') {
             students.push(entry.path());
+        } else {
+            println!(
+                "Skipping {}, because a submission is a visible directory.",
+                entry.path().display()
+            );
         }
     }
     if !students.iter().any(|student| student.join("components").is_dir()) {
@@ -122,15 +126,19 @@ impl<'a> Grader<'a> {
         let name = &lesson.name;
         let log_name = format!("{student}/{name}.txt");
         let mut log = File::create(self.results.join(&log_name))?;
-        let row = match self.prepare(Some(submission)).and_then(|()| self.run(lesson, &log)) {
-            Ok(row) => row,
-            Err(error) => {
-                writeln!(log, "{error}")?;
-                Row::new(lesson, "cannot be graded", &Outcomes::new())
-            }
-        };
+        let row =
+            match self.prepare(Some((submission, lesson))).and_then(|()| self.run(lesson, &log)) {
+                Ok(row) => row,
+                Err(error) => {
+                    writeln!(log, "{error}")?;
+                    Row::new(lesson, "cannot be graded", &Outcomes::new())
+                }
+            };
         for failure in &row.failed {
-            writeln!(log, "The output of {}:\n{}\n", failure.test, failure.output)?;
+            // The student has neither our pages nor the shrunk history, but the seed gives both again.
+            let output = failure.output.replace(" REPLAY=1", "");
+            let lines: Vec<_> = output.lines().filter(|line| !line.starts_with(PAGE)).collect();
+            writeln!(log, "The output of {}:\n{}\n", failure.test, lines.join("\n"))?;
         }
         // Tests that a student has added earn nothing.
         let points = row.tests.min(maximum).saturating_sub(row.failed.len());
@@ -161,39 +169,48 @@ impl<'a> Grader<'a> {
         ])
     }
 
-    /// Makes the workspace equal to a new skeleton with the files of a submission.
-    fn prepare(&self, submission: Option<&Path>) -> Result<()> {
+    /// Makes the workspace equal to a new skeleton with the files of a submission for a lesson.
+    fn prepare(&self, submission: Option<(&Path, &Lesson)>) -> Result<()> {
         let fresh = self.home.join("fresh");
         remove(&fresh)?;
         remove(&self.home.join("target/traces"))?;
         workspace::create(&fresh, self.track, |fresh| {
             let lessons = self.all_lessons.iter().filter(|it| self.track.has(it));
             lessons.clone().try_for_each(|lesson| lesson.cut(fresh).map(drop))?;
-            submission.map_or(Ok(()), |submission| copy_exercises(lessons, submission, fresh))
+            submission.map_or(Ok(()), |(submission, graded)| {
+                copy_exercises(lessons, graded, submission, fresh)
+            })
         })?;
         replace(&self.home.join("workspace"), &fresh)
     }
 
-    /// Returns the number of tests that a lesson has in the skeleton. This builds the libraries, outside of any time limit.
-    fn count(&self, lesson: &Lesson) -> Result<usize> {
+    /// Returns the number of tests that fail in the skeleton. This also builds the libraries, outside of any time limit.
+    fn maximum(&self, lesson: &Lesson) -> Result<usize> {
+        println!(
+            "Building the tests of lesson {}, which takes some minutes the first time ...",
+            lesson.name
+        );
         let mut command = self.in_workspace(Command::new(env::current_exe()?));
-        let output = command.args(["count", &lesson.name]).stderr(Stdio::inherit()).output()?;
-        let count = String::from_utf8(output.stdout)?.trim().parse();
-        count.map_err(|_| format!("the skeleton of lesson {} does not build", lesson.name).into())
+        let output = command.args(["report", &lesson.name]).stderr(Stdio::inherit()).output()?;
+        let row = serde_json::from_slice::<Row>(&output.stdout).ok().filter(|row| row.tests > 0);
+        Ok(row.ok_or("the skeleton cannot be tested")?.failed.len())
     }
 
-    fn run(&self, lesson: &Lesson, log: &File) -> Result<Row> {
+    fn run(&self, lesson: &Lesson, mut log: &File) -> Result<Row> {
         let report = self.home.join("report.json");
         let mut command = self.in_workspace(Command::new("sh"));
-        command.args(["-c", SUPERVISE]).arg(env::current_exe()?).arg("progress");
-        command.env("JSON", "1").env("LESSONS", &lesson.name);
+        command.args(["-c", SUPERVISE]).arg(env::current_exe()?).args(["report", &lesson.name]);
         command.stdout(File::create(&report)?).stderr(log.try_clone()?);
         if !ends_within(&mut command, self.limit)? {
+            writeln!(
+                log,
+                "The lesson has not ended in {:?}. Does the code sleep, or wait for a lock?",
+                self.limit
+            )?;
             return Ok(Row::new(lesson, "timed out", &Outcomes::new()));
         }
-        let report = serde_json::from_str::<Report>(&read(&report)?).ok();
-        let row = report.and_then(|mut report| report.lessons.pop());
-        row.ok_or_else(|| "the lesson has ended without a result".into())
+        serde_json::from_str(&read(&report)?)
+            .map_err(|_| "the lesson has ended without a result".into())
     }
 
     fn in_workspace(&self, mut command: Command) -> Command {
@@ -211,13 +228,16 @@ impl<'a> Grader<'a> {
 /// Copies the files that a student has to change. It follows no link, which could lead to the solution of somebody else.
 fn copy_exercises<'a>(
     lessons: impl Iterator<Item = &'a Lesson>,
+    graded: &Lesson,
     submission: &Path,
     fresh: &Path,
 ) -> Result<()> {
     let exercises = lessons.flat_map(|lesson| &lesson.exercises);
     let mut wanted: Vec<_> =
         exercises.filter_map(|it| Some(Path::new("components").join(it.file.as_ref()?))).collect();
-    wanted.extend(OWN_DIRECTORIES.map(PathBuf::from));
+    // A solution of the second track may have modules. An unfinished service must not break the build of earlier stages.
+    wanted.push("components/my-raft/src".into());
+    wanted.extend((graded.name == "6e").then(|| "components/my-kv/src".into()));
     let mut files = files_in(submission, Path::new("components"))?;
     files.retain(|file| wanted.iter().any(|wanted| file.starts_with(wanted)));
     if files.is_empty() {
@@ -262,9 +282,11 @@ fn ends_within(command: &mut Command, limit: Duration) -> Result<bool> {
     })
 }
 
-/// Returns a field of a CSV file.
+/// Returns a field of a CSV file. A spreadsheet must not take a name that a student has chosen for a formula.
 fn quoted(field: &str) -> String {
-    if field.contains([',', '"', '\n', '\r']) {
+    if field.starts_with(['=', '+', '-', '@']) {
+        quoted(&format!("'{field}"))
+    } else if field.contains([',', '"', '\n', '\r']) {
         format!("\"{}\"", field.replace('"', "\"\""))
     } else {
         field.to_owned()

@@ -25,7 +25,7 @@ impl Tutor {
             } else {
                 format!("there is no exercise {name}; ")
             };
-            let advice = "name a function or a lesson, as in: make hint FOR=Raft::campaign";
+            let advice = "name a function or a lesson, as in: make hint FOR=Raft::tick";
             return Err(format!("{unknown}{advice}").into());
         };
         let Exercise { function, question, helpers, recipe, .. } = exercise;

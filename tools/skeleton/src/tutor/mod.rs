@@ -1,5 +1,5 @@
 //! The commands of a student: `make project2ab`, `make hint` and `make progress`. They run in the root of a workspace.
-//! The command of a teacher, [`grade`], runs `make progress` for each submission.
+//! The command of a teacher, [`grade`], runs the same tests for each submission.
 //!
 //! `docs/course/README.md` explains the variables that they read.
 
@@ -16,7 +16,7 @@ mod progress;
 mod seeds;
 mod suite;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::str::FromStr;
@@ -71,7 +71,7 @@ impl Options {
         let only = variable("ONLY");
         let seed: u64 = number("SEED", 1)?;
         let seeds = number("SEEDS", FIXED_SEEDS)?;
-        seed.checked_add(seeds).ok_or("SEED is too large")?;
+        seed.checked_add(seeds.max(1)).ok_or("SEED is too large")?;
         let has_chosen_seeds = variable("SEED").or_else(|| variable("SEEDS")).is_some();
         let is_debugging = only.is_some() || number("TRACE", 0)? != 0;
         let search_time = if is_debugging { Duration::ZERO } else { SEARCH_TIME };
@@ -173,19 +173,6 @@ impl Tutor {
             merge(&mut outcomes, suite.run_each(&suite.tests(cluster, Backend::Real)?));
         }
         Ok(outcomes)
-    }
-
-    /// Builds the tests of a lesson, and prints how many there are.
-    pub fn count(&self, name: &str) -> Result<()> {
-        let options = &Options::from_environment()?;
-        let lesson = &lesson::from(&self.lessons, name)?[0];
-        let suite = Suite { root: &self.root, lesson: name, options };
-        let mut names = BTreeSet::new();
-        for (arguments, backend) in parts(lesson, options) {
-            names.extend(suite.tests(arguments, backend)?.iter().map(|it| it.name().to_owned()));
-        }
-        println!("{}", names.len());
-        Ok(())
     }
 
     fn script(&self, name: &str, arguments: &[&str]) -> Result<()> {

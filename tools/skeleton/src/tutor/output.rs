@@ -30,6 +30,7 @@ const NOISE: [&str; 7] = [
 const FRAMES_MAX: usize = 3;
 
 const WIDTH: usize = 120;
+const LINE_CHARS_MAX: usize = 10_000;
 const REASON_CHARS_MAX: usize = 150;
 
 /// Returns the lines that matter. `package` is the directory of the test, relative to `root`.
@@ -61,7 +62,7 @@ pub(super) fn shorten(output: &str, root: &Path, package: &Path) -> Vec<String> 
         } else if !is_over && !is_noise(line) {
             let after_name = line.strip_prefix("test ").and_then(|it| it.split_once(" ... "));
             let line = after_name.map_or(line, |(_, rest)| rest);
-            lines.extend((!line.is_empty()).then(|| line.to_owned()));
+            lines.extend((!line.is_empty()).then(|| line.chars().take(LINE_CHARS_MAX).collect()));
         }
     }
     lines
@@ -96,7 +97,8 @@ impl Backtrace {
         let is_support =
             ["tests/support", "tests/course/judge/src"].iter().any(|it| place.starts_with(it))
                 || place.contains("fixture.rs");
-        if is_support || place == self.last_place {
+        // The C library also has relative paths.
+        if is_support || !place.contains(".rs:") || place == self.last_place {
             return None;
         }
         let shown = &mut self.shown[usize::from(place.contains("tests/"))];

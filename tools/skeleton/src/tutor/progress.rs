@@ -10,14 +10,15 @@ use crate::Result;
 use crate::lesson::{self, Lesson};
 
 const PASSES: &str = "passes";
+const FAILS: &str = "fails";
 
 /// The output of `make progress JSON=1`.
-#[derive(Deserialize, Serialize)]
-pub(super) struct Report {
+#[derive(Serialize)]
+struct Report {
     seed: u64,
     seeds: u64,
     next: Option<String>,
-    pub(super) lessons: Vec<Row>,
+    lessons: Vec<Row>,
 }
 
 /// The state of one lesson.
@@ -46,17 +47,11 @@ pub(super) struct Failure {
 impl Tutor {
     /// Prints the state of each lesson, as a table or as JSON.
     pub fn progress(&self) -> Result<()> {
-        let options = Options::from_environment()?;
-        let search_time = options.search_time.and(Some(Duration::ZERO));
-        let options =
-            Options { only: None, search_time, is_real: false, is_quiet: true, ..options };
-        if options.seeds == 0 {
-            return Err("SEEDS must be at least 1".into());
-        }
+        let options = quiet_options()?;
         let is_json = variable("JSON").is_some();
         let mut next = None;
         let mut rows = Vec::new();
-        for lesson in lesson::chosen(&self.lessons, &variable("LESSONS").unwrap_or_default())? {
+        for lesson in &self.lessons {
             if !is_json {
                 print!("{:5}{:34}", lesson.name, lesson.title);
                 stdout().flush()?;
@@ -88,26 +83,51 @@ impl Tutor {
     fn row(&self, lesson: &Lesson, options: &Options, do_earlier_pass: bool) -> Row {
         let open = self.unwritten(lesson).len();
         let hints = self.hints_revealed(lesson);
-        let row = |state, outcomes| Row { open, hints, ..Row::new(lesson, state, &outcomes) };
         let is_begun = if lesson.exercises.is_empty() {
             do_earlier_pass
         } else {
             open < lesson.exercises.len()
         };
-        if !is_begun {
-            return row("not begun", Outcomes::new());
+        let mut row = if is_begun {
+            self.tested(lesson, options)
+        } else {
+            Row::new(lesson, "not begun", &Outcomes::new())
+        };
+        if open > 0 && row.state == PASSES {
+            FAILS.clone_into(&mut row.state);
         }
+        Row { open, hints, ..row }
+    }
+
+    /// Prints the row of a lesson for the grader. Only the tests count, and not a marker that is left in a comment.
+    pub fn report(&self, name: &str) -> Result<()> {
+        let row = self.tested(&lesson::from(&self.lessons, name)?[0], &quiet_options()?);
+        println!("{}", serde_json::to_string(&row)?);
+        Ok(())
+    }
+
+    fn tested(&self, lesson: &Lesson, options: &Options) -> Row {
         match self.run(lesson, options) {
             Ok(outcomes) => {
-                let passes = open == 0 && !outcomes.is_empty() && all_pass(&outcomes);
-                row(if passes { PASSES } else { "fails" }, outcomes)
+                Row::new(lesson, if all_pass(&outcomes) { PASSES } else { FAILS }, &outcomes)
             }
             Err(error) => {
                 eprintln!("{error}");
-                row("does not build", Outcomes::new())
+                Row::new(lesson, "does not build", &Outcomes::new())
             }
         }
     }
+}
+
+/// Returns the options for all tests, without new seeds and real disks.
+fn quiet_options() -> Result<Options> {
+    let options = Options::from_environment()?;
+    let search_time = options.search_time.and(Some(Duration::ZERO));
+    let options = Options { only: None, search_time, is_real: false, is_quiet: true, ..options };
+    if options.seeds == 0 {
+        return Err("SEEDS must be at least 1".into());
+    }
+    Ok(options)
 }
 
 impl Row {

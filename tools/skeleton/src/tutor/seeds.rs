@@ -18,7 +18,7 @@ pub(super) fn new_seed() -> u64 {
 }
 
 fn repeat(test: &Test, seed: u64) -> Run<'_> {
-    Run { test, seeds: seed..seed + 1, is_repeat: true }
+    Run { test, seeds: seed..seed.saturating_add(1), is_repeat: true }
 }
 
 impl Suite<'_> {

@@ -123,8 +123,16 @@ impl Suite<'_> {
         let (targets, filters) = arguments.split_once(" -- ").unwrap_or((arguments, ""));
         let mut tests = Vec::new();
         for binary in self.build(targets, backend)? {
-            let paths = self.list(&binary, filters)?.into_iter();
+            let paths = Self::list(&binary, filters)?.into_iter();
             tests.extend(paths.map(|path| Test { binary: binary.clone(), path, backend }));
+        }
+        // A test that has been renamed must not silently leave its lesson.
+        let is_unused = |filter: &&str| !tests.iter().any(|test| test.path.contains(filter));
+        if let Some(filter) = filters.split_whitespace().find(is_unused) {
+            return Err(format!("lesson {} has no test {filter}", self.lesson).into());
+        }
+        if let Some(only) = &self.options.only {
+            tests.retain(|test| test.path.ends_with(&format!("::{only}")));
         }
         Ok(tests)
     }
@@ -145,8 +153,10 @@ impl Suite<'_> {
         let Output { status, stdout, stderr } = cargo.output()?;
         if !status.success() {
             let messages = String::from_utf8_lossy(&stderr);
-            let first = messages.lines().find(|line| line.starts_with("error"));
-            return Err(first.unwrap_or("the tests do not compile").into());
+            let errors = messages.lines().skip_while(|line| !line.starts_with("error"));
+            let lines: Vec<_> =
+                ["the tests do not compile"].into_iter().chain(errors.take(20)).collect();
+            return Err(lines.join("\n").into());
         }
         let messages = String::from_utf8(stdout)?;
         let binaries =
@@ -154,18 +164,18 @@ impl Suite<'_> {
         Ok(binaries.filter(|binary| binary.profile.test).collect())
     }
 
-    fn list(&self, binary: &Binary, filters: &str) -> Result<Vec<String>> {
+    fn list(binary: &Binary, filters: &str) -> Result<Vec<String>> {
         let mut list = Command::new(&binary.executable);
         list.args(["--list", "--format", "terse"]).args(filters.split_whitespace());
         let listed = String::from_utf8(list.output()?.stdout)?;
-        let suffix = self.options.only.as_ref().map(|only| format!("::{only}")).unwrap_or_default();
         let tests = listed.lines().filter_map(|line| line.strip_suffix(": test"));
-        Ok(tests.filter(|test| test.ends_with(&suffix)).map(str::to_owned).collect())
+        Ok(tests.map(str::to_owned).collect())
     }
 
     /// Runs each test with the seeds of the options.
     pub(super) fn run_each<'t>(&self, tests: &'t [Test]) -> Vec<(&'t Test, Outcome)> {
-        let seeds = self.options.seed..self.options.seed + self.options.seeds;
+        // `SEEDS=0` leaves out the clusters. Any other test would pass without doing anything.
+        let seeds = self.options.seed..self.options.seed + self.options.seeds.max(1);
         self.run_all(|number| {
             Some(Run { test: tests.get(number)?, seeds: seeds.clone(), is_repeat: false })
         })
