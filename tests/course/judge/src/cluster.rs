@@ -20,8 +20,8 @@ const TICK: u64 = 10;
 /// How many ticks a majority may take to elect a leader, and a follower to catch up.
 const TICKS_MAX: u64 = 20 * ELECTION_TICKS as u64;
 
-/// With more messages in flight, the nodes respond to each other without end.
-const IN_FLIGHT_MAX: usize = 20_000;
+/// With more messages during one wait, the nodes respond to each other without end.
+const MESSAGES_MAX: usize = 30_000;
 
 /// The number of old messages that [`Cluster::redeliver`] chooses.
 const REDELIVERIES_MAX: usize = 40;
@@ -277,11 +277,6 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         if phase == 0 {
             test_support::watchdog::feed();
             self.group.setup.clients().for_each(|id| self.play(Event::Tick(id)));
-            let in_flight: usize = self.in_flight.values().map(VecDeque::len).sum();
-            assert!(
-                in_flight < IN_FLIGHT_MAX,
-                "A group sends a few messages per tick and per command, but {in_flight} are in flight."
-            );
         }
         for id in self.group.setup.nodes() {
             if phase == if self.is_in_lockstep { 0 } else { id } {
@@ -292,13 +287,19 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
 
     /// Lets this number of ticks pass.
     pub fn run_for(&mut self, ticks: u64) {
-        (0..ticks * TICK).for_each(|_| self.advance());
+        self.wait(ticks, |_| None::<()>);
     }
 
     /// Lets time pass until `look` returns a value, at most for this number of ticks.
     pub fn wait<T>(&mut self, ticks: u64, look: impl Fn(&Self) -> Option<T>) -> Option<T> {
+        let (since, before) = (self.now, self.sent());
         (0..ticks * TICK).find_map(|_| {
             self.advance();
+            if self.sent() - before > MESSAGES_MAX {
+                self.record_stall(since, &[]);
+                let ticks = (self.now - since) / TICK;
+                panic!("A group sends a few messages per tick and per command, but this one has sent {MESSAGES_MAX} in {ticks} ticks.");
+            }
             look(self)
         })
     }

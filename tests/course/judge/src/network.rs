@@ -1,5 +1,8 @@
 //! All messages of a run. Each can be delivered at any later time, and any number of times.
 
+/// How far [`Network::latest`] searches. Without a limit, the time to shrink a storm of messages would be quadratic.
+const RECENT: usize = 256;
+
 /// Identifies a message by what has caused it, so that the address stays valid in a run with fewer events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
@@ -47,9 +50,9 @@ impl<M> Network<M> {
         self.position(address).map(|position| &mut self.0[position])
     }
 
-    /// Returns the latest message of a link that has not been delivered.
+    /// Returns the latest message of a link that has not been delivered, if it is recent.
     pub(crate) fn latest(&self, from: u64, to: u64) -> Option<Address> {
-        let pending = self.0.iter().rev().filter(|envelope| !envelope.is_delivered);
+        let pending = self.0.iter().rev().take(RECENT).filter(|envelope| !envelope.is_delivered);
         pending.map(|envelope| envelope.address).find(|it| it.from == from && it.to == to)
     }
 

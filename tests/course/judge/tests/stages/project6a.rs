@@ -160,6 +160,53 @@ fn a_response_deposes_the_leader() {
     });
 }
 
+/// A candidate that learns of a later term becomes a follower, because its votes are for the earlier one.
+#[test]
+fn a_later_term_ends_a_campaign() {
+    JUDGE.run(5, |cluster| {
+        cluster.isolate(&[1, 2]);
+        cluster.time_out(1);
+        let term = cluster.status(1).term;
+        cluster.tick(2, 10 * ELECTION_TICKS);
+        cluster.run_for(2);
+        let status = cluster.status(1);
+        // With pre-votes, no term has changed.
+        assert!(
+            status.term == term || status.role == Role::Follower,
+            "Node 1 has campaigned in term {term}, but it is still a candidate in term {}.",
+            status.term
+        );
+    });
+}
+
+/// A request of an earlier term gets no vote, so that the vote is left for a candidate of the current term.
+#[test]
+fn an_old_request_takes_no_vote() {
+    JUDGE.run(5, |cluster| {
+        cluster.delay(1, 3);
+        cluster.delay(2, 3);
+        cluster.isolate(&[1, 3]);
+        cluster.time_out(1);
+        cluster.run_for(1);
+        cluster.isolate(&[2, 3, 4]);
+        cluster.time_out(2);
+        cluster.time_out(2);
+        cluster.run_for(1);
+        // Node 3 learns of the second term from a rejection, so it has not voted in it.
+        cluster.time_out(3);
+        cluster.run_for(2);
+        cluster.release(1, 3);
+        cluster.release(2, 3);
+        cluster.run_for(2);
+        let status = cluster.status(2);
+        // With pre-votes, there is no second term.
+        assert!(
+            status.term != 2 || status.role == Role::Leader,
+            "The nodes 3 and 4 are free to vote for node 2 in term 2, but it does not lead."
+        );
+    });
+}
+
 /// A heartbeat of an earlier term does not restart the timer, or a deposed leader could prevent all elections.
 #[test]
 fn an_old_leader_prevents_no_election() {

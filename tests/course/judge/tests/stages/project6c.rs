@@ -1,6 +1,6 @@
 //! Stage 6C: persistence.
 
-use judge::Stage;
+use judge::{Role, Stage};
 
 use crate::Judge;
 
@@ -9,14 +9,16 @@ const JUDGE: Judge = Judge::new(Stage::Persistence);
 /// Committed commands survive a power failure of all nodes, and each state machine gets them again.
 #[test]
 fn all_nodes_restart() {
-    JUDGE.run(3, |cluster| {
-        for _ in 0..5 {
+    for size in [1, 3] {
+        JUDGE.run(size, |cluster| {
+            for _ in 0..5 {
+                cluster.commit_on(&cluster.ids());
+                cluster.ids().into_iter().for_each(|id| cluster.crash(id));
+                cluster.repair();
+            }
             cluster.commit_on(&cluster.ids());
-            cluster.ids().into_iter().for_each(|id| cluster.crash(id));
-            cluster.repair();
-        }
-        cluster.commit_on(&cluster.ids());
-    });
+        });
+    }
 }
 
 /// A follower saves an entry before it acknowledges it, because the leader may be the only other node that has it.
@@ -96,6 +98,24 @@ fn a_vote_in_a_known_term_is_saved() {
             cluster.release(id, first);
             cluster.release(id, second);
         }
+    });
+}
+
+/// A candidate has voted for itself, and a restart does not free this vote.
+#[test]
+fn the_own_vote_is_saved() {
+    JUDGE.run(2, |cluster| {
+        cluster.time_out(1);
+        cluster.time_out(2);
+        let term = cluster.status(1).term;
+        cluster.crash(1);
+        cluster.start(1);
+        cluster.run_for(3);
+        let status = cluster.status(2);
+        assert!(
+            status.term != term || status.role != Role::Leader,
+            "Node 1 has voted for itself in term {term}, but after its restart node 2 wins this term."
+        );
     });
 }
 

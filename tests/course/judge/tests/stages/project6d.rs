@@ -46,17 +46,19 @@ fn a_follower_gets_a_snapshot() {
 /// After a restart, a node gives its state machine the saved snapshot, and then the entries after it.
 #[test]
 fn nodes_restart_from_snapshots() {
-    JUDGE.run(3, |cluster| {
-        cluster.compacts_every = Some(10);
-        for commands in [10, 15, 1] {
-            for _ in 0..commands {
-                cluster.commit_on(&cluster.ids());
+    for size in [1, 3] {
+        JUDGE.run(size, |cluster| {
+            cluster.compacts_every = Some(10);
+            for commands in [10, 15, 1] {
+                for _ in 0..commands {
+                    cluster.commit_on(&cluster.ids());
+                }
+                cluster.ids().into_iter().for_each(|id| cluster.crash(id));
+                cluster.repair();
             }
-            cluster.ids().into_iter().for_each(|id| cluster.crash(id));
-            cluster.repair();
-        }
-        cluster.commit_on(&cluster.ids());
-    });
+            cluster.commit_on(&cluster.ids());
+        });
+    }
 }
 
 /// A follower keeps the entries after a snapshot if its log matches, because the leader may count them for a commit.
