@@ -1,6 +1,6 @@
 //! Stage 6D: snapshots.
 
-use judge::Stage;
+use judge::{Role, Stage};
 
 use crate::project6b::catch_up_with_a_stale_tail;
 use crate::{Cluster, Judge};
@@ -40,6 +40,25 @@ fn a_follower_gets_a_snapshot() {
             cluster.heal();
             cluster.commit_on(&cluster.ids());
         }
+    });
+}
+
+/// A snapshot restarts the election timer, like every message of the leader, because a follower may get nothing else.
+#[test]
+fn a_snapshot_counts_as_a_heartbeat() {
+    JUDGE.run(3, |cluster| {
+        cluster.compacts_every = Some(1);
+        let leader = cluster.leader_of(&cluster.ids());
+        let absent = cluster.except(&[leader])[0];
+        cluster.crash(absent);
+        for _ in 0..3 {
+            cluster.commit_on(&cluster.except(&[absent]));
+        }
+        cluster.delay(absent, leader);
+        cluster.start(absent);
+        let campaign =
+            cluster.wait(50, |it| (it.status(absent).role != Role::Follower).then_some(()));
+        assert!(campaign.is_none(), "Node {absent} can hear its leader, but it campaigns.");
     });
 }
 
