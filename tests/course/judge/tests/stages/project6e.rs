@@ -36,6 +36,17 @@ fn a_client_leaves_a_silent_node() {
     });
 }
 
+/// A client neither gives up nor waits ever longer, so its operation returns soon after a long outage.
+#[test]
+fn a_client_outlasts_an_outage() {
+    JUDGE.run(3, |cluster| {
+        cluster.ids().into_iter().for_each(|id| cluster.crash(id));
+        cluster.begin_random();
+        cluster.run_for(3000);
+        cluster.recover();
+    });
+}
+
 /// A retry of an operation that has taken effect changes nothing, and returns the result of the first attempt.
 #[test]
 fn a_retry_takes_no_effect() {
