@@ -223,7 +223,7 @@ impl<S: Storage> Raft<S> {
     /// The only voter of a group wins it immediately.
     ///
     /// If pre-votes are configured, a campaign for the reason `Timeout` is only a pre-vote: the node keeps its
-    /// term, and its requests carry the next one.
+    /// term, and its requests carry the next one. The requests of a real election carry `force`.
     fn campaign(&mut self, reason: CampaignReason) -> Result<()> {
         let forced = reason == CampaignReason::Transfer;
         if self.core.config.check_quorum && !forced {

@@ -219,6 +219,7 @@ impl Storage for FaultyStorage {
     }
 }
 
+/// A snapshot that is still being built is no error: the follower waits until its next heartbeat response.
 #[test]
 fn pending_snapshot_is_retried_at_each_heartbeat_response() {
     let mut inner = storage_with(&[1, 1, 1]);
@@ -228,7 +229,7 @@ fn pending_snapshot_is_retried_at_each_heartbeat_response() {
     raft.become_candidate();
     raft.become_leader();
     raft.take_messages();
-    for n in 1..=3 {
+    for _ in 0..3 {
         let rejection = Body::AppendReject { base_index: 3, hint: Position::default() };
         raft.step(message(2, 1, 1, rejection)).unwrap();
         raft.step(message(
@@ -239,10 +240,12 @@ fn pending_snapshot_is_retried_at_each_heartbeat_response() {
         ))
         .unwrap();
         assert!(raft.take_messages().is_empty());
-        assert_eq!(util_core::mark::hits("snapshot not ready"), n);
+        let Role::Leader(leader) = &raft.role else { unreachable!() };
+        assert_eq!(leader.progress[1].state, ProgressState::Probe { is_waiting: true });
     }
 }
 
+/// A failure of the storage is passed on, because it does not show that the logs differ.
 #[test]
 fn a_failed_disk_is_reported_to_the_driver() {
     let inner = storage_with(&[1, 1, 1]);

@@ -4,6 +4,7 @@
 //! tests with `project2aa` in their path. Like the Go tests, they use the private
 //! state of a node. This module has their helper functions.
 
+mod clauses;
 mod cluster;
 mod experiments;
 mod group;
