@@ -12,7 +12,7 @@ use super::write::{Write, WriteKind};
 use crate::backend::Reader;
 use crate::error::{Error, Result};
 
-/// Reads keys in a snapshot, one after the other.
+/// Reads keys in a snapshot, one after the other. A record that cannot be parsed is an error.
 ///
 /// It finds the records of a key with a cursor that ends after them, and keeps this cursor for
 /// further reads of the same key. The cursor seeks to the requested version, so newer versions cost
@@ -72,7 +72,7 @@ impl<'a> MvccReader<'a> {
         record.map_or(Ok(Vec::new()), |record| Lock::parse_secondaries(&record))
     }
 
-    /// Returns the value at `version`, regardless of locks.
+    /// Returns the value at `version`, regardless of locks. A put without its value is the error `value_is_missing`.
     pub fn value(&mut self, user_key: &[u8], version: Timestamp) -> Result<Option<Bytes>> {
         let visible = self.walk(user_key, version, |write, _| match write.kind {
             WriteKind::Put => ControlFlow::Break(Some(write.start_ts)),

@@ -29,7 +29,7 @@ impl Stored<'_> {
         &self.0.limits
     }
 
-    /// Returns the value of a key. The value may be empty.
+    /// Returns the value of a key, which must be in the region. The value may be empty.
     pub(super) async fn get(
         &self,
         context: &Context,
@@ -138,6 +138,7 @@ impl Stored<'_> {
 
     /// Returns the first `limit` keys that are greater than or equal to `start`. It returns fewer
     /// only at the end of the region.
+    /// The key `start` must be in the region.
     pub(super) async fn scan(
         &self,
         context: RequestContext<'_>,

@@ -378,6 +378,7 @@ fn live_lock_never_reports_zero_ttl() {
     assert!(matches!(status, TxnStatus::Alive(lock) if lock.ttl() == 1));
 }
 
+/// A commit uses `own_record`, which fails if garbage collection may have deleted the record.
 #[test]
 fn commit_without_lock_or_record_is_rejected_below_safe_point() {
     let builder = Builder::new();

@@ -8,6 +8,7 @@
 mod async_commit;
 mod atomic;
 mod budget;
+mod clauses;
 mod clocked;
 mod contract;
 mod delete_range;

@@ -83,7 +83,7 @@ impl Wrapper for RegionStorage {
 }
 
 /// Returns the regions before and after the boundary.
-fn regions() -> (Kv, Kv) {
+pub(super) fn regions() -> (Kv, Kv) {
     let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
     let boundary = Bytes::from(encode_user_key(BOUNDARY));
     let kv = |id, start_key: &Bytes, end_key: &Bytes| {

@@ -122,6 +122,8 @@ impl Command for CheckStatus {
 impl ReadPhase for CheckStatus {
     type Output = Outcome<TxnStatus>;
 
+    /// Returns the status from the transaction's own lock or record. The encoded primary key must be in the region.
+    /// If it has neither, `status_without_record` decides, and only `NeverSeen` and `Expired` leave a rollback record.
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<TxnStatus>> {
         let key = &self.primary;
         view.reader.check(&encode_user_key(key))?;
@@ -148,6 +150,7 @@ impl ReadPhase for CheckStatus {
 
 impl CheckStatus {
     /// Returns the status of a transaction that still has its lock, and rolls it back if the lock has expired.
+    /// `may_roll_back` decides that. A lock that names another primary key is the error `not_primary`.
     fn check_lock(&self, mut txn: MvccTxn<'_>, lock: Lock) -> Result<Outcome<TxnStatus>> {
         if lock.primary != self.primary {
             // If another key were rolled back although the primary key is committed, the

@@ -95,6 +95,7 @@ impl Commit {
 
     /// Checks whether the transaction has already committed a key on which it has no lock.
     /// `holder_ts` is the start timestamp of another transaction that has locked the key.
+    /// `own_record` finds the transaction's record.
     fn check_committed(
         &self,
         view: &View<'_>,
@@ -146,6 +147,7 @@ pub(super) fn check_timestamps(start_ts: Timestamp, commit_ts: Timestamp) -> Res
 }
 
 /// Replaces the transaction's own lock on a key by a commit record.
+/// The record may replace a rollback at `commit_ts`, but another commit there is an [`Abort::TimestampTaken`].
 pub(super) fn commit_lock(
     txn: &mut MvccTxn<'_>,
     key: &Bytes,

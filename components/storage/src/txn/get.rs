@@ -38,6 +38,8 @@ impl ReadPhase for Get {
     /// The value, which may be empty.
     type Output = Option<Bytes>;
 
+    /// Reads the value. The encoded key must be in the region. If a lock blocks the read, `on_lock` decides the
+    /// result, unless `may_bypass_lock` allows the read to ignore the lock.
     async fn execute(&self, view: &View<'_>) -> Result<Option<Bytes>> {
         view.reader.check(&encode_user_key(&self.key))?;
         let mut reader = MvccReader::new(view.reader);

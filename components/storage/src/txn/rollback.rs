@@ -111,6 +111,7 @@ pub(super) fn rollback_lock(txn: &mut MvccTxn<'_>, key: &Bytes, lock: &Lock) -> 
 }
 
 /// Writes a record that prevents a later prewrite of the transaction.
+/// If the key already has a record at the start timestamp, that record stays.
 pub(super) fn put_rollback(txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<()> {
     let start_ts = txn.start_ts();
     // Another transaction may have committed at this timestamp. Its record must stay, and stops the prewrite as well.
