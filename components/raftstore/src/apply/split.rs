@@ -24,7 +24,7 @@ impl Applier {
     /// Applies a split that was proposed in `epoch`, and reports it by an effect. An invalid split is
     /// `Executed::Rejected`, also one without a peer on this store: an `Err` stops the store.
     ///
-    /// The right part begins with the initial apply state. If `kv` shows that its peer was removed, its data is
+    /// The right part begins with `right_apply_state`. If `kv` shows that its peer was removed, its data is
     /// cleared instead.
     pub(super) fn split(
         &mut self,

@@ -167,7 +167,7 @@ impl Applier {
     }
 
     /// Adds all changes of a write to the batch, or none of them. The write is rejected if it does not parse, if it is
-    /// for another version of the region, or if a key is outside the region.
+    /// for another version of the region, or if a key is too long or outside the region.
     pub(super) fn write(
         &mut self,
         data: &Bytes,

@@ -37,7 +37,8 @@ impl Peer {
     }
 
     /// Rejects a command for another peer (`NotFound`), or if this peer does not lead (`NotLeader`), or if the
-    /// command was computed in another term (`Busy`). A peer id or a term of zero matches any.
+    /// command was computed in another term (`Busy`), in this order. A missing peer, a peer id of zero and a term of
+    /// zero match any.
     fn admit_leader(&self, header: &Header) -> Result<(), RegionError> {
         let region = self.region().id;
         if header.peer.is_some_and(|peer| peer.id != 0 && peer.id != self.own.id) {

@@ -27,7 +27,7 @@ impl Proposals {
     }
 
     /// Returns the clients that wait for these entries. If another leader has replaced an entry, its clients
-    /// learn that the outcome is unknown.
+    /// learn that the outcome is unknown. So do all clients that still wait from a term before that of the last entry.
     pub(crate) fn take_through(&mut self, entries: &[proto::eraftpb::Entry]) -> Vec<Proposal> {
         let mut taken = Vec::new();
         let Some((last, term)) = entries.last().map(|entry| (entry.index, entry.term)) else {

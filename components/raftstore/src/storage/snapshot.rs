@@ -45,7 +45,7 @@ pub(crate) struct SnapshotRequest {
 
 impl SnapshotRequest {
     /// Returns the built snapshot if it contains the entry `at_least`. Otherwise drops it and requests a new one, also
-    /// during a build, whose result may be too old as well.
+    /// during a build, whose result may be too old as well. Returning the snapshot resets `idle_ticks`.
     pub(super) fn ask(&mut self, at_least: u64) -> Result<Snapshot, StorageError> {
         match &self.built {
             Some((snapshot, _)) if snapshot.index() >= at_least => {
@@ -121,7 +121,8 @@ impl PeerStorage {
 
     /// Returns the applying state of step 2 for the snapshot of `ready`: the snapshot, its region, and the raft
     /// state of a log that ends with it and is committed up to there. The range to clear is left out, because it
-    /// may still change while earlier entries are being applied.
+    /// may still change while earlier entries are being applied. The term and the vote are those of `ready`, or the
+    /// saved ones if it has no hard state.
     pub(crate) fn applying_state(&self, ready: &Ready) -> ApplyingState {
         let snapshot = ready.snapshot.clone().unwrap_or_default();
         let hard_state = ready.hard_state.unwrap_or_else(|| self.hard_state());

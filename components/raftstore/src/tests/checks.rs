@@ -225,6 +225,7 @@ fn a_full_inbox_rejects_commands_as_busy_and_drops_messages() {
     assert_eq!(done, 16, "the others are done");
 }
 
+/// If Raft does not accept a proposal, its client learns the reason.
 #[test]
 fn uncommitted_size_limit_returns_busy() {
     let config = Config {
@@ -234,7 +235,7 @@ fn uncommitted_size_limit_returns_busy() {
         ..quiet()
     };
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
-    cluster.lead(FIRST, 1);
+    cluster.elect_first(1);
     cluster.isolate(1);
     let header = cluster.header(1, FIRST);
     let large = put("a", &"v".repeat(600));

@@ -11,7 +11,7 @@ use super::net::to_store;
 use crate::worker::hibernate::WAKE_MAX;
 use crate::{Admin, Command, Config, LocalRead};
 
-fn hibernating() -> Config {
+pub(super) fn hibernating() -> Config {
     Config { hibernate_after: Period::millis(500), ..quiet() }
 }
 
@@ -27,7 +27,7 @@ fn wait_for_hibernation(cluster: &mut Cluster, stores: &[u64]) {
 }
 
 /// Returns three stores with a region that has hibernated for a while. Store 1 leads it.
-fn hibernated(config: Config) -> Cluster {
+pub(super) fn hibernated(config: Config) -> Cluster {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");

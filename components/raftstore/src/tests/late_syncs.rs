@@ -128,6 +128,11 @@ fn an_install_waits_until_the_log_is_replaced() {
 
 #[test]
 fn a_split_keeps_a_vote_that_is_not_on_disk_yet() {
+    split_during_the_write_of_a_vote();
+    assert_eq!(mark::hits("a split replaces a peer whose vote is not on disk"), 1);
+}
+
+pub(super) fn split_during_the_write_of_a_vote() {
     let mut cluster = led_by_first(quiet());
     let right = RegionId::new(2);
     let own = Peer { id: 23, store_id: 3 };
@@ -153,11 +158,15 @@ fn a_split_keeps_a_vote_that_is_not_on_disk_yet() {
     assert_eq!(stage_of(&cluster, 3, right), "active");
     let status = cluster.status(3, right).unwrap();
     assert_eq!((status.term, status.vote), (50, Some(22)));
-    assert_eq!(mark::hits("a split replaces a peer whose vote is not on disk"), 1);
 }
 
 #[test]
 fn a_new_peer_does_not_find_the_log_of_a_removed_one() {
+    add_during_the_deletion_of_a_log();
+    assert!(mark::hits("a new peer waits until the log of the old one is deleted") > 0);
+}
+
+pub(super) fn add_during_the_deletion_of_a_log() {
     let mut cluster = led_by_first(quiet());
     cluster.at(3).is_apply_paused = true;
     cluster.change(FIRST, RemoveNode, peer(3));
@@ -165,7 +174,7 @@ fn a_new_peer_does_not_find_the_log_of_a_removed_one() {
     cluster.at(3).is_apply_paused = false;
     cluster.change(FIRST, AddNode, Peer { id: 33, store_id: 3 });
     cluster.tick(8);
-    assert!(mark::hits("a new peer waits until the log of the old one is deleted") > 0);
+    assert_eq!(stage_of(&cluster, 3, FIRST), "no peer");
     cluster.at(3).is_log_stalled = false;
     cluster.converge(FIRST);
 }

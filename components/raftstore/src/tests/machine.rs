@@ -12,8 +12,10 @@ use slog::Logger;
 use util::Rng;
 use util::clock::{Clock, ManualClock};
 
+use super::cluster::{FIRST, peer};
 use super::net::Net;
 use crate::config::Config;
+use crate::context::Outgoing;
 use crate::node::Setup;
 use crate::peer::Peer as PeerOf;
 use crate::peer::stage::Stage;
@@ -171,6 +173,23 @@ impl Machine {
         let storage = PeerStorage::load(process.raft.context.engines.clone(), known).unwrap();
         let peer = PeerOf::new(&process.raft.context, own, storage, Stage::Uninitialized, false);
         process.raft.insert(peer.unwrap());
+    }
+
+    /// Passes messages of peer 2, in term 9, directly to the peer of the first region, and returns that peer. The
+    /// effects stay in `out`, where a test can inspect them.
+    pub(crate) fn handle(
+        &mut self,
+        bodies: impl IntoIterator<Item = raft::Body>,
+        out: &mut Outgoing,
+    ) -> &mut PeerOf {
+        let worker = &mut self.process.as_mut().expect("the store runs").raft;
+        let own = worker.peers.get_mut(FIRST).expect("the store has a peer");
+        own.cache_peer(peer(2));
+        for body in bodies {
+            own.node.step(raft::Message { from: 2, to: own.own().id, term: 9, body }).unwrap();
+        }
+        while own.handle_ready(&worker.context, out).unwrap() {}
+        own
     }
 
     /// Runs each part of the store once. Returns `false` if none had anything to do.

@@ -1,10 +1,10 @@
 //! The single functions of lesson 2B. The clusters in `tests/course` do not reach all their cases.
 
-use engine::{Cf, Engine as _};
+use engine::{Cf, Durability, Engine as _, MAX_KEY_BYTES, WriteBatch};
 use prost::Message as _;
-use proto::eraftpb::{Entry, EntryType};
+use proto::eraftpb::{Entry, EntryType, HardState};
 use proto::metapb::Peer;
-use raft::{Storage as _, StorageError};
+use raft::{Body, Position, Ready, Storage as _, StorageError};
 use test_support::steps::check;
 use util::Rng;
 use util::reply::Reply;
@@ -13,6 +13,8 @@ use super::apply::{Fixture, REGION, write_of};
 use super::checks::rejected;
 use super::cluster::{Cluster, FIRST, peer, put, quiet};
 use super::course_storage::{appended, entries, raft_keys, storage_with};
+use crate::apply::encode_read;
+use crate::context::Outgoing;
 use crate::error::RegionError;
 use crate::message::{Header, Proposal};
 use crate::peer::proposals::Proposals;
@@ -101,12 +103,14 @@ fn a_proposal_gets_only_its_own_entry() {
     assert_eq!(complete(&proposed, &[]), (vec![], 3));
     assert_eq!(complete(&proposed, &[(6, 2), (7, 2), (8, 2), (9, 2)]), (vec![7, 9], 1));
     assert_eq!(complete(&proposed, &[(7, 2), (8, 2), (9, 3), (10, 3)]), (vec![7], 0));
+    assert_eq!(complete(&[(7, 2), (8, 3)], &[(7, 3), (8, 3)]), (vec![8], 0));
 }
 
 /// Once an entry of a later term is committed, no proposal of an earlier term waits, whatever its index.
 #[test]
 fn a_later_term_ends_all_earlier_proposals() {
     assert_eq!(complete(&[(7, 2), (8, 2), (9, 4)], &[(6, 3)]), (vec![], 1));
+    assert_eq!(complete(&[(7, 2), (9, 2)], &[(7, 2), (8, 3)]), (vec![7], 0));
 }
 
 /// Only the leader admits a command, and only if the header names its peer and its term, or zero for either.
@@ -120,14 +124,19 @@ fn the_header_must_match_the_leader() {
     let with_id = |id| Header { peer: Some(Peer { id, store_id: leader }), ..good };
     let to_follower = cluster.header(follower, FIRST);
     let mut ask = |store, header| cluster.ask(store, header, put("a", "1"));
-    for header in [good, with_id(0), Header { term, ..good }] {
+    for header in [good, with_id(0), Header { peer: None, ..good }, Header { term, ..good }] {
         assert!(ask(leader, header).unwrap().is_ok(), "{header:?} is rejected");
     }
     let error = rejected(ask(leader, with_id(9)));
     assert!(matches!(error, RegionError::NotFound { .. }), "for another peer: {error}");
-    let error = rejected(ask(leader, Header { term: term - 1, ..good }));
-    assert!(matches!(error, RegionError::Busy(_)), "for another term: {error}");
-    let error = rejected(ask(follower, to_follower));
+    for term in [term - 1, term + 1] {
+        let error = rejected(ask(leader, Header { term, ..good }));
+        assert!(matches!(error, RegionError::Busy(_)), "for another term: {error}");
+    }
+    let stranger = Some(Peer { id: 9, store_id: follower });
+    let error = rejected(ask(follower, Header { peer: stranger, ..good }));
+    assert!(matches!(error, RegionError::NotFound { .. }), "the peer is checked first: {error}");
+    let error = rejected(ask(follower, Header { term: term - 1, ..to_follower }));
     let named = if let RegionError::NotLeader { leader, .. } = &error { *leader } else { None };
     assert_eq!(named, Some(peer(leader)), "a follower names its leader: {error}");
 }
@@ -180,6 +189,7 @@ fn malformed_requests_are_rejected() {
         ("a good change, and half of one", [whole.clone(), whole[2..4].to_vec()].concat()),
         ("an administration command without content", vec![0x02]),
         ("a read of half a key", vec![0x03, 1, 6, b'k']),
+        ("a read without a version", vec![0x03]),
         ("a version without an end", vec![0x01, 0xff]),
     ];
     cases.extend((1..whole.len()).filter(|end| *end != 2).map(|end| ("cut", whole[..end].into())));
@@ -189,4 +199,86 @@ fn malformed_requests_are_rejected() {
         assert!(matches!(response, Err(RegionError::Rejected(_))), "{what}: {response:?}");
     }
     assert_eq!(fixture.get("k"), Some("v".into()), "nothing has changed");
+}
+
+/// Every key of a read or a delete is checked like that of a put.
+#[test]
+fn reads_and_deletes_check_their_keys() {
+    let mut fixture = Fixture::new();
+    fixture.region.end_key = "m".into();
+    fixture.register();
+    let long = "k".repeat(MAX_KEY_BYTES + 1);
+    for (key, is_valid) in [("c", true), ("m", false), (&long, false)] {
+        let read = encode_read(1, &["a".into(), key.to_owned().into(), "b".into()]);
+        let delete = write_of(0x10, key.as_bytes(), None).into();
+        for (what, data) in [("read", read), ("delete", delete)] {
+            let entry = fixture.entry(EntryType::EntryNormal, data);
+            assert_eq!(fixture.apply_one(entry).is_ok(), is_valid, "a {what} of {key:.9}");
+        }
+    }
+}
+
+/// The index and the term of a rejected entry count as applied, so that the entry is not executed again.
+#[test]
+fn a_rejected_entry_is_applied() {
+    let mut fixture = Fixture::new();
+    let entry = fixture.entry(EntryType::EntryNormal, vec![0x09]);
+    fixture.apply_one(Entry { term: 8, ..entry }).unwrap_err();
+    let report = fixture.reports().remove(0);
+    assert_eq!((report.index, report.term), (6, 8));
+}
+
+/// A vote is saved with or without entries, in memory and on disk, but a new commit index alone is not.
+#[test]
+fn a_ready_is_saved_if_it_must_be_synced() {
+    let hard_state = Some(HardState { term: 7, vote: 2, commit: 4 });
+    for (log, last) in [(&[][..], (4, 1)), (&[(5, 6), (6, 7)], (6, 7))] {
+        let (mut storage, engines) = storage_with(&[COMPACTED, (4, 1)]);
+        let mut batch = WriteBatch::new();
+        let ready = Ready { hard_state, ..Ready::default() };
+        assert!(!storage.save_ready_state(&ready, &mut batch) && batch.is_empty());
+        let ready = Ready { entries: entries(log), must_sync: true, ..ready };
+        assert!(storage.save_ready_state(&ready, &mut batch));
+        engines.raft.write(&batch, Durability::Synced).unwrap();
+        let saved = state::raft_state(&*engines.raft, REGION).unwrap().unwrap();
+        assert_eq!((saved.hard_state, (saved.last_index, saved.last_term)), (hard_state, last));
+        assert_eq!(storage.raft_state(), saved, "the state in memory");
+    }
+}
+
+/// An entry is neither acknowledged nor applied before it is on disk, even if a repeated append writes nothing.
+#[test]
+fn a_ready_waits_for_the_last_write_of_its_region() {
+    let mut cluster = Cluster::three();
+    let mut append = |out: &mut Outgoing| {
+        let base = Position { index: 5, term: 5 };
+        let body = Body::Append { base, entries: entries(&[(6, 9)]), commit: 6 };
+        cluster.at(1).handle([body], out);
+    };
+    let mut out = Outgoing::default();
+    append(&mut out);
+    let write = std::mem::take(&mut out.unpersisted.next);
+    assert_eq!(write.messages.len(), 1, "the acknowledgement waits for the next write");
+    let first = write.readies[&FIRST];
+    out.unpersisted.running = Some(write);
+    append(&mut out);
+    let write = out.unpersisted.running.take().unwrap();
+    assert_eq!(write.messages.len(), 2, "the second one waits for the write in progress");
+    assert!(write.readies[&FIRST] > first, "the write has the number of the last Ready");
+    assert!(out.messages.is_empty() && out.apply.is_empty(), "too early: {out:?}");
+    out.unpersisted.add(2.into());
+    append(&mut out);
+    assert_eq!(out.messages.len(), 1, "nothing waits for the write of another region");
+    assert_eq!(out.apply.len(), 1, "Raft learns that the entry is on disk");
+}
+
+/// A leader sends an entry while it is still writing it, so that the disks work in parallel.
+#[test]
+fn a_leader_sends_before_its_own_sync() {
+    let mut cluster = Cluster::three();
+    cluster.elect_first(1);
+    let last = cluster.status(1, FIRST).unwrap().last_index;
+    cluster.at(1).is_log_stalled = true;
+    assert!(cluster.ask(1, cluster.header(1, FIRST), put("a", "1")).is_none());
+    assert_eq!(cluster.status(2, FIRST).unwrap().last_index, last + 1);
 }

@@ -143,19 +143,19 @@ fn split_races_with_removal_of_right_peer() {
     cluster.converge(FIRST);
 }
 
+/// The right part inherits the count of written bytes, or it would look empty.
 #[test]
 fn right_part_inherits_written_bytes() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
-    cluster.put("x", "1");
+    cluster.put("x", &"1".repeat(1000));
     cluster.split(FIRST, "m", 2);
     let second = RegionId::new(2);
-    cluster.tick_until("a report of the right part", |cluster| {
-        let reports = cluster.scheduler.heartbeats();
-        let of_right = reports.iter().rfind(|report| report.region.region_id() == second);
-        // The data is not in files yet, so only the counter of written bytes shows it.
-        of_right.is_some_and(|report| report.approximate_size > 0)
-    });
+    cluster.wait_for_leader(second);
+    let reports = cluster.scheduler.heartbeats();
+    let first = reports.iter().find(|report| report.region.region_id() == second).unwrap();
+    // The data is not in files yet, so only the counter of written bytes shows it.
+    assert!(first.approximate_size >= 1000, "{first:?}");
 }
 
 #[test]

@@ -148,6 +148,7 @@ fn last_of_two_peers_is_elected_with_help_of_tombstone() {
     }
 }
 
+/// A tombstone responds to the last member, which cannot be elected otherwise, and to no other peer.
 #[test]
 fn tombstone_responds_only_to_last_of_two_peers() {
     let pair = region(4, &[2, 3]);

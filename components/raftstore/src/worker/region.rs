@@ -187,7 +187,7 @@ impl RegionWorker {
     }
 
     /// Replaces the data of a region by the files of a snapshot, in the order of the steps 5 to 7. Step 5 needs no sync
-    /// of its own, because a start repeats it until step 6 is durable.
+    /// of its own, because a start repeats it until step 6 is durable. `applying` names the range to clear.
     fn ingest(&self, applying: &ApplyingState) -> Result<()> {
         let snapshot = applying.snapshot.clone().unwrap_or_default();
         let region = applying.region.clone().unwrap_or_default();

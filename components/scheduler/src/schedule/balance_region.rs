@@ -44,6 +44,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns an operator that moves a peer from `source` to one of `targets`, which begin with the emptiest store.
+    /// The new peer gets an unused id.
     fn move_from(&mut self, source: &Fullness<'_>, targets: &[Fullness<'_>]) -> Option<Operator> {
         let targets: Vec<_> = targets.iter().filter(|it| source.should_give(0, it)).collect();
         if targets.is_empty() {

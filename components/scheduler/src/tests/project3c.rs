@@ -293,6 +293,45 @@ mod heartbeats {
         assert!(matches!(rejected, Err(Error::Stale { .. })), "{rejected:?}");
     }
 
+    /// A region counts as prepared when it is new or reports its first leader, and never for a stale heartbeat.
+    #[test]
+    fn a_region_is_prepared_once() {
+        let mut cluster = Cluster::new(Instant::default());
+        let regions = regions(2, 2);
+        // After a restart, the scheduler knows a region from its disk, but not the leader.
+        cluster.regions.put(Arc::new(RegionInfo::new(regions[0].meta.clone(), None)));
+        for (before, mut region) in (0..).zip(regions) {
+            cluster.region_heartbeat(bare(region.meta.id, "", "", 1)).unwrap_err();
+            assert_eq!(cluster.prepared.regions(), before, "after a stale heartbeat");
+            for leader in [0, 0, 1] {
+                region.leader = Some(region.meta.peers[leader]);
+                cluster.region_heartbeat(region.clone()).unwrap();
+                assert_eq!(cluster.prepared.regions(), before + 1, "region {}", region.id());
+                epoch_plus(&mut region, 0, 1);
+            }
+        }
+    }
+
+    /// Only the range, the members and the epoch are stored on disk, so only they set `is_meta_changed`.
+    #[test]
+    fn what_counts_as_a_change_of_meta() {
+        let is_meta_changed = |change: fn(&mut RegionInfo)| {
+            let mut fixture = Fixture::new();
+            let mut region = fixture.regions[2].clone();
+            change(&mut region);
+            let accepted = fixture.cluster.region_heartbeat(region.clone()).unwrap();
+            assert_eq!(*accepted.region, region, "the result has the new region");
+            accepted.is_meta_changed
+        };
+        assert!(is_meta_changed(|it| epoch_plus(it, 1, 0)));
+        assert!(is_meta_changed(|it| epoch_plus(it, 0, 1)));
+        assert!(is_meta_changed(|it| it.meta.end_key.clear()));
+        assert!(is_meta_changed(|it| it.meta.peers.truncate(1)));
+        assert!(!is_meta_changed(|it| it.leader = Some(it.meta.peers[1])));
+        assert!(!is_meta_changed(|it| it.pending = vec![it.meta.peers[1]]));
+        assert!(!is_meta_changed(|it| it.size_mib = 144));
+    }
+
     use crate::tests::regions::{merged, split};
 
     /// A heartbeat replaces the older regions that it overlaps, in whatever order the parts report.
@@ -344,10 +383,13 @@ mod heartbeats {
 }
 
 mod balance_region {
+    use std::time::Duration;
+
     use proto::metapb::StoreState;
     use proto::{RegionId, StoreId};
 
-    use crate::schedule::operator::Kind;
+    use crate::cluster::stores::Store;
+    use crate::schedule::operator::{Kind, Step};
     use crate::tests::fixture::{Fixture, assert_moves};
 
     const BALANCE: Kind = Kind::BALANCE;
@@ -416,6 +458,72 @@ mod balance_region {
         }
         fixture.put_new(1, &[2, 3, 11, 12, 13]);
         assert_moves(fixture.balance_region(), BALANCE, 11, 6);
+    }
+
+    /// Returns four stores, from the fullest to the emptiest. Stores 1 and 2 each have a lagging peer that could move.
+    fn two_sources_and_two_targets() -> Fixture {
+        let mut fixture = Fixture::new(2);
+        for (store, regions) in [(1, 40), (2, 30), (3, 5), (4, 4)] {
+            fixture.set_regions(store, regions);
+        }
+        for id in [1, 2] {
+            let mut region = fixture.region(id, &[3 - id, id]);
+            region.pending = vec![region.meta.peers[1]];
+            fixture.put(region);
+        }
+        fixture
+    }
+
+    fn store(fixture: &mut Fixture, id: u64) -> &mut Store {
+        fixture.core.cluster.stores.get_mut(StoreId::new(id)).unwrap()
+    }
+
+    /// A store that is busy, disconnected or offline neither gives nor gets a peer.
+    #[test]
+    fn unavailable_stores_are_skipped() {
+        let troubles: [fn(&mut Fixture, u64); 3] = [
+            |fixture, id| fixture.busy(id, true),
+            |fixture, id| fixture.set_down_for(id, Duration::from_mins(1)),
+            |fixture, id| fixture.state(id, StoreState::Offline),
+        ];
+        for trouble in troubles {
+            let mut fixture = two_sources_and_two_targets();
+            trouble(&mut fixture, 4);
+            assert_moves(fixture.balance_region(), BALANCE, 1, 3);
+            trouble(&mut fixture, 1);
+            assert_moves(fixture.balance_region(), BALANCE, 2, 3);
+        }
+    }
+
+    /// Stores are ordered by `rank`, so a store with a larger disk is emptier although it has more data.
+    #[test]
+    fn a_larger_disk_is_emptier() {
+        let mut fixture = two_sources_and_two_targets();
+        for (id, gib) in [(1, 200), (2, 100), (3, 200), (4, 100)] {
+            let stats = store(&mut fixture, id).stats.get_or_insert_default();
+            stats.capacity = gib << 30;
+            stats.available = stats.capacity / 2;
+        }
+        assert_moves(fixture.balance_region(), BALANCE, 2, 3);
+    }
+
+    /// A peer may move within its own zone, but not into the zone of another peer.
+    #[test]
+    fn a_move_keeps_the_peers_in_different_zones() {
+        let mut fixture = two_sources_and_two_targets();
+        for (id, zone) in (1..).zip(["a", "b", "a", "b"]) {
+            store(&mut fixture, id).meta.zone = zone.to_owned();
+        }
+        assert_moves(fixture.balance_region(), BALANCE, 1, 3);
+    }
+
+    /// Each new peer gets an unused id, because a store tells a peer from its predecessor by the id.
+    #[test]
+    fn each_move_takes_a_new_peer_id() {
+        let mut fixture = two_sources_and_two_targets();
+        let mut first_step = || fixture.balance_region().unwrap().steps()[0];
+        assert!(matches!(first_step(), Step::AddPeer { .. }));
+        assert_ne!(first_step(), first_step());
     }
 
     /// A lagging peer moves first, because its region needs it least.
