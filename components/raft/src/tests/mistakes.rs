@@ -331,6 +331,16 @@ mod project2c {
         assert_eq!(raft.take_messages(), [message(1, 2, 0, Body::AppendAccept { match_index: 3 })]);
     }
 
+    /// `Follower::step` follows the sender of a snapshot, as it does for every message of a leader.
+    #[test]
+    fn a_snapshot_shows_who_leads() {
+        let mut raft = raft(1, &[1, 2], 10, 1);
+        raft.become_follower(1, None);
+        let snapshot = Box::new(snapshot(11, 1, &[1, 2]));
+        raft.step(message(2, 1, 1, Body::Snapshot { snapshot })).unwrap();
+        assert_eq!(raft.leader(), Some(2));
+    }
+
     /// A snapshot that ends before the compacted entries would leave a gap, so the leader waits for a newer one.
     #[test]
     fn a_snapshot_that_leaves_a_gap_is_not_sent() {
