@@ -186,10 +186,11 @@ fn an_old_request_takes_no_vote() {
         cluster.delay(1, 3);
         cluster.delay(2, 3);
         cluster.isolate(&[1, 3]);
+        cluster.isolate(&[2]);
         cluster.time_out(1);
+        cluster.time_out(2);
         cluster.run_for(1);
         cluster.isolate(&[2, 3, 4]);
-        cluster.time_out(2);
         cluster.time_out(2);
         cluster.run_for(1);
         // Node 3 learns of the second term from a rejection, so it has not voted in it.
