@@ -219,6 +219,13 @@ impl Storage for FaultyStorage {
     }
 }
 
+/// This is a test of its own, because a lesson runs the next one, and the code of a student has no marks.
+#[test]
+fn each_retry_of_a_pending_snapshot_is_marked() {
+    pending_snapshot_is_retried_at_each_heartbeat_response();
+    assert_eq!(util_core::mark::hits("snapshot not ready"), 3);
+}
+
 /// A snapshot that is still being built is no error: the follower waits until its next heartbeat response.
 #[test]
 fn pending_snapshot_is_retried_at_each_heartbeat_response() {
