@@ -292,7 +292,8 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
 
     /// Lets time pass until `look` returns a value, at most for this number of ticks.
     pub fn wait<T>(&mut self, ticks: u64, look: impl Fn(&Self) -> Option<T>) -> Option<T> {
-        let (since, before) = (self.now, self.sent());
+        let since = self.now;
+        let before = self.sent();
         (0..ticks * TICK).find_map(|_| {
             self.advance();
             if self.sent() - before > MESSAGES_MAX {

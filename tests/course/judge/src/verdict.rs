@@ -115,7 +115,8 @@ impl Rules {
         if is_elected {
             self.check_votes(id, view.status.term, size)?;
         }
-        let (first_before, first) = (before.status.first_index, view.status.first_index);
+        let first_before = before.status.first_index;
+        let first = view.status.first_index;
         SNAPSHOTS.require(first == 0 || first >= first_before, || {
             format!("Node {id} has gone back to an older snapshot: its log begins at index {first}, and began at {first_before}.")
         })?;
