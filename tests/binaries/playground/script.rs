@@ -90,8 +90,8 @@ fn a_script_runs_line_by_line() {
         assert!(output.contains(part), "{part:?} is not in\n{output}{errors}");
     }
 
-    // The data is still there. Errors are printed and counted.
-    let script = "get pear\nget apple\ndance\nkill 2\n";
+    // The data is still there. Errors are printed and counted, and a line that does not parse ends the script.
+    let script = "get pear\nget apple\nkill 2\ndance\nget apple\n";
     let result = run_script(&["--dir", &dir], script);
     let output = text(&result.stdout);
     let errors = text(&result.stderr);

@@ -163,7 +163,10 @@ async fn run_commands(
             signal = signals.next() => if is_ctrl_c(signal) { continue } else { break },
         };
         let Some(line) = line else { break };
-        let result = match command::parse(&line, is_raw) {
+        let input = command::parse(&line, is_raw);
+        // A line that does not parse could be a misspelt `begin`.
+        let may_begin = matches!(input, Ok(Input::Begin) | Err(_));
+        let result = match input {
             Ok(Input::Quit) => break,
             Ok(input) => tokio::select! {
                 result = execute(cluster, session, &mut watch, &mut txn, input) => result,
@@ -177,7 +180,7 @@ async fn run_commands(
             print_error(&error.to_string());
             failed += 1;
             // The rest of a script would write half of its transaction.
-            if !is_terminal && (txn.is_some() || line.trim().starts_with("begin")) {
+            if !is_terminal && (txn.is_some() || may_begin) {
                 break;
             }
         }
