@@ -13,9 +13,9 @@ use std::time::Duration;
 use std::{env, thread};
 
 use super::output::PAGE;
-use super::progress::Row;
+use super::progress::{Row, State, quiet_options};
 use super::seeds::new_seed;
-use super::{FIXED_SEEDS, Outcomes, number, variable};
+use super::{number, target_directory, variable};
 use crate::lesson::{self, Lesson};
 use crate::workspace::{self, Track, files_in};
 use crate::{Result, read, root};
@@ -101,12 +101,8 @@ impl<'a> Grader<'a> {
                 format!("{results} exists already; delete it, or choose another OUT").into()
             );
         }
-        let seeds = number("SEEDS", FIXED_SEEDS)?;
-        if seeds == 0 {
-            return Err("SEEDS must be at least 1".into());
-        }
-        let target = variable("CARGO_TARGET_DIR").unwrap_or_else(|| "target".to_owned());
-        let home = root().join(target).join("grading");
+        let seeds = quiet_options()?.seeds;
+        let home = root().join(target_directory()).join("grading");
         fs::create_dir_all(&home)?;
         // The slowest lesson takes about a minute for each seed.
         let limit =
@@ -131,7 +127,7 @@ impl<'a> Grader<'a> {
                 Ok(row) => row,
                 Err(error) => {
                     writeln!(log, "{error}")?;
-                    Row::new(lesson, "cannot be graded", &Outcomes::new())
+                    Row::untested(lesson, State::CannotBeGraded)
                 }
             };
         for failure in &row.failed {
@@ -161,7 +157,7 @@ impl<'a> Grader<'a> {
             name.clone(),
             points,
             maximum,
-            row.state,
+            row.state.to_string(),
             test,
             seed,
             trace,
@@ -207,7 +203,7 @@ impl<'a> Grader<'a> {
                 "The lesson has not ended in {:?}. Does the code sleep, or wait for a lock?",
                 self.limit
             )?;
-            return Ok(Row::new(lesson, "timed out", &Outcomes::new()));
+            return Ok(Row::untested(lesson, State::TimedOut));
         }
         serde_json::from_str(&read(&report)?)
             .map_err(|_| "the lesson has ended without a result".into())

@@ -51,6 +51,10 @@ fn number<T: FromStr>(name: &str, default: T) -> Result<T> {
     text.parse().map_err(|_| format!("{name} must be a number").into())
 }
 
+fn target_directory() -> String {
+    variable("CARGO_TARGET_DIR").unwrap_or_else(|| "target".to_owned())
+}
+
 /// Which tests run, and how.
 struct Options {
     /// The name of a single test.
@@ -167,9 +171,8 @@ impl Tutor {
             && all_pass(&outcomes)
         {
             println!("On real threads and disks:");
-            let target = variable("CARGO_TARGET_DIR").unwrap_or_else(|| "target".to_owned());
             self.script("system-packages", &[])?;
-            self.script("first-build", &[&target, "6 to 12"])?;
+            self.script("first-build", &[&target_directory(), "6 to 12"])?;
             merge(&mut outcomes, suite.run_each(&suite.tests(cluster, Backend::Real)?));
         }
         Ok(outcomes)

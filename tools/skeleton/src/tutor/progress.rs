@@ -1,5 +1,6 @@
 //! Runs the tests of all lessons that the student has started, and says what comes next.
 
+use std::fmt;
 use std::io::{Write as _, stdout};
 use std::time::Duration;
 
@@ -9,8 +10,28 @@ use super::{Options, Outcomes, Tutor, all_pass, clearest_first, variable};
 use crate::Result;
 use crate::lesson::{self, Lesson};
 
-const PASSES: &str = "passes";
-const FAILS: &str = "fails";
+/// The names of these states appear in the JSON of `make progress` and in the CSV of `make grade`.
+#[derive(Clone, Copy, Deserialize, PartialEq, Serialize)]
+pub(super) enum State {
+    #[serde(rename = "not begun")]
+    NotBegun,
+    #[serde(rename = "does not build")]
+    DoesNotBuild,
+    #[serde(rename = "fails")]
+    Fails,
+    #[serde(rename = "passes")]
+    Passes,
+    #[serde(rename = "timed out")]
+    TimedOut,
+    #[serde(rename = "cannot be graded")]
+    CannotBeGraded,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(formatter)
+    }
+}
 
 /// The output of `make progress JSON=1`.
 #[derive(Serialize)]
@@ -26,7 +47,7 @@ struct Report {
 pub(super) struct Row {
     lesson: String,
     title: String,
-    pub(super) state: String,
+    pub(super) state: State,
     /// The number of functions that are not written yet.
     open: usize,
     hints: usize,
@@ -57,7 +78,7 @@ impl Tutor {
                 stdout().flush()?;
             }
             let row = self.row(lesson, &options, next.is_none());
-            if row.state != PASSES {
+            if row.state != State::Passes {
                 next.get_or_insert(&lesson.name);
             }
             if !is_json {
@@ -91,10 +112,10 @@ impl Tutor {
         let mut row = if is_begun {
             self.tested(lesson, options)
         } else {
-            Row::new(lesson, "not begun", &Outcomes::new())
+            Row::untested(lesson, State::NotBegun)
         };
-        if open > 0 && row.state == PASSES {
-            FAILS.clone_into(&mut row.state);
+        if open > 0 && row.state == State::Passes {
+            row.state = State::Fails;
         }
         Row { open, hints, ..row }
     }
@@ -108,19 +129,17 @@ impl Tutor {
 
     fn tested(&self, lesson: &Lesson, options: &Options) -> Row {
         match self.run(lesson, options) {
-            Ok(outcomes) => {
-                Row::new(lesson, if all_pass(&outcomes) { PASSES } else { FAILS }, &outcomes)
-            }
+            Ok(outcomes) => Row::new(lesson, &outcomes),
             Err(error) => {
                 eprintln!("{error}");
-                Row::new(lesson, "does not build", &Outcomes::new())
+                Row::untested(lesson, State::DoesNotBuild)
             }
         }
     }
 }
 
 /// Returns the options for all tests, without new seeds and real disks.
-fn quiet_options() -> Result<Options> {
+pub(super) fn quiet_options() -> Result<Options> {
     let options = Options::from_environment()?;
     let search_time = options.search_time.and(Some(Duration::ZERO));
     let options = Options { only: None, search_time, is_real: false, is_quiet: true, ..options };
@@ -131,7 +150,11 @@ fn quiet_options() -> Result<Options> {
 }
 
 impl Row {
-    pub(super) fn new(lesson: &Lesson, state: &str, outcomes: &Outcomes) -> Self {
+    pub(super) fn untested(lesson: &Lesson, state: State) -> Self {
+        Row { state, ..Row::new(lesson, &Outcomes::new()) }
+    }
+
+    fn new(lesson: &Lesson, outcomes: &Outcomes) -> Self {
         let failed = clearest_first(outcomes).into_iter().map(|(test, outcome)| Failure {
             test: test.clone(),
             seed: outcome.seed,
@@ -141,7 +164,7 @@ impl Row {
         Row {
             lesson: lesson.name.clone(),
             title: lesson.title.clone(),
-            state: state.to_owned(),
+            state: if all_pass(outcomes) { State::Passes } else { State::Fails },
             open: 0,
             hints: 0,
             tests: outcomes.len(),
@@ -151,7 +174,7 @@ impl Row {
     }
 
     fn text(&self, lesson: &Lesson) -> String {
-        let mut parts = vec![self.state.clone()];
+        let mut parts = vec![self.state.to_string()];
         if self.tests > 0 {
             parts.push(format!(": {} of {} tests", self.passed, self.tests));
         }
