@@ -299,7 +299,10 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
             if self.sent() - before > MESSAGES_MAX {
                 self.record_stall(since, &[]);
                 let ticks = (self.now - since) / TICK;
-                panic!("A group sends a few messages per tick and per command, but this one has sent {MESSAGES_MAX} in {ticks} ticks.");
+                panic!(
+                    "A group sends a few messages per tick and per command, \
+                     but this one has sent {MESSAGES_MAX} in {ticks} ticks."
+                );
             }
             look(self)
         })

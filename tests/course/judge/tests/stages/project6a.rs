@@ -103,6 +103,7 @@ fn a_candidate_waits_for_its_votes() {
             term <= 10,
             "A campaign lasts for at least {ELECTION_TICKS} ticks, but in ten times as many node 1 has reached term {term}."
         );
+        cluster.recover();
     });
 }
 
@@ -123,6 +124,7 @@ fn a_voter_waits_for_the_winner() {
             term == 0 || cluster.status(2).term == term,
             "A vote restarts the timer, but node 2 campaigns less than {ELECTION_TICKS} ticks after its vote."
         );
+        cluster.recover();
     });
 }
 
@@ -176,6 +178,7 @@ fn a_later_term_ends_a_campaign() {
             "Node 1 has campaigned in term {term}, but it is still a candidate in term {}.",
             status.term
         );
+        cluster.recover();
     });
 }
 
@@ -205,6 +208,7 @@ fn an_old_request_takes_no_vote() {
             status.term != 2 || status.role == Role::Leader,
             "The nodes 3 and 4 are free to vote for node 2 in term 2, but it does not lead."
         );
+        cluster.recover();
     });
 }
 

@@ -48,21 +48,25 @@ fn a_follower_catches_up() {
 fn a_minority_commits_nothing() {
     for size in [4, 5] {
         JUDGE.run(size, |cluster| {
-        cluster.commit_on(&cluster.ids());
-        let leader = cluster.leader_of(&cluster.ids());
-        let minority = [leader, cluster.except(&[leader])[0]];
-        cluster.isolate(&minority);
-        let command = cluster.propose(leader).expect("A leader accepts a proposal.");
-        let early =
-            cluster.wait(50, |it| minority.into_iter().find(|id| it.has_applied(*id, command)));
-        assert_eq!(
-            early, None,
-            "A commit needs a majority, but two of {size} nodes have committed command {command}."
-        );
-if size == 5 { cluster.commit_on(&cluster.except(&minority)); }
-        cluster.heal();
-        cluster.commit_on(&cluster.ids());
-    });
+            cluster.commit_on(&cluster.ids());
+            let leader = cluster.leader_of(&cluster.ids());
+            let minority = [leader, cluster.except(&[leader])[0]];
+            cluster.isolate(&minority);
+            let command = cluster.propose(leader).expect("A leader accepts a proposal.");
+            let early =
+                cluster.wait(50, |it| minority.into_iter().find(|id| it.has_applied(*id, command)));
+            assert_eq!(
+                early, None,
+                "A commit needs a majority, \
+                 but two of {size} nodes have committed command {command}."
+            );
+            // Of four nodes, the other two are no majority either.
+            if size == 5 {
+                cluster.commit_on(&cluster.except(&minority));
+            }
+            cluster.heal();
+            cluster.commit_on(&cluster.ids());
+        });
     }
 }
 

@@ -116,6 +116,7 @@ fn the_own_vote_is_saved() {
             status.term != term || status.role != Role::Leader,
             "Node 1 has voted for itself in term {term}, but after its restart node 2 wins this term."
         );
+        cluster.recover();
     });
 }
 
