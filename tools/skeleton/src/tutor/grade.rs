@@ -198,10 +198,13 @@ impl<'a> Grader<'a> {
         command.args(["-c", SUPERVISE]).arg(env::current_exe()?).args(["report", &lesson.name]);
         command.stdout(File::create(&report)?).stderr(log.try_clone()?);
         if !ends_within(&mut command, self.limit)? {
+            let Grader { limit, seed, seeds, .. } = self;
             writeln!(
                 log,
-                "The lesson has not ended in {:?}. Does the code sleep, or wait for a lock?",
-                self.limit
+                "The lesson has not ended in {limit:?}. \
+                 Does the code sleep, wait for a lock, or print a lot?\n\
+                 This names the slow tests: make project{} SEED={seed} SEEDS={seeds}",
+                lesson.name
             )?;
             return Ok(Row::untested(lesson, State::TimedOut));
         }

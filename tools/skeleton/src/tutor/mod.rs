@@ -16,7 +16,7 @@ mod progress;
 mod seeds;
 mod suite;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::str::FromStr;
@@ -27,7 +27,6 @@ use self::output::wrap;
 use self::suite::{Backend, Outcome, Suite, Test};
 use crate::Result;
 use crate::lesson::{self, Exercise, Lesson};
-use crate::workspace::files_in;
 
 /// Unless the student chooses seeds, each test begins with those from 1 to this one.
 const FIXED_SEEDS: u64 = 5;
@@ -37,6 +36,9 @@ const SEARCH_TIME: Duration = Duration::from_secs(20);
 
 /// The number of lines that are shown of a failure.
 const LINES: usize = 60;
+
+/// The crates that a student writes in the second track.
+const OWN_CRATES: [&str; 2] = ["my-raft", "my-kv"];
 
 /// The outcomes of the tests of a lesson, by name.
 type Outcomes = BTreeMap<String, Outcome>;
@@ -94,7 +96,7 @@ impl Options {
 pub struct Tutor {
     root: PathBuf,
     lessons: Vec<Lesson>,
-    /// All Rust code in `components`.
+    /// The text of the files with exercises. A backup beside them would still have its markers, so it is left out.
     sources: String,
 }
 
@@ -102,13 +104,14 @@ impl Tutor {
     /// Reads the lessons and the sources.
     pub fn open(root: &Path) -> Result<Self> {
         let root = root.canonicalize()?;
-        let mut sources = String::new();
-        for file in files_in(&root, Path::new("components"))? {
-            if file.extension().is_some_and(|it| it == "rs") {
-                sources.push_str(&String::from_utf8_lossy(&fs::read(root.join(file))?));
-            }
-        }
-        Ok(Tutor { lessons: lesson::all_in(&root)?, root, sources })
+        let lessons = lesson::all_in(&root)?;
+        let exercises = lessons.iter().flat_map(|lesson| &lesson.exercises);
+        let mut files: BTreeSet<_> = exercises.filter_map(|it| it.file.clone()).collect();
+        files.extend(OWN_CRATES.map(|name| format!("{name}/src/lib.rs")));
+        // The repository itself has no crates of a student.
+        let read = |file| fs::read_to_string(root.join("components").join(file)).ok();
+        let sources = files.iter().filter_map(read).collect();
+        Ok(Tutor { root, lessons, sources })
     }
 
     /// Runs the tests of all lessons whose names begin with `prefix`, until one is incomplete. Shows one failure in
@@ -141,11 +144,25 @@ impl Tutor {
             return Err(format!("no test ran{}", why.unwrap_or_default()).into());
         }
         println!("All {passed} tests pass.");
+        self.warn_of_dependencies();
         let is_complete = unwritten.is_empty() || options.only.is_some();
         if !is_complete {
             println!("But these still have a placeholder or a todo: {}", unwritten.join(" "));
         }
         Ok(is_complete)
+    }
+
+    /// The grader uses the manifests of the skeleton, so a solution with another dependency would not build there.
+    fn warn_of_dependencies(&self) {
+        for name in OWN_CRATES {
+            let path = self.root.join("components").join(name).join("Cargo.toml");
+            let text = fs::read_to_string(path).unwrap_or_default();
+            let manifest: toml::Table = text.parse().unwrap_or_default();
+            let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table);
+            for (added, _) in dependencies.into_iter().flatten().filter(|(it, _)| *it != "judge") {
+                println!("Warning: `make grade` builds {name} without its dependency {added}.");
+            }
+        }
     }
 
     fn run(&self, lesson: &Lesson, options: &Options) -> Result<Outcomes> {

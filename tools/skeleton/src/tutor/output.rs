@@ -37,8 +37,7 @@ const REASON_CHARS_MAX: usize = 150;
 pub(super) fn shorten(output: &str, root: &Path, package: &Path) -> Vec<String> {
     let mut lines = Vec::new();
     let mut backtrace = Backtrace::default();
-    let mut is_over = false;
-    for line in without_colors(output).lines() {
+    for line in without_summary(&without_colors(output)).lines() {
         if ["stack backtrace:", STUCK, OUT_OF_MEMORY].iter().any(|it| line.starts_with(it)) {
             backtrace.shown = [0; 2];
         }
@@ -54,18 +53,22 @@ pub(super) fn shorten(output: &str, root: &Path, package: &Path) -> Vec<String> 
         {
             place.trim_end_matches(':').clone_into(&mut backtrace.last_place);
             lines.push(format!("{FAILED_AT}{place}"));
-        } else if ["FAILED", "ok", "failures:"].contains(&line) || line.starts_with("test result:")
-        {
-            is_over = true;
         } else if line.starts_with("Differences (") {
             lines.push("Differences (- is expected, + is yours):".to_owned());
-        } else if !is_over && !is_noise(line) {
+        } else if !is_noise(line) {
             let after_name = line.strip_prefix("test ").and_then(|it| it.split_once(" ... "));
             let line = after_name.map_or(line, |(_, rest)| rest);
             lines.extend((!line.is_empty()).then(|| line.chars().take(LINE_CHARS_MAX).collect()));
         }
     }
     lines
+}
+
+/// Cuts off what the test harness prints at the end. The student's code may have printed "ok" or "FAILED" before.
+fn without_summary(output: &str) -> &str {
+    let summaries = ["FAILED\n\nfailures:\n", "ok\n\ntest result: "];
+    let start = summaries.iter().filter_map(|summary| output.rfind(summary)).max();
+    &output[..start.unwrap_or(output.len())]
 }
 
 fn is_noise(line: &str) -> bool {
@@ -212,6 +215,8 @@ mod tests {
     const PANIC: &str = "
 running 1 test
 test tests::project2aa::votes ... \x1b[1mnode 1\x1b[0m campaigns
+ok
+FAILED
 
 thread 'main' (7) panicked at components/raft/src/timer.rs:9:5:
 assertion failed: is_due
@@ -242,6 +247,8 @@ failures:
         let lines = shorten(PANIC);
         let expected = [
             "node 1 campaigns",
+            "ok",
+            "FAILED",
             "Failed at components/raft/src/timer.rs:9:5:",
             "assertion failed: is_due",
             "    at components/raft/src/raft.rs:20:9, in tick",

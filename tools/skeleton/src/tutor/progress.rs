@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Options, Outcomes, Tutor, all_pass, clearest_first, variable};
+use super::{Options, Outcomes, Tutor, all_pass, clearest_first, number};
 use crate::Result;
 use crate::lesson::{self, Lesson};
 
@@ -69,7 +69,7 @@ impl Tutor {
     /// Prints the state of each lesson, as a table or as JSON.
     pub fn progress(&self) -> Result<()> {
         let options = quiet_options()?;
-        let is_json = variable("JSON").is_some();
+        let is_json = number("JSON", 0)? != 0;
         let mut next = None;
         let mut rows = Vec::new();
         for lesson in &self.lessons {

@@ -147,7 +147,9 @@ impl Suite<'_> {
         if backend != Backend::Real {
             cargo.arg("--no-default-features");
         }
-        if !self.options.is_quiet {
+        if self.options.is_quiet {
+            cargo.arg("--color=never");
+        } else {
             cargo.stderr(Stdio::inherit());
         }
         let Output { status, stdout, stderr } = cargo.output()?;
