@@ -252,7 +252,8 @@ fn a_second_snapshot_waits_until_the_first_is_installed() {
         left_behind(Config { snapshot_period_max: Period::millis(500), ..short_logs() });
     cluster.net.heal();
     cluster.at(3).is_apply_paused = true;
-    cluster.tick_until("a snapshot arrives", |it| stage_of(it, 3, FIRST) == "stopping");
+    cluster.tick(4);
+    assert_eq!(stage_of(&cluster, 3, FIRST), "stopping");
     cluster.at(3).is_region_paused = true;
     cluster.at(3).is_apply_paused = false;
     cluster.settle();
@@ -454,7 +455,8 @@ fn gc_keeps_files_of_accepted_snapshot() {
     let mut cluster = left_behind(config);
     cluster.net.heal();
     cluster.at(3).is_apply_paused = true;
-    cluster.tick_until("a snapshot arrives", |it| stage_of(it, 3, FIRST) == "stopping");
+    cluster.tick(4);
+    assert_eq!(stage_of(&cluster, 3, FIRST), "stopping");
     cluster.tick(50);
     let list = cluster.process(3).unwrap().snapshots.list();
     assert!(
