@@ -71,24 +71,6 @@ mod project2aa {
         assert!(campaigns_despite(unrelated, None), "the follower never campaigns");
     }
 
-    /// A candidate counts only the voters of its group, because a majority of other nodes proves nothing.
-    #[test]
-    fn only_voters_elect() {
-        let mut raft = raft(1, &[1, 2, 3], 10, 1);
-        raft.step(campaign(1)).unwrap();
-        raft.step(message(9, 1, 1, Body::VoteResponse { granted: true })).unwrap();
-        assert_eq!(raft.state(), StateRole::Candidate, "node 9 is no voter");
-    }
-
-    /// A tick also advances the core. Otherwise a node would wait forever for the lease of an earlier leader to end.
-    #[test]
-    fn a_tick_reaches_the_core() {
-        let mut raft = raft(1, &[1, 2, 3], 10, 1);
-        raft.core.respect_lease(1);
-        raft.tick().unwrap();
-        assert!(!raft.core.is_in_lease());
-    }
-
     /// A candidate counts each voter once, because the network may duplicate a response.
     #[test]
     fn a_repeated_vote_counts_once() {

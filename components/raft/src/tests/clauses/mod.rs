@@ -10,7 +10,7 @@ use super::*;
 use crate::Error;
 
 const GRANT: Body = Body::VoteResponse { granted: true };
-const REFUSAL: Body = Body::VoteResponse { granted: false };
+const REJECT: Body = Body::VoteResponse { granted: false };
 
 /// Returns the configuration of node 1 in a group of three.
 fn config() -> Config {

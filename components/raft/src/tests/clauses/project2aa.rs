@@ -30,7 +30,7 @@ fn what_postpones_an_election() {
         (2, 5, request_vote(0, 0), true, None),
         (3, 5, request_vote(0, 0), false, None),
         (3, 4, heartbeat(0), false, None),
-        (3, 6, REFUSAL, false, None),
+        (3, 6, REJECT, false, None),
     ] {
         let mut raft = follower(config(), &[]);
         raft.core.vote = Some(2);
@@ -61,12 +61,12 @@ fn a_tick_reaches_the_core_and_the_role() {
 /// A node that knows the leader only repeats its vote, and forgets both the leader and the vote in a later term.
 #[test]
 fn a_known_leader_ends_the_election() {
-    for (vote, response) in [(None, REFUSAL), (Some(3), GRANT)] {
+    for (vote, response) in [(None, REJECT), (Some(3), GRANT)] {
         let mut raft = follower(config(), &[]);
         raft.core.vote = vote;
         raft.hear(2, heartbeat(0));
         assert_eq!((raft.hear(3, request_vote(0, 0)), raft.core.vote), (vec![response], vote));
-        raft.step(message(3, 1, 6, REFUSAL)).unwrap();
+        raft.step(message(3, 1, 6, REJECT)).unwrap();
         assert_eq!((raft.leader(), raft.core.vote), (None, None));
     }
 }
@@ -87,7 +87,7 @@ fn each_voter_counts_once() {
             raft.hear(voter, Body::VoteResponse { granted });
         }
         assert_eq!((raft.state(), raft.term()), (want, 1), "{votes:?}");
-        assert_eq!(raft.hear(2, request_vote(9, 1)), [REFUSAL], "{votes:?}");
+        assert_eq!(raft.hear(2, request_vote(9, 1)), [REJECT], "{votes:?}");
     }
 }
 
@@ -136,7 +136,7 @@ fn messages_of_an_earlier_term() {
         (heartbeat(0), Some(rejected(0, at(0, 0)))),
         (append(1, 1, &[], 0), Some(rejected(0, at(0, 0)))),
         (Body::Snapshot { snapshot: Box::default() }, Some(rejected(0, at(0, 0)))),
-        (request_vote(9, 4), Some(REFUSAL)),
+        (request_vote(9, 4), Some(REJECT)),
         (Body::RequestPreVote { last: at(9, 4) }, Some(Body::PreVoteResponse { granted: false })),
         (GRANT, None),
         (rejected(0, at(0, 0)), None),

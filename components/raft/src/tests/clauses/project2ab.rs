@@ -18,7 +18,7 @@ fn responses_of_a_follower() {
         (heartbeat(1), alive(false), 2),
         (heartbeat(5), alive(false), 5),
         (heartbeat(6), alive(false), 2),
-        (request_vote(9, 3), REFUSAL, 2),
+        (request_vote(9, 3), REJECT, 2),
     ] {
         let mut raft = follower(config(), &terms);
         raft.core.log.committed = 2;

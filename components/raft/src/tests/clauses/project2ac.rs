@@ -37,7 +37,7 @@ fn each_change_makes_a_ready() {
     check("a snapshot", true, true, receive_snapshot);
     check("a commit", false, true, |raft| raft.core.log.committed = 1);
     check("a leader", false, false, |raft| raft.become_follower(1, Some(2)));
-    check("a message", false, false, |raft| raft.core.send(2, REFUSAL));
+    check("a message", false, false, |raft| raft.core.send(2, REJECT));
     check("a read", false, false, |raft| {
         raft.core.read_states.push(ReadState { index: 1, context: Bytes::new() });
     });
