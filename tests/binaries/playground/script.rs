@@ -6,7 +6,7 @@ use std::process::{Output, Stdio};
 use test_support::cluster::Playground;
 
 /// Runs a script on three stores.
-fn run_script(flags: &[&str], script: &str) -> Output {
+fn run_script(flags: &[&str], script: impl AsRef<[u8]>) -> Output {
     let mut command = Playground::command(flags);
     if flags.contains(&"--schedulers") {
         command.env("TINYSCHEDULER_ETCD_BINARY", test_support::etcd::binary("etcd"));
@@ -14,7 +14,7 @@ fn run_script(flags: &[&str], script: &str) -> Output {
     command.stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary is built");
     let mut input = child.stdin.take().expect("the pipe was requested");
-    input.write_all(script.as_bytes()).expect("the playground reads its input");
+    input.write_all(script.as_ref()).expect("the playground reads its input");
     drop(input);
     child.wait_with_output().expect("the process is a child of this one")
 }
@@ -106,6 +106,12 @@ fn a_script_runs_line_by_line() {
     ] {
         assert!(errors.contains(part), "{part:?} is not in\n{errors}");
     }
+}
+
+#[test]
+fn a_script_may_have_any_bytes() {
+    let result = run_script(&["--stores", "1"], b"put a 1\nput a caf\xe9\r\nget a\n");
+    assert!(text(&result.stdout).contains("value  caf\\xe9\n"), "{result:?}");
 }
 
 #[test]

@@ -148,9 +148,15 @@ impl Lines {
     }
 }
 
-/// Reads a line without an editor.
+/// Reads a line without an editor. Bytes that are not UTF-8 become escapes, which stand for the same bytes in a key or a value.
 fn read_line() -> Option<String> {
-    std::io::stdin().lock().lines().next()?.ok()
+    let bytes = std::io::stdin().lock().split(b'\n').next()?.ok()?;
+    let mut line = String::new();
+    for chunk in bytes.utf8_chunks() {
+        line.push_str(chunk.valid());
+        line.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    Some(line)
 }
 
 type LineEditor = Editor<Completions, FileHistory>;
