@@ -296,7 +296,7 @@ async fn a_missing_primary_lock_may_arrive_until_the_other_lock_expires() {
 #[tokio::test]
 async fn locks_of_one_transaction_share_a_status_check() {
     let cluster = MockCluster::start(1).await;
-    let client = cluster.client_with(short_timeouts()).await;
+    let client = cluster.client_with(few_attempts()).await;
     let keys: Vec<Bytes> = (0..600).map(|key| format!("k{key}").into()).collect();
     let put = |key: &Bytes| Mutation {
         op: Op::Put.into(),
@@ -319,7 +319,8 @@ async fn locks_of_one_transaction_share_a_status_check() {
     let error = txn.commit().await.unwrap_err();
     assert_eq!(*error.cause(), Cause::Exhausted, "{error}");
     let asked = cluster.count("kv_check_txn_status");
-    assert!((1..100).contains(&asked), "{asked}");
+    let attempts = cluster.count("kv_prewrite");
+    assert!((1..=attempts).contains(&asked), "{asked} checks in {attempts} attempts");
 }
 
 #[tokio::test]
