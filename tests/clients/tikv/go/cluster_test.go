@@ -26,7 +26,8 @@ import (
 )
 
 // patience is the timeout of each wait for an expected event.
-const patience = time.Minute
+// It exceeds the minute that an unfit store needs to recover.
+const patience = 2 * time.Minute
 
 var ctx = context.Background()
 

@@ -78,9 +78,20 @@ func (c *cluster) disturb(progress func(), split ...string) {
 		c.failLeader(i%2, fault[0], fault[1])
 		progress()
 	}
-	c.ctl(nil, "merge", fmt.Sprint(c.regions()[1].Region))
+	c.merge(c.regions()[1].Region)
 	require.Len(c.t, c.regions(), 1)
 	progress()
+}
+
+// merge waits until the stores are fit again after their faults, because the scheduler rejects a merge before that.
+func (c *cluster) merge(region uint64) {
+	waitUntil(c.t, "no store is slow", func() bool {
+		output, err := program("tinykv-ctl", "--scheduler", c.scheduler, "merge", fmt.Sprint(region)).CombinedOutput()
+		if err != nil {
+			require.Contains(c.t, string(output), "is slow or full")
+		}
+		return err == nil
+	})
 }
 
 // failLeader injects a fault into a leader's store, and keeps it until other stores lead all regions.

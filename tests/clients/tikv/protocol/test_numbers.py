@@ -53,6 +53,8 @@ KNOWN = {
     "tikvpb.Tikv.KvAtomic",
     "tikvpb.Tikv.KvCount",
     "tikvpb.Tikv.KvValidate",
+    # Our own, to limit the memory of a scan.
+    "kvrpcpb.ScanRequest.page_bytes = 101: unused",
     # PD has dropped or renamed these since the course copied them.
     "schedulerpb.GetRegionResponse.slaves = 4: unused",
     "schedulerpb.ScanRegionsResponse.regions = 2: region_metas",
