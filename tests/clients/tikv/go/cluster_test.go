@@ -26,8 +26,7 @@ import (
 )
 
 // patience is the timeout of each wait for an expected event.
-// It exceeds the minute that an unfit store needs to recover.
-const patience = 2 * time.Minute
+const patience = time.Minute
 
 var ctx = context.Background()
 
@@ -145,7 +144,12 @@ func (c *cluster) regions() (regions []region) {
 
 func waitUntil(t *testing.T, what string, holds func() bool) {
 	t.Helper()
+	waitAtMost(t, patience, what, holds)
+}
+
+func waitAtMost(t *testing.T, limit time.Duration, what string, holds func() bool) {
+	t.Helper()
 	for start := time.Now(); !holds(); time.Sleep(50 * time.Millisecond) {
-		require.Less(t, time.Since(start), patience, "waiting until %s", what)
+		require.Less(t, time.Since(start), limit, "waiting until %s", what)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -85,7 +86,8 @@ func (c *cluster) disturb(progress func(), split ...string) {
 
 // merge waits until the stores are fit again after their faults, because the scheduler rejects a merge before that.
 func (c *cluster) merge(region uint64) {
-	waitUntil(c.t, "no store is slow", func() bool {
+	const recovery = time.Minute
+	waitAtMost(c.t, recovery+patience, "no store is slow", func() bool {
 		output, err := program("tinykv-ctl", "--scheduler", c.scheduler, "merge", fmt.Sprint(region)).CombinedOutput()
 		if err != nil {
 			require.Contains(c.t, string(output), "is slow or full")
