@@ -37,8 +37,8 @@ use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::statistics::Ticker;
 use rocksdb::{
-    CStrLike, ColumnFamily, DB, FlushOptions, IngestExternalFileOptions, Options, WriteOptions,
-    properties,
+    CStrLike, ColumnFamily, DB, ErrorKind, FlushOptions, IngestExternalFileOptions, Options,
+    WriteOptions, properties,
 };
 
 use crate::batch::MAX_KEY_BYTES;
@@ -168,6 +168,20 @@ impl Rocks {
         Ok(())
     }
 
+    fn take_files(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
+        let handle = self.opened.handle(cf);
+        let mut options = IngestExternalFileOptions::default();
+        options.set_move_files(true);
+        loop {
+            match self.db().ingest_external_file_cf_opts(handle, &options, files.to_vec()) {
+                // A flush is in the MANIFEST, but has not published its result yet, which it does as soon as its thread
+                // runs again. RocksDB does not wait for that, and has changed neither the database nor our files.
+                Err(error) if error.kind() == ErrorKind::TryAgain => {}
+                taken => return taken.map_err(|error| on_ingest(self.path(), &files[0], &error)),
+            }
+        }
+    }
+
     fn translate(&self, batch: &WriteBatch) -> rocksdb::WriteBatch {
         let mut out = rocksdb::WriteBatch::with_capacity_bytes(batch.size_bytes());
         // Looked up once for each column family, not for each operation.
@@ -258,12 +272,7 @@ impl Engine for Rocks {
         }
         crate::ingest::check_exist(files)?;
         let bytes = files.iter().flat_map(fs::metadata).map(|about| about.len()).sum();
-        let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(true);
-        let taken = self
-            .db()
-            .ingest_external_file_cf_opts(self.opened.handle(cf), &options, files.to_vec())
-            .map_err(|error| on_ingest(self.path(), &files[0], &error));
+        let taken = self.take_files(cf, files);
         // An ingestion also syncs the files, and a failed sync is not retried. A corrupt file does
         // not change the engine.
         if let Err(Error::Io { .. }) = taken {

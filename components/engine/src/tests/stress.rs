@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
+use rocksdb::FlushOptions;
 use util::worker::{Alarm, Thread};
 
 use crate::{
     Cf, Config, Durability, Engine, KeyRange, Layout, OpenMode, Recovery, Rocks, WriteBatch,
 };
 
-/// The test ends after this number of ingestions.
+/// A thread ends after this number of ingestions.
 const INGESTIONS: u32 = 200;
 
 /// An operation that takes this long hangs.
@@ -64,9 +65,8 @@ fn checkpoint(engine: &Rocks, dir: &Path, _number: u32) {
 }
 
 /// Replaces a range as the installation of a snapshot does. The file overlaps the memtable, so RocksDB must flush.
-fn ingest(engine: &Rocks, dir: &Path, number: u32) {
-    let cf = cf_of(number);
-    let path = dir.join("ingested.sst");
+fn replace_range(engine: &Rocks, dir: &Path, cf: Cf, number: u32, before_ingestion: impl Fn()) {
+    let path = dir.join(format!("{}.sst", cf.name()));
     let value = number.to_be_bytes();
     let mut writer = engine.sst_writer(cf, &path).unwrap();
     writer.put(b"c", &value).unwrap();
@@ -74,17 +74,50 @@ fn ingest(engine: &Rocks, dir: &Path, number: u32) {
     let mut batch = WriteBatch::new();
     batch.delete_range(cf, "c", "d");
     engine.write(&batch, Durability::Unsynced).unwrap();
+    before_ingestion();
     engine.ingest(cf, &[path]).unwrap();
     assert_eq!(engine.get(cf, b"c").unwrap().as_deref(), Some(&value[..]));
+}
+
+fn open(home: &Path, config: &Config) -> Rocks {
+    let mode = OpenMode::CreateIfMissing;
+    Rocks::open(&home.join("kv"), Layout::Kv, config, mode, Recovery::PointInTime).unwrap()
+}
+
+/// RocksDB answers "try again" if a flush ends just as the ingestion begins. That needs flushes that share a write to the
+/// MANIFEST, and thus several threads. `make chaos` found it with the seed 1798863362000000.
+#[test]
+fn an_ingestion_succeeds_while_a_flush_ends() {
+    let home = tempfile::tempdir().unwrap();
+    let config = Config::default().for_cores(16);
+    let engine = open(home.path(), &config);
+    let race_with_flushes = |cf: Cf| {
+        let handle = engine.db().cf_handle(cf.name()).unwrap();
+        let mut options = FlushOptions::default();
+        options.set_wait(false);
+        // RocksDB declines this flush during a write stall.
+        let start_flush = || drop(engine.db().flush_cf_opt(handle, &options));
+        for number in 1..=INGESTIONS {
+            replace_range(&engine, home.path(), cf, number, start_flush);
+        }
+    };
+    std::thread::scope(|scope| {
+        for cf in Cf::DATA {
+            scope.spawn(move || race_with_flushes(cf));
+        }
+    });
+
+    drop(engine);
+    let engine = open(home.path(), &config);
+    for cf in Cf::DATA {
+        assert_eq!(engine.get(cf, b"c").unwrap().unwrap(), INGESTIONS.to_be_bytes()[..]);
+    }
 }
 
 #[test]
 fn concurrent_operations_do_not_deadlock() {
     let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("kv");
-    let mode = OpenMode::CreateIfMissing;
-    let engine = Rocks::open(&path, Layout::Kv, &Config::default(), mode, Recovery::PointInTime);
-    let engine = Arc::new(engine.unwrap());
+    let engine = Arc::new(open(home.path(), &Config::default()));
     let is_over = Arc::new(AtomicBool::new(false));
     // The threads are not scoped, because a thread that hangs could not be joined.
     let spawn = |name: &str, work: Work| {
@@ -109,7 +142,7 @@ fn concurrent_operations_do_not_deadlock() {
     let (report, ingested) = sync_channel(1);
     let ingest_all = move |engine: &Rocks, dir: &Path| {
         for number in 0..INGESTIONS {
-            ingest(engine, dir, number);
+            replace_range(engine, dir, cf_of(number), number, || ());
             report.send(()).unwrap();
         }
     };
