@@ -15,7 +15,7 @@ use std::{env, thread};
 use super::output::PAGE;
 use super::progress::{Row, State, quiet_options};
 use super::seeds::new_seed;
-use super::{number, target_directory, variable};
+use super::{OWN_CRATES, number, target_directory, variable};
 use crate::lesson::{self, Lesson};
 use crate::workspace::{self, Track, files_in};
 use crate::{Result, read, root};
@@ -235,8 +235,9 @@ fn copy_exercises<'a>(
     let mut wanted: Vec<_> =
         exercises.filter_map(|it| Some(Path::new("components").join(it.file.as_ref()?))).collect();
     // A solution of the second track may have modules. An unfinished service must not break the build of earlier stages.
-    wanted.push("components/my-raft/src".into());
-    wanted.extend((graded.name == "6e").then(|| "components/my-kv/src".into()));
+    let [raft, service] = OWN_CRATES.map(|name| Path::new("components").join(name).join("src"));
+    wanted.push(raft);
+    wanted.extend((graded.name == "6e").then_some(service));
     let mut files = files_in(submission, Path::new("components"))?;
     files.retain(|file| wanted.iter().any(|wanted| file.starts_with(wanted)));
     if files.is_empty() {
