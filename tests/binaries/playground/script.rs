@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::process::{Output, Stdio};
 
 use test_support::cluster::Playground;
+use tinykv_client::Client;
 
 /// Runs a script on three stores.
 fn run_script(flags: &[&str], script: impl AsRef<[u8]>) -> Output {
@@ -65,6 +66,26 @@ fn a_transaction_sees_its_own_writes_and_commits_all_or_none() {
     ] {
         assert!(output.contains(part), "{part:?} is not in\n{output}");
     }
+}
+
+// The worker closes the connections while the test waits for the servers to stop.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_failed_commit_ends_a_script() {
+    let mut playground = Playground::start(&["--stores", "1"]);
+    playground.run("begin\nput a 1");
+    let client = Client::connect(&playground.scheduler).await.unwrap();
+    let mut rival = client.begin().await.unwrap();
+    rival.put("a", "2").unwrap();
+    rival.commit().await.unwrap().settled().await;
+    playground.enter("commit\nget a");
+    assert_eq!(playground.line(), "stopping ...");
+}
+
+#[test]
+fn a_command_succeeds_right_after_an_outage() {
+    let script = "put a 1\nkill-scheduler\nput a 2\nrestart-schedulers\nget a\n";
+    let result = run_script(&["--stores", "1"], script);
+    assert!(text(&result.stdout).contains("value  1\n"), "{result:?}");
 }
 
 #[test]

@@ -76,7 +76,7 @@ impl From<tinykv_client::Error> for CtlError {
             }
             Cause::NotFound(_) => return CtlError::not_found(what),
             Cause::Exhausted => {
-                "check the stores with `stores` and `region`, or wait longer with --timeout"
+                "check the stores with `stores` and `region`, or wait longer with `tinykv-ctl --timeout`"
             }
             Cause::Conflict(_) | Cause::RolledBack(_) => {
                 "another transaction changed the key; run the command again"

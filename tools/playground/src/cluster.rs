@@ -92,7 +92,7 @@ pub(crate) enum PlaygroundError {
     /// `commit` or `rollback` has come without `begin`.
     #[error("no transaction is open; `begin` starts one")]
     NoTransaction,
-    /// The user pressed ctrl-c during a command.
+    /// Ctrl-c or another signal has interrupted a command.
     #[error("cancelled; the command may have taken effect")]
     Cancelled,
     /// A line is not a valid command.

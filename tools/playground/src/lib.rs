@@ -120,13 +120,15 @@ async fn use_cluster(
 ) -> Result<(), PlaygroundError> {
     let console = Port::open(line, line.console_port, "its console", "--console-port").await;
     let etcd = Port::open(line, line.etcd_port, "etcd's API", "--etcd-port").await;
+    // etcd's API makes its client fail fast after an outage, but a command should wait for a server that has just restarted.
+    let etcd_session = Session::connect(&cluster.lock().await.options()).await?;
     let mut lines = Lines::open(session, line.no_prompt)?;
     let urls = [&console, &etcd].map(|port| port.as_ref().map(Port::url));
     print_banner(&*cluster.lock().await, line, urls, lines.is_terminal());
     let result = tokio::select! {
         result = run_commands(cluster, session, line.raw, &mut lines, signals) => result,
         error = console::serve(console, session, cluster, line) => Err(error.into()),
-        error = Box::pin(serve_etcd(etcd, session, line)) => Err(error.into()),
+        error = Box::pin(serve_etcd(etcd, &etcd_session, line)) => Err(error.into()),
     };
     lines.close().await;
     result
@@ -165,13 +167,14 @@ async fn run_commands(
         let Some(line) = line else { break };
         let input = command::parse(&line, is_raw);
         // A line that does not parse could be a misspelt `begin`.
-        let may_begin = matches!(input, Ok(Input::Begin) | Err(_));
+        let is_part_of_txn = txn.is_some() || matches!(input, Ok(Input::Begin) | Err(_));
         let result = match input {
             Ok(Input::Quit) => break,
             Ok(input) => tokio::select! {
                 result = execute(cluster, session, &mut watch, &mut txn, input) => result,
                 signal = signals.next() => {
-                    if is_ctrl_c(signal) { Err(PlaygroundError::Cancelled) } else { break }
+                    let cancelled = Err(PlaygroundError::Cancelled);
+                    if is_ctrl_c(signal) { cancelled } else { return cancelled }
                 }
             },
             Err(error) => Err(error.into()),
@@ -179,8 +182,8 @@ async fn run_commands(
         if let Err(error) = result {
             print_error(&error.to_string());
             failed += 1;
-            // The rest of a script would write half of its transaction.
-            if !is_terminal && (txn.is_some() || may_begin) {
+            // The rest of a script would write half of its transaction, or rely on a commit that has failed.
+            if !is_terminal && is_part_of_txn {
                 break;
             }
         }
