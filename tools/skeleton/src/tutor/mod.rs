@@ -92,6 +92,21 @@ impl Options {
     }
 }
 
+/// Returns the text of a module, and of those in `directory` that it declares. A missing file counts as empty.
+fn read_module(file: &Path, directory: &Path) -> String {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    let mut children = String::new();
+    for (name, _) in text.split("mod ").skip(1).filter_map(|rest| rest.split_once(';')) {
+        if name.is_empty() || !name.chars().all(|it| it.is_alphanumeric() || it == '_') {
+            continue;
+        }
+        let child = directory.join(name);
+        children += &read_module(&child.with_extension("rs"), &child);
+        children += &read_module(&child.join("mod.rs"), &child);
+    }
+    text + &children
+}
+
 /// The workspace of a student.
 pub struct Tutor {
     root: PathBuf,
@@ -106,17 +121,21 @@ impl Tutor {
         let root = root.canonicalize()?;
         let lessons = lesson::all_in(&root)?;
         let exercises = lessons.iter().flat_map(|lesson| &lesson.exercises);
-        let mut files: BTreeSet<_> = exercises.filter_map(|it| it.file.clone()).collect();
-        files.extend(OWN_CRATES.map(|name| format!("{name}/src/lib.rs")));
-        // The repository itself has no crates of a student.
-        let read = |file| fs::read_to_string(root.join("components").join(file)).ok();
-        let sources = files.iter().filter_map(read).collect();
+        let files: BTreeSet<_> = exercises.filter_map(|it| it.file.clone()).collect();
+        let components = root.join("components");
+        let read = |file| fs::read_to_string(components.join(file)).ok();
+        let mut sources: String = files.iter().filter_map(read).collect();
+        for name in OWN_CRATES {
+            let directory = components.join(name).join("src");
+            sources += &read_module(&directory.join("lib.rs"), &directory);
+        }
         Ok(Tutor { root, lessons, sources })
     }
 
     /// Runs the tests of all lessons whose names begin with `prefix`, until one is incomplete. Shows one failure in
     /// full. Returns whether all are complete.
     pub fn test(&self, prefix: &str) -> Result<bool> {
+        self.warn_of_dependencies();
         let options = Options::from_environment()?;
         let mut passed = 0;
         let mut unwritten = Vec::new();
@@ -144,7 +163,6 @@ impl Tutor {
             return Err(format!("no test ran{}", why.unwrap_or_default()).into());
         }
         println!("All {passed} tests pass.");
-        self.warn_of_dependencies();
         let is_complete = unwritten.is_empty() || options.only.is_some();
         if !is_complete {
             println!("But these still have a placeholder or a todo: {}", unwritten.join(" "));
@@ -160,7 +178,7 @@ impl Tutor {
             let manifest: toml::Table = text.parse().unwrap_or_default();
             let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table);
             for (added, _) in dependencies.into_iter().flatten().filter(|(it, _)| *it != "judge") {
-                println!("Warning: `make grade` builds {name} without its dependency {added}.");
+                eprintln!("Warning: `make grade` builds {name} without its dependency {added}.");
             }
         }
     }

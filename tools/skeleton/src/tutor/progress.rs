@@ -68,6 +68,7 @@ pub(super) struct Failure {
 impl Tutor {
     /// Prints the state of each lesson, as a table or as JSON.
     pub fn progress(&self) -> Result<()> {
+        self.warn_of_dependencies();
         let options = quiet_options()?;
         let is_json = number("JSON", 0)? != 0;
         let mut next = None;
