@@ -1,8 +1,9 @@
 //! Runs the playground with scripts: every command, on a real cluster.
 
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Output, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
 use test_support::cluster::Playground;
 use tinykv_client::Client;
 
@@ -126,6 +127,24 @@ fn a_script_runs_line_by_line() {
         "commands that failed: 3",
     ] {
         assert!(errors.contains(part), "{part:?} is not in\n{errors}");
+    }
+}
+
+#[test]
+fn a_signal_fails_a_script_but_not_an_idle_cluster() {
+    for (script, last_line, code) in [
+        ("begin\nrollback\n", "starting the scheduler", 1),
+        ("begin\nrollback\n", "rolled back", 1),
+        ("", "Ctrl-c", 0),
+    ] {
+        let mut child = Playground::command(&["--stores", "1"]).spawn().unwrap();
+        // The input stays open, so the script has not ended when the signal arrives.
+        let mut input = child.stdin.take().unwrap();
+        input.write_all(script.as_bytes()).unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().starts_with(last_line)));
+        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
+        assert_eq!(child.wait().unwrap().code(), Some(code), "after {last_line:?}");
     }
 }
 

@@ -95,6 +95,12 @@ pub(crate) enum PlaygroundError {
     /// Ctrl-c or another signal has interrupted a command.
     #[error("cancelled; the command may have taken effect")]
     Cancelled,
+    /// A signal has arrived while the servers were starting.
+    #[error("interrupted before the cluster was ready")]
+    InterruptedStart,
+    /// A signal has arrived between two commands of a script.
+    #[error("interrupted before the end of the script")]
+    InterruptedScript,
     /// A line is not a valid command.
     #[error(transparent)]
     Usage(#[from] UsageError),

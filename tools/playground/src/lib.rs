@@ -78,7 +78,7 @@ async fn run(line: &CommandLine) -> Result<(), PlaygroundError> {
             Ok(session) => use_cluster(&cluster, &session, line, &mut signals).await,
             Err(error) => Err(error),
         },
-        _ = signals.next() => Ok(()),
+        _ = signals.next() => Err(PlaygroundError::InterruptedStart),
     };
     if let Err(PlaygroundError::NotStarted { .. } | PlaygroundError::Ended(_)) = &result {
         cluster.lock().await.keep_dir();
@@ -137,7 +137,7 @@ async fn use_cluster(
 /// Runs commands until the user or a signal stops the playground.
 ///
 /// At a terminal, ctrl-c clears the line or cancels the command, and a store that exits unexpectedly is only reported.
-/// A script ends in both cases.
+/// A script fails in both cases.
 async fn run_commands(
     cluster: &Mutex<Cluster>,
     session: &Session,
@@ -162,7 +162,15 @@ async fn run_commands(
                 lines.notify(&format!("{ended}\n`restart {id}` starts it again"));
                 continue;
             }
-            signal = signals.next() => if is_ctrl_c(signal) { continue } else { break },
+            signal = signals.next() => {
+                if is_ctrl_c(signal) {
+                    continue;
+                }
+                if lines.is_script().await {
+                    return Err(PlaygroundError::InterruptedScript);
+                }
+                break;
+            }
         };
         let Some(line) = line else { break };
         let input = command::parse(&line, is_raw);

@@ -103,6 +103,12 @@ impl Lines {
         self.is_terminal
     }
 
+    /// Returns whether a file or a pipe delivers commands. The first line may still be on its way, so this function
+    /// waits a moment for that line, and discards it.
+    pub(crate) async fn is_script(&mut self) -> bool {
+        !self.is_terminal && (self.has_started || timeout(INTERVAL, self.next()).await.is_ok())
+    }
+
     /// Returns the next line, or `None` at the end of the input. If the input has no line at all, as `/dev/null`, this
     /// function never returns, and the cluster runs until a signal. The caller may drop the future and call again.
     pub(crate) async fn next(&mut self) -> Option<String> {
