@@ -149,6 +149,16 @@ fn a_signal_fails_a_script_but_not_an_idle_cluster() {
 }
 
 #[test]
+fn a_closed_output_ends_a_script() {
+    let mut child = Playground::command(&["--stores", "1"]).stderr(Stdio::piped()).spawn().unwrap();
+    drop(child.stdout.take());
+    child.stdin.take().unwrap().write_all(b"stores\nstores\n").unwrap();
+    let result = child.wait_with_output().unwrap();
+    assert_eq!(result.status.code(), Some(1), "{result:?}");
+    assert_eq!(text(&result.stderr).matches("cannot be printed").count(), 1, "{result:?}");
+}
+
+#[test]
 fn a_script_may_have_any_bytes() {
     let result = run_script(&["--stores", "1"], b"put a 1\nput a caf\xe9\r\nget a\n");
     assert!(text(&result.stdout).contains("value  caf\\xe9\n"), "{result:?}");

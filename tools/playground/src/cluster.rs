@@ -101,6 +101,9 @@ pub(crate) enum PlaygroundError {
     /// A signal has arrived between two commands of a script.
     #[error("interrupted before the end of the script")]
     InterruptedScript,
+    /// The standard output is closed or full.
+    #[error("the last command has run, but its result cannot be printed: {0}")]
+    Output(std::io::Error),
     /// A line is not a valid command.
     #[error(transparent)]
     Usage(#[from] UsageError),

@@ -40,7 +40,7 @@ use crate::arguments::CommandLine;
 use crate::banner::print_banner;
 use crate::cluster::{Cluster, Ended, INTERVAL, PlaygroundError};
 use crate::command::{HELP, Input};
-use crate::output::{print, print_error};
+use crate::output::{print, print_error, print_result};
 use crate::port::{Port, serve_etcd};
 use crate::prompt::Lines;
 
@@ -187,6 +187,9 @@ async fn run_commands(
             },
             Err(error) => Err(error.into()),
         };
+        if let Err(PlaygroundError::Output(_)) = result {
+            return result;
+        }
         if let Err(error) = result {
             print_error(&error.to_string());
             failed += 1;
@@ -282,8 +285,7 @@ async fn execute(
         Input::Help => HELP.to_owned(),
         Input::Quit | Input::Nothing => return Ok(()),
     };
-    print(text.trim_end());
-    Ok(())
+    print_result(text.trim_end()).map_err(PlaygroundError::Output)
 }
 
 /// The usual advice is to repeat the command, but a commit ends its transaction even if it fails.

@@ -1,13 +1,18 @@
-//! Prints lines for the user.
+//! Prints lines for the user. `println!` would panic after the reader has gone, and the servers would not stop in order.
 
-/// Prints a line on the standard output.
-#[expect(clippy::print_stdout, reason = "the playground is for people who read its output")]
-pub(crate) fn print(line: &str) {
-    println!("{line}");
+use std::io::{Write as _, stderr, stdout};
+
+/// Prints the result of a command on the standard output.
+pub(crate) fn print_result(text: &str) -> std::io::Result<()> {
+    writeln!(stdout(), "{text}")
 }
 
-/// Prints an error on the standard error stream.
-#[expect(clippy::print_stderr, reason = "the playground has no log of its own")]
+/// Prints a notice on the standard output, if that is possible.
+pub(crate) fn print(line: &str) {
+    let _ = print_result(line);
+}
+
+/// Prints an error on the standard error stream, if that is possible.
 pub(crate) fn print_error(error: &str) {
-    eprintln!("tinykv-playground: {error}");
+    let _ = writeln!(stderr(), "tinykv-playground: {error}");
 }
