@@ -90,6 +90,14 @@ fn a_command_succeeds_right_after_an_outage() {
 }
 
 #[test]
+fn starting_a_store_without_a_scheduler_names_the_remedy() {
+    let script = "kill 1\nkill-scheduler\nrestart 1\nadd-store\nrestart-schedulers\nrestart 1\n";
+    let result = run_script(&["--stores", "1"], script);
+    assert_eq!(text(&result.stderr).matches("`restart-schedulers`").count(), 2, "{result:?}");
+    assert!(text(&result.stdout).contains("store 1 serves again"), "{result:?}");
+}
+
+#[test]
 fn a_script_runs_line_by_line() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().to_str().expect("the path is text").to_owned();

@@ -83,6 +83,9 @@ pub(crate) enum PlaygroundError {
     /// The store does not exist, or the command does not fit its state.
     #[error("{0}")]
     Store(String),
+    /// The user has killed too many schedulers.
+    #[error("a store cannot start while no scheduler serves; run `restart-schedulers` first")]
+    NoScheduler,
     /// A command on the cluster failed.
     #[error("{}{}", .0.what, .0.hint.as_ref().map(|hint| format!("\n  {hint}")).unwrap_or_default())]
     Ctl(#[from] ctl::CtlError),
@@ -256,6 +259,7 @@ impl Cluster {
             let text = format!("a playground has at most {STORES_MAX} stores");
             return Err(PlaygroundError::Store(text));
         }
+        self.check_schedulers()?;
         check_is_free(self.line.port_of_store(number))?;
         self.start_store(number).await?;
         self.name_stores(session).await?;
@@ -350,9 +354,19 @@ impl Cluster {
         if self.store(id)?.process.is_some() {
             return Err(PlaygroundError::Store(format!("store {id} runs; `kill {id}` stops it")));
         }
+        self.check_schedulers()?;
         // It may have exited unexpectedly.
         self.faults.end(id);
         start(self.store(id)?).await
+    }
+
+    /// Fails unless a majority of the schedulers runs, because a starting store would wait for them until the timeout.
+    fn check_schedulers(&self) -> Result<(), PlaygroundError> {
+        let running = self.schedulers.iter().filter(|server| server.process.is_some()).count();
+        if running <= self.schedulers.len() / 2 {
+            return Err(PlaygroundError::NoScheduler);
+        }
+        Ok(())
     }
 
     /// Returns the server of a store, whether or not its process runs.
