@@ -11,6 +11,7 @@ use std::process::{Child, Command};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
+use test_support::wait::eventually;
 
 const PROMPT: &str = "tinykv> ";
 
@@ -83,20 +84,17 @@ impl Terminal {
     }
 }
 
-/// Returns the process of a store: the child of the playground that has this data directory.
-fn store_process(playground: &Child, data: &str) -> Pid {
-    let ids = std::fs::read_dir("/proc").unwrap().filter_map(|entry| {
+/// Returns the process of a server: the child of the playground that has this data directory.
+fn server_process(playground: &Child, data: &str) -> Option<Pid> {
+    std::fs::read_dir("/proc").unwrap().find_map(|entry| {
         let path = entry.ok()?.path();
         let stat = std::fs::read_to_string(path.join("stat")).ok()?;
         // The parent is the second field after the name.
         let parent: u32 = stat.rsplit(") ").next()?.split(' ').nth(1)?.parse().ok()?;
         let line = std::fs::read_to_string(path.join("cmdline")).ok()?;
-        let is_store = parent == playground.id() && line.contains(data);
-        is_store.then(|| stat.split(' ').next()?.parse().ok())?
-    });
-    let ids: Vec<i32> = ids.collect();
-    assert_eq!(ids.len(), 1, "one process has the data of {data}");
-    Pid::from_raw(ids[0]).expect("a process id")
+        let is_server = parent == playground.id() && line.contains(data);
+        is_server.then(|| Pid::from_raw(stat.split(' ').next()?.parse().ok()?))?
+    })
 }
 
 #[test]
@@ -116,7 +114,7 @@ fn a_user_types_commands_at_a_terminal() {
     // A notice does not destroy the line that the user is typing.
     terminal.type_keys("sto");
     terminal.wait_for("sto");
-    let store = store_process(&terminal.playground, "/node1");
+    let store = server_process(&terminal.playground, "/node1").unwrap();
     kill_process(store, Signal::KILL).unwrap();
     terminal.wait_for("store 1 ended");
     terminal.run("res", "disk_used");
@@ -132,6 +130,26 @@ fn a_user_types_commands_at_a_terminal() {
     assert!(lines.contains("\nsplit m\n") && lines.contains("\nstores\n"), "{lines}");
     let mode = std::fs::metadata(&history).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600, "other users cannot read the history");
+}
+
+#[tokio::test]
+async fn a_new_store_survives_ctrl_c() {
+    let home = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::start(home.path(), "1");
+    // The new store cannot finish its start while the scheduler is paused.
+    let scheduler = server_process(&terminal.playground, "/scheduler").unwrap();
+    kill_process(scheduler, Signal::STOP).unwrap();
+    terminal.type_keys("add-store\r");
+    eventually("the store starts", async || server_process(&terminal.playground, "/node2")).await;
+    kill_process(Pid::from_child(&terminal.playground), Signal::INT).unwrap();
+    terminal.wait_for("cancelled");
+    terminal.wait_for(PROMPT);
+    kill_process(scheduler, Signal::CONT).unwrap();
+
+    terminal.type_keys("kill 4\rquit\r");
+    let shown = terminal.wait_for("stopped.");
+    assert!(terminal.playground.wait().unwrap().success());
+    assert!(shown.contains("killed store 4"), "{shown}");
 }
 
 #[test]

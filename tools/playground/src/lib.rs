@@ -139,7 +139,7 @@ async fn use_cluster(
 /// At a terminal, ctrl-c clears the line or cancels the command, and a store that exits unexpectedly is only reported.
 /// A script fails in both cases.
 async fn run_commands(
-    cluster: &Mutex<Cluster>,
+    cluster: &Arc<Mutex<Cluster>>,
     session: &Session,
     is_raw: bool,
     lines: &mut Lines,
@@ -227,7 +227,7 @@ async fn wait(cluster: &Mutex<Cluster>) -> Ended {
 }
 
 async fn execute(
-    cluster: &Mutex<Cluster>,
+    cluster: &Arc<Mutex<Cluster>>,
     session: &Session,
     watch: &mut Option<watch::Lines>,
     txn: &mut Option<Transaction>,
@@ -279,7 +279,11 @@ async fn execute(
             "all schedulers serve".to_owned()
         }
         Input::AddStore => {
-            let store = cluster.lock().await.add_store(session).await?;
+            let mut cluster = Arc::clone(cluster).lock_owned().await;
+            let session = session.clone();
+            // Ctrl-c only ends the wait. If it killed the new store, the scheduler could be left with a dead one.
+            let adding = tokio::spawn(async move { cluster.add_store(&session).await });
+            let store = adding.await.map_err(std::io::Error::from)??;
             format!("store {store} joined; the scheduler gives it replicas")
         }
         Input::Help => HELP.to_owned(),
