@@ -154,8 +154,9 @@ define suite.containers
 @$(AGAIN) package FORMAT=image
 @tests/e2e/containers/run "$$(ls -t $(PACKAGES)/tinykv-*-image.tar.gz | head -n 1)" $(ONLY)
 endef
+# The test of snapshots writes files, and would need hours for this many cases.
 suite.fuzz = FUZZ_CASES=$(FUZZ_CASES) PROPTEST_CASES=$(FUZZ_CASES) $(TEST) --release --lib --test served \
-	$(addprefix -p ,tinykv tinykv-codec raft coprocessor server-common server scheduler) -- fuzzed_
+	$(addprefix -p ,tinykv tinykv-codec raft raftstore storage coprocessor server-common server scheduler) -- fuzzed_ --skip snapshot::
 define suite.all
 for suite in unit binaries long docs course; do $(AGAIN) test SUITE=$$suite || exit 1; done
 $(AGAIN) chaos RELEASE=1

@@ -10,7 +10,7 @@ use proto::eraftpb::{ConfChangeType, Entry, EntryType};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::{PeerId, RegionId, StoreId};
 use slog::{Discard, Logger, o};
-use test_support::fuzz::corrupt;
+use test_support::fuzz::{cases, corrupt};
 use util::clock::{Clock, ManualClock};
 use util::metrics::Registry;
 use util::reply::Reply;
@@ -345,7 +345,7 @@ fn fuzzed_entries_apply_deterministically() {
         fixture.change(ConfChangeType::AddNode, Peer { id: 3, store_id: 3 }),
     ];
     let mut rng = Rng::new(16);
-    for _ in 0..500 {
+    for _ in 0..cases(500) {
         let mut entries = Vec::new();
         for _ in 0..3 {
             let known = rng.pick(&whole).unwrap();
