@@ -29,10 +29,12 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser as _};
 use ctl::output::Style;
 use ctl::{Command, CtlError, Session, watch};
+use proto::StoreId;
 use server_common::Signals;
 use tinykv_client::Transaction;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 use util::clock::{Clock, SystemClock};
 use util::flags::with_two_dashes;
 
@@ -150,6 +152,7 @@ async fn run_commands(
     let mut failed = 0;
     let mut watch = None;
     let mut txn = None;
+    let mut adding = JoinSet::new();
     loop {
         let line = tokio::select! {
             line = lines.next() => line,
@@ -179,7 +182,7 @@ async fn run_commands(
         let result = match input {
             Ok(Input::Quit) => break,
             Ok(input) => tokio::select! {
-                result = execute(cluster, session, &mut watch, &mut txn, input) => result,
+                result = execute(cluster, session, &mut watch, &mut txn, &mut adding, input) => result,
                 signal = signals.next() => {
                     let cancelled = Err(PlaygroundError::Cancelled);
                     if is_ctrl_c(signal) { cancelled } else { return cancelled }
@@ -231,6 +234,7 @@ async fn execute(
     session: &Session,
     watch: &mut Option<watch::Lines>,
     txn: &mut Option<Transaction>,
+    adding: &mut JoinSet<Result<StoreId, PlaygroundError>>,
     input: Input,
 ) -> Result<(), PlaygroundError> {
     let text = match input {
@@ -282,8 +286,10 @@ async fn execute(
             let mut cluster = Arc::clone(cluster).lock_owned().await;
             let session = session.clone();
             // Ctrl-c only ends the wait. If it killed the new store, the scheduler could be left with a dead one.
-            let adding = tokio::spawn(async move { cluster.add_store(&session).await });
-            let store = adding.await.map_err(std::io::Error::from)??;
+            *adding = JoinSet::new();
+            adding.spawn(async move { cluster.add_store(&session).await });
+            let joined = adding.join_next().await.expect("the set has a task");
+            let store = joined.map_err(std::io::Error::from)??;
             format!("store {store} joined; the scheduler gives it replicas")
         }
         Input::Help => HELP.to_owned(),
