@@ -5,6 +5,7 @@ use std::process::{Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cluster::Playground;
+use test_support::wait::eventually;
 use tinykv_client::Client;
 
 /// Runs a script on three stores.
@@ -164,6 +165,25 @@ fn a_closed_output_ends_a_script() {
     let result = child.wait_with_output().unwrap();
     assert_eq!(result.status.code(), Some(1), "{result:?}");
     assert_eq!(text(&result.stderr).matches("cannot be printed").count(), 1, "{result:?}");
+}
+
+#[tokio::test]
+async fn a_closed_output_ends_a_script_that_only_watches() {
+    let mut child = Playground::command(&["--stores", "1"]).spawn().unwrap();
+    let mut input = child.stdin.take().unwrap();
+    input.write_all(b"watch a\n").unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let banner: Vec<_> = lines.take_while(|line| !line.starts_with("watching")).collect();
+
+    let scheduler = banner.iter().find_map(|line| line.strip_prefix("  scheduler ")).unwrap();
+    let address = scheduler.split_whitespace().next().unwrap();
+    let client = Client::connect(address).await.unwrap();
+    let mut txn = client.begin().await.unwrap();
+    txn.put("a", "1").unwrap();
+    // The cluster may stop before the response arrives.
+    let _ = txn.commit().await;
+    let status = eventually("the end of the script", async || child.try_wait().unwrap()).await;
+    assert_eq!(status.code(), Some(1));
 }
 
 #[test]

@@ -157,12 +157,12 @@ async fn run_commands(
         let line = tokio::select! {
             line = lines.next() => line,
             changes = next_changes(&mut watch) => {
-                lines.notify(changes.unwrap_or_else(|error| error.to_string()).trim_end());
+                lines.notify(changes.unwrap_or_else(|error| error.to_string()).trim_end())?;
                 continue;
             }
             ended = wait(cluster) => {
                 let Some(id) = ended.store.filter(|_| is_terminal) else { return Err(ended.into()) };
-                lines.notify(&format!("{ended}\n`restart {id}` starts it again"));
+                lines.notify(&format!("{ended}\n`restart {id}` starts it again"))?;
                 continue;
             }
             signal = signals.next() => {

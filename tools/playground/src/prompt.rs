@@ -32,9 +32,9 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
 use util::worker::{Alarm, Thread};
 
-use crate::cluster::INTERVAL;
+use crate::cluster::{INTERVAL, PlaygroundError};
 use crate::command::{Completion, completion};
-use crate::output::print;
+use crate::output::print_result;
 
 const PROMPT: &str = "tinykv> ";
 
@@ -127,11 +127,12 @@ impl Lines {
     }
 
     /// Prints a notice while the user may be typing. The editor then shows the unfinished line again.
-    pub(crate) fn notify(&mut self, text: &str) {
+    pub(crate) fn notify(&mut self, text: &str) -> Result<(), PlaygroundError> {
         let printed = self.printer.as_mut().map(|printer| printer.print(format!("{text}\n")));
-        if !matches!(printed, Some(Ok(()))) {
-            print(text);
+        if matches!(printed, Some(Ok(()))) {
+            return Ok(());
         }
+        print_result(text).map_err(PlaygroundError::Output)
     }
 
     /// Ends the editor if it is active, so that the terminal gets its settings back.
