@@ -86,7 +86,7 @@ impl Terminal {
 
 /// Returns the process of a server: the child of the playground that has this data directory.
 fn server_process(playground: &Child, data: &str) -> Option<Pid> {
-    std::fs::read_dir("/proc").unwrap().find_map(|entry| {
+    let mut processes = std::fs::read_dir("/proc").unwrap().filter_map(|entry| {
         let path = entry.ok()?.path();
         let stat = std::fs::read_to_string(path.join("stat")).ok()?;
         // The parent is the second field after the name.
@@ -94,7 +94,10 @@ fn server_process(playground: &Child, data: &str) -> Option<Pid> {
         let line = std::fs::read_to_string(path.join("cmdline")).ok()?;
         let is_server = parent == playground.id() && line.contains(data);
         is_server.then(|| Pid::from_raw(stat.split(' ').next()?.parse().ok()?))?
-    })
+    });
+    let process = processes.next()?;
+    assert_eq!(processes.next(), None, "only one process has the data of {data}");
+    Some(process)
 }
 
 #[test]
@@ -145,6 +148,7 @@ async fn a_new_store_survives_ctrl_c() {
     terminal.wait_for("cancelled");
     terminal.wait_for(PROMPT);
     kill_process(scheduler, Signal::CONT).unwrap();
+    terminal.wait_for("store 4 joined");
 
     terminal.type_keys("kill 4\rquit\r");
     let shown = terminal.wait_for("stopped.");

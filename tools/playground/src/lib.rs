@@ -34,7 +34,7 @@ use server_common::Signals;
 use tinykv_client::Transaction;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use util::clock::{Clock, SystemClock};
 use util::flags::with_two_dashes;
 
@@ -160,6 +160,10 @@ async fn run_commands(
                 lines.notify(changes.unwrap_or_else(|error| error.to_string()).trim_end())?;
                 continue;
             }
+            Some(added) = adding.join_next() => {
+                lines.notify(&describe_added(added).unwrap_or_else(|error| error.to_string()))?;
+                continue;
+            }
             ended = wait(cluster) => {
                 let Some(id) = ended.store.filter(|_| is_terminal) else { return Err(ended.into()) };
                 lines.notify(&format!("{ended}\n`restart {id}` starts it again"))?;
@@ -283,19 +287,27 @@ async fn execute(
             "all schedulers serve".to_owned()
         }
         Input::AddStore => {
-            let mut cluster = Arc::clone(cluster).lock_owned().await;
-            let session = session.clone();
-            // Ctrl-c only ends the wait. If it killed the new store, the scheduler could be left with a dead one.
-            *adding = JoinSet::new();
-            adding.spawn(async move { cluster.add_store(&session).await });
-            let joined = adding.join_next().await.expect("the set has a task");
-            let store = joined.map_err(std::io::Error::from)??;
-            format!("store {store} joined; the scheduler gives it replicas")
+            // Ctrl-c only ends the wait, and repeating the command resumes it. If ctrl-c killed the new store, the
+            // scheduler could be left with a dead one.
+            if adding.is_empty() {
+                let mut cluster = Arc::clone(cluster).lock_owned().await;
+                let session = session.clone();
+                adding.spawn(async move { cluster.add_store(&session).await });
+            }
+            describe_added(adding.join_next().await.expect("the set has a task"))?
         }
         Input::Help => HELP.to_owned(),
         Input::Quit | Input::Nothing => return Ok(()),
     };
     print_result(text.trim_end()).map_err(PlaygroundError::Output)
+}
+
+/// Returns the output of `add-store`, given the result of its task.
+fn describe_added(
+    added: Result<Result<StoreId, PlaygroundError>, JoinError>,
+) -> Result<String, PlaygroundError> {
+    let store = added.map_err(std::io::Error::from)??;
+    Ok(format!("store {store} joined; the scheduler gives it replicas"))
 }
 
 /// The usual advice is to repeat the command, but a commit ends its transaction even if it fails.
