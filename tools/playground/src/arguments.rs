@@ -10,7 +10,8 @@ pub(crate) const STORES_MAX: u16 = 32;
 /// Start a TinyKV cluster on this machine to try it out: a scheduler, some stores, and a prompt.
 ///
 /// Without --expose, all servers listen on 127.0.0.1 only. Ctrl-d stops the cluster. Without --dir, its data is then deleted. Commands
-/// can also come from a file or a pipe; the playground stops after the last one.
+/// can also come from a file or a pipe; the playground stops after the last one. Its exit status is then 1 if a command has failed, a
+/// transaction is still open, a server has crashed, or a signal has interrupted the script.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "tinykv-playground", version)]
 pub(crate) struct CommandLine {
