@@ -14,7 +14,8 @@ use util::clock::{Clock as _, SystemClock};
 
 use self::driver::Browser;
 
-/// How long a page may take to show the next leader after the loss of one.
+/// How long a page may take to show a leader that the scheduler knows. The election does not count, because each split
+/// vote adds another election timeout.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the store that leads the first region, as the page shows it.
@@ -22,6 +23,13 @@ fn leader(browser: &Browser) -> Option<String> {
     let script = "const link = document.querySelector('td a[href=\"/regions/2\"]');
         return link && link.closest('tr').cells[3].textContent";
     browser.run(script).as_str()?.strip_prefix("store ").map(str::to_owned)
+}
+
+/// Returns the store that leads the only region, as the scheduler knows it.
+fn reported_leader(playground: &mut Playground) -> Option<String> {
+    let table = playground.run("leaders");
+    let store: u64 = table.split_whitespace().last()?.parse().ok()?;
+    Some(store.to_string())
 }
 
 /// Presses the button with this text in the row of a store.
@@ -58,7 +66,7 @@ fn has_writes(browser: &Browser) -> Option<bool> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_writes_a_key_kills_a_leader_and_sees_the_cluster_heal() {
-    let playground = Playground::start(&[]);
+    let mut playground = Playground::start(&[]);
     let browser = Browser::start();
     browser.open(&playground.console);
     let headline = || browser.run("return document.querySelector('h1').textContent");
@@ -80,10 +88,12 @@ async fn a_newcomer_writes_a_key_kills_a_leader_and_sees_the_cluster_heal() {
     browser.open(&playground.console);
     eventually("the write in the chart", async || has_writes(&browser).filter(|it| *it)).await;
     let old = eventually("a leader", async || leader(&browser)).await;
-    let killed = SystemClock.now();
     press(&browser, &old, "Kill");
-    eventually("another leader", async || leader(&browser).filter(|new| *new != old)).await;
-    let waited = SystemClock.now().since(killed);
+    let is_new = |store: &String| *store != old;
+    eventually("an election", async || reported_leader(&mut playground).filter(is_new)).await;
+    let elected = SystemClock.now();
+    eventually("its winner on the page", async || leader(&browser).filter(is_new)).await;
+    let waited = SystemClock.now().since(elected);
     assert!(waited <= NEW_LEADER_TIMEOUT, "the page showed the new leader after {waited:?}");
     press(&browser, &old, "Restart");
     eventually("the cluster to heal", async || {
