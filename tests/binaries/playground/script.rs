@@ -1,7 +1,7 @@
 //! Runs the playground with scripts: every command, on a real cluster.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cluster::Playground;
@@ -155,6 +155,18 @@ fn a_signal_fails_a_script_but_not_an_idle_cluster() {
         kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(code), "after {last_line:?}");
     }
+}
+
+#[test]
+fn a_playground_under_nohup_survives_a_hangup() {
+    let plain = Playground::command(&["--stores", "1"]);
+    let mut nohup = Command::new("nohup");
+    nohup.arg(plain.get_program()).args(plain.get_args());
+    let mut playground = Playground::spawn(nohup.stdin(Stdio::piped()).stdout(Stdio::piped()));
+    let process = Pid::from_raw(playground.id().cast_signed()).unwrap();
+    kill_process(process, Signal::HUP).unwrap();
+    playground.run("put a 1");
+    playground.quit();
 }
 
 #[test]

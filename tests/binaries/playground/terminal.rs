@@ -33,7 +33,9 @@ impl Terminal {
         let name = ptsname(&user, Vec::new()).unwrap();
         let path = Path::new(OsStr::from_bytes(name.as_bytes()));
         let terminal_side = File::options().read(true).write(true).open(path).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
+        // The tests themselves may run under `nohup`.
+        let mut command = Command::new("env");
+        command.args(["--default-signal=HUP", env!("CARGO_BIN_EXE_tinykv-playground")]);
         command.args([
             "--scheduler-port",
             "0",
@@ -159,15 +161,17 @@ async fn a_new_store_survives_ctrl_c() {
 #[test]
 fn the_terminal_gets_its_settings_back_after_a_signal() {
     let home = tempfile::tempdir().unwrap();
-    let mut terminal = Terminal::start(home.path(), "1");
     let is_raw = |terminal: &Terminal| {
         !tcgetattr(&terminal.user).unwrap().local_modes.contains(LocalModes::ICANON)
     };
-    assert!(is_raw(&terminal), "the editor is active");
-    terminal.type_keys("unfinished");
-    terminal.wait_for("unfinished");
-    kill_process(Pid::from_child(&terminal.playground), Signal::TERM).unwrap();
-    terminal.wait_for("stopped.");
-    assert!(terminal.playground.wait().unwrap().success());
-    assert!(!is_raw(&terminal));
+    for signal in [Signal::TERM, Signal::HUP, Signal::QUIT] {
+        let mut terminal = Terminal::start(home.path(), "1");
+        assert!(is_raw(&terminal), "the editor is active");
+        terminal.type_keys("unfinished");
+        terminal.wait_for("unfinished");
+        kill_process(Pid::from_child(&terminal.playground), signal).unwrap();
+        terminal.wait_for("stopped.");
+        assert!(terminal.playground.wait().unwrap().success());
+        assert!(!is_raw(&terminal));
+    }
 }

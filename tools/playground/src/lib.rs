@@ -21,6 +21,7 @@ mod load;
 mod output;
 mod port;
 mod prompt;
+mod signals;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -30,7 +31,6 @@ use clap::{CommandFactory as _, Parser as _};
 use ctl::output::Style;
 use ctl::{Command, CtlError, Session, watch};
 use proto::StoreId;
-use server_common::Signals;
 use tinykv_client::Transaction;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::Mutex;
@@ -45,6 +45,7 @@ use crate::command::{HELP, Input};
 use crate::output::{print, print_error, print_result};
 use crate::port::{Port, serve_etcd};
 use crate::prompt::Lines;
+use crate::signals::Signals;
 
 /// The number of replicas that the scheduler gives to a region, if there are enough stores.
 const REPLICAS: usize = 3;
