@@ -84,6 +84,13 @@ impl Terminal {
         self.wait_for(output);
         self.wait_for(PROMPT);
     }
+
+    /// Types `quit`, and checks that the playground stops without an error.
+    fn quit(mut self) {
+        self.type_keys("quit\r");
+        self.wait_for("stopped.");
+        assert!(self.playground.wait().unwrap().success());
+    }
 }
 
 /// Returns the process of a server: the child of the playground that has this data directory.
@@ -156,6 +163,20 @@ async fn a_new_store_survives_ctrl_c() {
     let shown = terminal.wait_for("stopped.");
     assert!(terminal.playground.wait().unwrap().success());
     assert!(shown.contains("killed store 4"), "{shown}");
+}
+
+#[test]
+fn a_watch_shows_pasted_writes_in_order() {
+    let home = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::start(home.path(), "1");
+    terminal.run("watch", "watching");
+    let puts: Vec<_> = (0..100).map(|value| format!("put a {value}\r")).collect();
+    terminal.type_keys(&puts.concat());
+    for value in 0..100 {
+        terminal.wait_for("put     a  ");
+        assert_eq!(terminal.wait_for("\r"), value.to_string());
+    }
+    terminal.quit();
 }
 
 #[test]

@@ -30,11 +30,12 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser as _};
 use ctl::output::Style;
 use ctl::{Command, CtlError, Session, watch};
+use futures_util::FutureExt as _;
 use proto::StoreId;
 use tinykv_client::Transaction;
-use tokio::signal::unix::SignalKind;
 use tokio::sync::Mutex;
 use tokio::task::{JoinError, JoinSet};
+use tokio::time::timeout;
 use util::clock::{Clock, SystemClock};
 use util::flags::with_two_dashes;
 
@@ -149,38 +150,11 @@ async fn run_commands(
     signals: &mut Signals,
 ) -> Result<(), PlaygroundError> {
     let is_terminal = lines.is_terminal();
-    let is_ctrl_c = |signal| is_terminal && signal == SignalKind::interrupt();
     let mut failed = 0;
     let mut watch = None;
     let mut txn = None;
     let mut adding = JoinSet::new();
-    loop {
-        let line = tokio::select! {
-            line = lines.next() => line,
-            changes = next_changes(&mut watch) => {
-                lines.notify(changes.unwrap_or_else(|error| error.to_string()).trim_end())?;
-                continue;
-            }
-            Some(added) = adding.join_next() => {
-                lines.notify(&describe_added(added).unwrap_or_else(|error| error.to_string()))?;
-                continue;
-            }
-            ended = wait(cluster) => {
-                let Some(id) = ended.store.filter(|_| is_terminal) else { return Err(ended.into()) };
-                lines.notify(&format!("{ended}\n`restart {id}` starts it again"))?;
-                continue;
-            }
-            signal = signals.next() => {
-                if is_ctrl_c(signal) {
-                    continue;
-                }
-                if lines.is_script().await {
-                    return Err(PlaygroundError::InterruptedScript);
-                }
-                break;
-            }
-        };
-        let Some(line) = line else { break };
+    while let Some(line) = next_line(cluster, lines, signals, &mut watch, &mut adding).await? {
         let input = command::parse(&line, is_raw);
         // A line that does not parse could be a misspelt `begin`.
         let is_part_of_txn = txn.is_some() || matches!(input, Ok(Input::Begin) | Err(_));
@@ -190,7 +164,7 @@ async fn run_commands(
                 result = execute(cluster, session, &mut watch, &mut txn, &mut adding, input) => result,
                 signal = signals.next() => {
                     let cancelled = Err(PlaygroundError::Cancelled);
-                    if is_ctrl_c(signal) { cancelled } else { return cancelled }
+                    if lines.is_ctrl_c(signal) { cancelled } else { return cancelled }
                 }
             },
             Err(error) => Err(error.into()),
@@ -216,6 +190,45 @@ async fn run_commands(
         return Err(PlaygroundError::Commands { failed });
     }
     Ok(())
+}
+
+/// Waits for the next line, and meanwhile prints what happens in the cluster. Returns `None` if the playground should stop.
+async fn next_line(
+    cluster: &Mutex<Cluster>,
+    lines: &mut Lines,
+    signals: &mut Signals,
+    watch: &mut Option<watch::Lines>,
+    adding: &mut JoinSet<Result<StoreId, PlaygroundError>>,
+) -> Result<Option<String>, PlaygroundError> {
+    let is_terminal = lines.is_terminal();
+    // Pasted lines go first, because the editor would reorder notices between them.
+    if is_terminal && let Ok(line) = timeout(INTERVAL, lines.next()).await {
+        return Ok(line);
+    }
+    loop {
+        let changes = lines.drained().then(|()| next_changes(watch));
+        let notice = tokio::select! {
+            line = lines.next() => return Ok(line),
+            changes = changes => changes.unwrap_or_else(|error| error.to_string()),
+            Some(added) = adding.join_next() => {
+                describe_added(added).unwrap_or_else(|error| error.to_string())
+            }
+            ended = wait(cluster) => {
+                let Some(id) = ended.store.filter(|_| is_terminal) else { return Err(ended.into()) };
+                format!("{ended}\n`restart {id}` starts it again")
+            }
+            signal = signals.next() => {
+                if lines.is_ctrl_c(signal) {
+                    continue;
+                }
+                if lines.is_script().await {
+                    return Err(PlaygroundError::InterruptedScript);
+                }
+                return Ok(None);
+            }
+        };
+        lines.notify(notice.trim_end())?;
+    }
 }
 
 /// Waits for changes of the watched keys, if there are any. An error ends the watch.

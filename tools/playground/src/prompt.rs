@@ -28,18 +28,22 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, ExternalPrinter, Helper};
 use tokio::runtime::Handle;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
 use util::worker::{Alarm, Thread};
 
 use crate::cluster::{INTERVAL, PlaygroundError};
 use crate::command::{Completion, completion};
-use crate::output::print_result;
+use crate::output::{print, print_result};
 
 const PROMPT: &str = "tinykv> ";
 
 /// The number of lines that the history keeps.
 const HISTORY_MAX: usize = 1000;
+
+/// The number of notices that may wait for the editor.
+const NOTICES_MAX: usize = 64;
 
 /// The timeout for fetching the region or store ids for tab completion.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,7 +62,8 @@ pub(crate) struct Lines {
     is_terminal: bool,
     /// Tells the editor that ctrl-c now ends it.
     is_closing: Arc<AtomicBool>,
-    printer: Option<Box<dyn ExternalPrinter + Send>>,
+    /// The queue of the thread that passes notices to the editor.
+    printer: Option<Sender<String>>,
 }
 
 impl Lines {
@@ -70,14 +75,14 @@ impl Lines {
         let is_closing = Arc::new(AtomicBool::new(false));
         let (requests, mut requested) = channel(1);
         let (sender, responses) = channel(1);
-        let mut printer: Option<Box<dyn ExternalPrinter + Send>> = None;
+        let mut printer = None;
         let mut read: Box<dyn FnMut() -> Option<String> + Send> =
             Box::new(move || if is_ignored { None } else { read_line() });
         if is_terminal {
             let mut editor = editor(session).map_err(std::io::Error::other)?;
             // A terminal without cursor movement has no printer, and needs none.
             if let Ok(external) = editor.create_external_printer() {
-                printer = Some(Box::new(external));
+                printer = Some(spawn_printer(external)?);
             }
             let history = open_history(&mut editor);
             let is_closing = Arc::clone(&is_closing);
@@ -101,6 +106,11 @@ impl Lines {
     /// Returns whether a user types the lines.
     pub(crate) fn is_terminal(&self) -> bool {
         self.is_terminal
+    }
+
+    /// Returns whether a signal is this user's ctrl-c.
+    pub(crate) fn is_ctrl_c(&self, signal: SignalKind) -> bool {
+        self.is_terminal && signal == SignalKind::interrupt()
     }
 
     /// Returns whether a file or a pipe delivers commands. The first line may still be on its way, so this function
@@ -127,12 +137,22 @@ impl Lines {
     }
 
     /// Prints a notice while the user may be typing. The editor then shows the unfinished line again.
-    pub(crate) fn notify(&mut self, text: &str) -> Result<(), PlaygroundError> {
-        let printed = self.printer.as_mut().map(|printer| printer.print(format!("{text}\n")));
-        if matches!(printed, Some(Ok(()))) {
+    pub(crate) fn notify(&self, text: &str) -> Result<(), PlaygroundError> {
+        if self.printer.as_ref().is_some_and(|printer| printer.try_send(text.to_owned()).is_ok()) {
             return Ok(());
         }
         print_result(text).map_err(PlaygroundError::Output)
+    }
+
+    /// Waits until the queue of notices is empty.
+    pub(crate) fn drained(&self) -> impl Future<Output = ()> + use<> {
+        let printer = self.printer.clone();
+        async move {
+            if let Some(printer) = printer {
+                // An error means that the thread has ended. Then notices are printed directly.
+                let _ = printer.reserve_many(NOTICES_MAX).await;
+            }
+        }
     }
 
     /// Ends the editor if it is active, so that the terminal gets its settings back.
@@ -153,6 +173,23 @@ impl Lines {
         // If this times out, the terminal is not in raw mode.
         let _ = timeout(CLOSE_TIMEOUT, interrupt).await;
     }
+}
+
+/// Starts the thread that passes notices to the editor. That blocks while the editor is busy, as in a search of the
+/// history, so it must not happen on the thread of the runtime.
+fn spawn_printer(
+    mut editor: impl ExternalPrinter + Send + 'static,
+) -> std::io::Result<Sender<String>> {
+    let (sender, mut notices) = channel::<String>(NOTICES_MAX);
+    let serve = move || {
+        while let Some(text) = notices.blocking_recv() {
+            if editor.print(format!("{text}\n")).is_err() {
+                print(&text);
+            }
+        }
+    };
+    drop(Thread::spawn("notices", &Alarm::ignored(), serve)?);
+    Ok(sender)
 }
 
 /// Reads a line without an editor. Bytes that are not UTF-8 become escapes, which stand for the same bytes in a key or a value.
