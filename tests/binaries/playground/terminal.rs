@@ -145,13 +145,13 @@ fn a_user_types_commands_at_a_terminal() {
 }
 
 #[tokio::test]
-async fn a_new_store_survives_ctrl_c() {
+async fn ctrl_c_discards_pasted_lines_but_not_a_new_store() {
     let home = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::start(home.path(), "1");
     // The new store cannot finish its start while the scheduler is paused.
     let scheduler = server_process(&terminal.playground, "/scheduler").unwrap();
     kill_process(scheduler, Signal::STOP).unwrap();
-    terminal.type_keys("add-store\r");
+    terminal.type_keys("add-store\rquit\r");
     eventually("the store starts", async || server_process(&terminal.playground, "/node2")).await;
     kill_process(Pid::from_child(&terminal.playground), Signal::INT).unwrap();
     terminal.wait_for("cancelled");

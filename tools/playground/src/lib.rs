@@ -163,8 +163,12 @@ async fn run_commands(
             Ok(input) => tokio::select! {
                 result = execute(cluster, session, &mut watch, &mut txn, &mut adding, input) => result,
                 signal = signals.next() => {
-                    let cancelled = Err(PlaygroundError::Cancelled);
-                    if lines.is_ctrl_c(signal) { cancelled } else { return cancelled }
+                    if !lines.is_ctrl_c(signal) {
+                        return Err(PlaygroundError::Cancelled);
+                    }
+                    // The old editor holds the rest of a paste, which must not run without its `begin`.
+                    *lines = Lines::open(session, false)?;
+                    Err(PlaygroundError::Cancelled)
                 }
             },
             Err(error) => Err(error.into()),

@@ -67,7 +67,7 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// Starts the thread that reads the standard input. The thread cannot be stopped, and ends with the process.
+    /// Starts the thread that reads the standard input. The thread cannot be stopped while it waits for a line.
     /// An ignored input is like an empty one.
     pub(crate) fn open(session: &Session, is_ignored: bool) -> std::io::Result<Self> {
         let is_terminal =
