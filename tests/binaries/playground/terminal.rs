@@ -119,6 +119,10 @@ fn a_user_types_commands_at_a_terminal() {
     // Ctrl-c clears the line.
     terminal.type_keys("nonsense\x03");
     terminal.wait_for(PROMPT);
+    // So does a byte that is not UTF-8.
+    terminal.user.write_all(b"caf\xff").unwrap();
+    terminal.wait_for("not UTF-8");
+    terminal.wait_for(PROMPT);
     terminal.run("stores", "disk_used");
     // Pasted lines run one after another.
     terminal.run("put a 1\rget a", "value  1");

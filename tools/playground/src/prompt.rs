@@ -11,7 +11,7 @@
 //! restores the terminal before the playground ends.
 
 use std::fs::DirBuilder;
-use std::io::{BufRead as _, IsTerminal as _};
+use std::io::{BufRead as _, ErrorKind, IsTerminal as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use ctl::Session;
 use rustix::process::{Signal, getpid, kill_process};
+use rustix::termios::{QueueSelector, tcflush};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -35,7 +36,7 @@ use util::worker::{Alarm, Thread};
 
 use crate::cluster::{INTERVAL, PlaygroundError};
 use crate::command::{Completion, completion};
-use crate::output::{print, print_result};
+use crate::output::{print, print_error, print_result};
 
 const PROMPT: &str = "tinykv> ";
 
@@ -250,6 +251,13 @@ fn edit_line(
             }
             // Ctrl-c clears the line.
             Err(ReadlineError::Interrupted) if !is_closing.load(Relaxed) => {}
+            Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
+                // The editor has dropped its buffer, so the rest of a paste would begin in the middle of a line.
+                let _ = tcflush(std::io::stdin(), QueueSelector::IFlush);
+                print_error(
+                    "the input is not UTF-8, and is discarded; write other bytes like \\xe9",
+                );
+            }
             Err(_) => return None,
         }
     }
