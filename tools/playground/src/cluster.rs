@@ -216,8 +216,7 @@ impl Cluster {
 
     /// Starts the schedulers that do not run, all at once, because each waits for a majority.
     pub(crate) async fn start_schedulers(&mut self) -> Result<(), PlaygroundError> {
-        let stopped = self.schedulers.iter_mut().filter(|server| server.process.is_none());
-        try_join_all(stopped.map(start)).await.map(drop)
+        try_join_all(self.schedulers.iter_mut().map(start)).await.map(drop)
     }
 
     /// Kills the leading scheduler with its etcd, and returns its name.
@@ -435,7 +434,7 @@ fn not_running(id: StoreId) -> PlaygroundError {
     PlaygroundError::Store(format!("store {id} does not run; `restart {id}` starts it"))
 }
 
-/// Starts a server, and waits until it serves. A server that does not is killed.
+/// Starts a server unless it runs, and waits until it serves. A server that does not is killed.
 async fn start(server: &mut Server) -> Result<(), PlaygroundError> {
     let result = timeout(START_TIMEOUT, serve(server)).await;
     let late = |_| Err(std::io::Error::other(format!("it does not serve after {START_TIMEOUT:?}")));
@@ -445,10 +444,12 @@ async fn start(server: &mut Server) -> Result<(), PlaygroundError> {
     })
 }
 
-/// Starts a server, and waits without a timeout. The error is the reason why the server does not serve.
+/// Like [`start`], without a timeout. The error is the reason why the server does not serve.
 async fn serve(server: &mut Server) -> std::io::Result<()> {
-    // The terminal sends ctrl-c to a process group. The servers have their own, because the playground stops them.
-    server.start(server.command().process_group(0))?;
+    if server.process.is_none() {
+        // The terminal sends ctrl-c to a process group. The servers have their own, because the playground stops them.
+        server.start(server.command().process_group(0))?;
+    }
     while !server.is_serving() {
         if let Some(status) = server.exit_status() {
             let log = server.process.as_ref().map(Process::log).unwrap_or_default();
