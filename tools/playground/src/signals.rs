@@ -2,30 +2,34 @@
 
 use std::io;
 
-use futures_util::future::select_all;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGINT and SIGTERM, and also what a terminal sends when it closes (SIGHUP) or after ctrl-\ (SIGQUIT).
-pub(crate) struct Signals(Vec<(SignalKind, Signal)>);
+/// The signals that stop a server, and those that a terminal sends after ctrl-\ or when it closes.
+pub(crate) struct Signals {
+    common: server_common::Signals,
+    quit: Signal,
+    /// `None` under `nohup`, where the cluster is meant to outlive the terminal.
+    hangup: Option<Signal>,
+}
 
 impl Signals {
     /// Starts to listen.
     pub(crate) fn listen() -> io::Result<Self> {
-        let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate(), SignalKind::quit()];
-        // Under `nohup`, the cluster is meant to outlive the terminal.
+        let common = server_common::Signals::listen()?;
+        let quit = signal(SignalKind::quit())?;
         let was_ignored = ignore_hangup();
-        if !was_ignored {
-            kinds.push(SignalKind::hangup());
-        }
-        let streams = kinds.into_iter().map(|kind| Ok((kind, signal(kind)?)));
-        streams.collect::<io::Result<_>>().map(Signals)
+        let hangup = if was_ignored { None } else { Some(signal(SignalKind::hangup())?) };
+        Ok(Signals { common, quit, hangup })
     }
 
     /// Waits for the next signal, and returns its kind.
     pub(crate) async fn next(&mut self) -> SignalKind {
-        let waits = self.0.iter_mut().map(|(_, stream)| Box::pin(stream.recv()));
-        let index = select_all(waits).await.1;
-        self.0[index].0
+        let hangup = async { self.hangup.as_mut()?.recv().await };
+        tokio::select! {
+            kind = self.common.next() => kind,
+            _ = self.quit.recv() => SignalKind::quit(),
+            Some(()) = hangup => SignalKind::hangup(),
+        }
     }
 }
 
