@@ -5,8 +5,10 @@ use std::process::{Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cluster::Playground;
-use test_support::wait::eventually;
+use test_support::wait::{eventually, until};
 use tinykv_client::Client;
+
+use super::terminal::server_process;
 
 /// Runs a script on three stores.
 fn run_script(flags: &[&str], script: impl AsRef<[u8]>) -> Output {
@@ -155,6 +157,27 @@ fn a_signal_fails_a_script_but_not_an_idle_cluster() {
         kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(code), "after {last_line:?}");
     }
+}
+
+#[tokio::test]
+async fn a_crash_during_the_last_command_fails_a_script() {
+    let home = tempfile::tempdir().unwrap();
+    let flags = ["--stores", "1", "--dir", home.path().to_str().unwrap()];
+    let mut child = Playground::command(&flags).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().starts_with("Ctrl-c")));
+    // The command cannot end while the scheduler is paused.
+    let scheduler = server_process(&child, "/scheduler").unwrap();
+    kill_process(scheduler, Signal::STOP).unwrap();
+    child.stdin.take().unwrap().write_all(b"add-store\n").unwrap();
+    eventually("the command", async || server_process(&child, "/node2")).await;
+    kill_process(server_process(&child, "/node1").unwrap(), Signal::KILL).unwrap();
+    until("the crash", async || server_process(&child, "/node1").is_none()).await;
+    kill_process(scheduler, Signal::CONT).unwrap();
+
+    let result = child.wait_with_output().unwrap();
+    assert_eq!(result.status.code(), Some(1), "{result:?}");
+    assert!(text(&result.stderr).contains("store 1 ended"), "{result:?}");
 }
 
 #[test]

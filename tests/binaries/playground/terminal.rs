@@ -27,7 +27,7 @@ struct Terminal {
 impl Terminal {
     /// Starts a playground, and waits for its prompt. `home` is the user's data directory.
     fn start(home: &Path, stores: &str) -> Self {
-        let user = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+        let user = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
         grantpt(&user).unwrap();
         unlockpt(&user).unwrap();
         let name = ptsname(&user, Vec::new()).unwrap();
@@ -94,7 +94,7 @@ impl Terminal {
 }
 
 /// Returns the process of a server: the child of the playground that has this data directory.
-fn server_process(playground: &Child, data: &str) -> Option<Pid> {
+pub(super) fn server_process(playground: &Child, data: &str) -> Option<Pid> {
     let mut processes = std::fs::read_dir("/proc").unwrap().filter_map(|entry| {
         let path = entry.ok()?.path();
         let stat = std::fs::read_to_string(path.join("stat")).ok()?;

@@ -189,7 +189,9 @@ async fn run_commands(
         print_error("the open transaction is rolled back");
         failed += 1;
     }
-    if !is_terminal && let Some(ended) = cluster.lock().await.ended() {
+    if lines.is_script().await
+        && let Some(ended) = cluster.lock().await.ended()
+    {
         return Err(ended.into());
     }
     // At a terminal, the user has seen the errors.
