@@ -193,6 +193,14 @@ fn a_playground_under_nohup_survives_a_hangup() {
 }
 
 #[test]
+fn an_unreadable_input_is_an_error() {
+    let directory = std::fs::File::open("/").unwrap();
+    let result = Playground::command(&["--stores", "1"]).stdin(directory).output().unwrap();
+    assert_eq!(result.status.code(), Some(1), "{result:?}");
+    assert!(text(&result.stderr).contains("cannot read the next command"), "{result:?}");
+}
+
+#[test]
 fn a_closed_output_ends_a_script() {
     let mut child = Playground::command(&["--stores", "1"]).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());

@@ -104,6 +104,9 @@ pub(crate) enum PlaygroundError {
     /// A signal has arrived between two commands of a script.
     #[error("interrupted before the end of the script")]
     InterruptedScript,
+    /// Reading the standard input has failed.
+    #[error("cannot read the next command: {0}; --no-prompt runs a cluster without commands")]
+    Input(std::io::Error),
     /// The standard output is closed or full.
     #[error("the last command has run, but its result cannot be printed: {0}")]
     Output(std::io::Error),

@@ -189,10 +189,14 @@ async fn run_commands(
         print_error("the open transaction is rolled back");
         failed += 1;
     }
-    if lines.is_script().await
-        && let Some(ended) = cluster.lock().await.ended()
-    {
-        return Err(ended.into());
+    if lines.is_script().await {
+        // Ctrl-c also ends the program that writes the script, so the end of the input may overtake the signal.
+        if timeout(INTERVAL, signals.next()).await.is_ok() {
+            return Err(PlaygroundError::InterruptedScript);
+        }
+        if let Some(ended) = cluster.lock().await.ended() {
+            return Err(ended.into());
+        }
     }
     // At a terminal, the user has seen the errors.
     if failed > 0 && !is_terminal {
@@ -212,12 +216,12 @@ async fn next_line(
     let is_terminal = lines.is_terminal();
     // Pasted lines go first, because the editor would reorder notices between them.
     if is_terminal && let Ok(line) = timeout(INTERVAL, lines.next()).await {
-        return Ok(line);
+        return line;
     }
     loop {
         let changes = lines.drained().then(|()| next_changes(watch));
         let notice = tokio::select! {
-            line = lines.next() => return Ok(line),
+            line = lines.next() => return line,
             changes = changes => changes.unwrap_or_else(|error| error.to_string()),
             Some(added) = adding.join_next() => {
                 describe_added(added).unwrap_or_else(|error| error.to_string())

@@ -55,7 +55,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The lines of the standard input.
 pub(crate) struct Lines {
     requests: Sender<()>,
-    responses: Receiver<Option<String>>,
+    responses: Receiver<std::io::Result<Option<String>>>,
     /// Whether a line was requested that has not arrived yet.
     is_requested: bool,
     /// Whether at least one line has arrived.
@@ -77,8 +77,8 @@ impl Lines {
         let (requests, mut requested) = channel(1);
         let (sender, responses) = channel(1);
         let mut printer = None;
-        let mut read: Box<dyn FnMut() -> Option<String> + Send> =
-            Box::new(move || if is_ignored { None } else { read_line() });
+        let mut read: Box<dyn FnMut() -> std::io::Result<Option<String>> + Send> =
+            Box::new(move || if is_ignored { Ok(None) } else { read_line() });
         if is_terminal {
             let mut editor = editor(session).map_err(std::io::Error::other)?;
             // A terminal without cursor movement has no printer, and needs none.
@@ -87,7 +87,7 @@ impl Lines {
             }
             let history = open_history(&mut editor);
             let is_closing = Arc::clone(&is_closing);
-            read = Box::new(move || edit_line(&mut editor, history.as_ref(), &is_closing));
+            read = Box::new(move || Ok(edit_line(&mut editor, history.as_ref(), &is_closing)));
         }
         let serve = move || {
             while requested.blocking_recv().is_some() && sender.blocking_send(read()).is_ok() {}
@@ -122,19 +122,20 @@ impl Lines {
 
     /// Returns the next line, or `None` at the end of the input. If the input has no line at all, as `/dev/null`, this
     /// function never returns, and the cluster runs until a signal. The caller may drop the future and call again.
-    pub(crate) async fn next(&mut self) -> Option<String> {
+    pub(crate) async fn next(&mut self) -> Result<Option<String>, PlaygroundError> {
         if !self.is_requested {
             // An error means that the thread has ended. Then there is no line either.
             let _ = self.requests.try_send(());
             self.is_requested = true;
         }
-        let line = self.responses.recv().await.flatten();
+        let response = self.responses.recv().await.unwrap_or(Ok(None));
         self.is_requested = false;
+        let line = response.map_err(PlaygroundError::Input)?;
         if line.is_none() && !self.has_started && !self.is_terminal {
             return std::future::pending().await;
         }
         self.has_started = true;
-        line
+        Ok(line)
     }
 
     /// Prints a notice while the user may be typing. The editor then shows the unfinished line again.
@@ -194,14 +195,16 @@ fn spawn_printer(
 }
 
 /// Reads a line without an editor. Bytes that are not UTF-8 become escapes, which stand for the same bytes in a key or a value.
-fn read_line() -> Option<String> {
-    let bytes = std::io::stdin().lock().split(b'\n').next()?.ok()?;
+fn read_line() -> std::io::Result<Option<String>> {
+    let Some(bytes) = std::io::stdin().lock().split(b'\n').next().transpose()? else {
+        return Ok(None);
+    };
     let mut line = String::new();
     for chunk in bytes.utf8_chunks() {
         line.push_str(chunk.valid());
         line.extend(chunk.invalid().escape_ascii().map(char::from));
     }
-    Some(line)
+    Ok(Some(line))
 }
 
 type LineEditor = Editor<Completions, FileHistory>;
