@@ -409,6 +409,8 @@ impl Cluster {
 
     /// Stops all servers. The stores are first, because they still send messages to the scheduler.
     pub(crate) async fn stop(&mut self) {
+        // A paused store would not notice that it has to end, and the others would wait for it.
+        self.servers().filter_map(|server| server.process.as_ref()).for_each(Process::resume);
         for store in self.stores.drain(..).rev() {
             stop(store.server).await;
         }
@@ -469,8 +471,6 @@ async fn serve(server: &mut Server) -> std::io::Result<()> {
 async fn stop(mut server: Server) {
     let Some(process) = &mut server.process else { return };
     if process.exit_status().is_none() {
-        // A paused process would not notice that it has to end.
-        process.resume();
         process.terminate();
         let ended = async {
             while process.exit_status().is_none() {
