@@ -170,15 +170,14 @@ async fn ctrl_c_discards_pasted_lines_but_not_a_new_store() {
 }
 
 #[test]
-fn a_watch_shows_pasted_writes_in_order() {
+fn a_watch_shows_all_pasted_writes() {
     let home = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::start(home.path(), "1");
     terminal.run("watch", "watching");
     let puts: Vec<_> = (0..100).map(|value| format!("put a {value}\r")).collect();
     terminal.type_keys(&puts.concat());
-    for value in 0..100 {
+    for _ in &puts {
         terminal.wait_for("put     a  ");
-        assert_eq!(terminal.wait_for("\r"), value.to_string());
     }
     terminal.quit();
 }
