@@ -191,8 +191,10 @@ fn the_terminal_gets_its_settings_back_after_a_signal() {
     for signal in [Signal::TERM, Signal::HUP, Signal::QUIT] {
         let mut terminal = Terminal::start(home.path(), "1");
         assert!(is_raw(&terminal), "the editor is active");
-        terminal.type_keys("unfinished");
-        terminal.wait_for("unfinished");
+        terminal.run("stores", "disk_used");
+        // In a search of the history, the editor waits for nothing but keys.
+        terminal.type_keys("unfinished\x12");
+        terminal.wait_for("reverse-i-search");
         kill_process(Pid::from_child(&terminal.playground), signal).unwrap();
         terminal.wait_for("stopped.");
         assert!(terminal.playground.wait().unwrap().success());

@@ -134,7 +134,7 @@ async fn use_cluster(
         error = console::serve(console, session, cluster, line) => Err(error.into()),
         error = Box::pin(serve_etcd(etcd, &etcd_session, line)) => Err(error.into()),
     };
-    lines.close().await;
+    lines.close();
     result
 }
 

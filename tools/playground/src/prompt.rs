@@ -14,13 +14,10 @@ use std::fs::DirBuilder;
 use std::io::{BufRead as _, ErrorKind, IsTerminal as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use ctl::Session;
-use rustix::process::{Signal, getpid, kill_process};
-use rustix::termios::{QueueSelector, tcflush};
+use rustix::termios::{OptionalActions, QueueSelector, Termios, tcflush, tcgetattr, tcsetattr};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -49,9 +46,6 @@ const NOTICES_MAX: usize = 64;
 /// The timeout for fetching the region or store ids for tab completion.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The timeout for the editor to restore the terminal.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The lines of the standard input.
 pub(crate) struct Lines {
     requests: Sender<()>,
@@ -60,9 +54,8 @@ pub(crate) struct Lines {
     is_requested: bool,
     /// Whether at least one line has arrived.
     has_started: bool,
-    is_terminal: bool,
-    /// Tells the editor that ctrl-c now ends it.
-    is_closing: Arc<AtomicBool>,
+    /// The original settings of the terminal, if a user types the lines.
+    terminal: Option<Termios>,
     /// The queue of the thread that passes notices to the editor.
     printer: Option<Sender<String>>,
 }
@@ -73,7 +66,7 @@ impl Lines {
     pub(crate) fn open(session: &Session, is_ignored: bool) -> std::io::Result<Self> {
         let is_terminal =
             !is_ignored && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-        let is_closing = Arc::new(AtomicBool::new(false));
+        let terminal = is_terminal.then(|| tcgetattr(std::io::stdin())).transpose()?;
         let (requests, mut requested) = channel(1);
         let (sender, responses) = channel(1);
         let mut printer = None;
@@ -86,8 +79,7 @@ impl Lines {
                 printer = Some(spawn_printer(external)?);
             }
             let history = open_history(&mut editor);
-            let is_closing = Arc::clone(&is_closing);
-            read = Box::new(move || Ok(edit_line(&mut editor, history.as_ref(), &is_closing)));
+            read = Box::new(move || Ok(edit_line(&mut editor, history.as_ref())));
         }
         let serve = move || {
             while requested.blocking_recv().is_some() && sender.blocking_send(read()).is_ok() {}
@@ -98,26 +90,25 @@ impl Lines {
             responses,
             is_requested: false,
             has_started: false,
-            is_terminal,
-            is_closing,
+            terminal,
             printer,
         })
     }
 
     /// Returns whether a user types the lines.
     pub(crate) fn is_terminal(&self) -> bool {
-        self.is_terminal
+        self.terminal.is_some()
     }
 
     /// Returns whether a signal is this user's ctrl-c.
     pub(crate) fn is_ctrl_c(&self, signal: SignalKind) -> bool {
-        self.is_terminal && signal == SignalKind::interrupt()
+        self.is_terminal() && signal == SignalKind::interrupt()
     }
 
     /// Returns whether a file or a pipe delivers commands. The first line may still be on its way, so this function
     /// waits a moment for that line, and discards it.
     pub(crate) async fn is_script(&mut self) -> bool {
-        !self.is_terminal && (self.has_started || timeout(INTERVAL, self.next()).await.is_ok())
+        !self.is_terminal() && (self.has_started || timeout(INTERVAL, self.next()).await.is_ok())
     }
 
     /// Returns the next line, or `None` at the end of the input. If the input has no line at all, as `/dev/null`, this
@@ -131,7 +122,7 @@ impl Lines {
         let response = self.responses.recv().await.unwrap_or(Ok(None));
         self.is_requested = false;
         let line = response.map_err(PlaygroundError::Input)?;
-        if line.is_none() && !self.has_started && !self.is_terminal {
+        if line.is_none() && !self.has_started && !self.is_terminal() {
             return std::future::pending().await;
         }
         self.has_started = true;
@@ -157,23 +148,13 @@ impl Lines {
         }
     }
 
-    /// Ends the editor if it is active, so that the terminal gets its settings back.
-    pub(crate) async fn close(&mut self) {
-        if !self.is_terminal || !self.is_requested {
-            return;
+    /// Gives the terminal its settings back if the editor is active, because the editor cannot be interrupted.
+    pub(crate) fn close(self) {
+        if let Some(settings) = self.terminal.filter(|_| self.is_requested) {
+            // An error means that the terminal is closed.
+            let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &settings);
+            print("");
         }
-        self.is_closing.store(true, Relaxed);
-        let interrupt = async {
-            loop {
-                // The editor handles this signal as ctrl-c. It may miss the signal if it is just starting.
-                let _ = kill_process(getpid(), Signal::INT);
-                if timeout(INTERVAL, self.responses.recv()).await.is_ok() {
-                    return;
-                }
-            }
-        };
-        // If this times out, the terminal is not in raw mode.
-        let _ = timeout(CLOSE_TIMEOUT, interrupt).await;
     }
 }
 
@@ -238,11 +219,7 @@ fn open_history(editor: &mut LineEditor) -> Option<PathBuf> {
 }
 
 /// Reads a line with the editor. Returns `None` after ctrl-d.
-fn edit_line(
-    editor: &mut LineEditor,
-    history: Option<&PathBuf>,
-    is_closing: &AtomicBool,
-) -> Option<String> {
+fn edit_line(editor: &mut LineEditor, history: Option<&PathBuf>) -> Option<String> {
     loop {
         match editor.readline(PROMPT) {
             Ok(line) => {
@@ -253,7 +230,7 @@ fn edit_line(
                 return Some(line);
             }
             // Ctrl-c clears the line.
-            Err(ReadlineError::Interrupted) if !is_closing.load(Relaxed) => {}
+            Err(ReadlineError::Interrupted) => {}
             Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
                 // The editor has dropped its buffer, so the rest of a paste would begin in the middle of a line.
                 let _ = tcflush(std::io::stdin(), QueueSelector::IFlush);
