@@ -220,26 +220,23 @@ fn open_history(editor: &mut LineEditor) -> Option<PathBuf> {
 
 /// Reads a line with the editor. Returns `None` after ctrl-d.
 fn edit_line(editor: &mut LineEditor, history: Option<&PathBuf>) -> Option<String> {
-    loop {
-        match editor.readline(PROMPT) {
-            Ok(line) => {
-                if let Some(file) = history {
-                    // A failure to save the history must not fail the command.
-                    let _ = editor.append_history(file);
-                }
-                return Some(line);
+    match editor.readline(PROMPT) {
+        Ok(line) => {
+            if let Some(file) = history {
+                // A failure to save the history must not fail the command.
+                let _ = editor.append_history(file);
             }
-            // Ctrl-c clears the line.
-            Err(ReadlineError::Interrupted) => {}
-            Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
-                // The editor has dropped its buffer, so the rest of a paste would begin in the middle of a line.
-                let _ = tcflush(std::io::stdin(), QueueSelector::IFlush);
-                print_error(
-                    "the input is not UTF-8, and is discarded; write other bytes like \\xe9",
-                );
-            }
-            Err(_) => return None,
+            Some(line)
         }
+        // Ctrl-c clears the line. The next prompt waits for a request, because the playground may be stopping.
+        Err(ReadlineError::Interrupted) => Some(String::new()),
+        Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
+            // The editor has dropped its buffer, so the rest of a paste would begin in the middle of a line.
+            let _ = tcflush(std::io::stdin(), QueueSelector::IFlush);
+            print_error("the input is not UTF-8, and is discarded; write other bytes like \\xe9");
+            Some(String::new())
+        }
+        Err(_) => None,
     }
 }
 
