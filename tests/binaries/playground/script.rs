@@ -8,7 +8,7 @@ use test_support::cluster::Playground;
 use test_support::wait::{eventually, until};
 use tinykv_client::Client;
 
-use super::terminal::server_process;
+use super::server_process;
 
 /// Runs a script on three stores.
 fn run_script(flags: &[&str], script: impl AsRef<[u8]>) -> Output {

@@ -7,11 +7,15 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command};
+use std::sync::mpsc::{Receiver, sync_channel};
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
-use test_support::wait::eventually;
+use test_support::cluster::Playground;
+use test_support::wait::{TIMEOUT, eventually};
+
+use super::server_process;
 
 const PROMPT: &str = "tinykv> ";
 
@@ -20,6 +24,7 @@ struct Terminal {
     playground: Child,
     /// The side of the user: the keys that are typed, and the text that is shown.
     user: File,
+    output: Receiver<String>,
     /// The text that no call of `wait_for` has returned yet.
     shown: String,
 }
@@ -35,25 +40,16 @@ impl Terminal {
         let terminal_side = File::options().read(true).write(true).open(path).unwrap();
         // The tests themselves may run under `nohup`.
         let mut command = Command::new("env");
-        command.args(["--default-signal=HUP", env!("CARGO_BIN_EXE_tinykv-playground")]);
-        command.args([
-            "--scheduler-port",
-            "0",
-            "--store-port",
-            "0",
-            "--etcd-port",
-            "0",
-            "--console-port",
-            "0",
-            "--stores",
-            stores,
-        ]);
+        let plain = Playground::command(&["--stores", stores]);
+        command.arg("--default-signal=HUP").arg(plain.get_program()).args(plain.get_args());
         command.env("XDG_DATA_HOME", home).env("TERM", "xterm");
         command
             .stdin(terminal_side.try_clone().unwrap())
             .stdout(terminal_side.try_clone().unwrap());
         let playground = command.stderr(terminal_side).spawn().expect("the binary is built");
-        let mut terminal = Terminal { playground, user: user.into(), shown: String::new() };
+        let user = File::from(user);
+        let output = read_output(user.try_clone().unwrap());
+        let mut terminal = Terminal { playground, user, output, shown: String::new() };
         terminal.wait_for(PROMPT);
         terminal
     }
@@ -71,10 +67,10 @@ impl Terminal {
                 self.shown = after;
                 return before;
             }
-            let mut bytes = [0; 4096];
-            let read = self.user.read(&mut bytes);
-            let read = read.unwrap_or_else(|error| panic!("{error}: {:?}", self.shown));
-            self.shown.push_str(&String::from_utf8_lossy(&bytes[..read]));
+            match self.output.recv_timeout(TIMEOUT) {
+                Ok(more) => self.shown.push_str(&more),
+                Err(error) => panic!("expected {text:?} in {:?}: {error}", self.shown),
+            }
         }
     }
 
@@ -93,20 +89,27 @@ impl Terminal {
     }
 }
 
-/// Returns the process of a server: the child of the playground that has this data directory.
-pub(super) fn server_process(playground: &Child, data: &str) -> Option<Pid> {
-    let mut processes = std::fs::read_dir("/proc").unwrap().filter_map(|entry| {
-        let path = entry.ok()?.path();
-        let stat = std::fs::read_to_string(path.join("stat")).ok()?;
-        // The parent is the second field after the name.
-        let parent: u32 = stat.rsplit(") ").next()?.split(' ').nth(1)?.parse().ok()?;
-        let line = std::fs::read_to_string(path.join("cmdline")).ok()?;
-        let is_server = parent == playground.id() && line.contains(data);
-        is_server.then(|| Pid::from_raw(stat.split(' ').next()?.parse().ok()?))?
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        // The playground still runs if a test has failed.
+        if let Ok(None) = self.playground.try_wait() {
+            let _ = kill_process(Pid::from_child(&self.playground), Signal::TERM);
+        }
+    }
+}
+
+/// Reads what a terminal shows in a thread, because a read has no timeout.
+#[expect(clippy::disallowed_methods, reason = "a worker cannot be stopped during a read")]
+fn read_output(mut user: File) -> Receiver<String> {
+    let (sender, receiver) = sync_channel(0);
+    std::thread::spawn(move || {
+        let mut bytes = [0; 4096];
+        while let Ok(read @ 1..) = user.read(&mut bytes) {
+            // An error means that the test has ended.
+            let _ = sender.send(String::from_utf8_lossy(&bytes[..read]).into_owned());
+        }
     });
-    let process = processes.next()?;
-    assert_eq!(processes.next(), None, "only one process has the data of {data}");
-    Some(process)
+    receiver
 }
 
 #[test]
