@@ -219,6 +219,7 @@ async fn next_line(
         return line;
     }
     loop {
+        // A busy watch must wait for the terminal, or it would overflow the queue of notices.
         let changes = lines.drained().then(|()| next_changes(watch));
         let notice = tokio::select! {
             line = lines.next() => return line,
