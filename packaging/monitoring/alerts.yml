@@ -37,7 +37,7 @@ groups:
         expr: tinyscheduler_gateways_impaired > 0 and tinyscheduler_stores_down == 0
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "A gateway cannot reach a store, needs a new certificate, or runs beside one of version 0.4.0."}
+        annotations: {summary: "A gateway cannot reach a store, or needs a new certificate."}
 
       - alert: TinyKVRegionsWithoutLeader
         expr: (sum(tinykv_raftstore_leaders) or vector(0)) < max(tinyscheduler_regions)

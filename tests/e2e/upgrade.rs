@@ -161,7 +161,7 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
     change_version(&mut fixture, &own).await;
     fixture.expect(&rows).await;
 
-    // The earlier version must also cope with the record of this gateway.
+    // The earlier version must also run beside this gateway.
     let addresses = gateway_addresses();
     let gateway = fixture.cluster.start_gateway(&addresses);
     let registered =
@@ -173,9 +173,9 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
     let gateway = fixture.cluster.start_gateway(&addresses);
     rolling.proceed();
     rolling.finish();
-    gateway.kill();
 
     change_version(&mut fixture, &release).await;
+    gateway.kill();
     is_over.store(true, Relaxed);
     for longest in tellers.join_all().await {
         println!("The longest transfer took {longest:?}.");

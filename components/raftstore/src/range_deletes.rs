@@ -138,7 +138,7 @@ pub fn put_ts(batch: &mut WriteBatch, ts: u64) {
 /// Returns the range delete in a record of the column family `local`, if it is one.
 pub(crate) fn parse(key: &[u8], value: &[u8]) -> Option<DeletedRange> {
     let (ts, mut bounds) = value.split_first_chunk().filter(|_| key == keys::RANGE_DELETED_AT)?;
-    // The entries of version 0.3.0 have no bounds.
+    // A record without bounds covers all keys.
     let first = varint::decode_compact(&mut bounds).unwrap_or_default();
     let last = varint::decode_compact(&mut bounds).unwrap_or(LAST_PREFIX);
     Some(range(first, last, u64::from_be_bytes(*ts)))

@@ -58,12 +58,8 @@ pub enum Error {
     CutOff(#[source] tinykv_client::Error),
     #[error("no progress for {0:?}")]
     Stalled(Duration),
-    #[error(
-        "tinykv: the timestamp {0} has no revision; upgrade all schedulers and stores, and check their clocks"
-    )]
+    #[error("tinykv: the timestamp {0} has no revision; check the clocks of the schedulers")]
     NoRevision(Timestamp),
-    #[error("tinykv: this revision is from version 0.4.0; restart the client")]
-    OutdatedRevision,
     /// Other requests have kept changing a range that this one compares or deletes.
     #[error(
         "tinykv: the keys of this request change too often; nothing was written, try a smaller range: {0}"

@@ -12,7 +12,6 @@ const KEY_BYTES_MAX: usize = 8000;
 
 /// The first byte after the prefix.
 const ATTACHMENT: &[u8] = b"a";
-const OUTDATED_CHECKPOINT: &[u8] = b"c";
 const CHECKPOINT: &[u8] = b"d";
 const FLOOR: &[u8] = b"f";
 const INTENT: &[u8] = b"i";
@@ -45,11 +44,6 @@ pub(crate) fn check_len(key: &[u8]) -> Result<()> {
 
 pub(crate) fn checkpoint() -> Bytes {
     join(&[CHECKPOINT])
-}
-
-/// Only version 0.4.0 writes this key.
-pub(crate) fn outdated_checkpoint() -> Bytes {
-    join(&[OUTDATED_CHECKPOINT])
 }
 
 pub(crate) fn floor() -> Bytes {

@@ -43,9 +43,6 @@ pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
 /// idle watch makes progress every ten seconds.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A gateway of version 0.4.0 writes its checkpoint every two seconds. After this long without one, it has stopped.
-const OUTDATED_SILENCE_MS: u64 = 10_000;
-
 /// The ids in the headers of the responses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Member {
@@ -177,14 +174,6 @@ impl<E: Environment> Layer<E> {
         let Member { cluster_id, member_id } = self.member;
         // Each region has its own term. Clients only check that this one does not decrease.
         ResponseHeader { cluster_id, member_id, revision, raft_term: 1 }
-    }
-
-    /// Returns whether a gateway of version 0.4.0 is running, which shows while leases exist. A client that compared its
-    /// revisions with ours could take a lock that another client holds.
-    pub async fn has_outdated_peer(&self) -> Result<bool> {
-        let now = self.client.timestamp().await?;
-        let written = self.client.get(keys::outdated_checkpoint()).await?;
-        Ok(written.is_some_and(|it| it.version.plus_ms(OUTDATED_SILENCE_MS) > now))
     }
 
     /// Returns the current figures.

@@ -8,9 +8,8 @@
 //! ```
 //!
 //! The scheduler gives our clients and stores only counters below 4,095. That last counter of a revision stands for the
-//! whole rest of its millisecond, in which version 0.4.0 may have committed.
+//! whole rest of its millisecond, so that every timestamp belongs to a revision.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use proto::etcdserverpb::{CompactionRequest, CompactionResponse};
@@ -24,9 +23,6 @@ pub const EPOCH_MS: u64 = 1_704_067_200_000;
 
 const LAST_COUNTER: u64 = Timestamp::SMALL_REQUEST_MAX as u64;
 const PER_MS: u64 = LAST_COUNTER + 1;
-
-/// The revisions of version 0.4.0, which were whole timestamps.
-pub(crate) const OUTDATED: Range<i64> = 1 << 58..1 << 61;
 
 /// Returns the first revision that includes a timestamp.
 pub fn revision(at: Timestamp) -> i64 {
@@ -137,7 +133,7 @@ mod tests {
             let at = Timestamp::new(start.get() + counter);
             assert_eq!((revision(at) - first, exact(at).is_ok()), (offset, is_exact));
             assert!(timestamp(revision(at) - 1) < at && at <= timestamp(revision(at)));
-            assert!(revision(at) < 1 << 53 && OUTDATED.contains(&at.get().cast_signed()));
+            assert!(revision(at) < 1 << 53);
         }
         assert!(exact(Timestamp::from_physical_ms(EPOCH_MS - 1)).is_err());
         assert!(timestamp(i64::MAX) > start && timestamp(-1).is_zero());

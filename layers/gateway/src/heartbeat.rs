@@ -6,15 +6,14 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use health::fitness::{Link, Prober};
 use parking_lot::Mutex;
-use proto::tinykvext::{Gateway, ProblemKind};
+use proto::tinykvext::Gateway;
 use rpc::{SchedulerClient, dial};
 use security::Security;
-use server_common::{Diagnostics, local_ip, problem};
+use server_common::{Diagnostics, local_ip};
 use slog::{Logger, warn};
 use tokio::time::sleep;
 use util::clock::SystemClock;
@@ -35,8 +34,6 @@ const LINKS_MAX: usize = 8;
 pub(crate) struct Peers {
     /// The URLs of etcd's API at all registered gateways.
     etcd_urls: Mutex<Vec<String>>,
-    /// Whether a gateway of version 0.4.0 runs.
-    pub(crate) has_outdated: AtomicBool,
 }
 
 impl Peers {
@@ -101,12 +98,6 @@ pub(crate) async fn run(
         loop {
             let mut info = diagnostics.info();
             info.problems.extend(prober.problems().into_iter().take(LINKS_MAX));
-            if peers.has_outdated.load(Relaxed) {
-                info.problems.push(problem(
-                    ProblemKind::GatewayOutdated,
-                    "has found a running gateway of version 0.4.0",
-                ));
-            }
             let response = scheduler.gateway_heartbeat(&gateway, &info).await;
             let is_logged = std::mem::replace(&mut has_failed, response.is_err());
             match response {

@@ -95,8 +95,7 @@ fn add_report(
     let problems =
         info.problems.iter().filter(|it| it.peer.is_empty() || responding.contains(&it.peer));
     cluster.reported.extend(problems.map(|it| (it.kind(), format!("{name} {}.", it.text))));
-    let version = if info.version.is_empty() { "0.4.0".to_owned() } else { info.version };
-    cluster.versions.entry(version).or_default().push(dial::address(url).to_owned());
+    cluster.versions.entry(info.version).or_default().push(dial::address(url).to_owned());
 }
 
 /// Returns a sentence that names the servers of each version, if there are several versions.
@@ -183,10 +182,6 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ProblemKind::TimestampsAhead => (
             "Most clocks were wrong once, and keys with a TTL may have expired early; see docs/operate/alarms.md.",
             "",
-        ),
-        ProblemKind::GatewayOutdated => (
-            "Their revisions differ, so a lock of etcd's API could get two holders.",
-            "Stop all gateways of version 0.4.0.",
         ),
         ProblemKind::RestartLoop => ("It may stop again.", "Its log says why."),
         ProblemKind::CertificateExpires => (

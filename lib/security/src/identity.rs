@@ -1,11 +1,11 @@
 //! Roles, and what each may do.
 //!
-//! | role | status | data | administration | registration | raft | ids | splits | locks | changes | repairs |
-//! |---|---|---|---|---|---|---|---|---|---|---|
-//! | store | yes | | | yes | yes | yes | yes | yes | yes | yes |
-//! | admin | yes | yes | yes | | | yes | yes | yes | yes | yes |
-//! | client | yes | yes | | | | | | yes | yes | |
-//! | viewer | yes | | | | | | | | | |
+//! | role | status | data | administration | registration | raft | ids | splits | locks | repairs |
+//! |---|---|---|---|---|---|---|---|---|---|
+//! | store | yes | | | yes | yes | yes | yes | yes | yes |
+//! | admin | yes | yes | yes | | | yes | yes | yes | yes |
+//! | client | yes | yes | | | | | | yes | |
+//! | viewer | yes | | | | | | | | |
 //!
 //! An administrator may read and write data, because restoring and repairing a cluster need it. No user has the role
 //! of a store: a forged Raft message can lose data of all clients.
@@ -46,7 +46,6 @@ impl Role {
         match class {
             Class::Status | Class::Gateways | Class::Login => true,
             Class::Data | Class::Keys => matches!(self, Role::Admin | Role::Client),
-            Class::Changes => matches!(self, Role::Admin | Role::Client | Role::Store),
             Class::Administration => self == Role::Admin,
             Class::Registration | Class::Raft => self == Role::Store,
             Class::Ids | Class::Splits | Class::Repairs => {
@@ -82,8 +81,6 @@ pub enum Class {
     Splits,
     /// Gets timestamps, lists and resolves locks, and deletes ranges, as servers do. This shows keys, but no values.
     Locks,
-    /// Reads the changes of a region. A store of version 0.4.0 does so for the watches that it serves.
-    Changes,
     /// Compares and removes replicas and stores. A store does so when its files are corrupt.
     Repairs,
     /// Reads or writes data at a gateway, which can enforce a [`Prefix`].
@@ -96,7 +93,7 @@ pub enum Class {
 
 impl Class {
     /// The classes of stores and schedulers.
-    pub const ALL: [Class; 10] = [
+    pub const ALL: [Class; 9] = [
         Class::Status,
         Class::Data,
         Class::Administration,
@@ -105,7 +102,6 @@ impl Class {
         Class::Ids,
         Class::Splits,
         Class::Locks,
-        Class::Changes,
         Class::Repairs,
     ];
 }
@@ -123,7 +119,6 @@ impl fmt::Display for Class {
             Class::Ids => "taking ids and adding schedulers",
             Class::Splits => "splitting regions",
             Class::Locks => "taking timestamps and resolving locks",
-            Class::Changes => "reading changes of data",
             Class::Repairs => "administration of replicas and stores",
         })
     }
@@ -236,7 +231,7 @@ mod tests {
                 "ids",
                 "splits",
                 "locks",
-                "changes"
+                "repairs"
             ]
         );
     }

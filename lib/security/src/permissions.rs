@@ -50,6 +50,9 @@ fn tikv(method: &str) -> Option<Class> {
         | "KvAtomic"
         | "KvValidate"
         | "KvCount"
+        | "KvScanChanges"
+        | "KvAwaitChanges"
+        | "KvReadValues"
         | "KvPrewrite"
         | "KvCommit"
         | "KvBatchRollback"
@@ -71,7 +74,6 @@ fn tikv(method: &str) -> Option<Class> {
         | "RawCompareAndSwap"
         | "RawGetKeyTTL"
         | "Coprocessor" => Class::Data,
-        "KvScanChanges" | "KvAwaitChanges" | "KvReadValues" => Class::Changes,
         // The scheduler sends it for PD's SplitRegions.
         "SplitRegion" => Class::Splits,
         _ => return None,

@@ -40,8 +40,8 @@ pub(crate) fn role(name: &str) -> Option<Role> {
 
 /// The role of a token that may use only the keys with one prefix, and only through a gateway.
 ///
-/// The prefix is a part of the role's name, as in `write:shop/`. So a scheduler of version 0.4.0 passes it on, and no server
-/// of that version takes the token for an unlimited one.
+/// The prefix is a part of the role's name, as in `write:shop/`. So a server that knows only the plain roles never takes
+/// the token for an unlimited one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Prefix {
     /// It is UTF-8 and not empty, so it covers none of the reserved keys, which begin with the byte 0xff.

@@ -244,7 +244,7 @@ def upgrade(network, own):
 
 
 def upgrade_from(earlier, network, package):
-    """A cluster with the package and the bundles of 0.4.0 goes to this version, and back."""
+    """A cluster with the package and the bundles of the last release goes to this version, and back."""
     own = network.machine("10.0.0.9")
     servers = [network.machine(address) for address in SERVERS]
     shutil.copy(earlier, own.root / "home/ada")
@@ -258,31 +258,25 @@ def upgrade_from(earlier, network, package):
     own.run(THREE.section("Check the cluster").blocks[0])
     until_healthy(own)
 
-    step = read(CHANGE, "From 0.4.0")
     install_new = CHANGE.section("Upgrade").code("sudo apt install ./")
     [(restart, _)] = commands(CHANGE.section("Restart all servers").blocks[1])
 
     def restart_into(version):
-        own.run(f"{restart} {step.code('--only')}")
+        own.run(restart)
         for server in servers:
-            for unit in ("tinyscheduler-server", "tinykv-server"):
+            for unit in ("tinyscheduler-server", "tinykv-server", "tinykv-gateway"):
                 server.until(f"sudo /proc/$(sudo systemctl show -P MainPID {unit})/exe --version", version)
         own.run("$ tinykv-ctl txn get apple\nvalue  red")
 
     for machine in (own, *servers):
         machine.run(install_new)
     restart_into(package.name.split("_")[1])
-    own.run(step.code("tinykv-ctl setup --renew"))
-    for server in servers:
-        own.run(f"scp -r bundles/{server.address} {server.address}:")
-        server.run(f"sudo tinykv-install {server.address}")
     until_healthy(own)
     own.run(THREE.section("Connect an application").blocks[0])
 
     for server in servers:
         server.run(replace(install_new, old_name))
-        server.until("$ sudo systemctl is-active tinykv-gateway\ninactive")
-    restart_into("0.4.0")
+    restart_into(earlier.name.split("_")[1])
     until_healthy(own)
     for machine in (own, *servers):
         machine.destroy()

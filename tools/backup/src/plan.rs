@@ -240,7 +240,7 @@ impl Plan {
                 ServiceSafePoint::of_chain(&self.client, base).release().await;
             }
         }
-        // A lost report only raises an alert, and a scheduler of version 0.4.0 takes none.
+        // A lost report only raises an alert.
         let _ = self.client.scheduler().report_backup().await;
     }
 

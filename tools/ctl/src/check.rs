@@ -22,7 +22,7 @@ pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Resul
     let mut is_recording = true;
     loop {
         let hashed = admin.compare_replicas(&start, &mut unresponsive).await?;
-        // A scheduler of version 0.4.0 keeps no such record, which must not end the check.
+        // The result is useful even if the scheduler cannot record it.
         if is_recording
             && let Some(comparison) = hashed.comparison()
             && let Err(error) = admin.scheduler().put_comparison(&comparison).await

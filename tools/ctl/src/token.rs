@@ -71,10 +71,7 @@ pub(crate) async fn run(session: &Session, command: &TokenCommand) -> Result<Out
             let tokens = scheduler.tokens().await?;
             let found = tokens.into_iter().find(|token| token.name == *name);
             let token = found.ok_or_else(|| CtlError::not_found(format!("{name} has no token")))?;
-            // A scheduler of version 0.4.0 would reject a role with a prefix.
-            scheduler
-                .put_token(&Token { ends: 0, role: Role::Viewer.to_string(), ..token })
-                .await?;
+            scheduler.put_token(&Token { ends: 0, ..token }).await?;
             Ok(Output::Text(format!("the token of {name} is revoked")))
         }
     }

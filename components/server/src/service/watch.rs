@@ -23,8 +23,8 @@ const LIVE_VALUE_BYTES: usize = 64 << 10;
 impl Handler for ScanChangesRequest {
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
         // Such a client would take a deferred value for an empty one.
-        let is_old_watch = self.all_versions && self.list_until == 0;
-        is_old_watch.then_some("watches of version 0.3.0 are not supported; upgrade the client")
+        let lacks_limit = self.all_versions && self.list_until == 0;
+        lacks_limit.then_some("all_versions needs list_until")
     }
 
     async fn handle(

@@ -347,7 +347,7 @@ async fn cleanup_removes_only_expired_locks() {
 #[test]
 fn the_user_agent_selects_the_dialect() {
     for (user_agent, dialect) in [
-        ("tinykv-client/0.4.0 tonic/0.14.2", Dialect::Native),
+        ("tinykv-client/0.5.0 tonic/0.14.2", Dialect::Native),
         ("grpc-go/1.79.3", Dialect::Go),
         ("an-application/1 grpc-go/1.54.0", Dialect::Go),
         ("grpc-java-netty/1.48.0", Dialect::Generic),

@@ -4,14 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message as _;
-use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use tinykv_client::KeyRange;
 
 use crate::keys::{self, Span};
-use crate::revision::OUTDATED;
 use crate::{Error, REQUEST_BYTES_MAX, Result};
 
 /// The limit of etcd on each list of a Txn. A nested Txn gets what the longest list of its parent leaves.
@@ -24,27 +22,7 @@ pub(super) fn range(request: &RangeRequest) -> Result<()> {
     key(&request.key)?;
     SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSort)?;
     SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSort)?;
-    let revisions = [
-        request.revision,
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    revisions.into_iter().try_for_each(revision)
-}
-
-fn revision(revision: i64) -> Result<()> {
-    if OUTDATED.contains(&revision) { Err(Error::OutdatedRevision) } else { Ok(()) }
-}
-
-fn compare(compare: &Compare) -> Result<()> {
-    if let Some(TargetUnion::CreateRevision(it) | TargetUnion::ModRevision(it)) =
-        compare.target_union
-    {
-        revision(it)?;
-    }
-    key(&compare.key)
+    Ok(())
 }
 
 /// Returns what a valid Txn may write.
@@ -78,7 +56,7 @@ fn count(request: &TxnRequest, list_max: usize) -> Result<usize> {
     let lengths = [request.compare.len(), request.success.len(), request.failure.len()];
     let longest = lengths.into_iter().max().unwrap_or(0);
     let left = list_max.checked_sub(longest).ok_or(Error::TooManyOperations)?;
-    request.compare.iter().try_for_each(compare)?;
+    request.compare.iter().try_for_each(|compare| key(&compare.key))?;
     let mut total = lengths.into_iter().sum();
     for operation in request.success.iter().chain(&request.failure) {
         match &operation.request {

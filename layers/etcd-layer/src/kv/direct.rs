@@ -41,7 +41,7 @@ impl<E: Environment> Layer<E> {
             match self.client.atomic(atomic.put_counted(stored, keys::encode(&pair))).await {
                 Ok(executed) if executed.failed.is_none() => executed,
                 Ok(_) => return Ok(None),
-                // The store may be of version 0.4.0. Any other reason comes up again.
+                // Nothing was written. The transaction meets the same obstacle, and reports it in etcd's terms.
                 Err(error) if matches!(error.cause(), Cause::Rejected(_)) => return Ok(None),
                 Err(error) => return Err(error.into()),
             };

@@ -13,7 +13,7 @@ use tinykv_client::{Environment, ProgressRequests, Timestamp, Watch};
 use util_core::memory::{Charge, MemoryQuota};
 
 use crate::keys::{self, Span};
-use crate::revision::{OUTDATED, exact, revision};
+use crate::revision::{exact, revision};
 use crate::{Error, Layer, Result};
 
 /// What a watcher reports. Its stream must drop it after any but the first kind.
@@ -89,7 +89,7 @@ async fn next_event<E: Environment>(
 impl<E: Environment> Watcher<E> {
     async fn next(&mut self) -> Result<Update> {
         if let Some(start) = self.unchecked_start.take()
-            && (OUTDATED.contains(&start) || start < Box::pin(self.layer.floor()).await?)
+            && start < Box::pin(self.layer.floor()).await?
         {
             return Box::pin(self.compacted()).await;
         }

@@ -13,9 +13,7 @@ mod pages;
 mod rpcs;
 mod status;
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::http::Request;
@@ -28,7 +26,7 @@ use server_common::http::{self, Mode};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::{Listener, Transport};
-use slog::{Logger, error, warn};
+use slog::{Logger, warn};
 use tinykv_client::Client;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -62,10 +60,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the candidates for locks may take to withdraw after that. Their keys otherwise end with their leases.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The interval and the timeout of the check for a gateway of version 0.4.0.
-const PEER_CHECK: Duration = Duration::from_secs(2);
-const OUTDATED_PEER: &str = "a gateway of version 0.4.0 is running, so a lock could get two holders; stop all gateways of that version";
 
 /// The open port, and the other gateways for its member list.
 pub struct EtcdPort {
@@ -104,12 +98,6 @@ pub async fn serve_etcd(
         for_keep_alives: client.fork(),
         callers: Callers::new(Arc::clone(&limiter), client),
     };
-    while has_outdated_peer(&layer, peers).await {
-        warn!(logger, "not serving etcd's API yet"; "reason" => OUTDATED_PEER);
-        if timeout(PEER_CHECK, stopping.asked()).await.is_ok() {
-            return Ok(());
-        }
-    }
     let tokens = Tokens::new(security.clone());
     let registry = Registry::new("tinygateway");
     let services =
@@ -158,30 +146,10 @@ pub async fn serve_etcd(
     let served = tokio::select! {
         (served, ()) = async { tokio::join!(grpc, http) } => served,
         () = late => Ok(()),
-        never = report_outdated_peers(&layer, peers, logger) => match never {},
         never = Box::pin(layer.run(on_warning)) => match never {},
     };
     let _ = timeout(WITHDRAWAL_TIMEOUT, layer.await_withdrawals()).await;
     served.map_err(|error| GatewayError::Failed(error.to_string()))
-}
-
-async fn has_outdated_peer(layer: &Layer, peers: &Peers) -> bool {
-    let found =
-        matches!(timeout(PEER_CHECK, Box::pin(layer.has_outdated_peer())).await, Ok(Ok(true)));
-    peers.has_outdated.store(found, Relaxed);
-    found
-}
-
-/// This gateway continues to serve. If it stopped, its clients would take their revisions to the old one, which is the danger.
-async fn report_outdated_peers(layer: &Layer, peers: &Peers, logger: &Logger) -> Infallible {
-    loop {
-        sleep(PEER_CHECK).await;
-        // Without leases, the check would only keep a region awake.
-        let is_due = layer.stats().leases > 0 || peers.has_outdated.load(Relaxed);
-        if is_due && has_outdated_peer(layer, peers).await {
-            error!(logger, "{OUTDATED_PEER}");
-        }
-    }
 }
 
 /// Returns the same id for a URL at every gateway.

@@ -27,9 +27,7 @@ fn code(error: &Error) -> Code {
         | Error::DuplicateKey
         | Error::InvalidSort
         | Error::RequestTooLarge => Code::InvalidArgument,
-        Error::Compacted | Error::OutdatedRevision | Error::FutureRevision | Error::TtlTooLarge => {
-            Code::OutOfRange
-        }
+        Error::Compacted | Error::FutureRevision | Error::TtlTooLarge => Code::OutOfRange,
         Error::PermissionDenied => Code::PermissionDenied,
         Error::LeaseNotFound => Code::NotFound,
         Error::SessionExpired | Error::NotLeader | Error::NoLeader | Error::LeaderMissing => {

@@ -78,7 +78,7 @@ impl Atomic {
         self.require(key, Expected::Version(version.get()))
     }
 
-    /// Requires that a key has no value, or one with these bytes at an offset. Stores of version 0.4.0 reject this.
+    /// Requires that a key has no value, or one with these bytes at an offset.
     pub fn if_missing_or_part(
         self,
         key: impl IntoBytes,
@@ -101,7 +101,6 @@ impl Atomic {
 
     /// Writes a key whose value records its history. The first 16 bytes of `value` are replaced by two big-endian numbers: the
     /// version at which the key was created, or zero if this write creates it, and the number of its writes, with this one.
-    /// Stores of version 0.4.0 reject this.
     pub fn put_counted(self, key: impl IntoBytes, value: impl IntoBytes) -> Self {
         self.write(key, Change::CountedPut(value.into_bytes()))
     }

@@ -50,7 +50,7 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 31] = [
+const CHECKS: [(&str, Check); 30] = [
     ("no-scheduler", no_scheduler),
     ("no-timestamps", no_timestamps),
     ("no-store", no_store),
@@ -60,7 +60,6 @@ const CHECKS: [(&str, Check); 31] = [
     ("stores-absent", absent_stores),
     ("stores-disconnected", disconnected_stores),
     ("schedulers-down", down_schedulers),
-    ("gateway-outdated", |cluster, _| reported(cluster, ProblemKind::GatewayOutdated)),
     ("repair-blocked", |cluster, _| reported(cluster, ProblemKind::RepairBlocked)),
     ("metadata-damaged", |cluster, _| reported(cluster, ProblemKind::MetadataDamaged)),
     ("metadata-stalled", |cluster, _| reported(cluster, ProblemKind::MetadataStalled)),

@@ -14,7 +14,7 @@ impl SchedulerClient {
         Ok(self.members_and_gateways().await?.members)
     }
 
-    /// Also returns the gateways. A scheduler of version 0.4.0 knows none.
+    /// Also returns the gateways.
     pub async fn members_and_gateways(&self) -> Result<MembersResponse> {
         let listed = self.call("list the schedulers", |mut leader| async move {
             leader.extension.list_members(ListMembersRequest { header: leader.header }).await
