@@ -7,6 +7,7 @@ mod compiler;
 mod course;
 mod crates;
 mod documents;
+mod modules;
 mod sources;
 
 use std::fs;

@@ -11,6 +11,7 @@ use util::units::{ByteSize, Period};
 
 use crate::cluster::gc;
 use crate::schedule;
+use crate::url::{has_host, without_scheme};
 
 /// Maximum size of a message that the scheduler reads.
 pub const MESSAGE_BYTES_MAX: usize = 10 << 20;
@@ -198,11 +199,6 @@ pub fn address(url: &str) -> Option<SocketAddr> {
     listen_address(without_scheme(url)?)
 }
 
-pub(crate) fn without_scheme(url: &str) -> Option<&str> {
-    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))?;
-    Some(rest.trim_end_matches('/'))
-}
-
 impl Config {
     /// Returns the settings of the connections to etcd.
     pub fn etcd_security(&self) -> security::Config {
@@ -316,13 +312,6 @@ impl Config {
     pub fn client_addr(&self) -> SocketAddr {
         address(&self.client_urls).expect("the settings were validated")
     }
-}
-
-/// Returns whether a URL has a scheme, a host and a port, as clients need it.
-pub(crate) fn has_host(url: &str) -> bool {
-    let Some(rest) = without_scheme(url) else { return false };
-    rest.rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
 impl server_common::arguments::Config for Config {

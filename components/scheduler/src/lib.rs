@@ -5,18 +5,20 @@
 //!
 //! | module | what it has |
 //! |---|---|
+//! | [`time`] | timestamps, ids, and the clock on which most machines agree |
 //! | [`cluster`] | what is known about the stores and regions, and the GC safe point |
 //! | [`schedule`] | the rules that turn this state into operators, and operators into commands |
-//! | [`time`] | timestamps, ids, and the clock on which most machines agree |
+//! | [`state`] | the three above behind their locks, and the list of schedulers, for all threads to share |
 //! | [`metadata`] | what survives a restart, and the election of the scheduler that may write it |
 //! | [`service`] | one function for each RPC |
+//! | [`node`] | the process, and the drivers of its background work |
 //!
-//! [`node`] joins these five into a process.
+//! A module uses only those above it in this table, which `make lint` checks.
 //!
 //! # Guarantees
 //!
 //! - A timestamp is greater than all earlier timestamps of all schedulers, and ids do not repeat. This also
-//!   holds after crashes, clock jumps and leader changes ([`time::tso`], [`time::id`], [`metadata::member`]).
+//!   holds after crashes, clock jumps and leader changes ([`time::tso`], [`time::id`], [`state::member`]).
 //! - An older heartbeat of a region never replaces a newer one ([`cluster::heartbeat`]).
 //! - An operator changes a region only if no other membership change has happened since the operator was
 //!   created. It never removes a peer that the majority needs ([`schedule::controller`]).
@@ -40,15 +42,18 @@
 
 pub mod cluster;
 pub mod config;
+mod environment;
 pub mod error;
 pub mod metadata;
 pub mod node;
 pub mod schedule;
 pub mod service;
+pub mod state;
 pub mod time;
+mod url;
 
+pub use environment::Environment;
 pub use error::{Error, Result};
-pub use node::environment::Environment;
 
 #[cfg(test)]
 mod tests;

@@ -10,8 +10,8 @@ use proto::tinykvext::{Gateway, GatewayStatus, MemberState, ServerInfoResponse};
 use rpc::dial;
 use util::clock::Instant;
 
-use crate::config::has_host;
 use crate::error::{Error, Result};
+use crate::url::has_host;
 
 /// A gateway is down after this long without a heartbeat.
 const DOWN_AFTER: Duration = Duration::from_secs(10);

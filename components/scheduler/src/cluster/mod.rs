@@ -1,9 +1,8 @@
 //! The known state of the cluster: its stores, its regions and its settings.
 //!
-//! Only the tasks of [`gc`] and `comparer` use a clock or the network. Functions such as [`Stores::registered`] compute a new record.
+//! Nothing here uses a clock or the network. Functions such as [`Stores::registered`] compute a new record.
 //! The caller writes the record and then adds it to the cluster, so that memory is never ahead of the disk.
 
-pub(crate) mod comparer;
 pub(crate) mod differences;
 pub mod gateways;
 pub mod gc;

@@ -24,10 +24,7 @@
 //! can find regions before all leaders have sent a heartbeat. A region that is lost in a crash returns with its
 //! next heartbeat.
 
-pub(crate) mod backend;
 pub mod key_space;
-pub mod member;
-pub mod rebuild;
 pub mod replicated;
 pub mod writer;
 

@@ -18,7 +18,7 @@ use server_common::{Failure, LiveSettings};
 use slog::{Logger, info, warn};
 use util::clock::Instant;
 use util::reply::{Abandoned, Reply};
-use util::worker::Runner;
+use util::worker::{Runner, Tasks};
 
 use crate::cluster::differences;
 use crate::cluster::gc::Rounds;
@@ -27,7 +27,7 @@ use crate::error::{Error, Result};
 use crate::metadata::{
     EngineMetadataStore, GATEWAYS, MAX_REPLICAS, MetadataStore, RECORDS_MAX, Record,
 };
-use crate::node::state::State;
+use crate::state::State;
 use crate::time::LeaderTime;
 use crate::time::id::Ids;
 use crate::time::tso::Time;
@@ -88,6 +88,18 @@ pub enum Task {
     BecomeLeader(Reply<Done<()>>),
     /// Deletes the state, because this scheduler is no longer the leader.
     BecomeFollower(Reply<Done<()>>),
+}
+
+/// Sends a task to the metadata writer and waits for the result.
+pub(crate) async fn record<T>(
+    writer: &Tasks<Task>,
+    task: impl FnOnce(Reply<Done<T>>) -> Task,
+) -> Result<T> {
+    let (reply, response) = Reply::new();
+    if writer.try_send(task(reply)).is_err() {
+        return Err(Error::Metadata("too many writes are queued".to_owned()));
+    }
+    response.await.0
 }
 
 /// Persists metadata, and then updates the core.

@@ -1,9 +1,11 @@
-//! Starts, runs and stops a scheduler.
+//! Starts, runs and stops a scheduler. Its submodules are the steps of the start, and the drivers of the background work.
 
-pub(crate) mod environment;
-pub mod metrics;
-pub(crate) mod monitor;
-pub mod state;
+mod backend;
+mod comparer;
+mod gc;
+mod monitor;
+pub mod rebuild;
+pub mod tick_worker;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,27 +27,27 @@ use util::metrics::Registry;
 use util::shutdown::Stopping;
 use util::worker::{Alarm, Tasks, Worker};
 
-use crate::cluster::comparer::Comparer;
-use crate::cluster::gc::driver::Driver;
 use crate::config::Config;
+use crate::environment::Environment;
 use crate::error::NodeError;
-use crate::metadata::backend::Metadata;
 use crate::metadata::key_space::KeySpace;
-use crate::metadata::member::{Lease, Membership, advertised_url, own_member};
 use crate::metadata::replicated::bootstrap::Bootstrap;
 use crate::metadata::replicated::supervisor::Supervisor;
 use crate::metadata::replicated::{Candidate, EtcdMetadataStore, GrpcEtcd};
 use crate::metadata::writer::{MetadataWriter, Task};
 use crate::metadata::{EngineMetadataStore, MetadataStore};
-use crate::node::environment::Environment;
-use crate::node::metrics::SchedulerMetrics;
-use crate::node::state::State;
+use crate::node::backend::Metadata;
+use crate::node::comparer::Comparer;
+use crate::node::gc::Driver;
+use crate::node::tick_worker::{NoTask, TickWorker};
 use crate::schedule::core::Core;
-use crate::schedule::tick_worker::{NoTask, TickWorker};
 use crate::service::Service;
 use crate::service::keys::{Etcd, KeyStore, Local};
 use crate::service::limits::{self, LIMITS};
 use crate::service::status::SchedulerStatus;
+use crate::state::State;
+use crate::state::member::{Lease, Membership, advertised_url, own_member};
+use crate::state::metrics::SchedulerMetrics;
 use crate::time::tso::Tso;
 
 const TRANSPORT: Transport =
@@ -94,7 +96,7 @@ pub fn run<E: std::fmt::Display>(
         logger: logger.clone(),
     };
     if !config.rebuild.is_empty() {
-        return runtime.block_on(crate::metadata::rebuild::run(config, &environment));
+        return runtime.block_on(crate::node::rebuild::run(config, &environment));
     }
     let stopping = stop.stopping();
     // The start may wait for other schedulers without a limit.

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use util::units::Period;
 
 use crate::metadata::TIME_JUMP;
-use crate::node::state::State;
+use crate::state::State;
 use crate::time::tso::Time;
 
 /// The problems that [`describe`] reports, besides those of the probes.

@@ -31,7 +31,6 @@ pub mod operator;
 mod placement;
 pub mod replica_checker;
 pub mod scatter;
-pub mod tick_worker;
 
 use proto::StoreId;
 use util::Rng;

@@ -9,7 +9,7 @@ use tonic::{Status, Streaming};
 use super::respond;
 use crate::cluster::region::RegionInfo;
 use crate::error::Error;
-use crate::node::state::{CommandStream, State};
+use crate::state::{CommandStream, State};
 
 /// Handles heartbeats until the stream ends, or until a heartbeat has an error that concerns the whole store.
 pub async fn serve(

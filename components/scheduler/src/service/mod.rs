@@ -23,14 +23,14 @@ use proto::schedulerpb::scheduler_server::SchedulerServer;
 use proto::tinykvext::scheduler_ext_server::SchedulerExtServer;
 use tonic::Status;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use util::reply::{Abandoned, Reply};
+use util::reply::Reply;
 use util::worker::Tasks;
 
 use crate::config::MESSAGE_BYTES_MAX;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::metadata::replicated::members::Members;
-use crate::metadata::writer::{Done, Task};
-use crate::node::state::{Message, State};
+use crate::metadata::writer::{Done, Task, record};
+use crate::state::{Message, State};
 
 /// Maximum number of messages of a stream that wait for the client.
 pub const STREAM_QUEUE: usize = 1024;
@@ -70,21 +70,4 @@ impl Service {
     async fn record<T>(&self, task: impl FnOnce(Reply<Done<T>>) -> Task) -> Result<T> {
         record(&self.writer, task).await
     }
-}
-
-/// Sends a task to a worker and waits for the reply. Returns `None` if the worker's queue is full.
-pub async fn ask<T, A: Abandoned>(tasks: &Tasks<T>, task: impl FnOnce(Reply<A>) -> T) -> Option<A> {
-    let (reply, response) = Reply::new();
-    // A rejected task drops its reply, which would then count as abandoned. The caller has a more precise error.
-    tasks.try_send(task(reply)).ok()?;
-    Some(response.await)
-}
-
-/// Sends a task to the metadata writer and waits for the result.
-pub(crate) async fn record<T>(
-    writer: &Tasks<Task>,
-    task: impl FnOnce(Reply<Done<T>>) -> Task,
-) -> Result<T> {
-    let busy = || Error::Metadata("too many writes are queued".to_owned());
-    ask(writer, task).await.map_or_else(|| Err(busy()), |Done(done)| done)
 }

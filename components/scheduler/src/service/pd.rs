@@ -37,7 +37,7 @@ use super::{ResponseStream, Service};
 use crate::cluster::region::RegionInfo;
 use crate::error::Error;
 use crate::metadata::writer::Task;
-use crate::node::state::State;
+use crate::state::State;
 
 /// The version of TiKV that stores appear to have. Below 4.0.0, the Java client resolves locks without status checks.
 const STORE_VERSION: &str = "5.0.0";

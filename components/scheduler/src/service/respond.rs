@@ -12,7 +12,7 @@ use server_common::limiter::Permit;
 use tonic::{Code, Status};
 
 use crate::error::Error;
-use crate::node::state::State;
+use crate::state::State;
 use crate::time::tso::TsoError;
 
 /// The result of a request.

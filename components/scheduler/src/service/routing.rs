@@ -13,7 +13,7 @@ use proto::schedulerpb::{GetRegionResponse, RequestHeader};
 use super::Service;
 use super::respond::RpcResult;
 use crate::cluster::regions::Regions;
-use crate::node::state::State;
+use crate::state::State;
 
 /// How long a lookup waits for the leader of a known region. The Rust client gives up after two seconds.
 const LEADER_WAIT: Duration = Duration::from_secs(1);

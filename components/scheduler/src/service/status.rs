@@ -9,7 +9,7 @@ use server_common::ExpiryGauge;
 use server_common::limiter::{LimitMetrics, Limiter};
 use server_common::pages::{NotReady, StatusSource};
 
-use crate::node::state::State;
+use crate::state::State;
 
 /// The status of a scheduler.
 pub(crate) struct SchedulerStatus {

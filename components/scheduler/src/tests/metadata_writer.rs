@@ -23,13 +23,13 @@ use util::worker::Runner;
 use crate::cluster::region::RegionInfo;
 use crate::error::Error;
 use crate::metadata::EngineMetadataStore;
-use crate::metadata::member::{Lease, Membership};
 use crate::metadata::writer::{Done, MetadataWriter, Task};
-use crate::node::metrics::SchedulerMetrics;
-use crate::node::state::State;
+use crate::node::tick_worker::TickWorker;
 use crate::schedule::config::Config;
 use crate::schedule::core::Core;
-use crate::schedule::tick_worker::TickWorker;
+use crate::state::State;
+use crate::state::member::{Lease, Membership};
+use crate::state::metrics::SchedulerMetrics;
 use crate::time::tso::{Tso, compose};
 
 /// A metadata writer without a thread.

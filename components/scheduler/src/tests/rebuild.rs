@@ -8,7 +8,7 @@ use proto::tinykvext::{Inventory, RecordsCopy};
 use proto::{RegionId, StoreId};
 
 use crate::metadata::Loaded;
-use crate::metadata::rebuild::plan;
+use crate::node::rebuild::plan;
 
 fn region(id: u64, [start, end]: [&'static str; 2], version: u64, stores: [u64; 3]) -> Region {
     let peers = stores.map(|store_id| Peer { id: id + store_id, store_id });

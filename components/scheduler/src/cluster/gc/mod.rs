@@ -24,7 +24,6 @@
 //! target, and its record stays until a later round has seen the lock. An async commit takes its timestamps before it
 //! writes its locks, but a scan waits for such writes.
 
-pub(crate) mod driver;
 mod stall;
 mod unlocked;
 
@@ -82,8 +81,8 @@ pub struct Rounds {
     /// The physical part of the TSO at the last poll, and the time of its last jump.
     polled: Option<(Instant, u64)>,
     jumped_at: Option<Instant>,
-    progress: Progress,
-    error: String,
+    pub(crate) progress: Progress,
+    pub(crate) error: String,
     stalls: Stalls,
     stores: BTreeMap<StoreId, (Instant, GcStats)>,
 }
@@ -126,7 +125,7 @@ impl Rounds {
     }
 
     /// Records the end of a round.
-    fn finished(&mut self, has_advanced: bool) {
+    pub(crate) fn finished(&mut self, has_advanced: bool) {
         self.error.clear();
         if has_advanced || self.progress.living.is_none() {
             self.stalls.round_succeeded();

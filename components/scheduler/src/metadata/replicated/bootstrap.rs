@@ -32,10 +32,10 @@ use super::RETRY_INTERVAL;
 use super::agreement::Agreement;
 use super::supervisor::{Supervisor, WIPED, cannot_run};
 use crate::config::Config;
+use crate::environment::Environment;
 use crate::error::{Error, NodeError};
 use crate::metadata::replicated::endpoints::first_listening;
 use crate::metadata::{Backend, EngineMetadataStore};
-use crate::node::environment::Environment;
 use crate::time::tso::ms;
 
 /// An election takes two syncs in a row, so this timeout suffices for syncs of 600 ms.

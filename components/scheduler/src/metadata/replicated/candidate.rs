@@ -23,10 +23,9 @@ use super::snapshot::{Changes, Snapshot};
 use super::{Etcd, EtcdMetadataStore};
 use crate::error::{Error, Result};
 use crate::metadata::Loaded;
-use crate::metadata::member::MetadataRead;
-use crate::metadata::writer::Task;
-use crate::node::state::State;
-use crate::service::{ask, record};
+use crate::metadata::writer::{Task, record};
+use crate::state::State;
+use crate::state::member::MetadataRead;
 
 /// How often a scheduler reads the metadata.
 const READ_INTERVAL: Duration = Duration::from_millis(150);
@@ -182,7 +181,7 @@ impl<E: Etcd> Candidate<E> {
         self.store.step_down();
         info!(self.logger, "stepping down"; "reason" => reason);
         // If the queue is full, the writer ends this term at the beginning of its next one.
-        let _ = ask(&self.writer, Task::BecomeFollower).await;
+        let _ = record(&self.writer, Task::BecomeFollower).await;
         // This only spares the successor the wait for the end of the lease.
         let client = &self.store.client;
         if let Ok(mut snapshot) = client.snapshot().await

@@ -17,8 +17,8 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Code, Status};
 
-use crate::config::without_scheme;
 use crate::error::NodeError;
+use crate::url::without_scheme;
 
 /// Timeout for a new connection, and interval and timeout of keepalive pings.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);

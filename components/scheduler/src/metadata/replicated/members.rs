@@ -17,9 +17,9 @@ use proto::tinykvext::{MemberState, MemberStatus};
 use tonic::{Code, Status};
 
 use super::RpcResult;
-use crate::config::has_host;
 use crate::metadata::replicated::endpoints::Endpoints;
-use crate::node::state::State;
+use crate::state::State;
+use crate::url::has_host;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 

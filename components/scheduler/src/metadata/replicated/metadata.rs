@@ -14,10 +14,10 @@ use super::snapshot::{Changes, Snapshot, changes};
 use super::{Etcd, EtcdClient};
 use crate::error::{Error, Result};
 use crate::metadata::key_space::Pair;
-use crate::metadata::member::Lease;
 use crate::metadata::records_after;
 use crate::metadata::{Loaded, MetadataStore, RECORDS_MAX, Record};
-use crate::node::state::State;
+use crate::state::State;
+use crate::state::member::Lease;
 use crate::time::tso::ms;
 
 /// A lease must last for the write that grants it and for the next one. So it grows to this multiple of their latency.

@@ -18,7 +18,7 @@
 //!    write cannot revert a later one, and a new leader has read all records.
 //! 2. A follower campaigns only when it has seen the same `term` for the lease that this record names. The leader
 //!    counts that lease from *before* it sent the write. So its count ends first, if the clocks run at the same pace.
-//! 3. A scheduler checks its lease after it has computed a response (see [`member`](crate::metadata::member)).
+//! 3. A scheduler checks its lease after it has computed a response (see [`member`](crate::state::member)).
 //!
 //! # Structure
 //!

@@ -10,7 +10,7 @@ use slog::{Logger, warn};
 use tonic::Status;
 
 use super::{Etcd, EtcdClient, MEMBERS, REPORTS, RpcResult, put};
-use crate::node::state::State;
+use crate::state::State;
 
 /// The time to live of the keys, in seconds.
 const TTL: i64 = 5;

@@ -19,7 +19,7 @@ use util::clock::Clock;
 use util::worker::{Alarm, Thread};
 
 use super::platform::{ShortPath, Tether};
-use crate::node::environment::Environment;
+use crate::environment::Environment;
 
 /// The name of the socket. etcd requires a port in it.
 const SOCKET: &str = "client:0";

@@ -41,7 +41,7 @@ pub use self::forward::Forwarder;
 pub use self::local::Local;
 use super::respond::RpcResult;
 use crate::metadata::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END};
-use crate::node::state::State;
+use crate::state::State;
 
 /// The key that `etcdctl endpoint health` reads.
 const HEALTH: &[u8] = b"health";

@@ -20,7 +20,7 @@ use util::worker::Tasks;
 
 use crate::error::Error;
 use crate::metadata::writer::{Done, Task};
-use crate::node::state::State;
+use crate::state::State;
 use crate::time::tso::compose;
 
 /// Ten days, which is longer than any clock of the simulation is ahead.

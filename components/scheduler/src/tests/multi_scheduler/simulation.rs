@@ -25,13 +25,13 @@ use util::worker::{Inline, Tasks};
 
 use super::clients::Clients;
 use super::etcd::EtcdModel;
-use crate::metadata::member::Membership;
 use crate::metadata::replicated::{Candidate, Etcd, EtcdClient, EtcdMetadataStore, RpcResult};
 use crate::metadata::writer::{MetadataWriter, Task};
-use crate::node::metrics::SchedulerMetrics;
-use crate::node::state::State;
 use crate::schedule::config::Config;
 use crate::schedule::core::Core;
+use crate::state::State;
+use crate::state::member::Membership;
+use crate::state::metrics::SchedulerMetrics;
 use crate::time::tso::Tso;
 
 /// Number of schedulers.

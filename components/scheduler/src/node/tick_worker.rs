@@ -8,7 +8,7 @@ use util::worker::Runner;
 
 use crate::cluster::Cluster;
 use crate::cluster::shortage::Shortage;
-use crate::node::state::State;
+use crate::state::State;
 
 /// Ticks the core while this scheduler is the leader.
 pub struct TickWorker {

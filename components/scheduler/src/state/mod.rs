@@ -4,9 +4,12 @@
 //! |---|---|---|
 //! | requests and streams | gRPC | read the core, take timestamps and ids, handle heartbeats |
 //! | [`metadata::writer`](crate::metadata::writer) | its own | persists metadata, and then updates the core |
-//! | [`tick_worker`](crate::schedule::tick_worker) | its own | ticks the core, sends commands |
+//! | [`tick_worker`](crate::node::tick_worker) | its own | ticks the core, sends commands |
 //!
 //! A thread never waits for the disk or the network while it holds a lock.
+
+pub mod member;
+pub mod metrics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,10 +29,10 @@ use util::clock::Clock;
 use crate::cluster::gc;
 use crate::cluster::heartbeat::Accepted;
 use crate::error::{Error, Result};
-use crate::metadata::member::Membership;
-use crate::node::metrics::SchedulerMetrics;
 use crate::schedule::controller::Command;
 use crate::schedule::core::Core;
+use crate::state::member::Membership;
+use crate::state::metrics::SchedulerMetrics;
 use crate::time::tso::{Time, Tso, TsoError};
 use crate::time::{ClockQuorum, LeaderTime, TimeOfDay};
 use proto::metapb::Region;

@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use util::Rng;
 
 use crate::config::Config;
+use crate::environment::Environment;
 use crate::error::{Error, NodeError};
 use crate::metadata::key_space::{CLIENT_PREFIX, CLIENT_PREFIX_END, KeySpace};
 use crate::metadata::replicated::endpoints::Endpoints;
@@ -17,7 +18,6 @@ use crate::metadata::replicated::members::Members;
 use crate::metadata::replicated::supervisor::Supervisor;
 use crate::metadata::replicated::{EtcdClient, GrpcEtcd, access, bootstrap};
 use crate::metadata::{Backend, EngineMetadataStore};
-use crate::node::environment::Environment;
 use crate::service::keys::Forwarder;
 
 /// Timeout of the scheduler's own requests to etcd. It may be long, because no failover waits for it.

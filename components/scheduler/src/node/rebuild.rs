@@ -28,11 +28,11 @@ use slog::info;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Regions;
 use crate::config::Config;
+use crate::environment::Environment;
 use crate::error::{Error, NodeError, Result};
-use crate::metadata::backend::Metadata;
 use crate::metadata::replicated::endpoints::first_listening;
 use crate::metadata::{EngineMetadataStore, MetadataStore as _, Record, TIME_JUMP, records_after};
-use crate::node::environment::Environment;
+use crate::node::backend::Metadata;
 use crate::time::tso::ms;
 
 /// TTL of the new service safe point, long enough for the next daily backup to be incremental.

@@ -17,11 +17,10 @@ use tonic::Request;
 use util::shutdown::Stopping;
 use util::worker::Tasks;
 
-use super::UnlockedReplicas;
-use crate::metadata::writer::Task;
-use crate::node::state::State;
+use crate::cluster::gc::UnlockedReplicas;
+use crate::metadata::writer::{Task, record};
 use crate::service::keys::Etcd;
-use crate::service::record;
+use crate::state::State;
 use crate::time::tso::compose;
 
 /// How often the task checks whether a round is due.

@@ -11,9 +11,8 @@ use slog::{Logger, debug, error};
 use tokio::time::sleep;
 use util::worker::Tasks;
 
-use crate::metadata::writer::Task;
-use crate::node::state::State;
-use crate::service::record;
+use crate::metadata::writer::{Task, record};
+use crate::state::State;
 
 /// The pause after a region is this multiple of the time that it took, so a store hashes for a hundredth of the time.
 const PAUSES: u32 = 99;
