@@ -29,6 +29,8 @@ pub(crate) struct Context {
     pub(crate) router: Router,
     pub(crate) liveness: Liveness,
     pub(crate) disk_progress: DiskProgress,
+    /// The progress of the worker that computes hashes and sizes.
+    pub(crate) scan_progress: ProgressTracker,
     /// The queue to which a log write reports its completion.
     pub(crate) completions: Tasks<Completion>,
     pub(crate) transport: Arc<dyn Transport>,

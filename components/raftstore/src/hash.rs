@@ -2,12 +2,13 @@
 
 use engine::{Cf, KeyRange, Snapshot};
 use proto::metapb::Region;
+use util::progress::ProgressTracker;
 
 use crate::error::Result;
 
 /// Returns a hash of all keys and values of a region: their checksum, and their number. It is never zero.
 /// Replicas have equal hashes at the same log entry, unless a replica has lost or changed data.
-pub fn of(data: &dyn Snapshot, region: &Region) -> Result<u64> {
+pub fn of(data: &dyn Snapshot, region: &Region, progress: &ProgressTracker) -> Result<u64> {
     let range = KeyRange::new(&region.start_key, &region.end_key);
     let mut checksum = crc32fast::Hasher::new();
     let mut records = 0u32;
@@ -22,6 +23,7 @@ pub fn of(data: &dyn Snapshot, region: &Region) -> Result<u64> {
                 checksum.update(part);
             }
             records = records.wrapping_add(1);
+            progress.next_step();
             is_valid = cursor.next()?;
         }
         checksum.update(cf.name().as_bytes());
@@ -43,7 +45,12 @@ mod tests {
             batch.put(*cf, *key, *value);
         }
         engine.write(&batch, Durability::Unsynced).unwrap();
-        of(&*engine.snapshot().unwrap(), &Region::new(RegionId::new(1), "b", "y")).unwrap()
+        of(
+            &*engine.snapshot().unwrap(),
+            &Region::new(RegionId::new(1), "b", "y"),
+            &ProgressTracker::default(),
+        )
+        .unwrap()
     }
 
     #[test]

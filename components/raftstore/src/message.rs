@@ -287,6 +287,8 @@ pub struct PeerStatus {
     pub size: Option<u64>,
     /// The last hash of the data.
     pub hash: Option<StateHash>,
+    /// While a later hash is queued or running, a number that grows as long as its worker makes progress.
+    pub hash_progress: Option<u64>,
 }
 
 /// A hash of a region's data at one log entry.

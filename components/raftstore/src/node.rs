@@ -146,6 +146,7 @@ impl Setup {
         let context = Context {
             liveness: Liveness::new(&config),
             disk_progress,
+            scan_progress: region.scan_progress.clone(),
             config,
             ticks,
             store,

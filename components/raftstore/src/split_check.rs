@@ -17,6 +17,7 @@ use bytes::Bytes;
 use codec::boundary;
 use engine::{Cf, Cursor, Engine, KeyRange};
 use proto::metapb::Region;
+use util::progress::ProgressTracker;
 
 use crate::error::Result;
 
@@ -45,6 +46,7 @@ pub fn check(
     region: &Region,
     written: u64,
     limits: Limits,
+    progress: &ProgressTracker,
 ) -> Result<SplitCheckResult> {
     let range = KeyRange::new(&region.start_key, &region.end_key);
     let mut estimate = written;
@@ -64,7 +66,7 @@ pub fn check(
         cursor.seek_to_first()?;
         cursors.push((cf, cursor));
     }
-    count(&mut cursors, region, limits)
+    count(&mut cursors, region, limits, progress)
 }
 
 /// Adds up keys and values, in order, until the limit is reached.
@@ -72,6 +74,7 @@ fn count(
     cursors: &mut [(Cf, Box<dyn Cursor + '_>)],
     region: &Region,
     limits: Limits,
+    progress: &ProgressTracker,
 ) -> Result<SplitCheckResult> {
     let mut found = SplitCheckResult { size: 0, split_key: None };
     let mut last_transactional = Vec::new();
@@ -81,6 +84,7 @@ fn count(
         let valid = cursors.iter_mut().filter(|(_, cursor)| cursor.is_valid());
         let Some((cf, next)) = valid.min_by(|a, b| a.1.key().cmp(b.1.key())) else { break };
         let (key, value) = next.entry();
+        progress.next_step();
         if found.size <= limits.split.midpoint(limits.max)
             && let Some(cut) = preferred.take_if(|cut| cut.as_slice() <= key)
         {
@@ -154,12 +158,16 @@ mod tests {
 
     const LIMITS: Limits = Limits { max: 100, split: 50 };
 
+    fn check(kv: &dyn Engine, region: &Region, written: u64) -> Result<SplitCheckResult> {
+        super::check(kv, region, written, LIMITS, &ProgressTracker::default())
+    }
+
     #[test]
     fn all_versions_of_a_key_stay_together() {
         let rows: Vec<_> = [("k1", 2), ("k1", 1), ("k2", 2), ("k2", 1), ("k3", 3)]
             .map(|(key, ts)| (Cf::Default, version(key, ts), 5))
             .into();
-        let found = check(&engine(&rows), &whole(), 0, LIMITS).unwrap();
+        let found = check(&engine(&rows), &whole(), 0).unwrap();
         assert_eq!(found.split_key.as_deref(), Some(&version("k2", 0)[..9]));
         assert_eq!(found.size, 110);
     }
@@ -171,9 +179,9 @@ mod tests {
             (Cf::Lock, b"b".to_vec(), 19),
             (Cf::Write, b"c".to_vec(), 39),
         ];
-        let found = check(&engine(&rows), &whole(), 0, LIMITS).unwrap();
+        let found = check(&engine(&rows), &whole(), 0).unwrap();
         assert_eq!((found.size, found.split_key), (100, Some("b".into())));
-        let found = check(&engine(&rows[..2]), &whole(), 1000, LIMITS).unwrap();
+        let found = check(&engine(&rows[..2]), &whole(), 1000).unwrap();
         assert_eq!((found.size, found.split_key), (60, None), "not large enough");
     }
 
@@ -182,13 +190,13 @@ mod tests {
         let rows: Vec<_> = (1..9).map(|ts| (Cf::Write, version("k", ts), 100)).collect();
         let mut region = whole();
         region.start_key = version("k", 0)[..9].to_vec().into();
-        assert_eq!(check(&engine(&rows), &region, 0, LIMITS).unwrap().split_key, None);
+        assert_eq!(check(&engine(&rows), &region, 0).unwrap().split_key, None);
     }
 
     #[test]
     fn raw_keys_are_divided_by_an_encoded_key_if_one_is_near_the_middle() {
         let rows = b"abcde".map(|key| (Cf::Raw, vec![key], 19));
-        let found = check(&engine(&rows), &whole(), 1000, LIMITS).unwrap();
+        let found = check(&engine(&rows), &whole(), 1000).unwrap();
         assert_eq!(found.split_key.unwrap(), boundary::at(b"c"));
     }
 
@@ -205,8 +213,7 @@ mod tests {
             ]);
             let engine = engine(&rows);
             let mut region = whole();
-            let cut =
-                |region: &Region| check(&engine, region, 1000, LIMITS).unwrap().split_key.unwrap();
+            let cut = |region: &Region| check(&engine, region, 1000).unwrap().split_key.unwrap();
             region.start_key = cut(&region);
             assert_eq!(region.start_key, boundary::at(lower));
             region.end_key = cut(&region);
@@ -218,11 +225,11 @@ mod tests {
     #[test]
     fn far_from_the_limit_nothing_is_counted() {
         let rows = [(Cf::Default, b"a".to_vec(), 9)];
-        let found = check(&engine(&rows), &whole(), 7, LIMITS).unwrap();
+        let found = check(&engine(&rows), &whole(), 7).unwrap();
         assert!(found.size >= 7 && found.split_key.is_none(), "{found:?}");
         assert_eq!(found.size, 17);
         assert_eq!(
-            check(&engine(&rows), &whole(), 1, LIMITS).unwrap().size,
+            check(&engine(&rows), &whole(), 1).unwrap().size,
             10,
             "a tiny region must be scanned"
         );

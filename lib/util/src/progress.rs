@@ -30,6 +30,11 @@ impl ProgressTracker {
         result
     }
 
+    /// Returns how many steps have ended.
+    pub fn steps(&self) -> u64 {
+        self.0.load(Ordering::Relaxed) / 2
+    }
+
     /// Returns the number of the running step, or `None` between two steps.
     pub fn running(&self) -> Option<u64> {
         let count = self.0.load(Ordering::Relaxed);

@@ -109,6 +109,8 @@ pub(crate) struct Peer {
     pending_split: Option<u64>,
     /// The last hash of the data, for comparing the replicas.
     pub(crate) hash: Option<StateHash>,
+    /// The index of the last entry whose hash the region worker was asked for.
+    pub(crate) hash_wanted_at: u64,
     /// The state that was published last.
     published: Option<ReadDelegate>,
     log: Logger,
@@ -154,6 +156,7 @@ impl Peer {
             sender_cache: BTreeMap::new(),
             pending_split: None,
             hash: None,
+            hash_wanted_at: 0,
             published: None,
             log,
         })
@@ -329,7 +332,8 @@ impl Peer {
     }
 
     /// Returns the status of the peer.
-    pub(crate) fn status(&self) -> PeerStatus {
+    pub(crate) fn status(&self, context: &Context) -> PeerStatus {
+        let is_hashing = self.hash_wanted_at > self.hash.map_or(0, |hash| hash.index);
         let status = self.node.status();
         let truncated = self.storage().truncated();
         let last_term = self.node.raft().log().term(status.last_index);
@@ -341,6 +345,7 @@ impl Peer {
             truncated,
             size: self.size(),
             hash: self.hash,
+            hash_progress: is_hashing.then(|| context.scan_progress.steps()),
             raft: status,
         }
     }

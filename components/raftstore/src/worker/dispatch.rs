@@ -50,7 +50,10 @@ impl Dispatcher {
                 task @ (RegionTask::Install(_) | RegionTask::DeleteLog { .. }) => {
                     out.region.push(task);
                 }
-                RegionTask::Hash { .. } => self.end_hash(),
+                task @ RegionTask::Hash { .. } => {
+                    self.end_hash();
+                    dropped.push(task);
+                }
                 task @ (RegionTask::BuildSnapshot(_)
                 | RegionTask::CheckSize { .. }
                 | RegionTask::CheckSnapshot { .. }

@@ -11,6 +11,7 @@ use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftMessage, RaftSnapshotData, RegionLocalState};
 use slog::{Logger, debug, error, warn};
 use util::clock::Clock;
+use util::progress::ProgressTracker;
 use util::worker::{Runner, Tasks};
 
 use crate::config::Config;
@@ -36,6 +37,8 @@ pub struct RegionWorker {
     log_gc_ends: BTreeMap<RegionId, u64>,
     /// A second worker, for sizes and hashes. They read whole regions, and a repair must not wait for that.
     scans: Option<Tasks<RegionTask>>,
+    /// Each record that a scan reads is a step.
+    pub(crate) scan_progress: ProgressTracker,
 }
 
 impl RegionWorker {
@@ -59,6 +62,7 @@ impl RegionWorker {
             log,
             log_gc_ends: BTreeMap::new(),
             scans: None,
+            scan_progress: ProgressTracker::default(),
         }
     }
 
@@ -105,7 +109,8 @@ impl RegionWorker {
             RegionTask::Hash { index, data } => {
                 let region = data.region.region_id();
                 // A hash is computed to find corrupt data, so an error does not stop the store.
-                let hash = hash::of(&*data.snapshot, &data.region).inspect_err(|error| {
+                let hash = hash::of(&*data.snapshot, &data.region, &self.scan_progress);
+                let hash = hash.inspect_err(|error| {
                     error!(self.log, "the data of a region cannot be read";
                         "region" => region.get(), "error" => %error);
                 });
@@ -224,7 +229,13 @@ impl RegionWorker {
     fn check_size(&mut self, region: &Region, written: u64) {
         let id = region.region_id();
         let epoch = region.epoch();
-        let checked = split_check::check(&*self.engines.kv, region, written, self.limits);
+        let checked = split_check::check(
+            &*self.engines.kv,
+            region,
+            written,
+            self.limits,
+            &self.scan_progress,
+        );
         self.report(match checked {
             Ok(found) => {
                 let size = found.size;

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slog::{Logger, debug, error};
+use bytes::Bytes;
+use rpc::Admin;
+use slog::{Logger, debug, error, warn};
 use tokio::time::sleep;
 use util::worker::Tasks;
 
@@ -19,6 +21,8 @@ const PAUSES: u32 = 99;
 
 /// The shortest pause, so that many small regions do not keep the stores busy.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 pub(crate) struct Comparer {
     pub(crate) state: Arc<State>,
@@ -40,21 +44,14 @@ impl Comparer {
     }
 
     /// Continues where the last comparison has ended, also that of an earlier leader.
-    async fn finish_pass(&self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    async fn finish_pass(&self) -> Outcome<()> {
         let mut start =
             self.state.run_as_leader(|core| Ok(core.cluster.comparisons.next_key.clone()))?;
         let admin = self.state.admin().await?;
         loop {
             let began = self.state.clock.now();
-            let hashed = admin.compare_replicas(&start, &mut BTreeSet::new()).await?;
+            start = self.compare(&admin, &start).await?;
             let took = self.state.clock.now().since(began);
-            if hashed.differs() {
-                error!(self.logger, "replicas differ"; "error" => hashed.describe());
-            }
-            if let Some(comparison) = hashed.comparison() {
-                record(&self.writer, |reply| Task::PutComparison(comparison, reply)).await?;
-            }
-            start = hashed.region.end_key;
             record(&self.writer, |reply| Task::AdvanceComparisons(start.clone(), reply)).await?;
             // The pause is limited, because a long comparison has mostly waited for a store.
             sleep((took * PAUSES).max(PAUSE_MIN).min(self.period)).await;
@@ -62,5 +59,30 @@ impl Comparer {
                 return Ok(());
             }
         }
+    }
+
+    /// Compares the replicas of the region with this key, and returns the key at which the region ends.
+    async fn compare(&self, admin: &Admin, key: &[u8]) -> Outcome<Bytes> {
+        let hashed = match admin.compare_replicas(key, &mut BTreeSet::new()).await {
+            Ok(hashed) => hashed,
+            Err(error) => {
+                // One unavailable region must not stop the comparison of all others. If it has had no leader since this
+                // scheduler was elected, it is even unknown, and the scan finds the region after it.
+                let found = admin.scheduler().scan_regions(key, b"", 1).await?.pop();
+                warn!(self.logger, "the comparison of replicas skips a region"; "error" => %error);
+                return Ok(match found.map(|it| it.region) {
+                    Some(next) if next.start_key > key => next.start_key,
+                    Some(skipped) => skipped.end_key,
+                    None => Bytes::new(),
+                });
+            }
+        };
+        if hashed.differs() {
+            error!(self.logger, "replicas differ"; "error" => hashed.describe());
+        }
+        if let Some(comparison) = hashed.comparison() {
+            record(&self.writer, |reply| Task::PutComparison(comparison, reply)).await?;
+        }
+        Ok(hashed.region.end_key)
     }
 }

@@ -90,7 +90,7 @@ async fn confirm(admin: &Admin, router: &Router, range: &Region) -> Result<(), B
     loop {
         // A replica that needs a snapshot has no hash, and gets no snapshot before the confirmation.
         let is_enough = |hashed: &Hashed| is_confirmed(hashed, router.store());
-        let hashed = admin.hash_replicas_until(&start, &mut BTreeSet::new(), is_enough).await?;
+        let hashed = admin.hash_replicas(&start, &mut BTreeSet::new()).await?;
         if !is_enough(&hashed) {
             if hashed.differs() {
                 Box::pin(report_difference(admin, router, &start)).await?;

@@ -175,7 +175,11 @@ impl Healer {
             if self.scheduler.is_closed() || readable.contains(&region) {
                 continue;
             }
-            match hash::of(&*self.kv.snapshot()?, &region) {
+            match hash::of(
+                &*self.kv.snapshot()?,
+                &region,
+                &util::progress::ProgressTracker::default(),
+            ) {
                 Ok(_) => readable.push(region),
                 Err(raftstore::Error::Engine(error)) if error.is_corrupt() => {
                     warn!(self.log, "a replica is damaged"; "region" => region.id, "error" => %error);

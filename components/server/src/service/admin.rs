@@ -231,6 +231,7 @@ impl TinyKvExt for Service {
                 approximate_size: status.size.unwrap_or_default(),
                 hash_index: hash.index,
                 hash: hash.hash.unwrap_or_default(),
+                hash_progress: status.hash_progress.unwrap_or_default(),
             }));
         }
         let mut response = RegionStateResponse::default();

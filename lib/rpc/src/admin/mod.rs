@@ -14,6 +14,7 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::eraftpb::ConfChangeType;
@@ -218,49 +219,55 @@ impl Admin {
         start: &[u8],
         unresponsive: &mut BTreeSet<StoreId>,
     ) -> Result<Hashed> {
-        self.hash_replicas_until(start, unresponsive, |_| false).await
-    }
-
-    /// Like [`hash_replicas`](Self::hash_replicas), but stops waiting for further hashes once the caller has enough.
-    pub async fn hash_replicas_until(
-        &self,
-        start: &[u8],
-        unresponsive: &mut BTreeSet<StoreId>,
-        is_enough: impl Fn(&Hashed) -> bool,
-    ) -> Result<Hashed> {
-        let hash = async |operation: &mut Operation| {
+        let propose = async |operation: &mut Operation| {
             let request = ComputeHashRequest { context: None };
             let (response, region) = self.requests.send(operation, start, &request).await?;
             check_error(response.error)?;
             let region = Region::clone(&region);
             let replicas = region.peers.iter().map(|peer| (*peer, None)).collect();
-            let mut hashed = Hashed { region, index: response.index, replicas };
-            // These stores respond, but have no replica of this region yet, or their replica has changed since.
-            let mut lacking = BTreeSet::new();
-            // A replica that is created from a snapshot now never applies this log entry.
-            let until = self.requests.clock.now() + self.requests.config.operation_total / 2;
-            loop {
-                for peer in hashed.missing().collect::<Vec<_>>() {
-                    let store = peer.on_store();
-                    if unresponsive.contains(&store) || lacking.contains(&store) {
-                        continue;
-                    }
-                    let state = self.try_region_state(store, hashed.region.region_id()).await;
-                    match state.map(|state| hashed.record(peer, &state)) {
-                        Ok(true) | Err(Failure::Busy(_)) => {}
-                        Ok(false) | Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
-                        Err(_) => drop(unresponsive.insert(store)),
-                    }
-                }
-                let skipped = &*unresponsive | &lacking;
-                let is_complete = hashed.missing().all(|peer| skipped.contains(&peer.on_store()));
-                if is_complete || is_enough(&hashed) || self.requests.clock.now() > until {
-                    return Ok(hashed);
-                }
-                self.requests.pause(operation, Reason::Region).await?;
-            }
+            Ok(Hashed { region, index: response.index, replicas })
         };
-        self.requests.run("compare the replicas", hash).await
+        let mut hashed = self.requests.run("compare the replicas", propose).await?;
+        self.collect_hashes(&mut hashed, unresponsive).await;
+        Ok(hashed)
+    }
+
+    /// Waits for the hashes as long as one of them makes progress, because a large region on a slow disk may take minutes.
+    /// Some hashes never come: a replica that is created from a snapshot now does not apply the log entry.
+    async fn collect_hashes(&self, hashed: &mut Hashed, unresponsive: &mut BTreeSet<StoreId>) {
+        let clock = &self.requests.clock;
+        let patience = self.requests.config.operation_total / 2;
+        let mut deadline = clock.now() + patience;
+        let mut pause = HASH_PAUSE_MIN;
+        let mut progress = BTreeMap::new();
+        // These stores respond, but have no replica of this region yet, or their replica has changed since.
+        let mut lacking = BTreeSet::new();
+        loop {
+            for peer in hashed.missing().collect::<Vec<_>>() {
+                let store = peer.on_store();
+                if unresponsive.contains(&store) || lacking.contains(&store) {
+                    continue;
+                }
+                match self.try_region_state(store, hashed.region.region_id()).await {
+                    Ok(state) if hashed.record(peer, &state) => {
+                        let before = progress.insert(store, state.hash_progress);
+                        if state.hash_progress > before.unwrap_or(0) {
+                            deadline = clock.now() + patience;
+                        }
+                    }
+                    Ok(_) | Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
+                    Err(Failure::Busy(_)) => {}
+                    Err(_) => drop(unresponsive.insert(store)),
+                }
+            }
+            let skipped = &*unresponsive | &lacking;
+            let is_complete = hashed.missing().all(|peer| skipped.contains(&peer.on_store()));
+            if is_complete || clock.now() > deadline {
+                return;
+            }
+            tokio::time::sleep(pause).await;
+            pause = (2 * pause).min(HASH_PAUSE_MAX);
+        }
     }
 
     /// Like [`hash_replicas`](Self::hash_replicas), but tries a second time unless the replicas are equal. The region may
@@ -278,9 +285,9 @@ impl Admin {
         Ok(hashed)
     }
 
-    /// Makes a store read all its files, which may take hours. Fails if it finds corruption that its caches may hide.
+    /// Makes a store read all its files, which may take hours. Fails if the store is damaged.
     pub async fn scrub(&self, store: StoreId) -> Result<()> {
-        const TIMEOUT: std::time::Duration = std::time::Duration::from_hours(12);
+        const TIMEOUT: Duration = Duration::from_hours(12);
         let scrubbed = async {
             let mut stub = self.network().stub(store).await?.ext.clone();
             crate::exchange::unary(TIMEOUT, stub.scrub(ScrubRequest {})).await
@@ -452,6 +459,10 @@ impl Hashed {
 
 /// How many times the client checks for the new leader before it sends the command again.
 const CHECKS: u32 = 8;
+
+/// The shortest and the longest pause before the client asks again for the missing hashes.
+const HASH_PAUSE_MIN: Duration = Duration::from_millis(2);
+const HASH_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 fn at(store: StoreId) -> String {
     format!("store {store}")

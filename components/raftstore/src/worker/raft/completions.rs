@@ -38,6 +38,9 @@ impl RaftWorker {
             }
             Completion::HashWanted { index, data } => {
                 if self.dispatcher.begin_hash() {
+                    if let Some(peer) = self.peers.get_mut(data.region.region_id()) {
+                        peer.hash_wanted_at = index;
+                    }
                     self.out.region.push(RegionTask::Hash { index, data });
                 } else {
                     util::mark!("too many hashes are requested");

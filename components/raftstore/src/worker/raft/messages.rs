@@ -59,7 +59,7 @@ impl RaftWorker {
                 }
             }
             PeerMsg::Status(reply) => {
-                let status = self.peers.get(id).map(|peer| Box::new(peer.status()));
+                let status = self.peers.get(id).map(|peer| Box::new(peer.status(&self.context)));
                 reply.respond(PeerStatusResult(status));
                 return Ok(());
             }

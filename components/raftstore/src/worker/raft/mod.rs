@@ -249,9 +249,13 @@ impl RaftWorker {
                     self.snapshots
                         .release_if_for(RegionId::new(message.region_id), snapshot_key(&message));
                 }
+                RegionTask::Hash { data, .. } => {
+                    if let Some(peer) = self.peers.get_mut(data.region.region_id()) {
+                        peer.hash_wanted_at = 0;
+                    }
+                }
                 RegionTask::Install(_)
                 | RegionTask::DeleteLog { .. }
-                | RegionTask::Hash { .. }
                 | RegionTask::CollectSnapshots => {}
             }
         }
