@@ -3,6 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// Begins the text of [`Error::Corrupt`]. A thread that stops the process passes only that text on.
+pub const CORRUPT: &str = "corrupt data in";
+
 /// The result of a call to an engine.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -44,7 +47,7 @@ pub enum Error {
     },
 
     /// A file is corrupt.
-    #[error("corrupt data in {}: {reason}", path.display())]
+    #[error("{CORRUPT} {}: {reason}", path.display())]
     Corrupt {
         /// The file, or the directory if the file is not known.
         path: PathBuf,

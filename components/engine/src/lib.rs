@@ -66,11 +66,11 @@ pub use cf::{Cf, Layout};
 pub use config::{Compression, Config, RocksConfig};
 pub use engine::{Cursor, DiskSpace, Durability, Engine, Snapshot, SstInfo, SstWriter, Statistics};
 pub use engines::Engines;
-pub use error::{Error, Result};
+pub use error::{CORRUPT, Error, Result};
 pub use instrumented::Instrumented;
 pub use range::KeyRange;
 #[cfg(feature = "rocksdb")]
-pub use rocks::{Damage, OpenMode, Purge, Recovery, Rocks, Unconfirmed};
+pub use rocks::{Damage, OpenMode, Recovery, Rocks};
 #[cfg(any(test, feature = "testing"))]
 pub use testing::faulty::{Faults, Faulty, Observer};
 #[cfg(any(test, feature = "testing"))]
@@ -80,8 +80,6 @@ pub use testing::memory::Memory;
 ///
 /// Each version must run beside its predecessor, and a cluster must be able to return to that one.
 /// `docs/internals/data-format.md` says how a new format is introduced under this rule.
-///
-/// The number has been 18 since version 0.4.0, and no older data is read.
 pub const FORMAT: u32 = 18;
 
 #[cfg(test)]

@@ -96,9 +96,9 @@ struct Shared {
     slots: RwLock<BTreeMap<RegionId, Arc<Slot>>>,
     is_caught_up: AtomicBool,
     has_lost_reports: AtomicBool,
+    has_corrupt_snapshot: AtomicBool,
     is_almost_full: Arc<AtomicBool>,
     fitness: RwLock<Fitness>,
-    unconfirmed: RwLock<Vec<Region>>,
     safe_point: AtomicU64,
 }
 
@@ -136,9 +136,9 @@ impl Router {
             slots,
             is_caught_up,
             has_lost_reports: AtomicBool::new(false),
+            has_corrupt_snapshot: AtomicBool::new(false),
             is_almost_full: Arc::default(),
             fitness: RwLock::default(),
-            unconfirmed: RwLock::default(),
             safe_point,
         }))
     }
@@ -286,22 +286,16 @@ impl Router {
     }
 
     pub(crate) fn fitness(&self) -> Fitness {
-        if self.unconfirmed().read().is_empty() { *self.0.fitness.read() } else { Fitness::Unfit }
+        *self.0.fitness.read()
     }
 
-    /// Returns the key ranges in which this store may have lost data. The server sets them at its start, and removes each
-    /// when other replicas have confirmed it. Until then, the store evicts its leaders.
-    pub fn unconfirmed(&self) -> &RwLock<Vec<Region>> {
-        &self.0.unconfirmed
+    /// Returns whether a replica has lost its data, because a snapshot became corrupt after the replica had accepted it.
+    pub fn has_corrupt_snapshot(&self) -> bool {
+        self.0.has_corrupt_snapshot.load(Ordering::Relaxed)
     }
 
-    /// Fails if the data of a region must not be used, because a part of it is [unconfirmed](Self::unconfirmed).
-    pub fn check_confirmed(&self, region: &Region) -> Result<(), RegionError> {
-        let ranges = self.unconfirmed().read();
-        if ranges.iter().any(|range| region.overlaps(&range.start_key, &range.end_key)) {
-            return Err(RegionError::Busy("the other replicas have not confirmed its data yet"));
-        }
-        Ok(())
+    pub(crate) fn report_corrupt_snapshot(&self) {
+        self.0.has_corrupt_snapshot.store(true, Ordering::Relaxed);
     }
 
     /// Returns the published state of a region, if this store has the region.
@@ -431,7 +425,6 @@ impl Router {
     /// that is not certain.
     pub fn read_settled(&self, delegate: &ReadDelegate) -> Option<RegionSnapshot> {
         let index = delegate.settled_at?;
-        self.check_confirmed(&delegate.region).ok()?;
         let snapshot = self.read_stale(delegate).ok()?;
         // A removal or a Raft snapshot may have cleared the range meanwhile.
         let after = self.delegate(delegate.region.region_id())?;

@@ -25,7 +25,10 @@ pub enum NodeError {
         /// The address of the running store.
         original: String,
     },
-    /// The data is corrupt, and the store cannot repair it.
+    /// The store no longer belongs to the cluster.
+    #[error("the store was removed from the cluster")]
+    Removed,
+    /// The data is corrupt, and the store cannot replace itself.
     #[error(
         "{0}; to replace this store, run `tinykv-ctl store forget` with its id from `tinykv-ctl stores`, which checks that \
          the others have its data, then move its directory away, and start it again"

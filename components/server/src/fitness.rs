@@ -10,17 +10,19 @@ use std::time::Duration;
 
 use engine::Layout;
 use futures_util::future::join_all;
-use health::fitness::Link;
+use health::fitness::{Fitness, Link, Prober};
 use parking_lot::Mutex;
 use proto::metapb::{Store, StoreState};
-use raftstore::Router;
+use proto::tinykvext::ServerInfoResponse;
+use raftstore::{Node, Router};
 use rpc::diagnostics::ServerClient;
-use security::Security;
 use slog::Logger;
 use tokio::time::sleep;
+use util::clock::SystemClock;
 
+use crate::cluster::{ClusterClient, ClusterView};
 use crate::config::Config;
-use crate::scheduler_adapter::SchedulerAdapter;
+use crate::member::ClusterContext;
 
 /// The peers of a store are this many stores before it and after it, in a ring of all stores. So the cost of the probes
 /// does not grow with the cluster.
@@ -33,42 +35,57 @@ pub(crate) struct Probes {
     address: String,
     path: PathBuf,
     router: Router,
-    scheduler: Arc<SchedulerAdapter>,
-    security: Security,
+    client: Arc<ClusterClient>,
+    view: Arc<ClusterView>,
+    prober: Prober,
+    is_damaged: bool,
     log: Logger,
 }
 
 impl Probes {
+    /// Also lets the store describe itself to other servers.
     pub(crate) fn new(
         config: &Config,
-        address: &str,
-        router: &Router,
-        scheduler: &Arc<SchedulerAdapter>,
-        security: &Security,
+        node: &Node,
+        context: &ClusterContext<'_>,
         log: &Logger,
     ) -> Self {
+        let prober = Prober::new(Arc::new(SystemClock));
+        let repair = Arc::clone(context.repair);
+        let described = prober.clone();
+        context.diagnostics.set_source(move || ServerInfoResponse {
+            activity: "serves as a store".to_owned(),
+            problems: repair.problem().into_iter().chain(described.problems()).collect(),
+            report: Some(described.report()),
+            ..Default::default()
+        });
         Probes {
-            address: address.to_owned(),
+            address: context.address.to_owned(),
             path: config.path.clone(),
-            router: router.clone(),
-            scheduler: Arc::clone(scheduler),
-            security: security.clone(),
+            router: node.router().clone(),
+            client: Arc::clone(context.client),
+            view: Arc::clone(&context.view),
+            prober,
+            is_damaged: context.repair.is_damaged(),
             log: log.clone(),
         }
     }
 
     /// Runs until the store stops.
     pub(crate) fn run(self) {
-        let SchedulerAdapter { prober, client, .. } = &*self.scheduler;
+        let Probes { prober, client, .. } = &self;
+        let at_best = if self.is_damaged { Fitness::Unfit } else { Fitness::Fit };
+        self.router.set_fitness(at_best);
         // The two engines may be on different disks.
         let directories = [Layout::Kv, Layout::Raft].map(|layout| self.path.join(layout.name()));
         let peers = Mutex::default();
-        self.scheduler.run_until_closed(async {
+        client.run_until_closed(async {
             tokio::join!(
-                prober
-                    .run(&self.address, &directories, &self.log, |it| self.router.set_fitness(it)),
-                prober.probe_timestamps(|| async { client.timestamp().await.is_ok() }),
-                prober.probe_links(&self.security, &self.security),
+                prober.run(&self.address, &directories, &self.log, |it| self
+                    .router
+                    .set_fitness(it.max(at_best))),
+                prober.probe_timestamps(|| async { client.scheduler.timestamp().await.is_ok() }),
+                prober.probe_links(self.client.security(), self.client.security()),
                 self.follow_servers(&peers),
                 self.collect_reports(&peers),
             );
@@ -77,22 +94,20 @@ impl Probes {
 
     /// Keeps the links and the addresses of the peers up to date. Without a scheduler, they stay as they are.
     async fn follow_servers(&self, peers: &Mutex<Vec<String>>) {
-        let SchedulerAdapter { prober, client, .. } = &*self.scheduler;
         loop {
-            if let Ok(statuses) = client.store_statuses().await
-                && let Ok((schedulers, leader)) = client.members().await
             {
+                let statuses = self.view.known().stores.clone();
+                let schedulers = self.view.known().schedulers.clone();
                 let running = statuses
                     .into_iter()
                     .filter(|it| it.silent_seconds == 0)
                     .filter_map(|it| it.store);
                 let stores = neighbours(running, self.router.store().get());
                 let to_stores = stores.iter().map(|it| Link::to_store(it.store_id(), &it.address));
-                let to_schedulers = schedulers.iter().map(|it| {
-                    let link = Link::to_scheduler(&it.name, &it.client_urls.concat());
-                    if leader.as_ref() == Some(it) { link } else { link.seldom() }
-                });
-                prober.set_links(to_stores.chain(to_schedulers));
+                let to_schedulers = schedulers
+                    .iter()
+                    .map(|it| Link::to_scheduler(&it.name, &it.client_urls.concat()));
+                self.prober.set_links(to_stores.chain(to_schedulers));
                 *peers.lock() = stores.into_iter().map(|store| store.address).collect();
             }
             sleep(LIST_PERIOD).await;
@@ -109,11 +124,11 @@ impl Probes {
             for address in addresses {
                 clients
                     .entry(address)
-                    .or_insert_with_key(|it| ServerClient::new(it, &self.security));
+                    .or_insert_with_key(|it| ServerClient::new(it, self.client.security()));
             }
             let responses = join_all(clients.values_mut().map(ServerClient::info)).await;
             let reports = responses.into_iter().filter_map(|response| response.ok()?.report);
-            self.scheduler.prober.set_peer_reports(reports.collect());
+            self.prober.set_peer_reports(reports.collect());
             sleep(REPORT_PERIOD).await;
         }
     }

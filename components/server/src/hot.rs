@@ -20,13 +20,14 @@ use proto::RegionId;
 use proto::metapb::Region;
 use proto::schedulerpb::HotRegion;
 use raftstore::{Admin, Command, CommandResult, Header, ReadDelegate, Router, split_check};
+use rpc::SchedulerClient;
 use slog::{Logger, info};
 use storage::{Replicated, Sample, Sampler};
 use util::clock::{Clock, SystemClock};
 use util::reply::Reply;
 
+use crate::cluster::Description;
 use crate::config::{Config, HotRegions};
-use crate::scheduler_adapter::SchedulerAdapter;
 
 /// Minimum number of sampled keys of a hot region. This also limits the number of hot regions in a heartbeat.
 const KEYS_MIN: usize = 16;
@@ -56,7 +57,7 @@ impl Watcher {
     }
 
     /// Evaluates the sample of each period. The future never completes, and may block on the disk.
-    pub(crate) async fn run(self, scheduler: &SchedulerAdapter) {
+    pub(crate) async fn run(self, scheduler: &SchedulerClient, description: &Description) {
         let mut last = Sample::default();
         let mut began = SystemClock.now();
         loop {
@@ -66,7 +67,7 @@ impl Watcher {
             let millis = u64::try_from(now.since(began).as_millis()).unwrap_or(u64::MAX);
             let calls = sample.calls * 1000 / millis.max(1);
             let hot = hot_regions(&sample, calls, self.config.qps_threshold);
-            scheduler.set_heat(calls, hot.clone());
+            description.set_heat(calls, hot.clone());
             // Both halves of a split are below this share.
             let threshold = self.config.qps_threshold.max(calls / 3 * 2);
             if let Some(hottest) = hot.iter().find(|region| region.calls >= threshold)
@@ -82,8 +83,8 @@ impl Watcher {
     }
 
     /// If the split fails, the next period tries again.
-    async fn split(&self, delegate: &ReadDelegate, key: Vec<u8>, scheduler: &SchedulerAdapter) {
-        let Ok((id, new_peers)) = scheduler.client.ask_split(&delegate.region).await else {
+    async fn split(&self, delegate: &ReadDelegate, key: Vec<u8>, scheduler: &SchedulerClient) {
+        let Ok((id, new_peers)) = scheduler.ask_split(&delegate.region).await else {
             return;
         };
         info!(self.log, "splitting a hot region"; "region" => delegate.region.id);

@@ -12,7 +12,7 @@
 //!                   └── copy ──► (10, 20) ──► rejected       it does not know 30
 //! ```
 //!
-//! A copy that is younger than one period still passes. If it is a clone, [`reject_clone`] finds that the original
+//! A copy that is younger than one period still passes. If it is a clone, [`check`] finds that the original
 //! store still responds at its registered address. A restored directory is stopped by a leader that finds an
 //! acknowledged entry missing (`raftstore`), if that leader still leads.
 
@@ -21,37 +21,38 @@ use std::time::Duration;
 
 use engine::Engine;
 use proto::StoreId;
-use proto::metapb::{Store, StoreEpoch};
+use proto::metapb::{Store, StoreEpoch, StoreState};
 use raftstore::state;
 use rpc::Cluster as _;
 use tinykv_client::error::Cause;
 
+use crate::cluster::ClusterClient;
 use crate::error::NodeError;
-use crate::scheduler_adapter::SchedulerAdapter;
 
 /// Time limit of the last renewal. The scheduler may be stopping, too.
 const LAST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Fails if the store of this directory is running at another address.
-pub(crate) fn reject_clone(
+/// Fails if the store of this directory was removed, or is running at another address.
+pub(crate) async fn check(
     kv: &dyn Engine,
     address: &str,
-    scheduler: &SchedulerAdapter,
+    client: &ClusterClient,
 ) -> Result<(), NodeError> {
-    let Some(ident) = state::store_ident(kv)? else { return Ok(()) };
-    let find_original = async {
-        let registered = scheduler.client.store(StoreId::new(ident.store_id)).await.ok()??;
-        if registered.address == address {
-            return None;
-        }
-        let response =
-            scheduler.stores.admin().store_load(StoreId::new(ident.store_id)).await.ok()?;
-        (response.ident == Some(ident)).then_some(registered.address)
-    };
-    match scheduler.run_until_closed(find_original).flatten() {
-        Some(original) => Err(NodeError::Cloned { store: StoreId::new(ident.store_id), original }),
-        None => Ok(()),
+    // The registration that follows rejects a directory of another cluster, and waits for a scheduler that is down.
+    let ident = state::store_ident(kv)?.filter(|it| it.cluster_id == client.scheduler.cluster_id());
+    let Some(ident) = ident else { return Ok(()) };
+    let store = StoreId::new(ident.store_id);
+    let Ok(Some(registered)) = client.scheduler.store(store).await else { return Ok(()) };
+    if registered.state() == StoreState::Tombstone {
+        return Err(NodeError::Removed);
     }
+    if registered.address != address
+        && let Ok(response) = client.stores.admin().store_load(store).await
+        && response.ident == Some(ident)
+    {
+        return Err(NodeError::Cloned { store, original: registered.address });
+    }
+    Ok(())
 }
 
 /// Renews the epoch of the data directory.
@@ -69,29 +70,27 @@ impl Renewer {
     pub(crate) fn open(
         raft: Arc<dyn Engine>,
         store: Store,
-        scheduler: &SchedulerAdapter,
+        client: &ClusterClient,
     ) -> Result<Self, NodeError> {
         let mut renewer = Renewer { raft, store, is_recorded: true };
-        scheduler.run_until_closed(renewer.renew(scheduler)).transpose()?;
+        client.run_until_closed(renewer.renew(client)).transpose()?;
         Ok(renewer)
     }
 
     /// Invalidates all copies of the directory. The store must have stopped acknowledging entries.
-    pub(crate) fn close(mut self, scheduler: &SchedulerAdapter) {
-        if scheduler.failure.reason().is_none() {
-            // Without this renewal, the store is as well protected as after a crash.
-            drop(scheduler.run_briefly(LAST_RENEWAL_TIMEOUT, self.renew(scheduler)));
-        }
+    pub(crate) fn close(mut self, client: &ClusterClient) {
+        // Without this renewal, the store is as well protected as after a crash.
+        drop(client.run_briefly(LAST_RENEWAL_TIMEOUT, self.renew(client)));
     }
 
     /// The write may block the thread. An unreachable scheduler is no error: the heartbeats already log it.
-    pub(crate) async fn renew(&mut self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
+    pub(crate) async fn renew(&mut self, client: &ClusterClient) -> Result<(), NodeError> {
         // Fault injection: a simulated network partition also blocks the renewal.
-        if scheduler.cut_off().is_on() {
+        if client.cut_off.is_on() {
             return Ok(());
         }
         if self.is_recorded {
-            let Ok(timestamp) = scheduler.client.timestamp().await else { return Ok(()) };
+            let Ok(timestamp) = client.scheduler.timestamp().await else { return Ok(()) };
             let previous = self.store.epoch.unwrap_or_default().current;
             // A scheduler that was restored from a copy may issue older timestamps.
             let epoch = StoreEpoch { previous, current: timestamp.get().max(previous) };
@@ -99,7 +98,7 @@ impl Renewer {
             self.store.epoch = Some(epoch);
             self.is_recorded = false;
         }
-        let registered = scheduler.client.put_store(&scheduler.labelled(&self.store)).await;
+        let registered = client.scheduler.put_store(&self.store).await;
         self.is_recorded = registered.is_ok();
         if let Err(error) = registered
             && let Cause::Outdated(reason) = error.cause()

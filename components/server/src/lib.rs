@@ -22,6 +22,7 @@
 //! This loses no acknowledged write.
 
 mod address;
+mod cluster;
 pub mod config;
 mod disk;
 pub mod error;
@@ -40,7 +41,6 @@ pub mod recovery;
 mod repair;
 mod reserve;
 pub mod respond;
-mod scheduler_adapter;
 pub mod service;
 mod standalone;
 mod status;

@@ -1,20 +1,21 @@
 //! Starts and stops a store of a cluster.
 //!
-//! The store opens its engines, asks the scheduler for its id, and starts its regions. The node opens the
+//! The store asks the scheduler for its id, and starts its regions. The node opens the
 //! port after that, so the store can serve the first request. Before it stops, it transfers its leaders to other
 //! stores, so that no region has to wait for an election.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{Engine, Engines, Instrumented, OpenMode};
+use engine::{Engine, Engines, Instrumented};
 use proto::metapb::Peer;
 use proto::{RegionId, StoreId};
 use raftstore::snapshot::SnapManager;
 use raftstore::{
     Admin, Command, CommandResult, Header, Node, ReadDelegate, Router, SchedulerClient, Setup,
 };
-use security::Security;
+use rpc::Cluster as _;
+use server_common::{Diagnostics, Failure};
 use slog::{Logger, info, warn};
 use storage::{GcWorker, Replicated};
 use tokio::runtime::Handle;
@@ -23,9 +24,12 @@ use util::Rng;
 use util::clock::{Clock, SystemClock};
 use util::metrics::Registry;
 use util::reply::Reply;
+use util::shutdown::Stopping;
 use util::worker::{Alarm, Thread};
 
+use crate::cluster::{ClusterClient, ClusterView, Description, SchedulerAdapter};
 use crate::config::Config;
+use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::fitness::Probes;
 use crate::hot::Watcher;
@@ -33,8 +37,7 @@ use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
 use crate::recovery::ClusterRecovery;
-use crate::repair::{Confirmation, Healer, Scrubber, SnapshotCheck};
-use crate::scheduler_adapter::SchedulerAdapter;
+use crate::repair::{Inspector, Repair, Scrubber};
 use crate::service::StoreHandle;
 use crate::status;
 use crate::timestamps::CommitTimestamps;
@@ -53,8 +56,14 @@ const RENEWAL_PERIOD_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct ClusterContext<'a> {
     /// The address for other stores and clients.
     pub(crate) address: &'a str,
-    pub(crate) security: &'a Security,
-    pub(crate) scheduler: Arc<SchedulerAdapter>,
+    pub(crate) client: &'a Arc<ClusterClient>,
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) description: Arc<Description>,
+    pub(crate) disk: &'a Arc<Disk>,
+    pub(crate) repair: &'a Arc<Repair>,
+    pub(crate) diagnostics: &'a Diagnostics,
+    pub(crate) failure: &'a Arc<Failure>,
+    pub(crate) stopping: &'a Stopping,
     /// The runtime for connections to other stores.
     pub(crate) runtime: &'a Handle,
 }
@@ -62,13 +71,14 @@ pub(crate) struct ClusterContext<'a> {
 /// A running store of a cluster.
 pub(crate) struct Member {
     node: Node,
-    /// The background threads, which end when `scheduler` is closed.
+    /// The background threads, which end when `client` is closed.
     threads: Vec<Thread>,
     scrubber: Arc<Scrubber>,
     engines: Engines,
     transport: Arc<GrpcTransport>,
     snapshots: Arc<SnapManager>,
-    cluster: u64,
+    client: Arc<ClusterClient>,
+    view: Arc<ClusterView>,
     closing: watch::Sender<bool>,
     scheduler: Arc<SchedulerAdapter>,
     metrics: StreamMetrics,
@@ -76,38 +86,39 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Opens the engines, registers the store with the scheduler, and starts the regions.
+    /// Registers the store with the scheduler, and starts the regions.
     pub(crate) fn open(
         config: &Config,
+        engines: Engines,
         alarm: &Alarm,
-        context: ClusterContext<'_>,
+        context: &ClusterContext<'_>,
         registry: &Registry,
         log: &Logger,
     ) -> Result<(Member, Replicated), NodeError> {
-        let ClusterContext { address, security, scheduler, runtime } = context;
-        let engines = open_engines(config, registry)?;
-        let scrubber = Scrubber::new(config, &engines.kv, &scheduler.failure);
-        let cluster = scheduler.cluster();
-        identity::reject_clone(&*engines.kv, address, &scheduler)?;
+        let ClusterContext { address, client, view, description, runtime, .. } = context;
+        let engines = instrumented(engines, registry);
+        let cluster = client.scheduler.cluster_id();
+        let scheduler = SchedulerAdapter::new(client, description, context.stopping, log);
+        client.run_until_closed(identity::check(&*engines.kv, address, client)).transpose()?;
         let store = raftstore::bootstrap_store(&engines, &*scheduler, cluster, address)?;
         info!(log, "joined the cluster"; "cluster" => cluster, "store" => store.id);
-        let copier = Copier::open(config, Arc::clone(&engines.kv), &scheduler)?;
-        let renewer = Renewer::open(Arc::clone(&engines.raft), store.clone(), &scheduler)?;
-        scheduler.run_until_closed(scheduler.update_differences(store.store_id()));
+        client.run_until_closed(view.join(store.store_id()));
+        let copier = Copier::open(config, Arc::clone(&engines.kv), client, view)?;
+        let registration = description.registration(&store);
+        let renewer = Renewer::open(Arc::clone(&engines.raft), registration, client)?;
 
         let snapshots = open_snapshots(config, log)?;
-        let resolver = Arc::clone(&scheduler) as Arc<dyn Resolver>;
         let metrics = StreamMetrics::new(registry);
         let transport = Arc::new(GrpcTransport::new(transport::Setup {
             cluster,
-            security: security.clone(),
-            resolver,
+            security: client.security().clone(),
+            resolver: Arc::clone(view) as Arc<dyn Resolver>,
             snapshots: Arc::clone(&snapshots),
             snapshot_rate: config.limits.snapshot_bytes,
-            runtime: runtime.clone(),
+            runtime: Handle::clone(runtime),
             metrics: metrics.clone(),
-            cut_off: scheduler.cut_off(),
-            disk: Arc::clone(&scheduler.disk),
+            cut_off: client.cut_off.clone(),
+            disk: Arc::clone(context.disk),
             log: log.clone(),
         }));
         let clock = SystemClock;
@@ -123,47 +134,44 @@ impl Member {
             rng: Rng::new(clock.seed()),
             log: log.clone(),
         };
-        let confirmation = Confirmation::open(config, &engines.kv)?;
         let node = Node::start(setup, alarm, registry)?;
-        confirmation.withhold(node.router());
         transport.set_router(node.router().clone());
-        scheduler.disk.report_to(node.router().almost_full());
-        scheduler.set_router(node.router().clone());
+        context.disk.report_to(node.router().almost_full());
+        scheduler.set_router(Some(node.router().clone()));
         let (storage, responses) = Replicated::new(node.router().clone()).for_runtime();
         runtime.spawn(responses);
+
         let watcher = Watcher::new(config, &storage, Arc::clone(&engines.kv), log.clone());
         let gc_worker = GcWorker::new(node.router().clone());
-        let tasks = PeriodicTasks { store: store.store_id(), gc_worker, watcher, copier, renewer };
-        let gc_worker = tasks.spawn(config, Arc::clone(&scheduler), alarm, log.clone())?;
-        let healer = Healer::new(config, &engines.kv, node.router(), &scheduler, log);
-        let healer = Thread::spawn("repair", alarm, move || healer.run())?;
-        let check = SnapshotCheck {
+        let tasks = PeriodicTasks { gc_worker, watcher, copier, renewer };
+        let inspector = Inspector {
+            repair: Arc::clone(context.repair),
             kv: Arc::clone(&engines.kv),
-            store: store.store_id(),
-            scheduler: Arc::clone(&scheduler),
+            router: node.router().clone(),
+            client: Arc::clone(client),
+            failure: Arc::clone(context.failure),
+            scrub_period: config.scrub_period.get(),
             log: log.clone(),
         };
-        let router = node.router().clone();
-        let checks = Thread::spawn("replica-checks", alarm, move || {
-            let confirmation = confirmation.run(&router, &check.scheduler, &check.log);
-            check.scheduler.run_until_closed(async { tokio::join!(check.run(), confirmation) });
-        })?;
-        let probes = Probes::new(config, address, node.router(), &scheduler, security, log);
-        let probes = Thread::spawn("probes", alarm, move || probes.run())?;
-        let (closing, _) = watch::channel(false);
-        let log = log.clone();
+        let probes = Probes::new(config, &node, context, log);
+        let threads = vec![
+            Thread::spawn("repair", alarm, move || inspector.run())?,
+            tasks.spawn(config, context, alarm, log.clone())?,
+            Thread::spawn("probes", alarm, move || probes.run())?,
+        ];
         let member = Member {
             node,
-            threads: vec![healer, checks, gc_worker, probes],
-            scrubber,
+            threads,
+            scrubber: Scrubber::new(&engines.kv, context.repair),
             engines,
             transport,
             snapshots,
-            cluster,
-            closing,
+            client: Arc::clone(client),
+            view: Arc::clone(view),
+            closing: watch::Sender::new(false),
             scheduler,
             metrics,
-            log,
+            log: log.clone(),
         };
         Ok((member, storage))
     }
@@ -171,8 +179,10 @@ impl Member {
     /// Returns the engines and the membership for the status page.
     pub(crate) fn status(&self) -> status::BackendStatus {
         let Engines { kv, raft } = self.engines.clone();
-        let membership =
-            status::Membership { cluster: self.cluster, router: self.node.router().clone() };
+        let membership = status::Membership {
+            cluster: self.client.scheduler.cluster_id(),
+            router: self.node.router().clone(),
+        };
         status::BackendStatus {
             engines: vec![("kv", kv), ("raft", raft)],
             membership: Some(membership),
@@ -182,17 +192,17 @@ impl Member {
 
     /// Returns a source of timestamps for the requests on `runtime`.
     pub(crate) fn timestamps(&self, runtime: &Handle) -> CommitTimestamps {
-        CommitTimestamps::new(&self.scheduler, runtime, self.log.clone())
+        CommitTimestamps::new(&self.client, runtime, self.log.clone())
     }
 
     /// Returns the access to other regions, for the recovery of transactions.
     pub(crate) fn recovery(&self) -> ClusterRecovery<rpc::Network> {
-        ClusterRecovery { client: self.scheduler.stores.clone(), log: self.log.clone() }
+        ClusterRecovery { client: self.client.stores.clone(), log: self.log.clone() }
     }
 
     /// Returns the id of the store, and its connection to the scheduler.
-    pub(crate) fn in_cluster(&self) -> (StoreId, Arc<SchedulerAdapter>) {
-        (self.node.router().store(), Arc::clone(&self.scheduler))
+    pub(crate) fn in_cluster(&self) -> (StoreId, Arc<ClusterClient>) {
+        (self.node.router().store(), Arc::clone(&self.client))
     }
 
     /// Returns the limit on the rate of snapshots.
@@ -202,17 +212,19 @@ impl Member {
 
     /// Cuts the store off from the scheduler and from other stores.
     pub(crate) fn cut_off(&self) -> CutOff {
-        self.scheduler.cut_off()
+        self.client.cut_off.clone()
     }
 
     /// Returns the handle for the gRPC handlers.
     pub(crate) fn handle(&self) -> StoreHandle {
         StoreHandle {
-            cluster: self.cluster,
+            cluster: self.client.scheduler.cluster_id(),
             router: self.node.router().clone(),
             snapshots: Arc::clone(&self.snapshots),
             kv: Arc::clone(&self.engines.kv),
-            scheduler: Arc::clone(&self.scheduler),
+            scheduler: Arc::clone(&self.scheduler) as _,
+            view: Arc::clone(&self.view),
+            admin: self.client.stores.admin(),
             is_closing: self.closing.subscribe(),
             metrics: self.metrics.clone(),
             record: self.transport.record(),
@@ -253,7 +265,8 @@ impl Member {
     /// Stops the regions after they have written everything that was accepted.
     pub(crate) fn stop(self) -> Result<(), NodeError> {
         self.transport.close();
-        self.scheduler.close();
+        self.client.close();
+        self.scheduler.set_router(None);
         let joined: Vec<_> = self.threads.into_iter().map(Thread::join).collect();
         self.node.stop()?;
         Ok(joined.into_iter().collect::<Result<(), _>>()?)
@@ -269,7 +282,7 @@ fn led_regions(router: &Router) -> impl Iterator<Item = ReadDelegate> {
 }
 
 /// Begins to transfer the leadership of a region to any other voter, if this store leads it.
-pub(crate) fn give_up_leadership(router: &Router, region: RegionId) {
+fn give_up_leadership(router: &Router, region: RegionId) {
     let Some(led) = router.delegate(region).filter(|it| it.leader == Some(it.peer)) else { return };
     let others = led.region.voters().filter(|peer| **peer != led.peer).copied().collect();
     transfer_leader(router, led, others);
@@ -295,9 +308,8 @@ fn transfer_leader(router: &Router, delegate: ReadDelegate, mut others: Vec<Peer
     router.command(header, command, reply);
 }
 
-/// The periodic tasks of a store that need the scheduler. They share a thread, which they may block.
+/// The periodic tasks of a store that use its disk. They share a thread, which they may block.
 struct PeriodicTasks {
-    store: StoreId,
     gc_worker: GcWorker,
     watcher: Watcher,
     copier: Copier,
@@ -305,55 +317,49 @@ struct PeriodicTasks {
 }
 
 impl PeriodicTasks {
-    /// Runs the tasks until `scheduler` is closed.
+    /// Runs the tasks until the client is closed.
     fn spawn(
         mut self,
         config: &Config,
-        scheduler: Arc<SchedulerAdapter>,
+        context: &ClusterContext<'_>,
         alarm: &Alarm,
         log: Logger,
     ) -> std::io::Result<Thread> {
         let period = config.raftstore.store_heartbeat_period.get().max(RENEWAL_PERIOD_MIN);
+        let client = Arc::clone(context.client);
+        let view = Arc::clone(&context.view);
+        let description = Arc::clone(&context.description);
+        let failure = Arc::clone(context.failure);
         Thread::spawn("periodic-tasks", alarm, move || {
-            let update_differences = async || {
-                scheduler.update_differences(self.store).await;
-                Ok(())
+            let renewals = async {
+                loop {
+                    tokio::time::sleep(period).await;
+                    let renewed =
+                        tokio::try_join!(self.copier.copy(&client), self.renewer.renew(&client));
+                    if let Err(error) = renewed {
+                        return failure.report(&error.to_string());
+                    }
+                }
             };
-            scheduler.run_until_closed(async {
+            client.run_until_closed(async {
                 tokio::join!(
-                    crate::gc_worker::run(self.gc_worker, &scheduler, &log),
-                    self.watcher.run(&scheduler),
-                    repeat(period, &scheduler, async || self.copier.copy(&scheduler).await),
-                    repeat(period, &scheduler, async || self.renewer.renew(&scheduler).await),
-                    repeat(period, &scheduler, update_differences),
+                    crate::gc_worker::run(self.gc_worker, &view, &log),
+                    self.watcher.run(&client.scheduler, &description),
+                    renewals,
                 );
             });
-            self.renewer.close(&scheduler);
+            if failure.reason().is_none() {
+                self.renewer.close(&client);
+            }
         })
     }
 }
 
-/// Runs a task periodically. Its first error stops the store.
-async fn repeat(
-    period: Duration,
-    scheduler: &SchedulerAdapter,
-    mut task: impl AsyncFnMut() -> Result<(), NodeError>,
-) {
-    loop {
-        tokio::time::sleep(period).await;
-        if let Err(error) = task().await {
-            return scheduler.failure.report(&error.to_string());
-        }
-    }
-}
-
-fn open_engines(config: &Config, registry: &Registry) -> Result<Engines, NodeError> {
-    let engines = Engines::open(&config.path, &config.engine, OpenMode::CreateIfMissing);
-    let engines = engines.inspect_err(|error| crate::repair::note_open_error(config, error))?;
+fn instrumented(engines: Engines, registry: &Registry) -> Engines {
     let measured = |engine, name: &str| -> Arc<dyn Engine> {
         Arc::new(Instrumented::new(engine, Arc::new(SystemClock), registry, name))
     };
-    Ok(Engines::new(measured(engines.kv, "kv"), measured(engines.raft, "raft")))
+    Engines::new(measured(engines.kv, "kv"), measured(engines.raft, "raft"))
 }
 
 fn open_snapshots(config: &Config, log: &Logger) -> Result<Arc<SnapManager>, NodeError> {

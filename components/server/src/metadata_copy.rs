@@ -4,21 +4,27 @@
 //! would commit in the past, so the store stops.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine::{Cf, Durability, Engine, WriteBatch};
 use prost::Message as _;
+use proto::Timestamp;
+use proto::metapb::Store;
 use proto::tinykvext::RecordsCopy;
 use raftstore::{keys, state};
 
+use crate::cluster::{ClusterClient, ClusterView};
 use crate::config::Config;
 use crate::error::NodeError;
-use crate::scheduler_adapter::SchedulerAdapter;
 
 const OUTDATED: &str = "the timestamps of the scheduler have gone back, so its metadata is outdated; \
                         stop it, and rebuild them (see docs/operate/recover.md)";
 
+const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(crate) struct Copier {
     kv: Arc<dyn Engine>,
+    view: Arc<ClusterView>,
     schedulers: Vec<String>,
 }
 
@@ -27,18 +33,19 @@ impl Copier {
     pub(crate) fn open(
         config: &Config,
         kv: Arc<dyn Engine>,
-        scheduler: &SchedulerAdapter,
+        client: &ClusterClient,
+        view: &Arc<ClusterView>,
     ) -> Result<Self, NodeError> {
         let schedulers = config.scheduler.split(',').map(|it| it.trim().to_owned()).collect();
-        let copier = Copier { kv, schedulers };
-        scheduler.run_until_closed(copier.copy(scheduler)).transpose()?;
+        let copier = Copier { kv, view: Arc::clone(view), schedulers };
+        client.run_until_closed(copier.copy(client)).transpose()?;
         Ok(copier)
     }
 
     /// Renews the copy. The write may block the thread.
-    pub(crate) async fn copy(&self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
-        let Some(mut new) = scheduler.metadata().await else { return Ok(()) };
-        new.schedulers.clone_from(&self.schedulers);
+    pub(crate) async fn copy(&self, client: &ClusterClient) -> Result<(), NodeError> {
+        let Some(timestamp) = timestamp(client).await else { return Ok(()) };
+        let Some(new) = self.records_at(timestamp) else { return Ok(()) };
         let old = state::metadata_copy(&*self.kv)?.unwrap_or_default();
         if new.timestamp < old.timestamp {
             return Err(NodeError::Failed(OUTDATED.to_owned()));
@@ -50,4 +57,28 @@ impl Copier {
         batch.put(Cf::Local, keys::METADATA_COPY, new.encode_to_vec());
         Ok(self.kv.write(&batch, durability)?)
     }
+
+    fn records_at(&self, timestamp: Timestamp) -> Option<RecordsCopy> {
+        let known = self.view.known();
+        let stores = known.stores.iter().filter_map(|status| status.store.clone());
+        Some(RecordsCopy {
+            cluster: Some(known.cluster?),
+            // A rebuilt scheduler must accept the directories from which it was rebuilt, regardless of their age.
+            stores: stores.map(|store| Store { epoch: None, ..store }).collect(),
+            timestamp: timestamp.get(),
+            schedulers: self.schedulers.clone(),
+        })
+    }
+}
+
+/// Returns `None` if the scheduler does not respond, which the heartbeats already log.
+async fn timestamp(client: &ClusterClient) -> Option<Timestamp> {
+    if client.cut_off.is_on() {
+        return None;
+    }
+    if let Ok(timestamp) = client.scheduler.timestamp().await {
+        return Some(timestamp);
+    }
+    // A client rejects timestamps before its last one, but the caller must see them.
+    client.scheduler.with_own_connection(TIMESTAMP_TIMEOUT).timestamp().await.ok()
 }

@@ -1,9 +1,12 @@
 //! Starts and stops a node.
 
+use std::cell::RefCell;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::Engines;
 use proto::StoreId;
 use proto::tinykvext::ServerInfoResponse;
 use security::{Guard, Security};
@@ -26,14 +29,14 @@ use util::shutdown::{Stop, Stopping};
 use util::worker::{Alarm, Worker};
 
 use crate::address;
+use crate::cluster::{ClusterClient, ClusterView, Description};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::machine::Machine;
 use crate::member::{ClusterContext, Member};
-use crate::repair::{self, Restart};
+use crate::repair::{self, Repair, Startup};
 use crate::reserve::Reserve;
-use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::{BlockingPool, Service, StoreHandle, bounded};
 use crate::standalone;
 use crate::status::{self, NodeStatus};
@@ -61,6 +64,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         }
     }
     server_common::check_directory(&config.path)?;
+    let _lock = repair::lock_directory(config)?;
     let security = Security::of_server(&config.security, Arc::new(SystemClock), logger.clone())?;
     info!(logger, "memory divided"; "memory" => %config.memory,
         "block_cache" => %config.engine.block_cache, "open_files" => config.engine.kv.open_files);
@@ -68,16 +72,41 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));
     stop_on_panic(Arc::clone(&failure));
-    let restart = Restart::new(config);
+    let restart = Restart { repair: Repair::new(config), arguments: RefCell::default() };
     let outcome =
         run_until(&stop.stopping(), &failure, &security, (config, about), &restart, logger);
-    if failure.is_dismissed() {
+    if failure.is_dismissed() || matches!(outcome, Err(NodeError::Removed)) {
         // Exit with success, so that the supervisor does not restart the process.
         warn!(logger, "the store was removed from the cluster; delete its data to add it again";
             "path" => %config.path.display());
         return Ok(());
     }
-    outcome.or_else(|error| restart.after(error, about, logger))
+    match outcome {
+        Err(error) if restart.repair.prepare_restart(&error)? => {
+            warn!(logger, "restarting for the repair"; "reason" => %error);
+            about.restart.get_or_init(|| restart.arguments.into_inner());
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+/// What a store needs in order to restart itself for a repair.
+struct Restart {
+    repair: Arc<Repair>,
+    arguments: RefCell<Vec<String>>,
+}
+
+impl Restart {
+    /// Makes the next process listen on the ports that the system has chosen for this one.
+    fn keep_ports(&self, config: &Config, addr: SocketAddr, status_addr: Option<SocketAddr>) {
+        for (name, configured, bound) in
+            [("addr", &config.addr, Some(addr)), ("status-addr", &config.status_addr, status_addr)]
+        {
+            let chosen = bound.filter(|_| configured.ends_with(":0"));
+            self.arguments.borrow_mut().extend(chosen.map(|bound| format!("--set={name}={bound}")));
+        }
+    }
 }
 
 /// Runs a node until it is asked to stop.
@@ -124,7 +153,7 @@ fn run_until(
         diagnostics: &diagnostics,
         listener: &listener,
         limiter: &limiter,
-        restart,
+        repair: &restart.repair,
     };
     let reserve = Reserve::open(config, logger);
     let opened = Backend::open(config, failure, &environment, logger)?;
@@ -164,11 +193,11 @@ fn run_until(
     if let Some(port) = port {
         port.close();
     }
-    if failure.reason().is_none() || restart.is_due() {
+    if failure.reason().is_none() || restart.repair.has_advanced() {
         diagnostics.reset_starts();
     }
     if let Some(reason) = failure.reason() {
-        return Err(restart.with_advice(NodeError::Failed(reason.to_owned())));
+        return Err(NodeError::Failed(reason.to_owned()));
     }
     served?;
     closed?;
@@ -252,60 +281,88 @@ struct Environment<'a> {
     diagnostics: &'a Diagnostics,
     listener: &'a TcpListener,
     limiter: &'a Arc<Limiter>,
-    restart: &'a Restart,
+    repair: &'a Arc<Repair>,
 }
 
 impl Environment<'_> {
-    /// Tells the scheduler why the store does not start, because `status` would otherwise advise starting it again.
-    fn fail(&self, error: NodeError, scheduler: &SchedulerAdapter) -> NodeError {
-        if self.restart.is_due() {
-            return error;
-        }
-        let error = self.restart.with_advice(error);
-        let reason = error.to_string();
-        drop(
-            scheduler.run_briefly(
-                REPORT_TIMEOUT,
-                scheduler.client.report_failure(&self.address, &reason),
-            ),
-        );
-        error
-    }
-
-    /// Does the step of a repair that is due. It may take long, so the port explains why the store does not serve.
-    fn repair(
+    /// Starts a store of a cluster. Returns `None` if a signal arrives first.
+    fn join(
         &self,
         config: &Config,
-        scheduler: &SchedulerAdapter,
-        logger: &Logger,
-    ) -> Result<(), NodeError> {
-        let report = |activity: &'static str, is_repairing| {
-            let problems = scheduler.problems();
-            let prober = scheduler.prober.clone();
+        client: &Arc<ClusterClient>,
+        failure: &Arc<Failure>,
+        alarm: &Alarm,
+        log: &Logger,
+    ) -> Result<Option<(Member, Replicated)>, NodeError> {
+        let view = ClusterView::follow(client, failure, log);
+        let Some(engines) = self.open_engines(config, client, log)? else { return Ok(None) };
+        let status_address = self.status_address.clone().unwrap_or_default();
+        let disk = Arc::clone(self.disk);
+        let context = ClusterContext {
+            address: &self.address,
+            client,
+            view,
+            description: Description::new(config, status_address, disk, self.repair.is_damaged())?,
+            disk: self.disk,
+            repair: self.repair,
+            diagnostics: self.diagnostics,
+            failure,
+            stopping: self.stopping,
+            runtime: self.runtime,
+        };
+        Member::open(config, engines, alarm, &context, self.registry, log).map(Some)
+    }
+
+    /// A damaged store may first replace itself. That takes long, so the port explains why the store does not serve.
+    fn open_engines(
+        &self,
+        config: &Config,
+        client: &ClusterClient,
+        log: &Logger,
+    ) -> Result<Option<Engines>, NodeError> {
+        let Environment { address, repair, listener, security, limiter, .. } = self;
+        let startup = Startup { config, address, client, repair, log };
+        while !self.stopping.is_asked() {
+            let departure = match startup.open()? {
+                Ok(engines) => return Ok(Some(engines)),
+                Err(departure) => departure,
+            };
+            let repair = Arc::clone(repair);
             self.diagnostics.set_source(move || ServerInfoResponse {
-                activity: activity.to_owned(),
-                problems: problems(),
-                report: Some(prober.report()),
-                is_repairing,
+                activity: "replaces itself".to_owned(),
+                problems: Vec::from_iter(repair.problem()),
+                is_repairing: true,
                 ..Default::default()
             });
-        };
-        if scheduler.repair.problem().is_some() {
-            report("repairs itself", true);
-            let Environment { listener, security, limiter, .. } = self;
             let service = bounded(self.diagnostics.server(), Arc::clone(limiter));
-            // The node's runtime may have no thread but this one, which the repair blocks.
-            let serve = async {
-                Starting::serve(TRANSPORT.server(), listener, service, security, limiter, logger)
+            let leave = async {
+                let starting =
+                    Starting::serve(TRANSPORT.server(), listener, service, security, limiter, log)?;
+                let result = tokio::select! {
+                    result = startup.leave(departure) => result,
+                    () = self.stopping.asked() => Ok(()),
+                };
+                starting.finish().await;
+                result
             };
-            let Some(starting) = scheduler.run_until_closed(serve).transpose()? else {
-                return Ok(());
-            };
-            repair::prepare(config, scheduler, self.stopping, logger)?;
-            scheduler.run_until_closed(starting.finish());
+            client.run_until_closed(leave).transpose()?;
         }
-        report("serves as a store", false);
-        Ok(())
+        Ok(None)
+    }
+
+    /// Tells the scheduler why the store does not start, because `status` would otherwise advise starting it again.
+    fn fail(&self, mut error: NodeError, client: &ClusterClient) -> NodeError {
+        if self.repair.has_advanced() || matches!(error, NodeError::Removed) {
+            return error;
+        }
+        // The files are intact, but their records contradict each other. That may be a bug, so a person has to decide.
+        if matches!(error, NodeError::Regions(raftstore::Error::Corrupt { .. })) {
+            error = NodeError::Unrepairable(error.to_string());
+        }
+        let reason = error.to_string();
+        let report = client.scheduler.report_failure(&self.address, &reason);
+        drop(client.run_briefly(REPORT_TIMEOUT, report));
+        error
     }
 }
 
@@ -329,32 +386,16 @@ impl Backend {
             let (storage, writer, status) = standalone::open(config, &alarm, environment.registry)?;
             return Ok(Some((Backend::Standalone { storage: Arc::new(storage), writer }, status)));
         }
-        let stopping = environment.stopping;
-        let disk = Arc::clone(environment.disk);
-        let security = environment.security;
-        let Some(scheduler) =
-            SchedulerAdapter::connect(config, security, disk, failure, logger, stopping)?
+        let Environment { security, stopping, .. } = environment;
+        let Some(client) = ClusterClient::connect(&config.scheduler, security, stopping, logger)?
         else {
             return Ok(None);
         };
-        scheduler
-            .status_address
-            .get_or_init(|| environment.status_address.clone().unwrap_or_default());
-        environment
-            .repair(config, &scheduler, logger)
-            .map_err(|error| environment.fail(error, &scheduler))?;
-        if stopping.is_asked() {
+        let joined = environment.join(config, &client, failure, &alarm, logger);
+        let Some((member, storage)) = joined.map_err(|error| environment.fail(error, &client))?
+        else {
             return Ok(None);
-        }
-        environment.restart.note_start();
-        let context = ClusterContext {
-            address: &environment.address,
-            security,
-            scheduler: Arc::clone(&scheduler),
-            runtime: environment.runtime,
         };
-        let (member, storage) = Member::open(config, &alarm, context, environment.registry, logger)
-            .map_err(|error| environment.fail(error, &scheduler))?;
         let status = member.status();
         let backend = Backend::Member { storage: Arc::new(storage), member: Box::new(member) };
         Ok(Some((backend, status)))
@@ -376,7 +417,7 @@ impl Backend {
         }
     }
 
-    fn in_cluster(&self) -> Option<(StoreId, Arc<SchedulerAdapter>)> {
+    fn in_cluster(&self) -> Option<(StoreId, Arc<ClusterClient>)> {
         match self {
             Backend::Standalone { .. } => None,
             Backend::Member { member, .. } => Some(member.in_cluster()),

@@ -155,9 +155,6 @@ impl StatusSource for NodeStatus {
         if self.membership().is_some_and(|membership| !membership.router.is_caught_up()) {
             return Err(NotReady("some regions have no leader, or many entries to apply"));
         }
-        if self.membership().is_some_and(|it| !it.router.unconfirmed().read().is_empty()) {
-            return Err(NotReady("the store compares its data with the other replicas"));
-        }
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use storage::{Pending, RegionError, Timestamps};
 use tokio::runtime::Handle;
 use util::clock::{Clock, Instant, SystemClock};
 
-use crate::scheduler_adapter::SchedulerAdapter;
+use crate::cluster::ClusterClient;
 use crate::transport::CutOff;
 
 /// How long a commit, and the readers of its keys, wait for a timestamp.
@@ -35,11 +35,11 @@ pub(crate) struct CommitTimestamps {
 }
 
 impl CommitTimestamps {
-    pub(crate) fn new(scheduler: &SchedulerAdapter, runtime: &Handle, log: Logger) -> Self {
+    pub(crate) fn new(cluster: &ClusterClient, runtime: &Handle, log: Logger) -> Self {
         let _inside = runtime.enter();
-        let client = scheduler.client.with_own_connection(TIMESTAMP_TIMEOUT);
+        let client = cluster.scheduler.with_own_connection(TIMESTAMP_TIMEOUT);
         runtime.spawn(stay_connected(client.clone()));
-        let cut_off = scheduler.cut_off();
+        let cut_off = cluster.cut_off.clone();
         let wall = (whole_ms(SystemClock.wall()), SystemClock.now());
         let [last, last_expiry] = [wall; 2].map(Mutex::new);
         CommitTimestamps { client, cut_off, paused_until: Mutex::default(), last, last_expiry, log }

@@ -1,14 +1,19 @@
 //! Drives the requests that wait for locks or changes: expires their timeouts, and detects deadlocks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::StoreId;
+use proto::tinykvext::WaitFor;
 use storage::{Kv, Limits, WAIT_TICK};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use crate::cluster::ClusterClient;
 use crate::config::Config;
-use crate::scheduler_adapter::SchedulerAdapter;
+
+/// After this time, a report of lock waits and its response are out of date.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the limits of the storage. Waiters must leave request slots for the commits that they wait for.
 pub(crate) fn limits(config: &Config) -> Limits {
@@ -20,7 +25,7 @@ pub(crate) fn limits(config: &Config) -> Limits {
 }
 
 /// Runs until the future is dropped. A standalone node has no `cluster`.
-pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<SchedulerAdapter>)>) {
+pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<ClusterClient>)>) {
     let (report, mut reports) = watch::channel(Vec::new());
     let ticks = async {
         loop {
@@ -35,13 +40,30 @@ pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<SchedulerAdap
     };
     // A scheduler that does not respond must not delay the ticks.
     let exchanges = async {
-        let Some((store, scheduler)) = cluster else { return };
+        let Some((store, client)) = cluster else { return };
         while reports.changed().await.is_ok() {
             let waits = reports.borrow_and_update().clone();
-            if let Some(others) = scheduler.exchange_waits(store, waits).await {
+            if let Some(others) = exchange(&client, store, waits).await {
                 kv.locker().break_deadlocks(&others);
             }
         }
     };
     tokio::join!(ticks, exchanges);
+}
+
+/// Reports this store's wait-for edges, and returns those of other stores. Returns `None` if the scheduler does not
+/// respond, which the heartbeats already log.
+async fn exchange(
+    client: &ClusterClient,
+    store: StoreId,
+    waits: Vec<WaitFor>,
+) -> Option<Vec<WaitFor>> {
+    if client.cut_off.is_on() {
+        return None;
+    }
+    let scheduler = client.scheduler.clone();
+    let others = client.runtime().spawn(async move {
+        timeout(EXCHANGE_TIMEOUT, scheduler.exchange_waits(store, &waits)).await.ok()?.ok()
+    });
+    others.await.ok()?
 }

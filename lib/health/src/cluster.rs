@@ -46,7 +46,6 @@ pub struct Cluster {
 
 /// A store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-#[expect(clippy::struct_excessive_bools, reason = "these facts are independent")]
 pub struct Store {
     /// Its id.
     pub id: StoreId,
@@ -69,9 +68,6 @@ pub struct Store {
     /// Whether the store does not support the probe (older versions).
     #[serde(skip)]
     pub is_unverified: bool,
-    /// Whether the store waits for other replicas to confirm its data.
-    #[serde(skip)]
-    pub is_unconfirmed: bool,
     /// Size of the store's disk in bytes; zero if it is not known yet.
     pub capacity: u64,
     /// Free bytes of the store's disk.
@@ -147,9 +143,7 @@ impl Cluster {
 
     /// Returns the stores whose replicas do not count towards a quorum.
     pub fn unreliable(&self) -> Vec<StoreId> {
-        self.stores_that(|store| {
-            store.state.is_absent() || store.is_almost_full || store.is_unconfirmed
-        })
+        self.stores_that(|store| store.state.is_absent() || store.is_almost_full)
     }
 
     /// Returns whether the regions cover the keys, and all stores that respond have reported their progress.

@@ -19,11 +19,6 @@ pub fn serve_blocker(cluster: &Cluster, id: StoreId) -> Option<String> {
     if store.is_none_or(|store| store.state == StoreState::Disconnected) {
         return Some("it sends no heartbeats".to_owned());
     }
-    if store.is_some_and(|store| store.is_unconfirmed) {
-        return Some(
-            "it compares its data with the other replicas; `status` shows how far it is".to_owned(),
-        );
-    }
     if cluster.unreliable().contains(&id) {
         return Some("it does not respond, or cannot write".to_owned());
     }
@@ -59,12 +54,11 @@ mod tests {
     #[test]
     fn a_store_may_stop_only_while_the_others_make_progress() {
         type Fault = fn(&mut Store, &mut Region);
-        let cases: [(Fault, [bool; 2]); 7] = [
+        let cases: [(Fault, [bool; 2]); 6] = [
             (|_, _| (), [true, true]),
             (|store, _| store.is_drained = true, [false, true]),
             (|store, _| store.state = StoreState::Stalled, [false, false]),
             (|store, _| store.is_almost_full = true, [false, false]),
-            (|store, _| store.is_unconfirmed = true, [false, false]),
             (|_, region| region.lagging = vec![StoreId::new(3)], [false, false]),
             (|_, region| region.leader = None, [false, false]),
         ];

@@ -53,9 +53,6 @@ impl Servers {
             }
             if let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address) {
                 store.state = refine(store.state, &response);
-                let mut problems = response.iter().flat_map(|info| &info.problems);
-                store.is_unconfirmed =
-                    problems.any(|it| it.kind() == ProblemKind::ReplicasUnconfirmed);
             }
             if let Some(why) = certificate_error(&response) {
                 let text = format!("{name} fails the TLS handshake: {why}.");
@@ -145,16 +142,12 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
     let (_, title) = cluster.reported.iter().find(|(found, _)| *found == kind)?;
     let (text, advice) = match kind {
         ProblemKind::ReplicasDamaged => (
-            "Its unreadable replicas are replaced from the others.",
+            "Once the other stores have verified its regions, it deletes its data and joins again.",
             "If this happens again, replace its disk.",
         ),
         ProblemKind::ReplicasDiffer => (
             "Reads of these keys may be wrong. The scheduler removes no replica of them.",
             "Keep all data directories, and run `tinykv-ctl check`. docs/operate/corruption.md explains how to choose a replica.",
-        ),
-        ProblemKind::ReplicasUnconfirmed => (
-            "This is normal after an upgrade from 0.4.0. It serves a region once the other replicas have confirmed it.",
-            "Restart no other store meanwhile. If the number does not fall, see docs/operate/corruption.md.",
         ),
         ProblemKind::RepairBlocked => (
             "Reads of the corrupt blocks may fail.",
@@ -190,8 +183,7 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ),
         ProblemKind::Unknown => ("", "Run the same version on all machines."),
     };
-    let ends_by_itself =
-        matches!(kind, ProblemKind::ReplicasDamaged | ProblemKind::ReplicasUnconfirmed);
+    let ends_by_itself = kind == ProblemKind::ReplicasDamaged;
     let level = if ends_by_itself { Level::Repairing } else { Level::Action };
     Some(assessment(level, title, text, advice))
 }

@@ -36,8 +36,6 @@ const KINDS: &[(&str, Format)] = &[
     ("PROBE", Format::Pages),
     ("SYNCED", Format::Pages),
     ("SYNCED-MANIFEST", Format::Pages),
-    ("UNCONFIRMED", Format::Pages),
-    ("*.unknown", Format::Pages),
     // A store or a scheduler.
     ("starts", Format::Pages),
     ("RESERVE", Format::Pages),

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use rocksdb::statistics::Ticker;
 use rocksdb::{Cache, DBCompressionType, Options, properties};
 
+use super::Rocks;
 use super::failure::on_write;
-use super::{Damage, Rocks};
 use crate::{Cf, DiskSpace, Result};
 
 /// An engine is idle if it has written less than this to its WAL between two calls of `reclaim`.
@@ -105,13 +105,11 @@ impl BlobGc {
     /// Starts, adjusts or stops GC. It runs in the background, so it does not delay the stop of a store.
     pub(super) fn adjust(&self, engine: &Rocks, space: DiskSpace) -> Result<()> {
         let State { parts: current, is_idle, .. } = &mut *self.0.lock();
-        // GC takes the oldest files first, so it runs until it has reached these.
-        let has_retired = engine.has_retired_blobs()?;
         for &cf in engine.opened.layout.cfs() {
             let blobs = Blobs {
                 files: engine.property(cf, "rocksdb.num-blob-files"),
                 bytes: engine.blob_bytes(cf),
-                garbage: if has_retired { u64::MAX } else { engine.blob_garbage(cf) },
+                garbage: engine.blob_garbage(cf),
                 tree: engine.property(cf, properties::LIVE_SST_FILES_SIZE),
             };
             let before = current[cf.index()];
@@ -135,21 +133,6 @@ impl BlobGc {
 }
 
 impl Rocks {
-    /// Returns whether GC has yet to reach a corrupt file. Its existence does not tell: one with a corrupt footer stays as
-    /// an orphan.
-    fn has_retired_blobs(&self) -> Result<bool> {
-        let damage = Damage::of(self.path());
-        let retired = damage.retired();
-        if retired.is_empty() {
-            return Ok(false);
-        }
-        let live = self.manifest_files()?;
-        for name in retired.iter().filter(|name| !live.contains_key(*name)) {
-            damage.forget_retired(name);
-        }
-        Ok(retired.iter().any(|name| live.contains_key(name)))
-    }
-
     /// Returns the bytes in blob files to which no entry refers any more.
     pub(super) fn blob_garbage(&self, cf: Cf) -> u64 {
         self.property(cf, "rocksdb.live-blob-file-garbage-size")

@@ -1,34 +1,30 @@
 //! The record of an engine's corrupt files, which outlives the process that has found them.
 //!
-//! It is a directory of empty files, so no entry can be written in part. An entry is not synced: if it is lost, the
-//! corruption is found again.
+//! It is a directory of empty files, so no entry can be written in part. The entry of a corrupt file is not synced: if it
+//! is lost, the corruption is found again.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
-/// The directory with an entry for each corrupt file.
-const DAMAGED: &str = "DAMAGED";
-
-/// The directory with an entry for each corrupt blob file whose live values are all intact.
-const RETIRED: &str = "RETIRED";
+use super::Rocks;
+use super::failure::on_write;
+use crate::{Engine as _, Result};
 
 /// The entry for an error that names no file.
 const UNKNOWN: &str = "unknown";
 
-/// The entry for corruption that has made a write fail.
-const FAILED_WRITE: &str = "failed-write";
-
 /// The damage of one engine.
 #[derive(Clone, Debug)]
 pub struct Damage {
-    engine: PathBuf,
+    directory: PathBuf,
 }
 
 impl Damage {
     /// Returns the record of the engine in this directory.
     pub fn of(engine: &Path) -> Self {
-        Damage { engine: engine.to_owned() }
+        Damage { directory: engine.join("DAMAGED") }
     }
 
     /// Returns whether a path is that of an SST or blob file.
@@ -38,7 +34,8 @@ impl Damage {
 
     /// Returns the names of the corrupt files, and the flags.
     pub fn entries(&self) -> BTreeSet<String> {
-        self.list(DAMAGED)
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
     /// Returns whether no corruption is known.
@@ -46,64 +43,58 @@ impl Damage {
         self.entries().is_empty()
     }
 
-    /// Returns whether an error has named no file. A scrub may find it.
-    pub fn has_unknown_file(&self) -> bool {
-        self.entries().contains(UNKNOWN)
-    }
-
     /// Records a corrupt file.
     pub fn add(&self, file: &Path) {
         let name = file.file_name().and_then(|name| name.to_str());
-        self.create(DAMAGED, name.filter(|_| Self::is_data_file(file)).unwrap_or(UNKNOWN));
+        let name = name.filter(|_| Self::is_data_file(file)).unwrap_or(UNKNOWN);
+        // The caller is already reporting an error, and the next read of the file tries again.
+        let _ = self.create(name);
     }
 
-    pub(super) fn add_failed_write(&self, file: &Path) {
-        self.add(file);
-        self.set_flag(FAILED_WRITE);
+    /// Returns whether a flag is set.
+    pub fn has_flag(&self, name: &str) -> bool {
+        self.directory.join(name).exists()
     }
 
-    /// Returns whether corruption has made a write fail since the last call.
-    pub fn take_failed_write(&self) -> bool {
-        self.take_flag(FAILED_WRITE)
+    /// Sets a flag durably. It is deleted together with the engine.
+    pub fn set_flag(&self, name: &str) -> io::Result<()> {
+        self.create(name)?;
+        File::open(&self.directory)?.sync_all()?;
+        File::open(self.directory.join(".."))?.sync_all()
     }
 
-    /// Sets a flag for the next process. It ends with the damage.
-    pub fn set_flag(&self, name: &str) {
-        self.create(DAMAGED, name);
-    }
-
-    /// Clears a flag, and returns whether it was set.
-    pub fn take_flag(&self, name: &str) -> bool {
-        fs::remove_file(self.engine.join(DAMAGED).join(name)).is_ok()
-    }
-
-    /// Ends the damage after a purge. The corrupt files that still exist are blob files, which now wait for GC.
-    pub(super) fn clear(&self) -> std::io::Result<()> {
-        for name in self.entries().iter().filter(|name| self.engine.join(name).exists()) {
-            self.create(RETIRED, name);
+    /// Clears a flag durably.
+    pub fn clear_flag(&self, name: &str) -> io::Result<()> {
+        if !self.has_flag(name) {
+            return Ok(());
         }
-        fs::remove_dir_all(self.engine.join(DAMAGED))
+        fs::remove_file(self.directory.join(name))?;
+        File::open(&self.directory)?.sync_all()
     }
 
-    /// Returns the corrupt blob files that wait for GC.
-    pub(super) fn retired(&self) -> BTreeSet<String> {
-        self.list(RETIRED)
+    fn create(&self, name: &str) -> io::Result<()> {
+        // If this fails although the directory is missing, the next line fails too.
+        let _ = fs::create_dir(&self.directory);
+        File::create(self.directory.join(name)).map(drop)
     }
+}
 
-    /// Removes the entry of a file that is no longer live.
-    pub(super) fn forget_retired(&self, name: &str) {
-        let _ = fs::remove_file(self.engine.join(RETIRED).join(name));
-    }
-
-    fn list(&self, directory: &str) -> BTreeSet<String> {
-        let entries = fs::read_dir(self.engine.join(directory)).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
-    }
-
-    /// The caller is already reporting an error, and the next read of the file tries again.
-    fn create(&self, directory: &str, name: &str) {
-        let directory = self.engine.join(directory);
-        let _ = fs::create_dir(&directory);
-        let _ = File::create(directory.join(name));
+impl Rocks {
+    /// Lets the column families without a corrupt SST file compact, because a damaged store may have to run for long.
+    pub(super) fn resume_intact_compactions(&self) -> Result<()> {
+        let damaged = Damage::of(self.path()).entries();
+        if !self.is_damaged || damaged.contains(UNKNOWN) {
+            return Ok(());
+        }
+        for &cf in self.layout().cfs() {
+            let files = self.files(cf)?;
+            if files.iter().any(|file| damaged.contains(file.name.trim_start_matches('/'))) {
+                continue;
+            }
+            let options = [("disable_auto_compactions", "false")];
+            let changed = self.db().set_options_cf(self.opened.handle(cf), &options);
+            changed.map_err(|error| on_write(self.path(), "changing the options", &error))?;
+        }
+        Ok(())
     }
 }

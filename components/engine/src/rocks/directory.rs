@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-use super::{OpenMode, synced};
+use super::{Damage, OpenMode, manifest, synced};
 use crate::{Error, FORMAT, Layout, Result};
 
 /// A file that every RocksDB directory contains.
@@ -76,6 +76,7 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
         write_label(path, layout)?;
     }
     check_label(path, layout)?;
+    check_last_release(path)?;
     Ok(holds_engine)
 }
 
@@ -114,8 +115,8 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
         format!("it holds the {name} engine, not the {} engine; check the path", layout.name())
     } else if format.parse().is_ok_and(|format: u32| format < FORMAT) {
         format!(
-            "its data has the old format {format}, and this version of TinyKV reads format {FORMAT}; upgrade the \
-             version that wrote the data to 0.4.0 first"
+            "its data has the old format {format}, and this version of TinyKV reads format {FORMAT}; go back to the \
+             version that wrote the data, and upgrade one release at a time"
         )
     } else if format.parse() == Ok(FORMAT) {
         return Ok(());
@@ -125,5 +126,26 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
              version that wrote the data"
         )
     };
+    Err(Error::Open { path: path.to_owned(), reason })
+}
+
+/// Rejects a directory in which the last release has work left that this version cannot do.
+pub(super) fn check_last_release(path: &Path) -> Result<()> {
+    let has_synced_writes = synced::read(path).is_ok_and(|position| position > 0);
+    let is_purging = ["started", "readable"].iter().any(|flag| Damage::of(path).has_flag(flag));
+    let has_retired_blobs = fs::read_dir(path.join("RETIRED")).is_ok_and(|it| it.count() > 0);
+    let unfinished = if path.join("UNCONFIRMED").exists() {
+        "version 0.5.0 has not confirmed its data yet"
+    } else if is_purging || has_retired_blobs {
+        "version 0.5.0 has not finished removing its corrupt files"
+    } else if has_synced_writes && !path.join(manifest::SIDE_FILE).exists() {
+        "it lacks the file SYNCED-MANIFEST, which version 0.5.0 writes when it opens a directory"
+    } else {
+        return Ok(());
+    };
+    let reason = format!(
+        "{unfinished}; nothing was changed; run 0.5.0 on this directory, let it finish until `tinykv-ctl status` says \
+         healthy, and then upgrade again"
+    );
     Err(Error::Open { path: path.to_owned(), reason })
 }

@@ -28,7 +28,7 @@ pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
 pub(super) fn on_write(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error {
     let error = translate(path, doing, error);
     if let Error::Corrupt { path: file, .. } = &error {
-        Damage::of(path).add_failed_write(file);
+        Damage::of(path).add(file);
     }
     error
 }

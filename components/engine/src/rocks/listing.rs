@@ -11,7 +11,7 @@ use super::Rocks;
 use crate::{Error, Result};
 
 impl Rocks {
-    /// Returns the name and the CRC32C of each live file. Only SST and blob files have one, and not those of version 0.3.0.
+    /// Returns the name and the CRC32C of each live file. Only SST and blob files have one, and only in the kv engine of a store.
     #[expect(unsafe_code, reason = "the bindings do not wrap this part of RocksDB's C API")]
     pub(super) fn manifest_files(&self) -> Result<BTreeMap<String, Option<u32>>> {
         let db = self.db();

@@ -1,4 +1,4 @@
-//! Proves that the MANIFEST has lost nothing, and removes corrupt files from it.
+//! Proves that the MANIFEST has lost nothing.
 //!
 //! RocksDB takes an incomplete last record of its MANIFEST for a write that a crash has interrupted. So if the file is
 //! truncated, or a bit flips in a length, RocksDB opens an older state, and deletes all newer files as obsolete. To
@@ -8,30 +8,26 @@
 //! SYNCED-MANIFEST:  number of the MANIFEST   length of its synced part   CRC32C of that part
 //! ```
 //!
-//! RocksDB begins a new MANIFEST, with a higher number, each time it opens the directory. A note about an older MANIFEST
-//! is therefore no sign of damage. It remains after a crash during the start, or after version 0.4.0 has run.
-//! But it proves nothing either, so the engine then counts as [unconfirmed](super::Unconfirmed).
+//! RocksDB begins a new MANIFEST, with a higher number, each time it opens the directory. It writes and syncs the whole
+//! state there before it names the new file in `CURRENT`, and the engine acknowledges no write before it has renewed its
+//! note. So a note about an older MANIFEST only shows that a start was interrupted, and is no sign of damage. The
+//! [synced position](super::synced) must still be reached then.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use codec::varint::decode_uvarint;
 
 use super::records;
 use super::side_file::SideFile;
 use crate::{Error, Result};
 
-const SIDE_FILE: &str = "SYNCED-MANIFEST";
+pub(super) const SIDE_FILE: &str = "SYNCED-MANIFEST";
 
-/// The tags in a version edit.
+/// The tag with which the record of a flush begins (`kLogNumber`). The number of a WAL file follows.
 const LOG_NUMBER: u64 = 2;
-const LAST_SEQUENCE: u64 = 4;
-const DELETED_FILE: u64 = 6;
-const COLUMN_FAMILY: u64 = 200;
-
-/// The tags of the numbers with which an edit begins.
-const NUMBERS: [u64; 6] = [LOG_NUMBER, 9, 3, 203, 10, LAST_SEQUENCE];
 
 /// The beginning of a MANIFEST.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -112,34 +108,17 @@ impl SyncedManifest {
 #[derive(Default)]
 pub(super) struct Summary {
     pub(super) number: u64,
-    /// Whether the side file describes an older MANIFEST, and so cannot tell if this one is complete.
-    pub(super) is_unproved: bool,
-    /// The last sequence number of each flush, by the number of the WAL file that was begun for it.
-    pub(super) flushes: BTreeMap<u64, u64>,
-    /// The sequence numbers that ingestions may have taken.
-    ingestions: BTreeSet<u64>,
+    /// The number of the WAL file that was begun for the last flush. RocksDB has synced all files before that one.
+    pub(super) flushed_before: u64,
 }
 
 impl Summary {
-    fn add(&mut self, mut edit: &[u8]) {
-        // The fields of an edit have a fixed order, and those that matter here come before the first string.
-        let mut next = || codec::varint::decode_uvarint(&mut edit).ok();
-        let fields = std::iter::from_fn(|| next().zip(next()));
-        let numbers: BTreeMap<u64, u64> =
-            fields.take_while(|(tag, _)| NUMBERS.contains(tag)).collect();
-        let sequence = numbers.get(&LAST_SEQUENCE).copied();
-        match numbers.get(&LOG_NUMBER) {
-            Some(&wal) => self.flushes.extend(sequence.map(|sequence| (wal, sequence))),
-            None => self.ingestions.extend(sequence),
+    fn add(&mut self, mut record: &[u8]) {
+        if decode_uvarint(&mut record).is_ok_and(|tag| tag == LOG_NUMBER)
+            && let Ok(wal) = decode_uvarint(&mut record)
+        {
+            self.flushed_before = self.flushed_before.max(wal);
         }
-    }
-
-    /// Returns the sequence number after the ingestions that directly follow this one. The WAL has no record of them.
-    pub(super) fn skip_ingestions(&self, mut sequence: u64) -> u64 {
-        while self.ingestions.contains(&(sequence + 1)) {
-            sequence += 1;
-        }
-        sequence
     }
 }
 
@@ -150,8 +129,7 @@ pub(super) fn verify(directory: &Path) -> Result<Summary> {
     prefix.extend(manifest.take(length)).map_err(unreadable(directory))?;
     if prefix.number > number || prefix.fields() == synced {
         let (path, _) = current(directory).map_err(unreadable(directory))?;
-        let is_unproved = prefix.number > number;
-        let mut summary = Summary { number: prefix.number, is_unproved, ..Summary::default() };
+        let mut summary = Summary { number: prefix.number, flushed_before: 0 };
         records::read(&path, |_, edit| summary.add(edit))?;
         return Ok(summary);
     }
@@ -178,23 +156,4 @@ fn unreadable(directory: &Path) -> impl FnOnce(io::Error) -> Error {
         let reason = "the file CURRENT names no MANIFEST that exists; nothing was deleted";
         Error::Corrupt { path: directory.to_owned(), reason: reason.to_owned() }
     }
-}
-
-/// Removes an SST file, as `ldb unsafe_remove_sst_file` does. The API of an open database cannot drop a file of level 0
-/// without reading it. The database must have been closed normally, so that the MANIFEST ends with a whole record.
-pub(super) fn remove_file(directory: &Path, cf_id: u64, level: u64, number: u64) -> io::Result<()> {
-    let (path, _) = current(directory)?;
-    let mut content = fs::read(&path)?;
-    let mut edit = Vec::new();
-    for number in [DELETED_FILE, level, number, COLUMN_FAMILY, cf_id] {
-        codec::varint::encode_uvarint(&mut edit, number);
-    }
-    records::append(&mut content, &edit);
-    // A crash must not leave a part of the record.
-    let new = directory.join("manifest.tmp");
-    let mut file = File::create(&new)?;
-    file.write_all(&content)?;
-    file.sync_all()?;
-    fs::rename(new, path)?;
-    File::open(directory)?.sync_all()
 }

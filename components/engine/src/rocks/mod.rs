@@ -13,7 +13,6 @@ mod manifest;
 mod open;
 mod options;
 mod orphans;
-mod purge;
 mod range_tombstones;
 mod read_only;
 mod reclaim;
@@ -24,7 +23,6 @@ mod snapshot;
 mod sst;
 mod sweep;
 mod synced;
-mod unconfirmed;
 mod wal;
 
 use std::fs::{self, File};
@@ -50,8 +48,6 @@ use crate::{
 
 pub use damage::Damage;
 pub use open::{OpenMode, Recovery};
-pub use purge::Purge;
-pub use unconfirmed::Unconfirmed;
 
 use blobs::BlobGc;
 use failure::{on_ingest, on_read, on_write};

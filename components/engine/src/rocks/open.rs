@@ -26,11 +26,11 @@ use rocksdb::{
 };
 
 use super::failure::on_open;
-use super::manifest::{Summary, SyncedManifest};
+use super::manifest::Summary;
 use super::orphans::Candidates;
 use super::synced::{self, SyncedPosition};
-use super::wal::{self, Reach, Wal};
-use super::{Damage, Opened, Rocks, Unconfirmed, directory, manifest, options, physical_name};
+use super::wal::{self, Wal};
+use super::{Damage, Opened, Rocks, directory, manifest, options, physical_name};
 use crate::{Config, Engines, Error, Layout, Result};
 
 /// The behavior if the directory contains no engine.
@@ -68,7 +68,9 @@ impl Engines {
             );
             return Err(Error::Open { path: raft, reason });
         }
-        let opener = Opener::new(config);
+        // Opening the raft engine changes its files, so this check of the kv engine comes first.
+        directory::check_last_release(&kv)?;
+        let opener = Opener { is_for_store: true, ..Opener::new(config) };
         let raft = opener.open(&raft, Layout::Raft, mode, Recovery::Strict)?;
         let kv = opener.open(&kv, Layout::Kv, mode, Recovery::PointInTime)?;
         kv.resume_intact_compactions()?;
@@ -94,6 +96,8 @@ pub(super) struct Opener<'a> {
     config: &'a Config,
     cache: Cache,
     buffers: WriteBufferManager,
+    /// A store replaces itself after damage to either engine, and must keep running until then.
+    is_for_store: bool,
 }
 
 impl<'a> Opener<'a> {
@@ -102,6 +106,7 @@ impl<'a> Opener<'a> {
             config,
             cache: options::block_cache(config),
             buffers: options::write_buffers(config),
+            is_for_store: false,
         }
     }
 
@@ -114,14 +119,13 @@ impl<'a> Opener<'a> {
     ) -> Result<Rocks> {
         let exists = directory::prepare(path, layout, mode)?;
         let manifest = if exists { manifest::verify(path)? } else { Summary::default() };
-        if manifest.is_unproved && recovery == Recovery::PointInTime {
-            Unconfirmed::of(path).set()?;
-        }
-        let is_damaged = recovery == Recovery::PointInTime && !Damage::of(path).is_empty();
+        let is_damaged = self.is_for_store && !Damage::of(path).is_empty();
         let candidates = Candidates::list(path);
         let attempt = Attempt { opener: self, path, layout, recovery, manifest, is_damaged };
         let (db, options) = match attempt.open(attempt.options(), exists) {
-            Err(error) if is_damaged && error.is_corrupt() => attempt.open_despite_tables()?,
+            Err(error) if is_damaged && layout == Layout::Kv && error.is_corrupt() => {
+                attempt.open_despite_tables()?
+            }
             result => result?,
         };
         let synced = Some(SyncedPosition::open(path)?);
@@ -146,7 +150,7 @@ pub(super) struct Attempt<'a> {
 impl Attempt<'_> {
     fn open(&self, options: Options, checks_wal: bool) -> Result<(DB, Options)> {
         if checks_wal {
-            self.prepare_recovery(&options)?;
+            self.check_recovery(&options)?;
         }
         let db = DB::open_cf_descriptors(&options, self.path, self.descriptors());
         Ok((db.map_err(|error| on_open(self.path, &error))?, options))
@@ -164,34 +168,24 @@ impl Attempt<'_> {
     }
 
     /// Fails if synced writes are missing, and then changes nothing.
-    fn prepare_recovery(&self, options: &Options) -> Result<()> {
+    fn check_recovery(&self, options: &Options) -> Result<()> {
         if synced::read(self.path)? == 0 {
             // An interrupted creation may have left out a column family, which only a writer can add.
             return self.read_wal().map(drop);
         }
-        let (db, gap) = self.open_read_only(options)?;
-        // An ingestion counts only with the write that follows it, so without writes no unknown file matters.
-        let may_lack_tables = self.manifest.is_unproved && self.recovery == Recovery::PointInTime;
-        if may_lack_tables && self.read_wal()?.has_writes() {
-            Unconfirmed::of(self.path).keep_unknown_tables(&db)?;
-            // If the recovery is interrupted, the next start must not take its files for unknown ones.
-            SyncedManifest::open(self.path)?;
-        }
-        let removed = gap.map_or(Ok(()), |gap| wal::remove_from(self.path, gap));
-        removed
-            .map_err(|source| Error::io(self.path, "removing the unsynced end of the WAL", source))
+        self.open_read_only(options).map(drop)
     }
 
     fn read_wal(&self) -> Result<Wal> {
         match self.recovery {
             // The write that begins a new file is synced, so the synced position is beyond every flush.
-            Recovery::Strict if !self.manifest.is_unproved => Ok(Wal::default()),
-            Recovery::Strict | Recovery::PointInTime => Wal::read(self.path),
+            Recovery::Strict => Ok(Wal::default()),
+            Recovery::PointInTime => Wal::read(self.path),
         }
     }
 
-    /// Replays the WAL into memory. Fails if it lacks synced writes, and returns a gap among the unsynced ones.
-    pub(super) fn open_read_only(&self, options: &Options) -> Result<(DB, Option<u64>)> {
+    /// Replays the WAL into memory. Fails if it lacks synced writes.
+    pub(super) fn open_read_only(&self, options: &Options) -> Result<DB> {
         let synced_position = synced::read(self.path)?;
         let wal = self.read_wal()?;
         let mut options = options.clone();
@@ -200,20 +194,15 @@ impl Attempt<'_> {
         let db = DB::open_cf_descriptors_read_only(&options, self.path, self.descriptors(), false)
             .map_err(|error| on_open(self.path, &error))?;
         let first_live = db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP).ok().flatten();
-        let reach = first_live.and_then(|first_live| wal.reach(first_live, &self.manifest));
-        // In version 0.4.0, a last flush or ingestion can raise RocksDB's sequence number beyond a log that has lost its end.
-        let reach = reach.filter(|it| it.gap.is_some() || self.manifest.is_unproved);
-        let Reach { sequence, gap } = reach.unwrap_or(Reach { sequence: u64::MAX, gap: None });
-        let reached = db.latest_sequence_number().min(sequence);
-        // RocksDB syncs the closed files before a flush.
-        let is_gap_synced =
-            gap.is_some_and(|gap| self.manifest.flushes.range(gap..).next().is_some());
-        if reached >= synced_position && !is_gap_synced {
-            return Ok((db, gap));
-        }
-        let reason = format!(
-            "synced writes are lost: the log can be read only up to number {reached}; nothing was deleted"
-        );
+        let reached = db.latest_sequence_number();
+        let loss = if first_live.is_some_and(|first| wal.has_synced_gap(first, &self.manifest)) {
+            "a file of the log is missing or incomplete".to_owned()
+        } else if reached < synced_position {
+            format!("the log can be read only up to number {reached}")
+        } else {
+            return Ok(db);
+        };
+        let reason = format!("synced writes are lost: {loss}; nothing was deleted");
         Err(Error::Corrupt { path: self.path.to_owned(), reason })
     }
 

@@ -35,6 +35,7 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
         return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
     }
     directory::check_label(path, layout)?;
+    directory::check_last_release(path)?;
     let lock = lock(path)?;
     let manifest = manifest::verify(path)?;
     let recovery = match layout {
@@ -44,7 +45,7 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
     let attempt = Attempt { opener, path, layout, recovery, manifest, is_damaged: false };
     let mut options = attempt.options();
     let is_damaged = layout == Layout::Kv && !Damage::of(path).is_empty();
-    let (db, gap) = match attempt.open_read_only(&options) {
+    let db = match attempt.open_read_only(&options) {
         // Like its store, a tool does without the files that are known to be corrupt.
         Err(error) if is_damaged && error.is_corrupt() => {
             options.set_paranoid_checks(false);
@@ -52,11 +53,6 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
         }
         result => result?,
     };
-    if gap.is_some() {
-        let reason =
-            "a power failure has left a gap in its log; start the store once, so that it recovers";
-        return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
-    }
     Ok(Rocks::new(Opened { db, options, path: path.to_owned(), layout, _lock: lock }, None))
 }
 

@@ -17,9 +17,8 @@ const ALIGNMENT: usize = 4096;
 
 pub(super) fn run(engine: &Rocks, pace: &mut dyn FnMut() -> bool) -> Result<()> {
     let damage = Damage::of(engine.path());
-    let retired = damage.retired();
     for (name, expected) in engine.manifest_files()? {
-        let Some(expected) = expected.filter(|_| !retired.contains(&name)) else { continue };
+        let Some(expected) = expected else { continue };
         let path = engine.path().join(&name);
         let is_corrupt = match checksum(&path, pace) {
             Ok(None) => return Ok(()),

@@ -27,7 +27,7 @@ impl<const N: usize> SideFile<N> {
             Ok(content) => decode(&content).ok_or_else(|| Error::Corrupt {
                 path: path.to_owned(),
                 reason: "the record of how far the log was synced is corrupt; if the rest of the \
-                         directory is known to be whole, remove this file"
+                         directory is known to be whole, remove SYNCED and SYNCED-MANIFEST"
                     .to_owned(),
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok([0; N]),
@@ -44,6 +44,7 @@ impl<const N: usize> SideFile<N> {
             // The file gets its final size here, so later writes only overwrite it.
             file.write_all_at(&encode(numbers), 0)?;
             file.sync_all()?;
+            File::open(path.with_file_name("."))?.sync_all()?;
             Ok(file)
         };
         let file =
@@ -81,7 +82,7 @@ mod tests {
     #[test]
     fn every_bit_flip_is_detected() {
         let record = encode([1 << 40]);
-        assert_eq!(record.len(), 12, "version 0.4.0 reads this file");
+        assert_eq!(record.len(), 12, "the last release reads this file");
         assert_eq!(decode(&record), Some([1 << 40]));
         for bit in 0..record.len() * 8 {
             let mut flipped = record.clone();

@@ -1,11 +1,12 @@
-//! Finds out how far the WAL goes without a gap.
+//! Finds the gaps in the WAL that hide the loss of synced writes.
 //!
-//! RocksDB does not report such a gap, and in the files of version 0.4.0 it even replays what follows. It could track the
-//! kv engine's files in its MANIFEST, as it does for the raft engine, but version 0.4.0 crashes on such a kv engine.
+//! Each WAL file of the kv engine begins with the number and the size of the file before it. If these do not match, RocksDB
+//! silently ends its recovery there, which is right after a power failure. The [synced position](super::synced) then shows
+//! whether the lost writes were synced, except in one case: a later flush has raised RocksDB's sequence number beyond the
+//! gap. No option of RocksDB reports that case, so this module reads the files itself.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Buf as _;
@@ -18,21 +19,11 @@ use crate::Result;
 #[derive(Default)]
 pub(super) struct Wal(BTreeMap<u64, WalFile>);
 
-/// How far the log goes without a gap.
-pub(super) struct Reach {
-    pub(super) sequence: u64,
-    /// The number of the first file after the gap, if there is one.
-    pub(super) gap: Option<u64>,
-}
-
-#[derive(Default)]
 struct WalFile {
-    /// The number and the size that the file before had when this one was begun.
+    /// The number and the size that the file before had when this one was begun. The first file of a process has none.
     predecessor: Option<(u64, u64)>,
     /// The size, if all records are readable.
     whole_size: Option<u64>,
-    first_sequence: Option<u64>,
-    last_sequence: Option<u64>,
 }
 
 /// Returns the paths of the WAL files in a directory, by their numbers.
@@ -49,62 +40,31 @@ impl Wal {
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let mut files = BTreeMap::new();
         for (number, path) in list(dir) {
-            let mut file = WalFile::default();
+            let mut predecessor = None;
             let is_whole = records::read(&path, |kind, mut record| {
                 if kind == PREDECESSOR {
-                    file.predecessor =
-                        record.try_get_u64_le().ok().zip(record.try_get_u64_le().ok());
-                } else if let (Ok(first), Ok(count @ 1..)) =
-                    (record.try_get_u64_le(), record.try_get_u32_le())
-                {
-                    file.first_sequence = file.first_sequence.or(Some(first));
-                    file.last_sequence = first.saturating_add(count.into()).checked_sub(1);
+                    predecessor = record.try_get_u64_le().ok().zip(record.try_get_u64_le().ok());
                 }
             })?;
-            file.whole_size = fs::metadata(path).ok().filter(|_| is_whole).map(|about| about.len());
-            files.insert(number, file);
+            let whole_size = fs::metadata(path).ok().filter(|_| is_whole).map(|about| about.len());
+            files.insert(number, WalFile { predecessor, whole_size });
         }
         Ok(Wal(files))
     }
 
-    pub(super) fn has_writes(&self) -> bool {
-        self.0.values().any(|file| file.first_sequence.is_some())
-    }
-
-    /// Follows the log to the first file that does not continue it. The files below `first_live` are obsolete.
-    pub(super) fn reach(&self, first_live: u64, manifest: &Summary) -> Option<Reach> {
+    /// Returns whether something is missing that a flush has synced. The files below `first_live` are obsolete.
+    pub(super) fn has_synced_gap(&self, first_live: u64, manifest: &Summary) -> bool {
         let mut files = self.0.range(first_live..);
-        let (&oldest, first_file) = files.next()?;
+        let Some((&oldest, _)) = files.next() else { return false };
         // A start creates a WAL file just before its MANIFEST. As long as that is the oldest file, `first_live` may lie
         // below it.
-        if oldest > first_live.max(manifest.number) {
-            return Some(Reach { sequence: 0, gap: Some(oldest) });
-        }
-        let flushed = manifest.flushes.range(..=oldest).map(|(_, sequence)| *sequence).max();
-        let mut sequence =
-            manifest.skip_ingestions(first_file.last_sequence.or(flushed).unwrap_or(0));
-        for (&number, file) in files {
-            if !self.continues(file, sequence) {
-                return Some(Reach { sequence, gap: Some(number) });
-            }
-            sequence = manifest.skip_ingestions(file.last_sequence.unwrap_or(sequence));
-        }
-        Some(Reach { sequence, gap: None })
+        let lacks_beginning = oldest > first_live.max(manifest.number);
+        let mut synced = files.take_while(|(number, _)| **number <= manifest.flushed_before);
+        lacks_beginning || synced.any(|(_, file)| self.follows_gap(file))
     }
 
-    fn continues(&self, file: &WalFile, reached: u64) -> bool {
-        match file.predecessor {
-            Some((before, size)) => self.0.get(&before).and_then(|it| it.whole_size) == Some(size),
-            // Version 0.4.0 describes no predecessors.
-            None => file.first_sequence.is_none_or(|first| first <= reached + 1),
-        }
+    fn follows_gap(&self, file: &WalFile) -> bool {
+        let Some((before, size)) = file.predecessor else { return false };
+        self.0.get(&before).and_then(|it| it.whole_size) != Some(size)
     }
-}
-
-/// Removes the files from this number on, so that the log ends at a gap.
-pub(super) fn remove_from(dir: &Path, first: u64) -> io::Result<()> {
-    for path in list(dir).split_off(&first).values().rev() {
-        fs::remove_file(path)?;
-    }
-    File::open(dir)?.sync_all()
 }

@@ -189,7 +189,7 @@ fn a_corrupt_blob_is_an_error() {
 
 #[test]
 fn only_unfinished_files_are_removed_at_the_start() {
-    // The files of a strict engine have no checksums, like those of version 0.3.0.
+    // The files of a strict engine have no checksums.
     for recovery in [Recovery::PointInTime, Recovery::Strict] {
         let dir = tempfile::tempdir().unwrap();
         let mode = OpenMode::CreateIfMissing;
@@ -215,31 +215,6 @@ fn only_unfinished_files_are_removed_at_the_start() {
             assert_eq!(engine.get(cf, &[key]).unwrap().unwrap(), vec![1; VALUE_BYTES]);
         }
     }
-}
-
-#[test]
-fn gc_ends_after_a_retired_file_with_a_corrupt_footer() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path(), Layout::Kv);
-    put(&engine, Cf::Raw, 0..2, 1);
-    engine.flush().unwrap();
-    // RocksDB checks the footer only when it opens the file.
-    engine.get(Cf::Raw, &[0]).unwrap();
-    let blob = blob_files(dir.path()).remove(0);
-    let mut content = fs::read(&blob).unwrap();
-    *content.last_mut().unwrap() ^= 1;
-    fs::write(&blob, content).unwrap();
-    let retired = dir.path().join("RETIRED");
-    fs::create_dir(&retired).unwrap();
-    fs::write(retired.join(blob.file_name().unwrap()), []).unwrap();
-
-    settle(&engine, DiskSpace::Enough);
-    engine.adjust_blob_gc(DiskSpace::Enough).unwrap();
-    assert_eq!(fs::read_dir(retired).unwrap().count(), 0);
-    drop(engine);
-    let engine = open(dir.path(), Layout::Kv);
-    assert!(!blob.exists());
-    assert_eq!(engine.get(Cf::Raw, &[1]).unwrap().unwrap(), vec![1; VALUE_BYTES]);
 }
 
 #[test]

@@ -1,13 +1,14 @@
-//! A random bit flips in a random file. The scrub must find it, and the purge must change no readable key.
+//! A random bit flips in a random file. The scrub must find it, and the engine must then serve the readable keys.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 
 use proptest::prelude::*;
 use util::Rng;
 
 use crate::{
-    Cf, Config, Damage, Durability, Engine, KeyRange, Layout, OpenMode, Purge, Recovery, Result,
+    Cf, Config, Damage, Durability, Engine, Engines, KeyRange, Layout, OpenMode, Recovery, Result,
     Rocks, WriteBatch,
 };
 
@@ -23,6 +24,14 @@ fn read(engine: &dyn Engine, cf: Cf, range: KeyRange<'_>) -> Result<Rows> {
         cursor.next()?;
     }
     Ok(rows)
+}
+
+/// Creates the engines of a store, and returns its kv engine.
+fn create(home: &Path) -> Rocks {
+    let config = Config::default();
+    drop(Engines::open(home, &config, OpenMode::CreateIfMissing).unwrap());
+    Rocks::open(&home.join("kv"), Layout::Kv, &config, OpenMode::MustExist, Recovery::PointInTime)
+        .unwrap()
 }
 
 /// Writes three overlapping files, the first of them in the last level.
@@ -53,19 +62,18 @@ fn fill(engine: &Rocks, cf: Cf, rng: &mut Rng) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
-    fn purge_keeps_exactly_the_readable_ranges(seed: u64, cf in prop::sample::select(&[Cf::Default, Cf::Write, Cf::Raw][..])) {
+    fn a_damaged_engine_takes_writes_and_never_reads_wrongly(seed: u64, cf in prop::sample::select(&[Cf::Default, Cf::Write, Cf::Raw][..])) {
         let mut rng = Rng::new(seed);
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("kv");
         let config = Config::default();
-        let open = || Rocks::open(&path, Layout::Kv, &config, OpenMode::CreateIfMissing, Recovery::PointInTime).unwrap();
         let damage = Damage::of(&path);
-        let engine = open();
+        let engine = create(home.path());
         fill(&engine, cf, &mut rng);
-        let mut expected = read(&engine, cf, KeyRange::ALL).unwrap();
+        let expected = read(&engine, cf, KeyRange::ALL).unwrap();
         engine.scrub(&mut || true).unwrap();
         prop_assert!(damage.is_empty());
 
@@ -83,24 +91,21 @@ proptest! {
         prop_assert!(damage.entries().iter().eq([file.file_name().unwrap().to_str().unwrap()]));
         drop(engine);
 
-        let purge = Purge::open(&path, &config).unwrap();
-        let boundaries: Vec<_> = (0..=20).map(|number| format!("{number:02}").into_bytes()).collect();
-        let mut live: Vec<_> = boundaries.windows(2).map(|it| KeyRange::new(&it[0], &it[1])).collect();
-        // A cursor looks ahead, so the deletion of one range can make it reach the corrupt block from another.
-        while let Some(index) = live.iter().position(|range| read(purge.engine(), cf, *range).is_err()) {
-            let lost = live.remove(index);
+        let engine = Engines::open(home.path(), &config, OpenMode::MustExist).unwrap().kv;
+        // These files would start a compaction, which would meet the corrupt one.
+        for _ in 0..20 {
             let mut batch = WriteBatch::new();
-            batch.delete_range(cf, lost.start.to_vec(), lost.end.to_vec());
-            purge.engine().write(&batch, Durability::Unsynced).unwrap();
-            expected.retain(|key, _| !key.starts_with(lost.start));
+            batch.delete(cf, "0");
+            batch.delete(cf, "9");
+            engine.write(&batch, Durability::Unsynced).unwrap();
+            engine.flush().unwrap();
         }
-        purge.run(&live).unwrap();
-
-        let engine = open();
-        prop_assert!(read(&engine, cf, KeyRange::ALL).unwrap() == expected);
-        engine.scrub(&mut || true).unwrap();
-        prop_assert!(damage.is_empty());
-        prop_assert!(!file.exists() || file.extension().unwrap() == "blob");
+        for key in (0..2000).step_by(7).map(|number| format!("{number:04}").into_bytes()) {
+            match engine.get(cf, &key) {
+                Ok(found) => prop_assert_eq!(found.as_deref(), expected.get(&key).map(Vec::as_slice)),
+                Err(error) => prop_assert!(error.is_corrupt(), "{error}"),
+            }
+        }
     }
 }
 
@@ -110,13 +115,12 @@ fn an_engine_with_a_missing_file_still_checks_its_wal() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("kv");
         let config = Config::default();
-        let mode = OpenMode::CreateIfMissing;
-        let open = || Rocks::open(&path, Layout::Kv, &config, mode, Recovery::PointInTime);
+        let open = || Engines::open(home.path(), &config, OpenMode::MustExist).map(|it| it.kv);
         let newest = |extension: &str| {
             let files = fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path());
             files.filter(|file| file.extension().is_some_and(|it| it == extension)).max().unwrap()
         };
-        let engine = open().unwrap();
+        let engine = create(home.path());
         fill(&engine, Cf::Write, &mut Rng::new(1));
         // Each record fills a block of the WAL, so that the later ones are readable after a corrupt one.
         for key in ["a", "b", "c"] {
@@ -139,8 +143,8 @@ fn an_engine_with_a_missing_file_still_checks_its_wal() {
             );
         } else {
             let engine = open().unwrap();
-            assert_eq!(read(&engine, Cf::Local, KeyRange::ALL).unwrap().len(), 3);
-            assert!(read(&engine, Cf::Write, KeyRange::ALL).unwrap_err().is_corrupt());
+            assert_eq!(read(&*engine, Cf::Local, KeyRange::ALL).unwrap().len(), 3);
+            assert!(read(&*engine, Cf::Write, KeyRange::ALL).unwrap_err().is_corrupt());
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rocksdb::{DB, Options, WaitForCompactOptions};
+use rocksdb::WaitForCompactOptions;
 use tempfile::TempDir;
 use test_support::files::{self, Harm};
 use util::Rng;
@@ -13,8 +13,7 @@ use util::clock::{Clock as _, SystemClock};
 
 use crate::Durability::{Synced, Unsynced};
 use crate::{
-    Cf, Config, Durability, Engine, Engines, Layout, OpenMode, Recovery, Result, Rocks,
-    Unconfirmed, WriteBatch,
+    Cf, Config, Durability, Engine, Engines, Layout, OpenMode, Recovery, Result, Rocks, WriteBatch,
 };
 
 /// The last thing that an engine does. Each leaves the newest data in another place.
@@ -120,15 +119,6 @@ impl History {
         files::copy(&self.path("live"), &self.path(name));
     }
 
-    /// Makes a damaged copy that has the MANIFEST of another copy, and no note about it, as after version 0.4.0.
-    fn copy_unproved(&self, source: &str) {
-        self.copy_to("damaged");
-        let damaged = self.path("damaged");
-        let manifest = &files::list(&damaged)["MANIFEST-*"][0];
-        fs::copy(self.path(source).join(manifest), damaged.join(manifest)).unwrap();
-        fs::remove_file(damaged.join("SYNCED-MANIFEST")).unwrap();
-    }
-
     /// Opens the damaged copy, and returns whether it serves all values.
     fn check(&self, case: &str) -> bool {
         let before = data_files(&self.path("damaged"));
@@ -175,7 +165,6 @@ fn run_matrix(layout: Layout, recovery: Recovery, before: &[Step], endings: &[St
             let damaged = history.path("damaged");
             files::copy(&image, &damaged);
             assert!(history.check("no damage"), "{ending:?}: an intact engine serves");
-            assert!(!Unconfirmed::of(&damaged).is_set());
             for (kind, mut files) in files::list(&image) {
                 // The WAL files have different roles, but one file of each other kind stands for the rest.
                 if kind != "*.log" {
@@ -217,153 +206,71 @@ fn no_damage_to_a_standalone_engine_hides_a_synced_write() {
 }
 
 /// The system writes files back in any order, so a power cut may keep the newer WAL file and lose the end of the older.
+/// After a flush or a restart, that end is all of the older file.
 #[test]
 fn unsynced_writes_are_lost_only_from_the_end() {
-    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
-    history.run(Step::Write);
-    history.copy_to("damaged");
-    let synced = history.expected.clone();
-    history.put(Cf::Default, Unsynced);
-    history.compact(Cf::Default.name());
-    let later = history.put(Cf::Local, Unsynced);
-    let newer = files::list(&history.path("live")).remove("*.log").unwrap().pop().unwrap();
-    fs::copy(history.path("live").join(&newer), history.path("damaged").join(&newer)).unwrap();
+    for last_synced in [Step::Write, Step::Flush, Step::FlushLocks, Step::Ingest, Step::Restart] {
+        let mut history = History::new(Layout::Kv, Recovery::PointInTime);
+        history.run(Step::Write);
+        history.run(last_synced);
+        history.copy_to("damaged");
+        let synced = history.expected.clone();
+        history.put(Cf::Default, Unsynced);
+        history.compact(Cf::Default.name());
+        let later = history.put(Cf::Local, Unsynced);
+        let newer = files::list(&history.path("live")).remove("*.log").unwrap().pop().unwrap();
+        fs::copy(history.path("live").join(&newer), history.path("damaged").join(&newer)).unwrap();
 
-    history.expected = synced;
-    assert!(history.check("a power cut"), "the engine recovers by itself");
-    assert_eq!(history.open("damaged").unwrap().get(Cf::Local, &later).unwrap(), None);
-}
-
-#[test]
-fn the_kv_engine_opens_with_the_options_of_the_previous_version() {
-    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
-    for step in [Step::Write, Step::FlushLocks, Step::Write] {
-        history.run(step);
+        history.expected = synced;
+        assert!(history.check("a power cut"), "{last_synced:?}: the engine recovers by itself");
+        assert_eq!(history.open("damaged").unwrap().get(Cf::Local, &later).unwrap(), None);
     }
-    history.copy_to("damaged");
-    let path = history.path("damaged");
-    assert!(files::list(&path)["*.log"].len() > 1);
-    let names = Cf::ALL.map(Cf::name);
-    drop(DB::open_cf_for_read_only(&Options::default(), &path, names, false).unwrap());
-    drop(DB::open_cf(&Options::default(), &path, names).unwrap());
-    assert!(history.check("an upgrade after a downgrade"));
-    assert!(history.check("one more start"));
-    assert!(Unconfirmed::of(&path).is_set());
 }
 
 #[test]
-fn a_missing_beginning_is_noticed_in_the_files_of_the_previous_version() {
-    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
-    history.run(Step::Write);
-    history.engine = None;
-    let [live, older, damaged] = ["live", "older", "damaged"].map(|name| history.path(name));
-    let db = DB::open_cf(&Options::default(), &live, Cf::ALL.map(Cf::name)).unwrap();
-    files::copy(&live, &older);
-    // The first flush makes a WAL file obsolete, and the second one does not.
-    for written in [&[Cf::Default][..], &[Cf::Default, Cf::Local]] {
-        for cf in written {
-            db.put_cf(db.cf_handle(cf.name()).unwrap(), "key", "value").unwrap();
+fn an_interrupted_start_is_no_damage() {
+    for recovery in [Recovery::PointInTime, Recovery::Strict] {
+        let mut history = History::new(Layout::Kv, recovery);
+        for step in [Step::Write, Step::FlushLocks, Step::Ingest, Step::Write] {
+            history.run(step);
         }
-        db.flush().unwrap();
-    }
-    db.put("last", "value").unwrap();
-    drop(db);
-
-    files::copy(&live, &damaged);
-    assert!(history.check("no damage"));
-    for (kind, harm) in [("*.log", Harm::Deleted), ("MANIFEST-*", Harm::Outdated)] {
-        files::copy(&live, &damaged);
-        let file = &files::list(&damaged)[kind][0];
-        assert!(harm.apply(&damaged.join(file), &older.join(file), &mut Rng::new(1)));
-        assert!(!history.check(kind), "{harm:?} {kind}");
-    }
-}
-
-#[test]
-fn a_gap_in_the_wal_of_the_previous_version_is_told_from_ingestions() {
-    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
-    history.engine = None;
-    let [live, sst, damaged] = ["live", "sst", "damaged"].map(|name| history.path(name));
-    let options = Options::default();
-    let db = DB::open_cf(&options, &live, Cf::ALL.map(Cf::name)).unwrap();
-    let mut writer = rocksdb::SstFileWriter::create(&options);
-    writer.open(&sst).unwrap();
-    writer.put("key", "ingested").unwrap();
-    writer.finish().unwrap();
-    for ingestions in [2, 1, 0] {
-        let mut batch = rocksdb::WriteBatch::default();
-        batch.put_cf(db.cf_handle(Cf::Local.name()).unwrap(), "key", "value");
-        batch.put("key", "value");
-        db.write(batch).unwrap();
-        (0..ingestions).for_each(|_| db.ingest_external_file(vec![&sst]).unwrap());
-    }
-    // RocksDB has synced the closed files for its flushes, although the synced position does not say so.
-    let synced = 1_u64.to_le_bytes();
-    drop(db);
-    fs::write(live.join("SYNCED"), [&synced[..], &crc32fast::hash(&synced).to_le_bytes()].concat())
-        .unwrap();
-
-    files::copy(&live, &damaged);
-    assert!(history.check("no damage"));
-    let logs = &files::list(&live)["*.log"];
-    assert_eq!(logs.len(), 3);
-    for log in &logs[..2] {
-        files::copy(&live, &damaged);
-        fs::write(damaged.join(log), "").unwrap();
-        assert!(!history.check("an emptied file"), "{log:?}");
-    }
-}
-
-#[test]
-fn a_power_cut_under_the_previous_version_loses_only_the_end_of_the_wal() {
-    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
-    history.run(Step::Write);
-    history.engine = None;
-    let [live, damaged] = ["live", "damaged"].map(|name| history.path(name));
-    let db = DB::open_cf(&Options::default(), &live, Cf::ALL.map(Cf::name)).unwrap();
-    db.put("before", "value").unwrap();
-    files::copy(&live, &damaged);
-    db.put("lost", "value").unwrap();
-    db.flush().unwrap();
-    db.put("after", "value").unwrap();
-    let newer = files::list(&live).remove("*.log").unwrap().pop().unwrap();
-    fs::copy(live.join(&newer), damaged.join(&newer)).unwrap();
-
-    assert!(history.check("a power cut"), "the engine recovers by itself");
-    let engine = history.open("damaged").unwrap();
-    let exists = |key: &str| engine.get(Cf::Default, key.as_bytes()).unwrap().is_some();
-    assert_eq!(["before", "lost", "after"].map(exists), [true, false, false]);
-}
-
-#[test]
-fn an_ingestion_that_an_unproved_manifest_has_lost_is_noticed() {
-    let mut history = History::new(Layout::Kv, Recovery::PointInTime);
-    history.run(Step::Write);
-    history.run(Step::Flush);
-    history.copy_to("older");
-    history.run(Step::Ingest);
-    let damaged = history.path("damaged");
-    for (source, is_noticed) in [("live", false), ("older", true)] {
-        history.copy_unproved(source);
-        for _start in 0..2 {
-            drop(history.open("damaged").unwrap());
-            assert_eq!(Unconfirmed::of(&damaged).has_unknown_tables(), is_noticed);
+        history.copy_to("damaged");
+        let damaged = history.path("damaged");
+        let note = fs::read(damaged.join("SYNCED-MANIFEST")).unwrap();
+        for _ in 0..3 {
+            // RocksDB has begun a new MANIFEST, but the note is the old one, and an interrupted flush has left a file.
+            fs::write(damaged.join("SYNCED-MANIFEST"), &note).unwrap();
+            fs::write(damaged.join("000900.sst"), "unfinished").unwrap();
+            assert!(history.check("an interrupted start"));
         }
     }
 }
 
 #[test]
-fn a_gap_between_recycled_files_is_noticed_without_a_proof() {
-    use Step::{Flush, FlushLocks, Write};
-    let mut history = History::new(Layout::Kv, Recovery::Strict);
-    history.run(Write);
-    history.copy_to("older");
-    for step in [FlushLocks, Write, Flush, Write] {
-        history.run(step);
-    }
-    for (source, serves) in [("live", true), ("older", false)] {
-        history.copy_unproved(source);
-        assert_eq!(history.check(source), serves);
+fn unfinished_work_of_the_last_release_is_rejected_and_left_untouched() {
+    let content = |home: &Path| -> BTreeMap<_, _> {
+        files::files_below(home).into_iter().map(|it| (it.clone(), fs::read(it).unwrap())).collect()
+    };
+    for name in
+        ["SYNCED-MANIFEST", "UNCONFIRMED", "DAMAGED/started", "DAMAGED/readable", "RETIRED/7.blob"]
+    {
+        let home = TempDir::new().unwrap();
+        let open = || Engines::open(home.path(), &Config::default(), OpenMode::CreateIfMissing);
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Default, "key", "value");
+        open().unwrap().kv.write(&batch, Synced).unwrap();
+        let file = home.path().join("kv").join(name);
+        if file.exists() {
+            fs::remove_file(file).unwrap();
+        } else {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+        }
+
+        let before = content(home.path());
+        let error = open().err().unwrap();
+        assert!(!error.is_corrupt() && error.to_string().contains("run 0.5.0"), "{name}: {error}");
+        assert!(content(home.path()) == before, "{name}");
     }
 }
 

@@ -87,7 +87,7 @@ fn a_directory_that_cannot_be_used_is_rejected_with_advice() {
         (dir("empty"), OpenMode::MustExist, "holds no engine"),
         (dir("raft"), OpenMode::CreateIfMissing, "it holds the raft engine"),
         (dir("nameless"), OpenMode::CreateIfMissing, "belongs to another application"),
-        (dir("unnumbered"), OpenMode::CreateIfMissing, "to 0.4.0 first"),
+        (dir("unnumbered"), OpenMode::CreateIfMissing, "one release at a time"),
         (dir("old"), OpenMode::MustExist, "its data has the old format 2"),
         (dir("new"), OpenMode::CreateIfMissing, "newer format 99"),
     ];

@@ -1,34 +1,37 @@
-//! Repairs a store whose kv engine has corrupt files. `docs/operate/corruption.md` explains the design.
+//! The one answer to damage: the store leaves the cluster, and joins it again without data.
+//! `docs/operate/corruption.md` explains what an administrator sees.
 //!
-//! [`phase`] has the state machine. [`healer`] does the work of its phases while the store serves, and [`startup`] before.
+//! ```text
+//!              finds damage              its regions are verified             verified again, and forgotten
+//!   healthy ═════════════════► damaged ═══════════════════════════► leaving ────────────────────────────────► empty
+//!                                 ▲                                  │   ▲
+//!                                 └────── a region needs its vote ───┘   └── an engine does not open
+//! ```
+//!
+//! A double line is a restart. The first one clears the error after which RocksDB rejects all writes, and turns off the
+//! compactions that would meet the corrupt file. The second one stops the peers.
+//!
+//! [`serving`] does the work of the first two states, in which the store votes and replicates. [`startup`] does the rest.
 
-mod confirm;
-mod healer;
-mod phase;
-mod purge_order;
-mod snapshot_check;
+mod serving;
 mod startup;
 mod verify;
 
-use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::fs::{DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::sync::{Arc, OnceLock};
 
 use engine::{Damage, Layout};
 use parking_lot::Mutex;
-use proto::StoreId;
 use proto::tinykvext::{ProblemKind, ServerProblem};
-use server_common::{About, problem};
+use server_common::problem;
 use slog::{Logger, warn};
 
-pub(crate) use self::confirm::Confirmation;
-pub(crate) use self::healer::Healer;
-use self::phase::{Event, Phase};
-pub(crate) use self::snapshot_check::SnapshotCheck;
-pub(crate) use self::startup::prepare;
-pub(crate) use self::verify::Scrubber;
+pub(crate) use self::serving::{Inspector, Scrubber};
+pub(crate) use self::startup::Startup;
+use self::verify::Blocked;
 use crate::config::Config;
 use crate::error::NodeError;
 
@@ -36,162 +39,95 @@ use crate::error::NodeError;
 pub(crate) const PROBLEMS: [ProblemKind; 2] =
     [ProblemKind::ReplicasDamaged, ProblemKind::RepairBlocked];
 
-fn kv_path(config: &Config) -> PathBuf {
-    config.path.join(Layout::Kv.name())
-}
+/// With this flag of the kv engine's [`Damage`], the next start tries to leave before it runs any peer.
+const LEAVING: &str = "leaving";
 
-/// Why a step of a repair has to wait.
-#[derive(Debug, thiserror::Error)]
-enum Blocked {
-    #[error("no majority of region {0} has verified its data")]
-    Unverified(u64),
-    #[error("the replicas of region {0} differ, and this store may have the last good one")]
-    Differing(u64),
-    #[error(
-        "region {0} has no other replica, and the MANIFEST lacked the files kv/*.unknown; that is normal if the store \
-         was killed or lost power, and you can then delete kv/UNCONFIRMED; otherwise restore a backup"
-    )]
-    OnlyReplica(u64),
-    #[error("region {0} is changing")]
-    Changing(u64),
-    #[error("store {0} is down")]
-    StoreDown(StoreId),
-    #[error("the scheduler does not know all regions")]
-    UnknownRegions,
-    #[error(transparent)]
-    Request(#[from] tinykv_client::Error),
-}
-
-/// The state of the repair.
+/// The damage of a store.
 pub(crate) struct Repair {
-    store: PathBuf,
-    phase: Mutex<Phase>,
-    /// Why the work of the phase has to wait.
+    kv: Damage,
+    raft: Damage,
+    /// The damage with which the peers have started. It is never set on a standalone node.
+    at_start: OnceLock<BTreeSet<String>>,
+    /// Why the replacement has to wait.
     blocked: Mutex<Option<String>>,
 }
 
 impl Repair {
-    pub(crate) fn load(config: &Config) -> Arc<Self> {
-        let phase = Mutex::new(Phase::load(&config.path));
-        Arc::new(Repair { store: config.path.clone(), phase, blocked: Mutex::default() })
+    pub(crate) fn new(config: &Config) -> Arc<Self> {
+        let damage = |layout: Layout| Damage::of(&config.path.join(layout.name()));
+        Arc::new(Repair {
+            kv: damage(Layout::Kv),
+            raft: damage(Layout::Raft),
+            at_start: OnceLock::new(),
+            blocked: Mutex::default(),
+        })
     }
 
-    fn phase(&self) -> Phase {
-        *self.phase.lock()
+    /// Reads what the engines have recorded.
+    fn damage(&self) -> BTreeSet<String> {
+        let in_kv = self.kv.entries().into_iter().map(|name| format!("kv/{name}"));
+        let in_raft = self.raft.entries().into_iter().map(|name| format!("raft/{name}"));
+        in_kv.chain(in_raft).collect()
     }
 
-    fn advance(&self, event: Event) -> std::io::Result<()> {
-        let next = self.phase().next(event);
-        next.save(&self.store)?;
-        *self.phase.lock() = next;
-        self.unblock();
-        Ok(())
+    /// Returns whether the store is leaving, or runs with damage that was known at its start.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.at_start.get().is_none_or(|damage| !damage.is_empty())
     }
 
     /// Returns `None` if the store is not damaged.
     pub(crate) fn problem(&self) -> Option<ServerProblem> {
-        if let Some(reason) = &*self.blocked.lock() {
-            let text = format!("cannot repair its corrupt files: {reason}");
-            return Some(problem(ProblemKind::RepairBlocked, text));
-        }
-        let text = match self.phase() {
-            Phase::Healthy => return None,
-            Phase::Leaving | Phase::Forgotten => "cannot use its own records, and replaces itself",
-            Phase::Damaged
-            | Phase::Removing
-            | Phase::Readable
-            | Phase::Purging
-            | Phase::Postponed => "has corrupt files, and is repairing itself",
-        };
-        Some(problem(ProblemKind::ReplicasDamaged, text))
+        self.is_damaged().then(|| match &*self.blocked.lock() {
+            Some(reason) => {
+                let text = format!("has corrupt files, and cannot replace itself: {reason}");
+                problem(ProblemKind::RepairBlocked, text)
+            }
+            None => problem(ProblemKind::ReplicasDamaged, "has corrupt files, and replaces itself"),
+        })
     }
 
-    fn block(&self, reason: &dyn std::fmt::Display, log: &Logger) {
-        warn!(log, "the repair has to wait"; "reason" => %reason);
-        *self.blocked.lock() = Some(reason.to_string());
+    fn block(&self, reason: &Blocked, log: &Logger) {
+        let reason = reason.to_string();
+        if self.blocked.lock().replace(reason.clone()).as_ref() != Some(&reason) {
+            warn!(log, "the repair has to wait; see docs/operate/corruption.md"; "reason" => reason);
+        }
     }
 
     fn unblock(&self) {
         *self.blocked.lock() = None;
     }
+
+    /// Returns whether the store has found damage, or has decided to leave, since its peers have started.
+    pub(crate) fn has_advanced(&self) -> bool {
+        self.at_start.get().is_some_and(|damage| *damage != self.damage())
+    }
+
+    /// Returns whether a store that has failed starts again by itself, because the repair has a next step.
+    pub(crate) fn prepare_restart(&self, error: &NodeError) -> io::Result<bool> {
+        if self.has_advanced() {
+            return Ok(true);
+        }
+        // Known corruption has stopped the store again, so it cannot run until its regions are verified.
+        let was_damaged = self.at_start.get().is_some_and(|damage| !damage.is_empty());
+        let cannot_run = was_damaged && error.to_string().contains(engine::CORRUPT);
+        if cannot_run {
+            self.kv.set_flag(LEAVING)?;
+        }
+        Ok(cannot_run)
+    }
 }
 
-/// Records a corrupt SST or blob file that keeps the kv engine from opening.
-pub(crate) fn note_open_error(config: &Config, error: &engine::Error) {
-    if let engine::Error::Corrupt { path, .. } = error
-        && Damage::is_data_file(path)
-        && path.parent().is_some_and(|directory| directory.ends_with(Layout::Kv.name()))
-    {
-        Damage::of(&kv_path(config)).add(path);
-    }
-}
-
-/// Decides whether a store that has failed starts again by itself. It does if the repair has a next step, which is
-/// when the damage has changed since the start.
-pub(crate) struct Restart {
-    damage: Damage,
-    /// The damage of the raft engine, which has no repair.
-    log_damage: Damage,
-    /// `None` for a standalone node, and before the engines are opened.
-    at_start: OnceCell<BTreeSet<String>>,
-    arguments: RefCell<Vec<String>>,
-}
-
-impl Restart {
-    pub(crate) fn new(config: &Config) -> Self {
-        Restart {
-            damage: Damage::of(&kv_path(config)),
-            log_damage: Damage::of(&config.path.join(Layout::Raft.name())),
-            at_start: OnceCell::new(),
-            arguments: RefCell::default(),
+/// Keeps a second process out of the data directory until the file is closed. RocksDB's own locks come too late for that:
+/// to a second process, the changing files of a running store look corrupt.
+pub(crate) fn lock_directory(config: &Config) -> Result<Option<File>, NodeError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.path);
+    // The engines explain what is wrong with the path.
+    let Ok(directory) = created.and_then(|()| File::open(&config.path)) else { return Ok(None) };
+    match directory.try_lock() {
+        Err(TryLockError::WouldBlock) => {
+            Err(engine::Error::Locked { path: config.path.clone() }.into())
         }
-    }
-
-    /// Makes the next process listen on the ports that the system has chosen for this one.
-    pub(crate) fn keep_ports(
-        &self,
-        config: &Config,
-        addr: SocketAddr,
-        status_addr: Option<SocketAddr>,
-    ) {
-        for (name, configured, bound) in
-            [("addr", &config.addr, Some(addr)), ("status-addr", &config.status_addr, status_addr)]
-        {
-            let chosen = bound.filter(|_| configured.ends_with(":0"));
-            self.arguments.borrow_mut().extend(chosen.map(|bound| format!("--set={name}={bound}")));
-        }
-    }
-
-    pub(crate) fn note_start(&self) {
-        self.at_start.get_or_init(|| self.damage.entries());
-    }
-
-    pub(crate) fn is_due(&self) -> bool {
-        self.at_start.get().is_some_and(|entries| *entries != self.damage.entries())
-    }
-
-    /// Requests the restart, or returns the error with which the process exits.
-    pub(crate) fn after(
-        self,
-        error: NodeError,
-        about: &About,
-        log: &Logger,
-    ) -> Result<(), NodeError> {
-        if self.is_due() {
-            warn!(log, "restarting for the repair"; "reason" => %error);
-            about.restart.get_or_init(|| self.arguments.into_inner());
-            return Ok(());
-        }
-        Err(error)
-    }
-
-    /// Adds how to replace the store to an error that corruption has caused.
-    pub(crate) fn with_advice(&self, error: NodeError) -> NodeError {
-        let is_corrupt = matches!(&error, NodeError::Engine(error) if error.is_corrupt())
-            || matches!(error, NodeError::Regions(raftstore::Error::Corrupt { .. }));
-        if is_corrupt || !self.log_damage.is_empty() {
-            return NodeError::Unrepairable(error.to_string());
-        }
-        error
+        // Some network file systems cannot lock a directory.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(Some(directory)),
     }
 }

@@ -1,100 +1,218 @@
-//! The part of a repair that runs before the peers start: the purge, or else the replacement of the whole store.
+//! The part of a repair that runs before the peers start: the store leaves the cluster, and deletes its data.
+//!
+//! The process may be killed between any two of these steps:
+//!
+//! | after this step | the next start |
+//! |---|---|
+//! | The regions are verified, and the flag `verified` is set. | finds that the store is still a member, and verifies again |
+//! | The scheduler forgets the store. | finds a tombstone, and knows from the flag that it may go on |
+//! | The file `forgotten` is created, and then the data is deleted. | deletes the rest, without opening an engine |
+//! | The file `forgotten` is deleted. | is that of a new store |
 
 use std::fs::{self, File};
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
-use engine::{Cf, Damage, Engine, KeyRange, Layout, OpenMode, Purge, Recovery, Rocks};
+use engine::{Cf, Damage, Engine, Engines, KeyRange, Layout, OpenMode, Recovery, Rocks};
 use proto::StoreId;
 use proto::metapb::{Store, StoreEpoch, StoreState};
+use proto::raft_serverpb::StoreIdent;
 use proto::tinykvext::StoreChange;
 use raftstore::state;
 use slog::{Logger, info, warn};
 use tokio::time::sleep;
-use util::shutdown::Stopping;
+use util::clock::{Clock as _, SystemClock};
 
-use super::phase::{Event, FORGOTTEN, Phase};
-use super::verify::Verifier;
-use super::{Blocked, kv_path};
+use super::verify::{Blocked, RETRY_PAUSE, Verifier};
+use super::{LEAVING, Repair};
+use crate::cluster::ClusterClient;
 use crate::config::Config;
 use crate::error::NodeError;
-use crate::scheduler_adapter::SchedulerAdapter;
 
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// A flag of the kv engine's [`Damage`]. Without it, a tombstone is the work of an administrator, and the data stays.
+const VERIFIED: &str = "verified";
 
-/// Does the step of a repair that is due.
-pub(crate) fn prepare(
-    config: &Config,
-    scheduler: &SchedulerAdapter,
-    stopping: &Stopping,
-    log: &Logger,
-) -> Result<(), NodeError> {
-    if scheduler.repair.phase() != Phase::Forgotten {
-        purge_or_leave(config, scheduler, stopping, log)?;
-    }
-    if scheduler.repair.phase() == Phase::Forgotten {
-        delete_data(config)?;
-        scheduler.repair.advance(Event::Done)?;
-        info!(log, "the repair is complete; the store joins under a new id");
-    }
-    Ok(())
+/// A file in the directory of the store.
+const FORGOTTEN: &str = "forgotten";
+
+/// How long the scheduler may decline to forget a store that is down. It waits for a heartbeat of each region.
+const FORGET_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Opens the engines of a store.
+pub(crate) struct Startup<'a> {
+    pub(crate) config: &'a Config,
+    /// The address under which the store registers.
+    pub(crate) address: &'a str,
+    pub(crate) client: &'a ClusterClient,
+    pub(crate) repair: &'a Repair,
+    pub(crate) log: &'a Logger,
 }
 
-/// Opens the damaged engine, and does the work of the phase to which that leads.
-fn purge_or_leave(
-    config: &Config,
-    scheduler: &SchedulerAdapter,
-    stopping: &Stopping,
-    log: &Logger,
-) -> Result<(), NodeError> {
-    let repair = &scheduler.repair;
-    // Its lock keeps a second process away from the repair.
-    let raft_path = config.path.join(Layout::Raft.name());
-    let raft = Rocks::open(
-        &raft_path,
-        Layout::Raft,
-        &config.engine,
-        OpenMode::MustExist,
-        Recovery::Strict,
-    )?;
-    let opened = Purge::open(&kv_path(config), &config.engine)
-        .and_then(|purge| read_local(purge.engine()).map(|()| purge));
-    let has_failed_write = Damage::of(&kv_path(config)).take_failed_write();
-    match opened {
-        Ok(_) => repair.advance(Event::Opened { has_failed_write })?,
-        Err(ref error) if error.is_corrupt() => repair.advance(Event::Failed)?,
-        Err(error) => return Err(error.into()),
-    }
-    let reason = match opened {
-        Ok(purge) if repair.phase() == Phase::Purging => {
-            let purged = run_purge(purge, scheduler, log);
-            repair.advance(if purged.is_ok() { Event::Done } else { Event::Failed })?;
-            if let Err(error) = purged {
-                repair.block(&error, log);
+/// Why a store tries to leave before it runs its peers.
+pub(crate) enum Departure {
+    /// The last process has asked for it. The store can run if the cluster needs it after all.
+    Requested,
+    /// An engine is too corrupt to be used.
+    Forced(engine::Error),
+}
+
+/// What a damaged directory still tells about its store.
+enum Identity {
+    /// The raft engine has the epoch, which also shows whether the directory is an outdated copy.
+    Epoch(StoreEpoch),
+    /// The kv engine has the ids.
+    Ids(StoreIdent),
+    Unknown,
+}
+
+impl Startup<'_> {
+    /// Returns the engines, unless the store has to [`leave`](Self::leave) first.
+    pub(crate) fn open(&self) -> Result<Result<Engines, Departure>, NodeError> {
+        if self.config.path.join(FORGOTTEN).exists() {
+            delete_data(self.config)?;
+            info!(self.log, "the repair is complete; the store joins under a new id");
+        }
+        let damage = self.repair.damage();
+        match self.open_engines() {
+            Ok(_) if self.repair.kv.has_flag(LEAVING) => Ok(Err(Departure::Requested)),
+            Ok(engines) => {
+                self.repair.at_start.get_or_init(|| damage);
+                Ok(Ok(engines))
             }
-            return Ok(());
+            // An engine can do without a file that is known to be corrupt.
+            Err(_) if self.repair.damage() != damage => self.open(),
+            Err(error) if error.is_corrupt() => Ok(Err(Departure::Forced(error))),
+            Err(error) => Err(error.into()),
         }
-        Ok(_) if repair.phase() == Phase::Leaving => "its writes fail".to_owned(),
-        Err(error) => error.to_string(),
-        Ok(_) => return Ok(()),
-    };
-    warn!(log, "the store cannot run, and replaces itself once the others have verified its regions"; "reason" => &reason);
-    let epoch = state::store_epoch(&raft)?;
-    let leave = async {
+    }
+
+    fn open_engines(&self) -> engine::Result<Engines> {
+        let opened =
+            Engines::open(&self.config.path, &self.config.engine, OpenMode::CreateIfMissing);
+        if let Err(engine::Error::Corrupt { path, .. }) = &opened
+            && Damage::is_data_file(path)
+            && path.parent().is_some_and(|directory| directory.ends_with(Layout::Kv.name()))
+        {
+            self.repair.kv.add(path);
+        }
+        let engines = opened?;
+        if !self.repair.kv.is_empty() {
+            read_local(&*engines.kv)?;
+        }
+        Ok(engines)
+    }
+
+    /// Returns when the scheduler has forgotten the store, or when the store should run with its damage.
+    pub(crate) async fn leave(&self, departure: Departure) -> Result<(), NodeError> {
+        let reason = match &departure {
+            Departure::Requested => format!("corrupt files were found: {:?}", self.repair.damage()),
+            Departure::Forced(error) => error.to_string(),
+        };
+        warn!(self.log, "the store replaces itself once the others have verified its regions"; "reason" => &reason);
+        let can_run = matches!(departure, Departure::Requested);
+        let identity = self.identity()?;
+        let mut is_blocked = false;
+        loop {
+            // This also shows what has become of the last request to forget the store.
+            let own = self.find_record(&identity).await;
+            if own.as_ref().is_some_and(|own| own.state() == StoreState::Tombstone) {
+                if !self.repair.kv.has_flag(VERIFIED) {
+                    return Err(NodeError::Removed);
+                }
+                File::create(self.config.path.join(FORGOTTEN))?;
+                return Ok(());
+            }
+            self.repair.kv.clear_flag(VERIFIED)?;
+            // At another address, this may be a broken copy of a store that is intact.
+            let own = own.filter(|own| own.address == self.address);
+            if can_run && (is_blocked || own.is_none()) {
+                return Ok(self.repair.kv.clear_flag(LEAVING)?);
+            }
+            let Some(own) = own else { return Err(NodeError::Unrepairable(reason)) };
+            if let Err(reason) = Box::pin(self.verify_and_forget(own.store_id())).await {
+                self.repair.block(&reason, self.log);
+                is_blocked = true;
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    fn identity(&self) -> Result<Identity, NodeError> {
+        let open = |layout: Layout, recovery| {
+            let path = self.config.path.join(layout.name());
+            match Rocks::open(&path, layout, &self.config.engine, OpenMode::MustExist, recovery) {
+                Err(error) if error.is_corrupt() => Ok(None),
+                opened => opened.map(Some),
+            }
+        };
+        if let Some(raft) = open(Layout::Raft, Recovery::Strict)?
+            && let Ok(epoch) = state::store_epoch(&raft)
+        {
+            return Ok(Identity::Epoch(epoch));
+        }
+        if let Some(kv) = open(Layout::Kv, Recovery::PointInTime)?
+            && let Ok(Some(ident)) = state::store_ident(&kv)
+        {
+            return Ok(Identity::Ids(ident));
+        }
+        Ok(Identity::Unknown)
+    }
+
+    /// Returns the scheduler's record of this store. Like any start, this waits until a scheduler responds.
+    async fn find_record(&self, identity: &Identity) -> Option<Store> {
+        let scheduler = &self.client.scheduler;
+        let is_own = |store: &Store| match identity {
+            Identity::Epoch(epoch) => {
+                // An epoch is a timestamp, and so unique. That of a new directory is 1.
+                let recorded = store.epoch.unwrap_or_default().current;
+                recorded > 1 && [epoch.previous, epoch.current].contains(&recorded)
+            }
+            Identity::Ids(ids) => {
+                ids.cluster_id == scheduler.cluster_id() && ids.store_id == store.id
+            }
+            Identity::Unknown => false,
+        };
+        loop {
+            match scheduler.stores(true).await {
+                Ok(stores) => return stores.into_iter().find(is_own),
+                Err(error) => self.repair.block(&error.into(), self.log),
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// An earlier process may have verified the regions, but that may have been long ago, and with the vote of this store.
+    async fn verify_and_forget(&self, own: StoreId) -> Result<(), Blocked> {
+        let verifier = Verifier::new(self.client, own, self.log).await?;
+        self.repair.unblock();
+        let steps = async {
+            verifier.verify().await?;
+            self.repair.kv.set_flag(VERIFIED)?;
+            self.forget(own).await
+        };
         tokio::select! {
-            is_forgotten = leave(scheduler, epoch, log) => Some(is_forgotten),
-            () = stopping.asked() => None,
+            result = steps => result,
+            reason = verifier.needed() => Err(reason),
         }
-    };
-    match scheduler.run_until_closed(leave).flatten() {
-        None => Ok(()),
-        Some(false) => Err(NodeError::Unrepairable(reason)),
-        Some(true) => Ok(repair.advance(Event::Done)?),
+    }
+
+    async fn forget(&self, own: StoreId) -> Result<(), Blocked> {
+        let scheduler = &self.client.scheduler;
+        info!(self.log, "waiting until the scheduler has seen all regions work without this store");
+        while scheduler.store_status(own).await?.is_some_and(|status| status.silent_seconds == 0) {
+            sleep(RETRY_PAUSE).await;
+        }
+        let deadline = SystemClock.now() + FORGET_TIMEOUT;
+        loop {
+            match scheduler.change_store(own, StoreChange::Forget).await {
+                Err(_) if SystemClock.now() < deadline => sleep(RETRY_PAUSE).await,
+                result => return Ok(result?),
+            }
+        }
     }
 }
 
-/// Reads the store's own records, which no other store has.
+/// Reads the store's own records, without which no peer can start.
 fn read_local(kv: &dyn Engine) -> engine::Result<()> {
     let snapshot = kv.snapshot()?;
     let mut cursor = snapshot.cursor(Cf::Local, KeyRange::ALL)?;
@@ -103,84 +221,6 @@ fn read_local(kv: &dyn Engine) -> engine::Result<()> {
         is_valid = cursor.next()?;
     }
     Ok(())
-}
-
-fn run_purge(
-    purge: Purge<'_>,
-    scheduler: &SchedulerAdapter,
-    log: &Logger,
-) -> Result<(), NodeError> {
-    let bytes = purge.bytes()?;
-    if scheduler.disk.space().is_some_and(|(_, free)| free < 2 * bytes) {
-        return Err(io::Error::other(format!(
-            "the repair needs {} MiB of free space",
-            (2 * bytes) >> 20
-        ))
-        .into());
-    }
-    info!(log, "removing the corrupt files"; "rewritten_mib" => bytes >> 20);
-    let regions = state::live_regions(purge.engine())?;
-    let live: Vec<_> = regions.iter().map(|it| KeyRange::new(&it.start_key, &it.end_key)).collect();
-    purge.run(&live)?;
-    info!(log, "the repair is complete");
-    Ok(())
-}
-
-/// Makes the scheduler forget this store. Returns `false` if the directory is not that of one of its stores.
-async fn leave(scheduler: &SchedulerAdapter, epoch: StoreEpoch, log: &Logger) -> bool {
-    // The id is in the kv engine, but an epoch is a timestamp, and so unique. That of a new directory is 1.
-    let is_own = |store: &Store| {
-        let recorded = store.epoch.unwrap_or_default().current;
-        store.state() != StoreState::Tombstone
-            && recorded > 1
-            && [epoch.previous, epoch.current].contains(&recorded)
-    };
-    let mut own = None;
-    loop {
-        let attempt = async {
-            if own.is_none() {
-                own = scheduler.client.stores(false).await?.into_iter().find(is_own);
-            }
-            let Some(store) = &own else { return Ok(false) };
-            forget(scheduler, store.store_id()).await.map(|()| true)
-        };
-        match attempt.await {
-            Ok(is_forgotten) => return is_forgotten,
-            Err(reason) => {
-                let reason = format!("it cannot use its own records, and {reason}");
-                scheduler.repair.block(&reason, log);
-            }
-        }
-        sleep(RETRY_PAUSE).await;
-    }
-}
-
-async fn forget(scheduler: &SchedulerAdapter, own: StoreId) -> Result<(), Blocked> {
-    // The scheduler forgets only a store that is down.
-    while scheduler.client.store_status(own).await?.is_some_and(|status| status.silent_seconds == 0)
-    {
-        sleep(RETRY_PAUSE).await;
-    }
-    let mut verifier = Verifier::new(scheduler.new_admin(), own);
-    let mut start = Bytes::new();
-    loop {
-        let region = scheduler.client.region(&start).await?.ok_or(Blocked::UnknownRegions)?.region;
-        if region.peer_on_store(own).is_some() {
-            match verifier.verify(&region).await {
-                // In a busy cluster some region always changes, so the pass must not begin again.
-                Err(Blocked::Changing(_)) => {
-                    sleep(RETRY_PAUSE / 10).await;
-                    verifier.admin = scheduler.new_admin();
-                    continue;
-                }
-                result => result?,
-            }
-        }
-        if region.end_key.is_empty() {
-            return Ok(scheduler.client.change_store(own, StoreChange::Forget).await?);
-        }
-        start = region.end_key;
-    }
 }
 
 /// Empties the directories of the engines and the snapshots, which may be mount points.

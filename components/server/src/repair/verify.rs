@@ -1,156 +1,221 @@
-//! Proves that other stores have the data of a region, before a damaged store deletes its own.
+//! Proves that other stores have all data of a damaged store, before that store deletes its own.
 //!
-//! Equal hashes are not enough, because a cache may have a good copy of a block that is corrupt on the disk. So these
-//! stores also scrub their files.
+//! A *witness* is a store that runs, is not drained, and knows of no damage of its own. In each region, the witnesses must
+//! be a majority, and all readable replicas must have the same hash. That is not enough, because a cache may have a good
+//! copy of a block that is corrupt on the disk. So the witnesses also scrub their files.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::time::Duration;
 
-use engine::{Damage, Engine};
-use parking_lot::Mutex;
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
 use proto::StoreId;
-use proto::metapb::Region;
+use proto::metapb::{Peer, Region, Store};
+use proto::region::ends_within;
 use rpc::Admin;
 use rpc::admin::Hashed;
-use server_common::Failure;
+use rpc::diagnostics::ServerClient;
 use slog::{Logger, info};
+use tokio::time::sleep;
 
-use super::{Blocked, kv_path};
-use crate::config::Config;
+use super::PROBLEMS;
+use crate::cluster::ClusterClient;
+
+/// The pause before something that has failed is tried again.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How often a region is compared before it blocks the repair. In a busy cluster some region always changes, and that must
+/// not make the whole verification begin again.
+const COMPARISONS_MAX: usize = 3;
+
+/// The log shows the progress after this many regions.
+const PROGRESS_EVERY: usize = 100;
+
+/// Why the replacement of a store has to wait.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Blocked {
+    #[error("region {0} has no majority on other stores that are up, intact and not drained")]
+    NoWitnesses(u64),
+    #[error("no majority of region {0} has verified its data")]
+    Unverified(u64),
+    #[error("the replicas of region {0} differ, and this store may have the last good one")]
+    Differing(u64),
+    #[error("the scheduler does not know all regions and their leaders")]
+    UnknownRegions,
+    #[error(transparent)]
+    Request(#[from] rpc::Error),
+    #[error("the state of the repair cannot be saved: {0}")]
+    Disk(#[from] std::io::Error),
+}
 
 /// One attempt of a damaged store to have its regions verified.
-pub(super) struct Verifier {
-    pub(super) admin: Admin,
+pub(super) struct Verifier<'a> {
+    client: &'a ClusterClient,
     own: StoreId,
-    scrubbed: BTreeSet<StoreId>,
+    /// The regions with a replica on the damaged store. That store gets no further ones.
+    regions: Vec<Region>,
+    log: &'a Logger,
 }
 
-impl Verifier {
-    pub(super) fn new(admin: Admin, own: StoreId) -> Self {
-        Verifier { admin, own, scrubbed: BTreeSet::new() }
+impl<'a> Verifier<'a> {
+    /// Fails if the verification has no chance. Unlike the verification itself, this reads no data.
+    pub(super) async fn new(
+        client: &'a ClusterClient,
+        own: StoreId,
+        log: &'a Logger,
+    ) -> Result<Self, Blocked> {
+        let mut regions = all_regions(client).await?;
+        regions.retain(|region| region.peer_on_store(own).is_some());
+        let verifier = Verifier { client, own, regions, log };
+        verifier.witnesses().await?;
+        Ok(verifier)
     }
 
-    /// Removes this store's peer of a verified region, by a membership change. So the peer keeps its vote and its log as
-    /// long as it is a member.
-    pub(super) async fn remove(&mut self, region: &Region, log: &Logger) -> Result<(), Blocked> {
-        let own = region.peer_on_store(self.own).ok_or(Blocked::Changing(region.id))?;
-        self.verify(region).await?;
-        Box::pin(self.admin.remove_peer(region, *own)).await?;
-        info!(log, "a damaged replica was removed"; "region" => region.id);
-        Ok(())
+    /// Reads all data of the regions on the witnesses, which may take hours.
+    pub(super) async fn verify(&self) -> Result<(), Blocked> {
+        let witnesses = self.witnesses().await?;
+        let mut admin = self.client.new_admin();
+        let mut holders = BTreeSet::new();
+        for (done, region) in self.regions.iter().enumerate() {
+            if done % PROGRESS_EVERY == 0 {
+                info!(self.log, "verifying the other replicas"; "regions_left" => self.regions.len() - done);
+            }
+            // The region may have split or merged by now.
+            let mut start = region.start_key.clone();
+            loop {
+                let current = self.compare(&mut admin, &start, &witnesses).await?;
+                holders.extend(current.peers.iter().map(Peer::on_store));
+                if ends_within(&region.end_key, &current.end_key) {
+                    break;
+                }
+                start = current.end_key;
+            }
+        }
+        info!(self.log, "the other stores scrub their files");
+        try_join_all(holders.intersection(&witnesses).map(|store| admin.scrub(*store))).await?;
+        self.witnesses().await.map(drop)
     }
 
-    /// Checks that a majority without this store has readable and equal data at a new log entry.
-    pub(super) async fn verify(&mut self, region: &Region) -> Result<(), Blocked> {
-        // The hashes come first, so that a blocked repair does not cause one scrub after the other.
+    /// Returns as soon as a region needs the damaged store. A single response that is late does not count.
+    pub(super) async fn needed(&self) -> Blocked {
+        let mut has_failed = false;
         loop {
-            let mut skipped = BTreeSet::from([self.own]);
-            let hashed =
-                Box::pin(self.admin.hash_replicas(&region.start_key, &mut skipped)).await?;
-            if hashed.region.id != region.id || hashed.region.epoch() != region.epoch() {
-                return Err(Blocked::Changing(region.id));
-            }
-            let Some(majority) = intact_majority(&hashed) else {
-                self.move_leader_to_readable(&hashed).await;
-                return Err(Blocked::Unverified(region.id));
-            };
-            self.check_no_difference(region).await?;
-            if majority.is_subset(&self.scrubbed) {
-                return Ok(());
-            }
-            for store in &majority - &self.scrubbed {
-                self.admin.scrub(store).await?;
-                self.scrubbed.insert(store);
+            sleep(RETRY_PAUSE).await;
+            match self.witnesses().await {
+                Err(reason) if has_failed => return reason,
+                result => has_failed = result.is_err(),
             }
         }
     }
 
-    /// An unreadable replica cannot be compared any more, so only the scheduler's record shows that it has differed.
-    async fn check_no_difference(&self, region: &Region) -> Result<(), Blocked> {
-        let ranges = self.admin.scheduler().differences(self.own).await?;
-        if region.overlaps_any(&ranges) { Err(Blocked::Differing(region.id)) } else { Ok(()) }
-    }
-
-    /// Keeps a region readable while its repair is blocked. Otherwise two unreadable replicas may pass the leadership
-    /// back and forth.
-    async fn move_leader_to_readable(&self, hashed: &Hashed) {
-        let Some((peer, _)) = hashed.readable().next() else { return };
-        // The next attempt of the repair repeats a failed transfer.
-        let _ = Box::pin(self.admin.transfer_leader(&hashed.region, peer)).await;
-    }
-}
-
-/// Returns the stores with readable replicas, if they are a majority, and all have the same data.
-fn intact_majority(hashed: &Hashed) -> Option<BTreeSet<StoreId>> {
-    let stores: BTreeSet<_> = hashed.readable().map(|(peer, _)| peer.on_store()).collect();
-    let is_majority = hashed.region.has_majority(|peer| stores.contains(&peer.on_store()));
-    (is_majority && !hashed.differs()).then_some(stores)
-}
-
-/// Scrubs this store at the request of a damaged one.
-pub(crate) struct Scrubber {
-    /// The lock admits one scrub at a time.
-    kv: Mutex<Arc<dyn Engine>>,
-    path: PathBuf,
-    /// The damage from before this start, which no cache can hide.
-    known: BTreeSet<String>,
-    failure: Arc<Failure>,
-}
-
-impl Scrubber {
-    pub(crate) fn new(config: &Config, kv: &Arc<dyn Engine>, failure: &Arc<Failure>) -> Arc<Self> {
-        let path = kv_path(config);
-        let known = Damage::of(&path).entries();
-        Arc::new(Scrubber {
-            kv: Mutex::new(Arc::clone(kv)),
-            path,
-            known,
-            failure: Arc::clone(failure),
-        })
-    }
-
-    /// Blocks until all files are read. New corruption is an error, and restarts the store.
-    pub(crate) fn run(&self, mut is_running: impl FnMut() -> bool) -> engine::Result<()> {
-        self.kv.lock().scrub(&mut is_running)?;
-        if !is_running() {
-            return Err(engine::Error::Invalid { reason: "the store stops".to_owned() });
+    /// Returns the witnesses. Fails unless they are enough for each region.
+    async fn witnesses(&self) -> Result<BTreeSet<StoreId>, Blocked> {
+        let stores = self.client.scheduler.stores(false).await?;
+        let responses = join_all(stores.iter().map(|store| self.as_witness(store))).await;
+        let witnesses: BTreeSet<_> = responses.into_iter().flatten().collect();
+        // An unreadable replica cannot be compared any more, so only the scheduler's record shows that it has differed.
+        let differences = self.client.scheduler.differences(self.own).await?;
+        for region in &self.regions {
+            if region.overlaps_any(&differences) {
+                return Err(Blocked::Differing(region.id));
+            }
+            if !region.has_majority(|peer| witnesses.contains(&peer.on_store())) {
+                return Err(Blocked::NoWitnesses(region.id));
+            }
         }
-        let new = &Damage::of(&self.path).entries() - &self.known;
-        let mut files = new.iter().map(|name| self.path.join(name));
-        let Some(path) = files.find(|path| Damage::is_data_file(path)) else { return Ok(()) };
-        let error =
-            engine::Error::Corrupt { path, reason: "its checksum does not match".to_owned() };
-        self.failure.report(&error.to_string());
-        Err(error)
+        Ok(witnesses)
     }
+
+    async fn as_witness(&self, store: &Store) -> Option<StoreId> {
+        if store.store_id() == self.own || store.is_drained {
+            return None;
+        }
+        let info = ServerClient::new(&store.address, self.client.security()).info().await.ok()?;
+        let is_damaged = info.problems.iter().any(|problem| PROBLEMS.contains(&problem.kind()));
+        (!is_damaged).then(|| store.store_id())
+    }
+
+    /// Compares the replicas of the region with this key, and returns that region. The replica of the damaged store takes
+    /// part if it can, because it may be the last good one.
+    async fn compare(
+        &self,
+        admin: &mut Admin,
+        key: &[u8],
+        witnesses: &BTreeSet<StoreId>,
+    ) -> Result<Region, Blocked> {
+        let mut attempts = 0;
+        loop {
+            let hashed = Box::pin(admin.hash_replicas(key, &mut BTreeSet::new())).await?;
+            if is_verified(&hashed, witnesses) {
+                return Ok(hashed.region);
+            }
+            attempts += 1;
+            if attempts == COMPARISONS_MAX {
+                let Some(difference) = hashed.comparison().filter(|_| hashed.differs()) else {
+                    return Err(Blocked::Unverified(hashed.region.id));
+                };
+                self.client.scheduler.put_comparison(&difference).await?;
+                return Err(Blocked::Differing(hashed.region.id));
+            }
+            sleep(RETRY_PAUSE).await;
+            *admin = self.client.new_admin();
+        }
+    }
+}
+
+/// Fails if a region or its leader is unknown, because the scheduler forgets no store then.
+async fn all_regions(client: &ClusterClient) -> Result<Vec<Region>, Blocked> {
+    let mut regions = Vec::new();
+    let mut start = Bytes::new();
+    loop {
+        let page = client.scheduler.scan_regions(&start, b"", 0).await?;
+        if page.is_empty() {
+            return Err(Blocked::UnknownRegions);
+        }
+        for found in page {
+            if found.region.start_key > start || found.leader.is_none() {
+                return Err(Blocked::UnknownRegions);
+            }
+            start = found.region.end_key.clone();
+            regions.push(found.region);
+        }
+        if start.is_empty() {
+            return Ok(regions);
+        }
+    }
+}
+
+/// Returns whether the witnesses that have read their replicas are a majority, and no readable replica differs.
+fn is_verified(hashed: &Hashed, witnesses: &BTreeSet<StoreId>) -> bool {
+    let readable: BTreeSet<_> = hashed.readable().map(|(peer, _)| peer.on_store()).collect();
+    let intact = &readable & witnesses;
+    hashed.region.has_majority(|peer| intact.contains(&peer.on_store())) && !hashed.differs()
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::metapb::Peer;
-
     use super::*;
 
     #[test]
-    fn only_a_majority_of_equal_and_readable_replicas_is_intact() {
+    fn only_a_majority_of_equal_and_readable_replicas_on_witnesses_is_verified() {
+        // The first store is the damaged one.
+        let witnesses = (2..=5).map(StoreId::new).collect();
         for (hashes, expected) in [
             (&[None, Some(5), Some(5)][..], true),
+            (&[Some(0), Some(5), Some(5)], true),
+            (&[Some(6), Some(5), Some(5)], false),
+            (&[Some(5), Some(5), None], false),
             (&[None, Some(5), Some(6)], false),
             (&[None, Some(5), Some(5), Some(5), Some(6)], false),
             (&[None, Some(0), Some(0)], false),
-            (&[None, Some(5), None], false),
             (&[None, Some(5)], false),
-            (&[None], false),
+            (&[Some(5)], false),
         ] {
             let replicas: Vec<_> =
                 (1..).map(|id| Peer { id, store_id: id }).zip(hashes.to_vec()).collect();
             let region = Region::default().with_peers(replicas.iter().map(|(peer, _)| *peer));
-            assert_eq!(
-                intact_majority(&Hashed { region, index: 9, replicas }).is_some(),
-                expected,
-                "{hashes:?}"
-            );
+            let hashed = Hashed { region, index: 9, replicas };
+            assert_eq!(is_verified(&hashed, &witnesses), expected, "{hashes:?}");
         }
     }
 }

@@ -16,8 +16,8 @@ use proto::region::is_before_end;
 use proto::tikvpb::{
     DeleteRangeRequest, DeleteRangeResponse, UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
 };
+use rpc::Admin;
 use rpc::admin::Unlocked;
-use rpc::{Admin, Cluster as _};
 use server_common::limiter::Permit;
 use slog::info;
 use storage::txn::DeleteRange;
@@ -129,7 +129,7 @@ impl Service {
     fn cluster(&self) -> Result<Admin, RequestError> {
         let reason = "a standalone node has no timestamps; call KvDeleteRange with a version";
         let store = self.store.as_ref().ok_or_else(|| RequestError::Rejected(reason.to_owned()))?;
-        Ok(store.scheduler.stores.admin())
+        Ok(store.admin.clone())
     }
 }
 

@@ -11,7 +11,6 @@ use proto::RegionId;
 use proto::kvrpcpb::Context;
 use proto::metapb::Region;
 use proto::tikvpb::{SplitRegionRequest, SplitRegionResponse};
-use raftstore::SchedulerClient as _;
 use raftstore::{Admin, AdminResponse, RegionError};
 use server_common::limiter::Permit;
 

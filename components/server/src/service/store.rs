@@ -20,11 +20,11 @@ use tokio::sync::watch;
 use tonic::{Request, Status, Streaming};
 use util::reply::Reply;
 
+use crate::cluster::ClusterView;
 use crate::disk::Disk;
 use crate::metrics::StreamMetrics;
 use crate::repair::Scrubber;
 use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster, wrong_store};
-use crate::scheduler_adapter::SchedulerAdapter;
 use crate::transport::{CLUSTER_KEY, CutOff, MessageTrace};
 
 /// Maximum number of chunks that were received and not written to disk yet.
@@ -48,7 +48,10 @@ pub struct StoreHandle {
     pub snapshots: Arc<SnapManager>,
     /// The kv engine, which has the tombstones of removed peers.
     pub kv: Arc<dyn Engine>,
-    pub(crate) scheduler: Arc<SchedulerAdapter>,
+    pub(crate) scheduler: Arc<dyn raftstore::SchedulerClient>,
+    pub(crate) view: Arc<ClusterView>,
+    /// Sends requests to the other stores.
+    pub(crate) admin: rpc::Admin,
     /// Whether the store is stopping. It closes all streams then.
     pub is_closing: watch::Receiver<bool>,
     /// The metrics.
@@ -151,7 +154,7 @@ impl StoreHandle {
     async fn check_replaceable(&self, region: RegionId) -> Result<(), Status> {
         if let Some(own) = self.router.delegate(region)
             && own.region.voters().any(|peer| peer.id == own.peer.id)
-            && self.scheduler.differs(self.router.store(), &own.region).await
+            && self.view.differs(&own.region).await
         {
             return Err(snapshot_rejected(
                 "the replicas differ, and this store may have the last good one; see `tinykv-ctl status`",

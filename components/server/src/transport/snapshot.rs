@@ -41,12 +41,7 @@ pub(super) async fn send(
     let key = SnapKey::of(snapshot, RegionId::new(message.region_id));
     let data = RaftSnapshotData::decode(snapshot.data.clone()).unwrap_or_default();
     let progress = || router.snapshot_progress(region, PeerId::new(to));
-    let sending = async {
-        // A copy of a hole would confirm the hole.
-        let confirmed = data.region.iter().try_for_each(|region| router.check_confirmed(region));
-        confirmed.map_err(|error| TransportError::Stream(error.to_string()))?;
-        send_files(&shared, store, message, key, data, progress).await
-    };
+    let sending = send_files(&shared, store, message, key, data, progress);
     let sent = tokio::time::timeout(SEND_TIMEOUT, sending).await;
     let sent = sent.unwrap_or(Err(TransportError::Timeout(SEND_TIMEOUT)));
     let metrics = &shared.metrics;

@@ -56,9 +56,8 @@ impl Replicated {
         Arc::clone(&self.sampler)
     }
 
-    fn reader(&self, snapshot: RegionSnapshot) -> Result<Arc<dyn Reader>, RegionError> {
-        self.router.check_confirmed(&snapshot.region)?;
-        Ok(Arc::new(RegionReader::new(snapshot).with_probe(self.sampler.count())))
+    fn reader(&self, snapshot: RegionSnapshot) -> Arc<dyn Reader> {
+        Arc::new(RegionReader::new(snapshot).with_probe(self.sampler.count()))
     }
 
     fn reply(&self) -> (Reply<CommandResult>, reply::ResponseFuture<CommandResult>) {
@@ -97,7 +96,7 @@ impl Storage for Replicated {
         let header = header(context);
         match self.router.read(&header) {
             LocalRead::Served(response) => {
-                let reader = response.and_then(|snapshot| self.reader(snapshot));
+                let reader = response.map(|snapshot| self.reader(snapshot));
                 Box::pin(std::future::ready(reader.map_err(rejection)))
             }
             LocalRead::Ask => {
@@ -106,7 +105,7 @@ impl Storage for Replicated {
                 Box::pin(async move {
                     let CommandResult(response) = response.await;
                     match response.map_err(rejection)?.into_snapshot() {
-                        Some(snapshot) => Ok(self.reader(snapshot)?),
+                        Some(snapshot) => Ok(self.reader(snapshot)),
                         None => Err(RegionError::StaleCommand.into()),
                     }
                 })

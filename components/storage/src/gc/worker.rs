@@ -101,7 +101,6 @@ impl GcWorker {
         let Some(delegate) = router.delegate(id).filter(is_led) else {
             return Ok(Some(Duration::ZERO));
         };
-        router.check_confirmed(&delegate.region)?;
         let term_epoch = term_epoch_of(&delegate);
         let progress = match self.regions.remove(&id) {
             Some(known) if known.term_epoch == term_epoch && !known.pass.is_finished => known,

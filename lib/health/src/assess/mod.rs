@@ -50,7 +50,7 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 30] = [
+const CHECKS: [(&str, Check); 29] = [
     ("no-scheduler", no_scheduler),
     ("no-timestamps", no_timestamps),
     ("no-store", no_store),
@@ -71,7 +71,6 @@ const CHECKS: [(&str, Check); 30] = [
     ("certificate-expires", |cluster, _| reported(cluster, ProblemKind::CertificateExpires)),
     ("unknown", |cluster, _| reported(cluster, ProblemKind::Unknown)),
     ("replicas-damaged", |cluster, _| reported(cluster, ProblemKind::ReplicasDamaged)),
-    ("replicas-unconfirmed", |cluster, _| reported(cluster, ProblemKind::ReplicasUnconfirmed)),
     ("stores-unverified", unverified_stores),
     ("elections", elections),
     ("disks-full", full_disks),
@@ -213,7 +212,7 @@ fn no_majority(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     let cause =
         format!("{}, and a region needs a majority of its replicas.", absence(cluster, &needed));
     if needed.len() > 1 && all_are(cluster, &needed, StoreState::Repairing) {
-        let advice = "Stores that cannot use their own records wait for that majority for ever. Then keep their \
+        let advice = "Stores that cannot open their files wait for that majority for ever. Then keep their \
                       directories, and follow docs/operate/recover.md.";
         return Some(assessment(Level::Action, title, cause, advice));
     }

@@ -23,21 +23,25 @@ impl SchedulerClient {
         Ok(listed.await?.tokens)
     }
 
+    /// Makes a server accept the current tokens.
+    pub async fn learn_tokens(&self, security: &Security) -> Result<()> {
+        let tokens = self.tokens().await?;
+        security.learn_tokens(tokens.iter().map(|token| security::Token {
+            hash: &token.hash,
+            name: &token.name,
+            role: &token.role,
+            ends: token.ends,
+        }));
+        Ok(())
+    }
+
     /// Keeps a server's set of accepted tokens up to date. If the scheduler does not respond, the known tokens stay
     /// valid until they expire.
     pub async fn follow_tokens(&self, security: &Security, log: &Logger) -> Infallible {
         let mut has_failed = false;
         loop {
-            match self.tokens().await {
-                Ok(tokens) => {
-                    security.learn_tokens(tokens.iter().map(|token| security::Token {
-                        hash: &token.hash,
-                        name: &token.name,
-                        role: &token.role,
-                        ends: token.ends,
-                    }));
-                    has_failed = false;
-                }
+            match self.learn_tokens(security).await {
+                Ok(()) => has_failed = false,
                 Err(error) if !has_failed => {
                     warn!(log, "the scheduler does not list the tokens; known ones stay valid";
                         "error" => %error);

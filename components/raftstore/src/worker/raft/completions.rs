@@ -63,6 +63,9 @@ impl RaftWorker {
                 taken.respond(SnapshotAccepted(is_taken));
             }
             Completion::SnapshotInstalled { region, installed } => {
+                if !installed {
+                    self.context.router.report_corrupt_snapshot();
+                }
                 self.on_installed(region, installed);
             }
             Completion::SizeKnown { region, epoch, size, split_key } => {

@@ -1,0 +1,69 @@
+//! What the scheduler learns about a store besides its regions.
+
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use proto::metapb::Store;
+use proto::schedulerpb::{HotRegion, StoreStats};
+use util::clock::{Clock as _, SystemClock};
+
+use crate::config::Config;
+use crate::disk::Disk;
+use crate::labels::Labels;
+
+pub(crate) struct Description {
+    labels: Labels,
+    /// The address of the status pages. It is empty if the store has none.
+    status_address: String,
+    /// When the process started, in seconds since 1970.
+    started: u32,
+    disk: Arc<Disk>,
+    is_damaged: bool,
+    /// The QPS of the store, and its hot regions.
+    heat: Mutex<(u64, Vec<HotRegion>)>,
+}
+
+impl Description {
+    pub(crate) fn new(
+        config: &Config,
+        status_address: String,
+        disk: Arc<Disk>,
+        is_damaged: bool,
+    ) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Description {
+            labels: Labels::parse(&config.labels).map_err(io::Error::other)?,
+            status_address,
+            started: u32::try_from(SystemClock.wall().as_secs()).unwrap_or(u32::MAX),
+            disk,
+            is_damaged,
+            heat: Mutex::default(),
+        }))
+    }
+
+    /// Sets the QPS and the hot regions for the next heartbeats of the store.
+    pub(crate) fn set_heat(&self, calls: u64, regions: Vec<HotRegion>) {
+        *self.heat.lock() = (calls, regions);
+    }
+
+    /// Completes the registration of the store.
+    pub(crate) fn registration(&self, store: &Store) -> Store {
+        let Labels { zone, host } = self.labels.clone();
+        Store { zone, host, status_address: self.status_address.clone(), ..store.clone() }
+    }
+
+    /// Completes a heartbeat of the store.
+    pub(super) fn heartbeat(&self, stats: &StoreStats) -> StoreStats {
+        let mut stats = stats.clone();
+        stats.start_time = self.started;
+        // A busy store gets no peers and no leaders.
+        stats.is_busy |= self.is_damaged;
+        (stats.calls, stats.hot_regions) = self.heat.lock().clone();
+        if let Some((capacity, free)) = self.disk.space() {
+            stats.capacity = capacity;
+            // The remaining space is not for new data. So the scheduler adds no peers, and `status` shows a warning.
+            stats.available = if self.disk.is_almost_full() { 0 } else { free };
+        }
+        stats
+    }
+}
