@@ -66,13 +66,13 @@ groups:
       - alert: TinyKVReplicasDamaged
         expr: max_over_time(tinykv_problem_replicas_damaged[1h]) > 0
         labels: {severity: warning}
-        annotations: {summary: "A store has found corrupt files. It repairs itself, but its disk may be failing."}
+        annotations: {summary: "A store has found corrupt files. It replaces itself, but its disk may be failing."}
 
       - alert: TinyKVRepairBlocked
         expr: tinykv_problem_repair_blocked > 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "A store cannot repair its corrupt files."}
+        annotations: {summary: "A store with corrupt files cannot replace itself."}
 
       - alert: TinyKVReplicasDiffer
         expr: tinyscheduler_problem_replicas_differ > 0

@@ -8,6 +8,7 @@ use proto::raft_serverpb::RaftMessage;
 use slog::Logger;
 use util::Rng;
 use util::clock::Instant;
+use util::disk::DiskMonitor;
 use util::progress::ProgressTracker;
 use util::worker::Tasks;
 
@@ -28,7 +29,7 @@ pub(crate) struct Context {
     pub(crate) engines: Engines,
     pub(crate) router: Router,
     pub(crate) liveness: Liveness,
-    pub(crate) disk_progress: DiskProgress,
+    pub(crate) disk: DiskMonitor,
     /// The progress of the worker that computes hashes and sizes.
     pub(crate) scan_progress: ProgressTracker,
     /// The queue to which a log write reports its completion.
@@ -40,15 +41,6 @@ pub(crate) struct Context {
     /// Each peer gets a fork of this generator, so that their election timeouts differ.
     pub(crate) rng: Rng,
     pub(crate) log: Logger,
-}
-
-/// The progress trackers of disk work, for stall detection. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DiskProgress {
-    /// Tracks the running write of the Raft log.
-    pub(crate) log: ProgressTracker,
-    /// Tracks the running work of the apply worker.
-    pub(crate) apply: ProgressTracker,
 }
 
 /// The effects of one iteration: one write for all regions, messages, and tasks for the other workers.

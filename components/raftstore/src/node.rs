@@ -23,13 +23,13 @@ use proto::metapb::Store;
 use slog::{Logger, info, o};
 use util::Rng;
 use util::clock::Clock;
+use util::disk::{DiskMonitor, Work};
 use util::metrics::Registry;
-use util::progress::ProgressTracker;
 use util::worker::{self, Alarm, Queue, Tasks, Thread, Worker};
 
 use crate::bootstrap;
 use crate::config::Config;
-use crate::context::{Context, DiskProgress};
+use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::liveness::Liveness;
 use crate::message::{Completion, StoreMsg};
@@ -131,13 +131,13 @@ impl Setup {
             Tasks::clone(&reports),
             log.clone(),
         );
-        let disk_progress = DiskProgress::default();
+        let disk = DiskMonitor::default();
         let apply = ApplyWorker::new(
             kv,
             router.clone(),
             Tasks::clone(&reports),
             apply_metrics,
-            disk_progress.apply.clone(),
+            disk.tracker(Work::Apply).clone(),
             log.clone(),
         )
         .with_ingestion_from(config.ingest_size_min.as_usize());
@@ -145,7 +145,7 @@ impl Setup {
         let ticks = config.ticks();
         let context = Context {
             liveness: Liveness::new(&config),
-            disk_progress,
+            disk,
             scan_progress: region.scan_progress.clone(),
             config,
             ticks,
@@ -229,7 +229,7 @@ pub struct Node {
     stop: Tasks<Inbound>,
     raft: Thread,
     workers: Vec<Worker>,
-    trackers: Vec<(&'static str, ProgressTracker)>,
+    disk: DiskMonitor,
     engines: Engines,
     log: Logger,
 }
@@ -255,18 +255,12 @@ impl Node {
         worker.send_store_heartbeat();
         worker.campaign_where_alone()?;
         let stop = router.inbox();
-        let loop_progress = ProgressTracker::default();
-        // A stalled Raft loop never marks the log write as finished, so the log looks stalled too. The loop is listed
-        // first, so that the watchdog reports the real cause.
-        let trackers = vec![
-            ("the Raft loop", loop_progress.clone()),
-            ("the Raft log", worker.context.disk_progress.log.clone()),
-            ("the apply thread", worker.context.disk_progress.apply.clone()),
-        ];
+        let disk = worker.context.disk.clone();
+        let loop_progress = disk.tracker(Work::RaftLoop).clone();
         // The standby thread runs the Raft loop while the raft thread is blocked in a slow log write.
         let (raft, standby) = raft_loop::spawn(worker, clock, tick, loop_progress, alarm)?;
         let workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];
-        Ok(Node { router, stop, raft, workers, trackers, engines, log })
+        Ok(Node { router, stop, raft, workers, disk, engines, log })
     }
 
     /// Returns the router.
@@ -274,9 +268,9 @@ impl Node {
         &self.router
     }
 
-    /// Returns the named progress trackers of the work that all writes depend on.
-    pub fn trackers(&self) -> Vec<(&'static str, ProgressTracker)> {
-        self.trackers.clone()
+    /// Returns the monitor in which the threads mark their work. The caller has to tick it.
+    pub fn disk(&self) -> &DiskMonitor {
+        &self.disk
     }
 
     /// Makes the scheduler give no more leaders and peers to this store.

@@ -98,6 +98,7 @@ struct Shared {
     has_lost_reports: AtomicBool,
     has_corrupt_snapshot: AtomicBool,
     is_almost_full: Arc<AtomicBool>,
+    is_drained: AtomicBool,
     fitness: RwLock<Fitness>,
     safe_point: AtomicU64,
 }
@@ -138,6 +139,7 @@ impl Router {
             has_lost_reports: AtomicBool::new(false),
             has_corrupt_snapshot: AtomicBool::new(false),
             is_almost_full: Arc::default(),
+            is_drained: AtomicBool::new(false),
             fitness: RwLock::default(),
             safe_point,
         }))
@@ -278,6 +280,15 @@ impl Router {
     /// Returns the flag that the server sets while the disk is almost full. The store then evicts its leaders.
     pub fn almost_full(&self) -> &Arc<AtomicBool> {
         &self.0.is_almost_full
+    }
+
+    /// Tells the store whether an administrator has drained it. Other stores then give it no leaders.
+    pub fn set_drained(&self, is_drained: bool) {
+        self.0.is_drained.store(is_drained, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_drained(&self) -> bool {
+        self.0.is_drained.load(Ordering::Relaxed)
     }
 
     /// Tells the store whether it is fit to lead. An unfit store evicts its leaders.

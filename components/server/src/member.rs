@@ -186,7 +186,7 @@ impl Member {
         status::BackendStatus {
             engines: vec![("kv", kv), ("raft", raft)],
             membership: Some(membership),
-            trackers: self.node.trackers(),
+            disk: self.node.disk().clone(),
         }
     }
 

@@ -161,9 +161,9 @@ fn run_until(
     runtime.spawn(reserve.renew());
     runtime.spawn(diagnostics.count_start(&config.path));
     watch_disk(config, &disk, &backend_status, runtime.handle(), logger);
-    let trackers = backend_status.trackers.clone();
+    let monitor = backend_status.disk.clone();
     let _watchdog =
-        Watchdog::new(trackers, config.watchdog_timeout, Arc::clone(failure), logger.clone())
+        Watchdog::new(monitor, config.watchdog_timeout, Arc::clone(failure), logger.clone())
             .spawn()?;
     status.set_backend(backend_status);
     if let Backend::Member { member, .. } = &backend {

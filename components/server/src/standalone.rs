@@ -5,8 +5,8 @@ use std::sync::Arc;
 use engine::{Engine, Instrumented, Layout, OpenMode, Recovery, Rocks};
 use storage::{GroupWriter, Standalone};
 use util::clock::SystemClock;
+use util::disk::{DiskMonitor, Work};
 use util::metrics::Registry;
-use util::progress::ProgressTracker;
 use util::worker::{Alarm, Worker};
 
 use crate::config::Config;
@@ -33,11 +33,12 @@ pub(crate) fn open(
         })?;
     let measured = Instrumented::new(Arc::new(rocks), Arc::new(SystemClock), registry, "kv");
     let engine: Arc<dyn Engine> = Arc::new(measured);
-    let tracker = ProgressTracker::default();
+    let disk = DiskMonitor::default();
+    let tracker = disk.tracker(Work::Log).clone();
     let status = status::BackendStatus {
         engines: vec![("kv", Arc::clone(&engine))],
         membership: None,
-        trackers: vec![("the write thread", tracker.clone())],
+        disk,
     };
     if raftstore::state::store_ident(&*engine)?.is_some() {
         return Err(NodeError::BelongsToCluster { path: config.path.clone() });

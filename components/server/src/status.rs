@@ -15,8 +15,8 @@ use server_common::{Diagnostics, Failure};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use util::clock::SystemClock;
+use util::disk::DiskMonitor;
 use util::metrics::{Gauge, Registry, Unit};
-use util::progress::ProgressTracker;
 use util::shutdown::Stopping;
 
 use crate::metrics::EngineMetrics;
@@ -31,8 +31,8 @@ pub(crate) struct BackendStatus {
     pub(crate) engines: Vec<(&'static str, Arc<dyn Engine>)>,
     /// `None` on a standalone node.
     pub(crate) membership: Option<Membership>,
-    /// The progress counters of the threads that all writes depend on, by name.
-    pub(crate) trackers: Vec<(&'static str, ProgressTracker)>,
+    /// The monitor of the work that all writes depend on.
+    pub(crate) disk: DiskMonitor,
 }
 
 /// The membership in a cluster.

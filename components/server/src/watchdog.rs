@@ -1,39 +1,39 @@
-//! Stops a node whose writes hang.
+//! Ticks the [`DiskMonitor`] of a node, and stops the node if its writes hang.
 //!
 //! A hung disk or a deadlock returns no error, so the node would stay up and serve nothing. Its supervisor can restart
 //! it only if it exits.
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use server_common::Failure;
 use slog::{Logger, error};
-use util::progress::{ProgressTracker, StallDetector};
+use util::disk::{DiskMonitor, TICK, Work};
+use util::progress::ProgressTracker;
 use util::units::Period;
 use util::worker::{Alarm, Runner, Tasks, Worker};
 
-const TICK: Duration = Duration::from_secs(1);
+/// The work on which all writes depend. A probe that hangs makes a store unfit, but the store may still replicate.
+const WATCHED: [(Work, &str); 3] =
+    [(Work::RaftLoop, "the Raft loop"), (Work::Log, "the log"), (Work::Apply, "the apply thread")];
 
 /// Reports a failure if one step of a watched thread exceeds the timeout.
 pub(crate) struct Watchdog {
-    watched: Vec<(&'static str, ProgressTracker, StallDetector)>,
+    disk: DiskMonitor,
     timeout: Period,
     failure: Arc<Failure>,
     log: Logger,
 }
 
 impl Watchdog {
-    /// Watches these progress trackers, each with its name. A timeout of zero watches nothing.
+    /// With a timeout of zero, the watchdog never stops the node.
     pub(crate) fn new(
-        trackers: Vec<(&'static str, ProgressTracker)>,
+        disk: DiskMonitor,
         timeout: Period,
         failure: Arc<Failure>,
         log: Logger,
     ) -> Self {
-        let enabled = trackers.into_iter().filter(|_| !timeout.get().is_zero());
-        let watched = enabled.map(|(name, tracker)| (name, tracker, StallDetector::default()));
-        Watchdog { watched: watched.collect(), timeout, failure, log }
+        Watchdog { disk, timeout, failure, log }
     }
 
     /// Runs on a dedicated thread, which no disk can block, until the returned sender is dropped.
@@ -51,18 +51,19 @@ impl Runner for Watchdog {
     fn run(&mut self, (): ()) {}
 
     fn tick(&mut self) {
+        self.disk.tick(TICK);
         let timeout = self.timeout;
-        self.watched.retain_mut(|(name, tracker, detector)| {
-            let has_timed_out = TICK * detector.tick(tracker.running()) >= timeout.get();
-            if has_timed_out {
-                let reason = format!(
-                    "{name} has made no progress for {timeout}; check the disk, and restart the store"
-                );
-                error!(self.log, "the store hangs, and stops"; "error" => &reason);
-                self.failure.report(&reason);
-            }
-            !has_timed_out
-        });
+        if timeout.get().is_zero() || self.failure.reason().is_some() {
+            return;
+        }
+        let hung = WATCHED.into_iter().find(|(work, _)| self.disk.stalled(*work) >= timeout.get());
+        if let Some((_, name)) = hung {
+            let reason = format!(
+                "{name} has made no progress for {timeout}; check the disk, and restart the store"
+            );
+            error!(self.log, "the store hangs, and stops"; "error" => &reason);
+            self.failure.report(&reason);
+        }
     }
 }
 
@@ -102,11 +103,10 @@ mod tests {
     fn failure_after(timeout: u64, work: impl Fn(&ProgressTracker, u32)) -> Option<String> {
         let stop = Stop::new();
         let failure = Arc::new(Failure::new(stop.trigger()));
-        let tracker = ProgressTracker::default();
-        let watched =
-            vec![("idle work", ProgressTracker::default()), ("the work", tracker.clone())];
+        let disk = DiskMonitor::default();
+        let tracker = disk.tracker(Work::Log).clone();
         let log = Logger::root(slog::Discard, slog::o!());
-        let mut watchdog = Watchdog::new(watched, Period::secs(timeout), Arc::clone(&failure), log);
+        let mut watchdog = Watchdog::new(disk, Period::secs(timeout), Arc::clone(&failure), log);
         tracker.advance();
         for tick in 0..100 {
             work(&tracker, tick);
@@ -119,13 +119,13 @@ mod tests {
     #[test]
     fn only_a_step_that_exceeds_the_timeout_stops_the_node() {
         let slow_steps = |tracker: &ProgressTracker, tick: u32| {
-            if tick.is_multiple_of(20) {
+            if tick.is_multiple_of(40) {
                 tracker.next_step();
             }
         };
-        assert_eq!(failure_after(20, slow_steps), None);
-        let reason = failure_after(19, slow_steps).unwrap();
-        assert!(reason.starts_with("the work has made no progress for 19s"), "{reason}");
+        assert_eq!(failure_after(2, slow_steps), None);
+        let reason = failure_after(1, slow_steps).unwrap();
+        assert!(reason.starts_with("the log has made no progress for 1s"), "{reason}");
         assert_eq!(failure_after(0, |_, _| ()), None);
     }
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use health::fitness::{Link, Prober};
+use health::fitness::{Link, Links};
 use parking_lot::Mutex;
 use proto::tinykvext::Gateway;
 use rpc::{SchedulerClient, dial};
@@ -90,14 +90,14 @@ pub(crate) async fn run(
     security: &Security,
     logger: &Logger,
 ) -> Infallible {
-    let prober = Prober::new(Arc::new(SystemClock));
+    let links = Links::default();
     let diagnostics = Diagnostics::new(Arc::new(SystemClock), &[], &Registry::new("tinygateway"));
     diagnostics.watch_certificate(security.clone());
     let heartbeats = async {
         let mut has_failed = false;
         loop {
             let mut info = diagnostics.info();
-            info.problems.extend(prober.problems().into_iter().take(LINKS_MAX));
+            info.problems.extend(links.problems().into_iter().take(LINKS_MAX));
             let response = scheduler.gateway_heartbeat(&gateway, &info).await;
             let is_logged = std::mem::replace(&mut has_failed, response.is_err());
             match response {
@@ -113,21 +113,14 @@ pub(crate) async fn run(
             sleep(INTERVAL).await;
         }
     };
-    tokio::join!(
-        follow_stores(&prober, scheduler),
-        prober.probe_links(security, security),
-        heartbeats
-    )
-    .0
+    tokio::join!(follow_stores(&links, scheduler), links.probe(security, security), heartbeats).0
 }
 
-async fn follow_stores(prober: &Prober, scheduler: &SchedulerClient) -> Infallible {
+async fn follow_stores(links: &Links, scheduler: &SchedulerClient) -> Infallible {
     loop {
         // After an error, the known stores stay.
         if let Ok(stores) = scheduler.stores(false).await {
-            prober.set_links(
-                stores.iter().map(|it| Link::to_store(it.store_id(), &it.address).seldom()),
-            );
+            links.set(stores.iter().map(|it| Link::to_store(it.store_id(), &it.address).seldom()));
         }
         sleep(STORES_INTERVAL).await;
     }

@@ -19,12 +19,14 @@ pub enum InfoError {
     /// No response has arrived.
     #[error("{0}")]
     Unreachable(String),
-    /// The server is overloaded, or of an older version.
+    /// The server is overloaded.
     #[error("{0}")]
     Rejected(String),
 }
 
-/// A client of one server. It connects at the first request, and again after the connection has broken.
+/// A client of one server. It connects at the first request, and again after the connection has broken. Clones share an
+/// open connection.
+#[derive(Clone)]
 pub struct ServerClient {
     address: String,
     security: Security,
@@ -35,6 +37,11 @@ impl ServerClient {
     /// Creates a client of the server at an address or a URL.
     pub fn new(address: &str, security: &Security) -> Self {
         ServerClient { address: address.to_owned(), security: security.clone(), stub: None }
+    }
+
+    /// Returns whether a connection was opened, and is not known to be broken.
+    pub fn is_connected(&self) -> bool {
+        self.stub.is_some()
     }
 
     /// Returns what the server knows about itself. The client tries only once.

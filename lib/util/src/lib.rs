@@ -22,6 +22,7 @@
 //! There are no globals. A type that needs one of these takes it in its constructor.
 
 pub mod busy;
+pub mod disk;
 pub mod flags;
 pub mod log;
 pub mod metrics;

@@ -1,8 +1,7 @@
 //! Shows to other threads whether a thread makes progress.
 //!
 //! A *step* is one unit of work, such as a disk write. The thread marks its beginning and its end in a
-//! [`ProgressTracker`]. Another thread samples the tracker once per tick with a [`StallDetector`]. It counts ticks and
-//! not time, so a pause of the whole process does not look like a stall.
+//! [`ProgressTracker`], which the [`DiskMonitor`](crate::disk::DiskMonitor) samples.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,22 +38,5 @@ impl ProgressTracker {
     pub fn running(&self) -> Option<u64> {
         let count = self.0.load(Ordering::Relaxed);
         (count % 2 == 1).then_some(count)
-    }
-}
-
-/// Counts for how many ticks the same step has been running.
-#[derive(Debug, Default)]
-pub struct StallDetector {
-    step: Option<u64>,
-    ticks: u32,
-}
-
-impl StallDetector {
-    /// Records the step that is [running](ProgressTracker::running) now, and returns the ticks since it was first seen.
-    pub fn tick(&mut self, step: Option<u64>) -> u32 {
-        let is_stalled = step.is_some() && step == self.step;
-        self.ticks = if is_stalled { self.ticks.saturating_add(1) } else { 0 };
-        self.step = step;
-        self.ticks
     }
 }

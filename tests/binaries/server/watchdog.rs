@@ -32,7 +32,7 @@ async fn a_store_whose_log_hangs_fails_its_probe_and_exits() {
         response.starts_with("HTTP/1.1 503").then_some(response)
     })
     .await;
-    assert!(response.contains("the Raft log has made no progress for 8s"), "{response}");
+    assert!(response.contains("the log has made no progress for 8s"), "{response}");
     expect_exit(&mut cluster).await;
 }
 

@@ -58,6 +58,19 @@ fn leader_with_stalled_disk_commits_then_rejects_then_transfers() {
 }
 
 #[test]
+fn a_drained_store_gives_its_leader_to_an_unfit_one_and_does_not_get_it_back() {
+    let mut cluster = led_by_first(quiet());
+    cluster.process(1).unwrap().router.set_drained(true);
+    for store in [2, 3] {
+        cluster.process(store).unwrap().router.set_fitness(Fitness::Unfit);
+    }
+    cluster.tick(5);
+    cluster.lead(FIRST, 2);
+    cluster.tick(30);
+    assert_eq!(cluster.leader(FIRST), Some(2));
+}
+
+#[test]
 fn an_unfit_leader_gives_way_only_to_a_store_whose_probes_pass() {
     use Fitness::{Fit, Recovering, Suspect, Unfit};
     for (stores, leader) in [

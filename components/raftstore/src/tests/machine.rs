@@ -231,7 +231,7 @@ impl Machine {
         if let Some(process) = &mut self.process
             && self.stopped.is_none()
         {
-            let result = process.raft.tick(now.now());
+            let result = process.raft.tick_with_disk(now.now());
             self.note(result);
         }
     }

@@ -1,29 +1,26 @@
 //! Rejects the writes that would wait long for a disk. A client may safely repeat these, unlike after a timeout.
 
 use proto::raft_serverpb::RaftMessage;
-use util::progress::StallDetector;
+use util::disk::Work;
 
-use crate::context::{Context, DiskProgress, Outgoing};
+use crate::context::{Context, Outgoing};
 use crate::error::RegionError;
 use crate::message::{Admin, Command};
 
 /// Maximum size of the next log write. Beyond it, the store rejects writes and drops appends.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Watches the running log write, and the running step of the apply worker.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    log: StallDetector,
-    apply: StallDetector,
-    /// One of the two has taken half an election timeout.
+    /// The running log write, or the running step of the apply worker, has taken half an election timeout.
     is_stalled: bool,
 }
 
 impl Backlog {
     pub(super) fn tick(&mut self, context: &Context) {
-        let DiskProgress { log, apply } = &context.disk_progress;
-        let stuck = self.log.tick(log.running()).max(self.apply.tick(apply.running()));
-        self.is_stalled = stuck >= context.config.election_ticks.div_ceil(2);
+        let stalled = context.disk.stalled(Work::Log).max(context.disk.stalled(Work::Apply));
+        let limit = context.config.tick.get() * context.config.election_ticks.div_ceil(2);
+        self.is_stalled = stalled >= limit;
     }
 
     pub(super) fn admit(&self, command: &Command, out: &Outgoing) -> Result<(), RegionError> {

@@ -24,7 +24,8 @@ const TRANSFERS_MAX: usize = 128;
 pub(super) struct Eviction {
     own: Fitness,
     is_almost_full: bool,
-    /// The other stores that are not fit. One that is almost full counts as suspect.
+    is_drained: bool,
+    /// The other stores that are not fit. One that is almost full or drained counts as suspect.
     others: BTreeMap<StoreId, Fitness>,
     /// The regions with a recent transfer. One that fails stops writes, so the next one must not follow immediately.
     transferred: BTreeSet<RegionId>,
@@ -39,10 +40,15 @@ impl Eviction {
             self.transferred_ticks = 0;
             self.transferred.clear();
         }
-        let before = (self.is_fit(), self.is_almost_full);
+        let before = (self.own, self.is_almost_full);
         self.own = context.router.fitness();
         self.is_almost_full = context.router.almost_full().load(Ordering::Relaxed);
-        before != (self.is_fit(), self.is_almost_full)
+        self.is_drained = context.router.is_drained();
+        before != (self.own, self.is_almost_full)
+    }
+
+    pub(super) fn own(&self) -> Fitness {
+        self.own
     }
 
     pub(super) fn is_fit(&self) -> bool {
@@ -50,7 +56,7 @@ impl Eviction {
     }
 
     fn wants_no_leaders(&self) -> bool {
-        self.own >= Fitness::Suspect || self.is_almost_full
+        self.own >= Fitness::Suspect || self.is_almost_full || self.is_drained
     }
 
     fn fitness_of(&self, peer: PeerRecord) -> Fitness {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use engine::{Durability, Engine, WriteBatch};
+use util::disk::{DiskMonitor, Work};
 use util::worker::Tasks;
 
 use crate::context::Context;
@@ -17,13 +18,19 @@ use crate::message::Completion;
 pub struct LogWrite {
     engine: Arc<dyn Engine>,
     batch: WriteBatch,
+    disk: DiskMonitor,
     completions: Tasks<Completion>,
 }
 
 impl LogWrite {
     pub(super) fn new(context: &Context, batch: WriteBatch) -> Self {
         let engine = Arc::clone(&context.engines.raft);
-        LogWrite { engine, batch, completions: context.completions.clone() }
+        LogWrite {
+            engine,
+            batch,
+            disk: context.disk.clone(),
+            completions: context.completions.clone(),
+        }
     }
 
     /// Writes and syncs, and reports the result to the next iteration. After an error the store must stop.
@@ -39,6 +46,8 @@ impl LogWrite {
     }
 
     pub(super) fn write(&self) -> Result<()> {
-        Ok(self.engine.write(&self.batch, Durability::Synced)?)
+        let written = self.engine.write(&self.batch, Durability::Synced);
+        self.disk.tracker(Work::Log).advance();
+        Ok(written?)
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use prost::Message as _;
 use proto::StoreId;
 use proto::metapb::{self, StoreState};
+use proto::raft_serverpb::Fitness;
 use proto::schedulerpb::StoreStats;
 use util::clock::Instant;
 
@@ -89,6 +90,16 @@ impl Store {
     /// Returns whether the store leads no regions and gets no peers, because it is about to be stopped.
     pub fn is_drained(&self) -> bool {
         self.meta.is_drained
+    }
+
+    /// Returns how fit the store is to lead. A store of version 0.5.0 reports only whether it is slow.
+    pub fn fitness(&self) -> Fitness {
+        match self.stats.as_ref().map(StoreStats::fitness).unwrap_or_default() {
+            Fitness::Fit if self.is_slow() => Fitness::Suspect,
+            known @ (Fitness::Fit | Fitness::Recovering | Fitness::Suspect | Fitness::Unfit) => {
+                known
+            }
+        }
     }
 
     /// Returns whether the store reports that it is busy.

@@ -79,7 +79,7 @@ fn update_servers(state: &State) -> BTreeSet<Server> {
 fn links(state: &State) -> Vec<Link> {
     let stores = state.membership.stores();
     let mut links: Vec<_> =
-        stores.iter().map(|(id, address)| Link::to_store(*id, address).seldom()).collect();
+        stores.iter().map(|(id, address)| Link::to_store(*id, address)).collect();
     for member in state.membership.statuses() {
         let is_other = !member.client_url.is_empty() && member.name != state.membership.me().name;
         if is_other && member.state() == MemberState::Up {
@@ -100,9 +100,18 @@ pub(crate) async fn probe(
     logger: Logger,
 ) {
     let directories = Vec::from_iter(directory.exists().then_some(directory));
+    let me = state.membership.me();
+    let own = Link::to_scheduler(&me.name, &me.client_urls.concat());
+    let sample_disk = async {
+        loop {
+            sleep(util::disk::TICK).await;
+            state.prober.disk.tick(util::disk::TICK);
+        }
+    };
     tokio::join!(
-        state.prober.run(&state.membership.me().name, &directories, &logger, drop),
-        state.prober.probe_links(&state.security, &to_etcd),
+        state.prober.run(&own, &directories, &logger, drop),
+        state.prober.links.probe(&state.security, &to_etcd),
+        sample_disk,
     );
 }
 
@@ -127,12 +136,11 @@ pub(crate) async fn run(state: Arc<State>, has_etcd: bool, logger: Logger) {
                 .set_stores(state.core().cluster.stores.iter().map(|store| &store.meta));
         }
         let servers = update_servers(&state);
-        for (server, task) in polled.extract_if(.., |server, _| !servers.contains(server)) {
+        for (_, task) in polled.extract_if(.., |server, _| !servers.contains(server)) {
             task.abort();
-            state.prober.set_store_report(&server.address, None);
         }
         while tasks.try_join_next().is_some() {}
-        state.prober.set_links(links(&state));
+        state.prober.links.set(links(&state));
         for server in servers {
             polled
                 .entry(server)
@@ -151,11 +159,9 @@ async fn poll(state: Arc<State>, server: Server) {
     let mut client = ServerClient::new(&server.address, &state.security);
     loop {
         let sent = state.clock.now();
-        let info = client.info().await.ok();
-        if let Some(info) = &info {
+        if let Ok(info) = client.info().await {
             state.clocks().add_sample(&server.address, info.wall_ms, sent, state.clock.now());
         }
-        state.prober.set_store_report(&server.address, info.and_then(|info| info.report));
         sleep(server.interval).await;
     }
 }
@@ -171,7 +177,14 @@ pub(crate) fn describe(state: &State) -> ServerInfoResponse {
     let schedulers = membership.statuses().into_iter().map(|member| member.client_url);
     let servers =
         schedulers.filter(|url| !url.is_empty()).chain(membership.stores().into_values()).collect();
-    ServerInfoResponse { activity, servers, problems: problems(state), ..Default::default() }
+    let report = Some(state.prober.report());
+    ServerInfoResponse {
+        activity,
+        servers,
+        problems: problems(state),
+        report,
+        ..Default::default()
+    }
 }
 
 fn problems(state: &State) -> Vec<ServerProblem> {

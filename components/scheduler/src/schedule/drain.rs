@@ -15,7 +15,8 @@ use crate::cluster::regions::PeerRole;
 use crate::cluster::stores::Store;
 
 impl Context<'_> {
-    /// Returns an operator that transfers a leader away from a drained store, to the store with the fewest leaders.
+    /// Returns an operator that transfers a leader away from a drained store, to the fittest store, and among
+    /// equals to the one with the fewest leaders.
     pub fn drain(&mut self) -> Option<Operator> {
         let cluster = self.view.cluster;
         let is_leading = |store: &&Store| store.is_drained() && store.load.leaders > 0;
@@ -25,8 +26,10 @@ impl Context<'_> {
             return None;
         }
         let loads = self.operators.expected_loads(cluster);
-        let targets = self.stores(StoreRole::LeaderTarget).map(Store::id);
-        let targets: BTreeMap<StoreId, u64> = targets.map(|id| (id, loads[&id].leaders)).collect();
+        // The drained store is about to stop, so even an unfit store is better. Such a store may still get peers.
+        let rank = |store: &Store| (store.fitness(), loads[&store.id()].leaders);
+        let targets: BTreeMap<_, _> =
+            self.stores(StoreRole::PeerTarget).map(|store| (store.id(), rank(store))).collect();
         for store in drained {
             for region in cluster.regions.sample(store, PeerRole::Leader, self.rng) {
                 if self.operators.get(region.id()).is_some() {

@@ -7,7 +7,7 @@
 //! | loses a peer | no | | | no | | | no |
 //! | gets a peer | no | no | no | no | no | no | no |
 //!
-//! A store that is not fit gets no leader. It still gets peers, or repairs would stop when all disks are slow.
+//! A store that is not fit gets no leader, except from a drain. It still gets peers, or repairs would stop when all disks are slow.
 //! An almost full store gets neither.
 
 use std::time::Duration;

@@ -25,6 +25,7 @@ use tokio::sync::mpsc::Sender;
 use tonic::Status;
 use util::Rng;
 use util::clock::Clock;
+use util::disk::DiskMonitor;
 
 use crate::cluster::gc;
 use crate::cluster::heartbeat::Accepted;
@@ -104,7 +105,7 @@ impl State {
     ) -> Self {
         State {
             cluster_id,
-            prober: Prober::new(Arc::clone(&clock)),
+            prober: Prober::new(Arc::clone(&clock), DiskMonitor::default()),
             clock,
             membership,
             metrics,

@@ -1,15 +1,25 @@
-//! The probe of a link: opens a new connection to another server, and waits for a sign of life from its process.
+//! The probes of a server's links. Each opens a new connection to another server, and asks for that server's report.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use parking_lot::Mutex;
 use proto::StoreId;
+use proto::tinykvext::{FitnessReport, ProblemKind, ServerProblem};
 use rpc::diagnostics::{InfoError, ServerClient};
 use rpc::dial;
 use security::Security;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use util::clock::SystemClock;
 
-use super::Timing;
+use super::TICK;
+use super::attempts::{Timing, repeat};
+use super::table::{self, Kind, Row};
+
+/// A link is cut when its probe has been failing for this long.
+const CUT_AFTER: Duration = Duration::from_secs(2);
 
 const TO_SERVER: Timing =
     Timing { deadline: Duration::from_secs(1), pause: Duration::from_secs(2) };
@@ -24,15 +34,16 @@ const ETCD_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A port of another server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Link {
+    kind: Kind,
     /// What the reports call the server.
-    pub(super) name: String,
+    name: String,
     /// What a sentence calls the port.
-    pub(super) title: String,
+    title: String,
     /// The address at which the server serves clients.
-    pub(super) address: String,
+    address: String,
     /// The peer URL of the server's etcd, if the link leads there.
     etcd_url: Option<String>,
-    pub(super) timing: Timing,
+    timing: Timing,
 }
 
 impl Link {
@@ -40,6 +51,7 @@ impl Link {
     pub fn to_store(id: StoreId, address: &str) -> Self {
         let title = format!("store {id} at {address}");
         Link {
+            kind: Kind::Store,
             name: address.to_owned(),
             title,
             address: address.to_owned(),
@@ -52,6 +64,7 @@ impl Link {
     pub fn to_scheduler(name: &str, url: &str) -> Self {
         let title = format!("the scheduler {name} at {}", dial::address(url));
         Link {
+            kind: Kind::Scheduler,
             name: name.to_owned(),
             title,
             address: url.to_owned(),
@@ -71,19 +84,152 @@ impl Link {
         }
     }
 
-    /// Probes the link less often, which suits one that no request of a client needs.
+    /// Probes the link less often, which suits a server that never leads.
     #[must_use]
     pub fn seldom(self) -> Self {
         Link { timing: Timing { pause: LONG_PAUSE, ..self.timing }, ..self }
     }
 
-    pub(super) async fn opens(&self, cluster: &Security, etcd: &Security) -> bool {
-        if let Some(url) = &self.etcd_url {
+    fn row<'a>(&'a self, report: Option<&'a FitnessReport>) -> Row<'a> {
+        Row { kind: self.kind, name: &self.name, machine: dial::machine(&self.address), report }
+    }
+}
+
+/// The links of one server.
+#[derive(Default)]
+pub struct Links {
+    states: Mutex<BTreeMap<Link, LinkState>>,
+    /// The reports that schedulers have published in etcd, by their names.
+    published: Mutex<BTreeMap<String, FitnessReport>>,
+}
+
+#[derive(Default)]
+struct LinkState {
+    /// For how long the probe has been failing. `None` before its first result.
+    failed_for: Option<Duration>,
+    /// The last connection that could be opened.
+    connection: Option<ServerClient>,
+    /// The report of the other server, if that server has responded to the last request.
+    report: Option<FitnessReport>,
+}
+
+impl LinkState {
+    fn is_cut(&self) -> bool {
+        self.failed_for >= Some(CUT_AFTER)
+    }
+}
+
+impl Links {
+    /// Sets the links that [`probe`](Self::probe) tries.
+    pub fn set(&self, wanted: impl IntoIterator<Item = Link>) {
+        let mut states = self.states.lock();
+        let mut old = std::mem::take(&mut *states);
+        for link in wanted {
+            let state = old.remove(&link).unwrap_or_default();
+            states.insert(link, state);
+        }
+    }
+
+    /// Adds the reports in the schedulers' etcd. A scheduler that can lead gets these, even if all its other links are cut.
+    pub fn set_published(&self, reports: BTreeMap<String, FitnessReport>) {
+        *self.published.lock() = reports;
+    }
+
+    /// Returns a problem for each link that is cut.
+    pub fn problems(&self) -> Vec<ServerProblem> {
+        let states = self.states.lock();
+        let cut = states.iter().filter(|(_, state)| state.is_cut());
+        let problems = cut.map(|(link, _)| ServerProblem {
+            kind: ProblemKind::LinkCut.into(),
+            text: format!("cannot open a connection to {} in time", link.title),
+            peer: link.address.clone(),
+        });
+        problems.collect()
+    }
+
+    /// Returns this server's row of the [`table`].
+    pub(super) fn report(&self) -> FitnessReport {
+        let mut reached = BTreeSet::new();
+        let mut unreached = BTreeSet::new();
+        for (link, state) in &*self.states.lock() {
+            if state.is_cut() {
+                unreached.insert(link.name.clone());
+            } else if state.failed_for == Some(Duration::ZERO) {
+                reached.insert(link.name.clone());
+            }
+        }
+        FitnessReport {
+            // A scheduler has two ports, and needs both.
+            reached: Vec::from_iter(&reached - &unreached),
+            unreached: Vec::from_iter(unreached),
+            ..FitnessReport::default()
+        }
+    }
+
+    /// Returns whether the [`table`] shows a fault of this server, to which the others have the link `own`.
+    pub(super) fn is_isolated(&self, own: &Link) -> bool {
+        let own_report = self.report();
+        let states = self.states.lock();
+        let published = self.published.lock();
+        let mut others = Vec::new();
+        for (link, state) in states.iter().filter(|(link, _)| link.etcd_url.is_none()) {
+            others.push(link.row(published.get(&link.name).or(state.report.as_ref())));
+        }
+        table::is_isolated(&own.row(Some(&own_report)), &others)
+    }
+
+    pub(super) fn has_peer_with_timestamps(&self) -> bool {
+        self.states.lock().values().flat_map(|state| &state.report).any(|it| it.has_timestamps)
+    }
+
+    /// Opens connections until the future is dropped, with the certificates for the cluster and for etcd.
+    pub async fn probe(&self, cluster: &Security, etcd: &Security) {
+        loop {
+            let links: Vec<Link> = self.states.lock().keys().cloned().collect();
+            let probes = links.iter().map(|link| {
+                let attempt = || self.opens(link, cluster, etcd);
+                repeat(&SystemClock, link.timing, attempt, |result| self.record(link, result))
+            });
+            let changed = async {
+                while self.states.lock().keys().eq(&links) {
+                    sleep(TICK).await;
+                }
+            };
+            tokio::select! {
+                _ = join_all(probes), if !links.is_empty() => {}
+                () = changed => {}
+            }
+        }
+    }
+
+    async fn opens(&self, link: &Link, cluster: &Security, etcd: &Security) -> bool {
+        if let Some(url) = &link.etcd_url {
             return timeout(ETCD_TIMEOUT, greet_etcd(url, etcd)).await == Ok(Some(()));
         }
+        let mut connection = ServerClient::new(&link.address, cluster);
+        let mut response = connection.info().await;
         // An overloaded server rejects the request, but it has accepted the connection.
-        let response = ServerClient::new(&self.address, cluster).info().await;
-        !matches!(response, Err(InfoError::Unreachable(_)))
+        let has_opened = !matches!(response, Err(InfoError::Unreachable(_)));
+        let earlier = self.states.lock().get(link).and_then(|state| state.connection.clone());
+        if !has_opened && let Some(earlier) = earlier {
+            // A firewall or a lack of descriptors spares old connections, and the report matters most in these cases.
+            connection = earlier;
+            response = connection.info().await;
+        }
+        if let Some(state) = self.states.lock().get_mut(link) {
+            state.connection = connection.is_connected().then_some(connection);
+            state.report = response.ok().and_then(|info| info.report);
+        }
+        has_opened
+    }
+
+    fn record(&self, link: &Link, result: Result<(), Duration>) {
+        if let Some(state) = self.states.lock().get_mut(link) {
+            state.failed_for = Some(match result {
+                Ok(()) => Duration::ZERO,
+                Err(time) => state.failed_for.unwrap_or_default() + time,
+            });
+        }
     }
 }
 

@@ -150,7 +150,7 @@ impl SimulatedCluster {
                 let is_tick =
                     running.raft.idle().is_some() && std::mem::take(&mut running.owes_tick);
                 let iteration = move |raft: &mut RaftWorker| {
-                    if is_tick { raft.tick(clock) } else { raft.run_once(clock) }
+                    if is_tick { raft.tick_with_disk(clock) } else { raft.run_once(clock) }
                 };
                 let ended = running.raft.step(faults, iteration);
                 let progress = if ended.is_some() { Progress::Work } else { Progress::Stall };
@@ -221,7 +221,7 @@ impl SimulatedCluster {
         let Some(running) = &mut machine.running else { return Ok(EventOutcome::Nothing) };
         let mut result = Ok(());
         if running.raft.idle().is_some() {
-            let ended = running.raft.step(faults, move |raft| raft.tick(clock));
+            let ended = running.raft.step(faults, move |raft| raft.tick_with_disk(clock));
             result = ended.unwrap_or(Ok(()));
         } else {
             running.owes_tick = true;

@@ -156,6 +156,13 @@ impl RaftWorker {
         self.handle_ready()
     }
 
+    /// Counts a tick of a store that has no thread to sample its disk.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn tick_with_disk(&mut self, now: Instant) -> Result<()> {
+        self.context.disk.tick(self.context.config.tick.get());
+        self.tick(now)
+    }
+
     /// Counts a tick.
     pub fn tick(&mut self, now: Instant) -> Result<()> {
         self.out.now = now;
@@ -279,7 +286,7 @@ impl RaftWorker {
         }
         self.metrics.on_write_begun();
         self.early_log_gc.on_write(self.out.batch.size_bytes());
-        self.context.disk_progress.log.advance();
+        self.context.disk.begin_log_write(self.out.batch.size_bytes());
         self.out.unpersisted.running = Some(std::mem::take(&mut self.out.unpersisted.next));
         Some(LogWrite::new(&self.context, std::mem::take(&mut self.out.batch)))
     }
@@ -299,7 +306,6 @@ impl RaftWorker {
         let done = self.out.unpersisted.running.take().expect("a write was in progress");
         self.send(done.messages);
         self.metrics.on_write_ended();
-        self.context.disk_progress.log.advance();
         self.out.region.extend(done.tasks);
         if done.has_probe {
             self.out.apply.push(ApplyTask::Probe);
@@ -371,6 +377,7 @@ impl RaftWorker {
             applying_snap_count: u32::try_from(self.installing()).unwrap_or(u32::MAX),
             is_busy: self.phase >= Phase::Draining,
             is_slow: !self.eviction.is_fit(),
+            fitness: self.eviction.own().into(),
             ..StoreStats::default()
         };
         self.out.scheduler.push(SchedulerTask::StoreHeartbeat(Box::new(stats)));

@@ -4,13 +4,13 @@
 //! |---|---|---|
 //! | cannot write | is not elected | is replaced when its lease ends |
 //! | reads corrupt metadata | does not campaign | steps down |
-//! | is [unfit](health::fitness) | lets the others go first | resigns, if another one can lead |
+//! | is [unfit](health::fitness) | lets fitter ones go first | resigns, if another one has been better for a while |
 //! | does not know the time of day | lets the others go first | continues by its monotonic clock |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use health::fitness::Fitness;
 use proto::tinykvext::Term;
 use server_common::LiveSettings;
 use slog::{Logger, info, warn};
@@ -20,6 +20,7 @@ use util::worker::Tasks;
 
 use super::registration::Registration;
 use super::snapshot::{Changes, Snapshot};
+use super::succession::Succession;
 use super::{Etcd, EtcdMetadataStore};
 use crate::error::{Error, Result};
 use crate::metadata::Loaded;
@@ -36,24 +37,12 @@ const HEDGE_DELAY: Duration = Duration::from_secs(2);
 /// How much longer a scheduler waits before it campaigns, if it does not know the time of day.
 const CLOCKS_WAIT: Duration = Duration::from_secs(2);
 
-/// A scheduler gives way at most once in this time. If it was elected again, the others cannot lead after all.
-const GIVE_WAY_PERIOD: Duration = Duration::from_secs(30);
-
 /// What a candidate remembers between two reads.
 #[derive(Default)]
 struct Memory {
     /// The last term record, with the time of its first read.
     seen: Option<(Term, Instant)>,
-    gave_way_at: Option<Instant>,
-}
-
-/// Returns how much longer a scheduler waits before it campaigns, so that the fittest one wins.
-fn wait_for_fitter(fitness: Fitness) -> Duration {
-    match fitness {
-        Fitness::Fit => Duration::ZERO,
-        Fitness::Recovering => Duration::from_secs(1),
-        Fitness::Suspect | Fitness::Unfit => Duration::from_secs(4),
-    }
+    succession: Succession,
 }
 
 /// Campaigns for the leadership as long as the process runs.
@@ -89,6 +78,7 @@ impl<E: Etcd> Candidate<E> {
         loop {
             if let Err(error) = self.step(&mut memory).await {
                 warn!(self.logger, "cannot take part in the election"; "error" => %error);
+                self.state.prober.links.set_published(BTreeMap::new());
                 if matches!(error, Error::MetadataDamaged) {
                     let at = self.state.clock.now();
                     self.state.membership.set_last_read(MetadataRead { at, is_intact: false });
@@ -105,7 +95,7 @@ impl<E: Etcd> Candidate<E> {
 
     /// Reads the metadata, and acts on it.
     async fn step(&self, memory: &mut Memory) -> Result<()> {
-        let Memory { seen, gave_way_at } = memory;
+        let Memory { seen, succession } = memory;
         let snapshot = self.read().await?;
         let now = self.state.clock.now();
         let membership = &self.state.membership;
@@ -113,21 +103,19 @@ impl<E: Etcd> Candidate<E> {
         membership.set_members(snapshot.members.clone());
         membership.set_stores(&loaded.stores);
         membership.set_last_read(MetadataRead { at: now, is_intact: true });
-        let prober = &self.state.prober;
-        prober.set_peer_reports(snapshot.reports_except(&membership.me().name));
-        let may_give_way = gave_way_at.is_none_or(|at| now.since(at) >= GIVE_WAY_PERIOD);
+        let reports = snapshot.reports_except(&membership.me().name);
+        succession.observe(self.state.prober.fitness(), &reports, now);
+        self.state.prober.links.set_published(reports);
         match self.store.term() {
             Some(own) if own != snapshot.term.number => self.resign("it was replaced").await,
-            Some(_) if may_give_way && prober.should_give_way() => {
-                *gave_way_at = Some(now);
-                self.resign("it is unfit").await;
-            }
+            Some(_) if succession.give_way(now) => self.resign("it is unfit").await,
             Some(_) => {}
             None => {
                 seen.take_if(|(term, _)| *term != snapshot.term);
                 let (_, since) = seen.get_or_insert_with(|| (snapshot.term.clone(), now));
                 let wait = snapshot.lease().saturating_add(self.wait_for_clocks(&loaded));
-                let wait = wait.saturating_add(wait_for_fitter(prober.fitness()));
+                let leader = snapshot.term.leader.as_ref().map(|leader| leader.name.as_str());
+                let wait = wait.saturating_add(succession.wait(leader));
                 membership.become_follower(snapshot.term.leader.clone());
                 self.state.accept_tokens(&loaded.tokens);
                 self.settings.set_overrides(loaded.settings);

@@ -6,7 +6,7 @@
 //! /pd/<id>/term                      the leader, its lease, and a checksum of the metadata
 //! /pd/<id>/timestamp, alloc_id, raft, raft/s/..., gc/safe_point      the metadata
 //! /pd/<id>/members/<name>            a running scheduler; attached to a lease of etcd
-//! /pd/<id>/unreachable/<name>        its fitness, and the servers that it does not reach; attached to the same lease
+//! /pd/<id>/unreachable/<name>        its fitness, and which servers it reaches; attached to the same lease
 //! ```
 //!
 //! The leader's lease is not one of etcd. That would be renewed in memory, so a leader with a hung disk would keep it.
@@ -37,6 +37,7 @@ pub mod metadata;
 mod platform;
 mod registration;
 mod snapshot;
+mod succession;
 pub(crate) mod supervisor;
 
 use std::future::Future;

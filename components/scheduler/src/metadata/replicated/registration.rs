@@ -20,21 +20,30 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a change of the report is noticed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Begins the last line of a report. The other lines are the names of the servers that the scheduler does not reach.
-/// Version 0.4.0 reads and writes only those.
+/// A report has a line with the name of each server that the scheduler does not reach, then a line with this prefix for each
+/// server that it does reach, and finally its fitness. To version 0.5.0, a line with the prefix names an unknown server.
+const REACHED: &str = "reached=";
 const FITNESS: &str = "fitness=";
 
 fn encode_report(report: &FitnessReport) -> String {
-    format!("{}\n{FITNESS}{}", report.unreached.join("\n"), report.fitness().as_str_name())
+    let mut lines = report.unreached.clone();
+    lines.extend(report.reached.iter().map(|name| format!("{REACHED}{name}")));
+    lines.push(format!("{FITNESS}{}", report.fitness().as_str_name()));
+    lines.join("\n")
 }
 
 pub(super) fn decode_report(text: &str) -> FitnessReport {
-    let (names, fitness) = text.rsplit_once(FITNESS).unwrap_or((text, ""));
-    FitnessReport {
-        fitness: Fitness::from_str_name(fitness).unwrap_or_default().into(),
-        unreached: names.lines().map(str::to_owned).collect(),
-        has_timestamps: false,
+    let mut report = FitnessReport::default();
+    for line in text.lines() {
+        if let Some(fitness) = line.strip_prefix(FITNESS) {
+            report.set_fitness(Fitness::from_str_name(fitness).unwrap_or_default());
+        } else if let Some(name) = line.strip_prefix(REACHED) {
+            report.reached.push(name.to_owned());
+        } else {
+            report.unreached.push(line.to_owned());
+        }
     }
+    report
 }
 
 pub(super) struct Registration<'a, E> {

@@ -90,9 +90,10 @@ impl Snapshot {
     }
 
     /// Returns the reports of all schedulers but one.
-    pub(super) fn reports_except(&self, own: &str) -> Vec<FitnessReport> {
-        let others = self.reports.iter().filter(|(name, _)| *name != own);
-        others.map(|(_, report)| report.clone()).collect()
+    pub(super) fn reports_except(&self, own: &str) -> BTreeMap<String, FitnessReport> {
+        let mut others = self.reports.clone();
+        others.remove(own);
+        others
     }
 }
 
