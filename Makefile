@@ -127,7 +127,7 @@ $(TEST_IN_PROFILE) $(E2E) browser:: -- --test-threads 1
 endef
 define suite.matrix
 @scripts/system-packages strace:strace ip:iproute2
-$(TEST_IN_PROFILE) --test matrix -- --nocapture --test-threads 1
+EARLIER="$$(scripts/last-release --if-built)" $(TEST_IN_PROFILE) --test matrix -- --nocapture --test-threads 1
 endef
 define suite.long
 $(TEST) --release --test long

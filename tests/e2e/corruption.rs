@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use proto::eraftpb::{Snapshot, SnapshotMetadata};
 use proto::tinykvext::{Comparison, StoreChange};
 use raftstore::state::{self, ApplyingState};
 use rpc::Cluster as _;
-use test_support::cluster::{Cluster, flip_bits};
+use test_support::cluster::{Cluster, DiskFault, Settings, flip_bits};
 use test_support::wait::{eventually, until};
 use util::clock::{Clock as _, SystemClock};
 
@@ -109,8 +109,18 @@ impl Fixture {
         .await
     }
 
-    /// Reads all rows until a corrupt file is gone, and the cluster is healthy.
-    async fn expect_repair(&mut self, index: usize, file: &Path, rows: &BTreeMap<Bytes, Bytes>) {
+    /// Waits until two damaged stores have found that they need each other. Neither may have stopped its peers.
+    async fn wait_until_blocked(&mut self, indexes: [usize; 2]) {
+        until("two blocked repairs", async || {
+            let logs = indexes.map(|index| self.cluster.store(index).log());
+            assert!(!logs.concat().contains("the store replaces itself"), "{logs:?}");
+            logs.iter().all(|log| log.contains("has no majority on other stores"))
+        })
+        .await;
+    }
+
+    /// Reads all rows until a store has replaced itself, and the cluster is healthy.
+    async fn expect_repair(&mut self, index: usize, rows: &BTreeMap<Bytes, Bytes>) {
         let deadline = SystemClock.now() + REPAIR_TIMEOUT;
         eventually("the repair", async || {
             self.expect(rows).await;
@@ -120,8 +130,7 @@ impl Fixture {
                 "{}",
                 store.log()
             );
-            // A new store uses the same file names again.
-            (!file.exists() || store.log().contains("under a new id")).then_some(())
+            store.log().split_once("under a new id")?.1.find("serving")
         })
         .await;
         self.wait_for_health().await;
@@ -145,31 +154,51 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn two_stores_repair_different_regions() {
+async fn two_damaged_stores_keep_running_until_an_administrator_replaces_one() {
     let (mut fixture, rows) = start(&["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
     let files = [fixture.corrupt(0, 10), fixture.corrupt(1, ROWS - 10)];
-    for (index, file) in files.iter().enumerate() {
-        fixture.expect_repair(index, file, &rows).await;
-        assert!(fixture.cluster.store(index).log().contains("a damaged replica was removed"));
-    }
+    fixture.wait_until_blocked([0, 1]).await;
+    fixture.expect(&rows).await;
+    fixture.fill(ROWS / 100).await;
+    assert!(files.iter().all(|file| file.exists()));
+
+    // As docs/operate/corruption.md says.
+    let intact = fixture.store_id(2).await;
+    let found = fixture.cluster.ctl("check").stderr;
+    assert!(found.contains(&format!("store {intact} has")), "{found}");
+    assert!(!found.contains(&format!("store {intact} cannot read")), "{found}");
+    let first = fixture.store_id(0).await;
+    fixture.cluster.stop_store(0);
+    fixture.cluster.ctl(&format!("store forget {first}")).success();
+    // A store deletes nothing just because an administrator has forgotten it.
+    fixture.cluster.start_removed_store(0);
+    assert!(files[0].exists());
+    fixture.cluster.replace_machine(0);
+    fixture.cluster.start_store(0);
+    fixture.expect_repair(1, &rows).await;
     fixture.expect_equal_replicas().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_store_with_a_corrupt_footer_keeps_its_id() {
-    let (mut fixture, rows) = start(&["scrub-period=200ms", "engine.blob-size-min=4KiB"]).await;
-    let id = fixture.store_id(0).await;
-    for file in fixture.corrupt_footers(0, &value(10)) {
-        fixture.expect_repair(0, &file, &rows).await;
+async fn a_store_that_has_lost_synced_writes_replaces_itself() {
+    let (mut fixture, rows) = start(&[]).await;
+    for kind in ["kv/*.log", "raft/*.log"] {
+        let id = fixture.store_id(0).await;
+        fixture.cluster.stop_store(0);
+        let data = fixture.cluster.data_of(0);
+        for log in &test_support::files::list(&data)[kind] {
+            fs::write(data.join(log), "").unwrap();
+        }
+        fixture.cluster.start_store(0);
+        fixture.expect_repair(0, &rows).await;
+        assert_ne!(fixture.store_id(0).await, id);
     }
-    assert_eq!(fixture.store_id(0).await, id);
     fixture.expect_equal_replicas().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_cluster_serves_with_corrupt_footers_on_two_stores() {
     let (mut fixture, rows) = start(&["engine.blob-size-min=4KiB"]).await;
-    // A leader prefers the last of its peers as its successor, so these two choose each other.
     for index in 1..3 {
         fixture.cluster.kill_store(index);
         fixture.corrupt_footers(index, &value(10));
@@ -179,11 +208,6 @@ async fn the_cluster_serves_with_corrupt_footers_on_two_stores() {
     }
     fixture.wait_for_problem("repair-blocked").await;
     let intact = fixture.store_id(0).await;
-    for region in fixture.regions().await.into_iter().map(|it| it.region) {
-        let damaged = region.peers.iter().find(|peer| peer.store_id != intact).unwrap();
-        // The peer may give up its leadership before the client has seen it.
-        let _ = fixture.client.admin().transfer_leader(&region, *damaged).await;
-    }
     let first_row = async || fixture.client.begin().await.ok()?.get(key(10)).await.ok();
     assert_eq!(eventually("a read", first_row).await.as_ref(), rows.get(&key(10)));
     let region = fixture.client.scheduler().region(&codec::boundary::at(&key(10))).await;
@@ -242,7 +266,7 @@ async fn nothing_is_deleted_without_an_intact_majority() {
     fixture.expect(&rows).await;
     assert!(file.exists() && fixture.regions().await.iter().all(|it| it.region.peers.len() == 3));
     fixture.cluster.start_store(2);
-    fixture.expect_repair(0, &file, &rows).await;
+    fixture.expect_repair(0, &rows).await;
     fixture.expect_equal_replicas().await;
 }
 
@@ -257,24 +281,40 @@ async fn nothing_is_deleted_while_replicas_are_known_to_differ() {
         .await;
     assert!(file.exists());
     scheduler.put_comparison(&Comparison::default()).await.unwrap();
-    fixture.expect_repair(0, &file, &rows).await;
+    fixture.expect_repair(0, &rows).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_purge_waits_while_another_store_is_down() {
+async fn a_leaving_store_votes_again_if_another_store_fails() {
     let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
-    let down = fixture.store_id(2).await;
+    let file = fixture.corrupt(0, 10);
+    eventually("the departure", async || {
+        fixture.cluster.store(0).log().find("the store replaces itself")
+    })
+    .await;
     fixture.cluster.kill_store(2);
-    // All replicas are readable, as after a flip in an old version.
-    Damage::of(&fixture.cluster.data_of(0).join("kv")).add(Path::new("999999.sst"));
-    let reason = format!("store {down} is down");
-    let log = |fixture: &mut Fixture| fixture.cluster.store(0).log();
-    eventually("the wait", async || log(&mut fixture).contains(&reason).then_some(())).await;
-    assert!(!log(&mut fixture).contains("removing the corrupt files"));
-    fixture.expect(&rows).await;
+    eventually("a write", async || fixture.client.raw().put("key", "value").await.ok()).await;
+    assert!(file.exists());
     fixture.cluster.start_store(2);
-    let is_complete = async || log(&mut fixture).contains("the repair is complete").then_some(());
-    eventually("the purge", is_complete).await;
+    fixture.expect_repair(0, &rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_damaged_store_with_the_last_good_replica_is_not_outvoted() {
+    let (mut fixture, _) = start(&["scrub-period=200ms"]).await;
+    fixture.client.raw().put("key", "value").await.unwrap();
+    fixture.expect_equal_replicas().await;
+    for index in [1, 2] {
+        fixture.cluster.stop_store(index);
+        fixture.lose_raw_key(index);
+        fixture.cluster.start_store(index);
+    }
+    // This row is in another region, and nobody has noticed the difference yet.
+    let file = fixture.corrupt(0, ROWS - 10);
+    eventually("the reason", async || fixture.cluster.store(0).log().find("the last good one"))
+        .await;
+    fixture.wait_for_problem("replicas-differ").await;
+    assert!(file.exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -291,17 +331,12 @@ async fn a_cached_copy_of_a_corrupt_value_is_no_intact_replica() {
         fixture.corrupt(index, 10);
     }
     admin.scrub(fixture.store_id(0).await.into()).await.unwrap_err();
-    eventually("two blocked repairs", async || {
-        let logs = [0, 1].map(|index| fixture.cluster.store(index).log());
-        assert!(!logs.concat().contains("replica was removed"), "{logs:?}");
-        logs.iter().all(|log| log.contains("no majority of region")).then_some(())
-    })
-    .await;
+    fixture.wait_until_blocked([0, 1]).await;
     fixture.expect(&rows).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_replica_with_a_corrupt_snapshot_is_replaced_without_a_spare_store() {
+async fn a_store_with_a_corrupt_snapshot_replaces_itself() {
     let (mut fixture, rows) = start(&[]).await;
     fixture.cluster.stop_store(0);
     // The store has accepted a snapshot, whose files are gone at its next start.
@@ -327,7 +362,7 @@ async fn a_replica_with_a_corrupt_snapshot_is_replaced_without_a_spare_store() {
     drop(engines);
 
     fixture.cluster.start_store(0);
-    fixture.wait_for_health().await;
+    fixture.expect_repair(0, &rows).await;
     assert!(fixture.cluster.store(0).log().contains("a snapshot cannot be installed"));
     fixture.expect(&rows).await;
     fixture.expect_equal_replicas().await;
@@ -433,53 +468,69 @@ async fn concurrent_comparisons_get_all_hashes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_hole_in_files_without_a_proof_is_not_served() {
-    let mut fixture = Fixture::with(Cluster::start(3, &quick())).await;
-    fixture.wait_for_replicas().await;
-    fixture.client.raw().put("key", "value").await.unwrap();
-    fixture.expect_equal_replicas().await;
-    let region = region_of_key(&fixture).await;
-    let damaged = fixture.store_id(0).await;
-    (0..3).for_each(|index| fixture.cluster.stop_store(index));
-    fixture.lose_raw_key(0);
-    for index in 0..3 {
-        // Version 0.4.0 does not write this file.
-        fs::remove_file(fixture.cluster.data_of(index).join("kv/SYNCED-MANIFEST")).unwrap();
-    }
+async fn a_comparison_waits_for_a_slow_hash() {
+    let mut cluster = Cluster::start(0, &Settings::default());
+    cluster.set_environment(vec![("LD_PRELOAD", DiskFault::library(cluster.home()))]);
+    cluster.add_store();
+    let mut fixture = Fixture::with(cluster).await;
+    fixture.fill(ROWS).await;
+    fixture.cluster.stop_store(0);
+    fixture.cluster.start_store(0);
 
-    // Neither of two replicas can know that it is right.
-    (0..2).for_each(|index| fixture.cluster.start_store(index));
-    fixture.wait_for_problem("replicas-differ").await;
-    let rejected = fixture.cluster.ctl("raw get key --timeout 3s").result().unwrap_err();
-    assert!(rejected.contains("not confirmed"), "{rejected}");
-
-    fixture.cluster.start_store(2);
-    let value = eventually("a read", async || fixture.client.raw().get("key").await.ok()).await;
-    assert_eq!(value.unwrap(), "value");
-    fixture.wait_for_problem("replicas-unconfirmed").await;
-    fixture.cluster.ctl(&format!("remove-peer {region} {damaged}")).success();
-    fixture.wait_for_replicas().await;
-    fixture.expect_equal_replicas().await;
-    let marks = [0, 1, 2].map(|index| fixture.cluster.data_of(index).join("kv/UNCONFIRMED"));
-    until("no marks", async || !marks.iter().any(|mark| mark.exists())).await;
+    // Each value is a read of its own, so the hash takes twice as long as the timeout.
+    DiskFault::SlowReads.inject(&fixture.cluster.data_of(0));
+    let began = SystemClock.now();
+    fixture.cluster.ctl("--timeout=4s check").success();
+    assert!(SystemClock.now().since(began) > Duration::from_secs(4), "the hash was not slow");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_single_replica_with_unknown_files_waits_for_the_administrator() {
-    let mut fixture = Fixture::with(Cluster::start(1, &quick())).await;
-    fixture.client.raw().put("key", "value").await.unwrap();
+async fn the_comparison_in_the_background_skips_an_unavailable_region() {
+    let mut settings = quick();
+    settings.scheduler.extend(["check-period=1s", "replication.max-replicas=1"]);
+    let mut fixture = Fixture::with(Cluster::start(2, &settings)).await;
+    fixture.cluster.ctl("split m").success();
+    let [unavailable, last] = eventually("a region on each store", async || {
+        let [first, last] = <[_; 2]>::try_from(fixture.regions().await).ok()?.map(|it| it.region);
+        let ([of_first], [of_last]) = (&first.peers[..], &last.peers[..]) else { return None };
+        if of_first.store_id != of_last.store_id {
+            return Some([first, last]);
+        }
+        let other = fixture.store_id(1).await.into();
+        fixture
+            .client
+            .scheduler()
+            .move_peer(first.region_id(), of_first.on_store(), other)
+            .await
+            .ok()?;
+        None
+    })
+    .await;
+    let index = usize::from(unavailable.peers[0].store_id == fixture.store_id(1).await);
+    fixture.cluster.kill_store(index);
+
+    eventually("the warning", async || fixture.cluster.scheduler().log().find("skips a region"))
+        .await;
+    let admin = fixture.client.admin();
+    let state =
+        async || admin.region_state(last.peers[0].on_store(), last.region_id()).await.unwrap();
+    let before = state().await.hash_index;
+    until("a new hash of the next region", async || state().await.hash_index > before).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_single_store_with_a_corrupt_block_serves_its_other_keys() {
+    let mut settings = quick();
+    settings.store.extend(["engine.kv.compression=none", "scrub-period=200ms"]);
+    let mut fixture = Fixture::with(Cluster::start(1, &settings)).await;
+    fixture.fill(ROWS).await;
     fixture.cluster.stop_store(0);
-    let kv = fixture.cluster.data_of(0).join("kv");
-    fs::remove_file(kv.join("SYNCED-MANIFEST")).unwrap();
-    fs::write(kv.join("000900.sst"), "ingested").unwrap();
-
     fixture.cluster.start_store(0);
-    fixture.wait_for_problem("replicas-unconfirmed").await;
-    let rejected = fixture.cluster.ctl("raw get key --timeout 3s").result().unwrap_err();
-    assert!(rejected.contains("not confirmed"), "{rejected}");
-    assert!(kv.join("000900.unknown").exists());
+    fixture.corrupt(0, 10);
 
-    fs::remove_file(kv.join("UNCONFIRMED")).unwrap();
-    let value = eventually("a read", async || fixture.client.raw().get("key").await.ok()).await;
-    assert_eq!(value.unwrap(), "value");
+    fixture.wait_for_problem("repair-blocked").await;
+    let txn = fixture.client.begin().await.unwrap();
+    assert_eq!(txn.scan(key(11)..key(ROWS)).await.unwrap().len(), ROWS as usize - 11);
+    fixture.cluster.ctl("get row000010 --timeout=2s").result().unwrap_err();
+    fixture.client.put("key", "value").await.unwrap();
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use rpc::Cluster as _;
-use test_support::cluster::{Cluster, Process, Settings, binary, gateway_addresses};
+use test_support::cluster::{Cluster, Process, Settings, binary, gateway_addresses, last_release};
 use test_support::wait::eventually;
 use tinykv_client::{Client, Transaction};
 use tokio::task::JoinSet;
@@ -22,11 +22,6 @@ const SERVERS: usize = SCHEDULERS + 3;
 const TELLERS: usize = 3;
 const ACCOUNTS: usize = 4;
 const WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// Returns the directory with the binaries of the last release. Without it, both versions are this one.
-fn last_release() -> Option<PathBuf> {
-    std::env::var_os("EARLIER").filter(|it| !it.is_empty()).map(PathBuf::from)
-}
 
 async fn number(txn: &mut Transaction, key: &str) -> tinykv_client::Result<i64> {
     Ok(txn.get(key).await?.map_or(0, |text| str::from_utf8(&text).unwrap().parse().unwrap()))
@@ -145,6 +140,7 @@ async fn await_status(fixture: &Fixture, holds: impl Fn(&str) -> bool) {
 #[expect(clippy::print_stdout, reason = "the figure is for the release notes")]
 async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
     let own = binary("tinykv-server").parent().unwrap().to_owned();
+    // Without the last release, both versions are this one.
     let release = last_release().unwrap_or(own.clone());
     let settings =
         Settings { schedulers: Some(SCHEDULERS), binaries: Some(release.clone()), ..quick() };
@@ -161,7 +157,7 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
     change_version(&mut fixture, &own).await;
     fixture.expect(&rows).await;
 
-    // The earlier version must also run beside this gateway.
+    // The way back begins with a gateway, which then runs beside the newer servers.
     let addresses = gateway_addresses();
     let gateway = fixture.cluster.start_gateway(&addresses);
     let registered =
@@ -170,6 +166,7 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
     let rolling = Rolling::start(&fixture.cluster, "gateways");
     assert_eq!(rolling.next().await, addresses[0]);
     gateway.kill();
+    fixture.cluster.use_binaries_in(release.clone());
     let gateway = fixture.cluster.start_gateway(&addresses);
     rolling.proceed();
     rolling.finish();

@@ -40,6 +40,10 @@ pub(crate) enum Fault {
     /// Flushes begin slowly on all stores, as under heavy load, so that they race with the ingestion of snapshots.
     SlowFlush,
     HungDisk,
+    /// Only the syncs of the write-ahead logs hang.
+    HungLog,
+    /// The disk hangs for 1.5 s in every 4.
+    StutteringDisk,
     /// The disk hangs until the watchdog has ended the process.
     DeadDisk,
     AlmostFullDisk,
@@ -67,7 +71,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 28] = [
+    pub(crate) const ALL: [Fault; 30] = [
         Fault::Challenge,
         Fault::Kill,
         Fault::Outage,
@@ -82,6 +86,8 @@ impl Fault {
         Fault::SlowDisk,
         Fault::SlowFlush,
         Fault::HungDisk,
+        Fault::HungLog,
+        Fault::StutteringDisk,
         Fault::DeadDisk,
         Fault::AlmostFullDisk,
         Fault::FullDisk,
@@ -146,6 +152,8 @@ impl Run {
             Fault::SlowDisk => self.disturb_disk(victim, DiskFault::Slow).await,
             Fault::SlowFlush => self.slow_down_flushes().await,
             Fault::HungDisk => self.disturb_disk(victim, DiskFault::Hung).await,
+            Fault::HungLog => self.disturb_disk(victim, DiskFault::HungLog).await,
+            Fault::StutteringDisk => self.disturb_disk(victim, DiskFault::Stuttering).await,
             Fault::DeadDisk => self.lose_disk(victim, DiskFault::Hung).await,
             Fault::FullDisk => self.lose_disk(victim, DiskFault::NoSpace).await,
             Fault::AlmostFullDisk => self.fill_disk(victim).await,
@@ -284,11 +292,10 @@ impl Run {
         self.testbed.set_disk(victim, fault);
         self.endure(Duration::ZERO).await;
         let (code, log) = self.expect_exit(victim).await;
-        match fault {
-            DiskFault::NoSpace => assert_eq!(code, Some(NO_SPACE)),
-            DiskFault::None | DiskFault::Slow | DiskFault::SlowFlush | DiskFault::Hung => {
-                assert!(code == Some(1) && log.contains("has made no progress"), "{code:?}");
-            }
+        if matches!(fault, DiskFault::NoSpace) {
+            assert_eq!(code, Some(NO_SPACE));
+        } else {
+            assert!(code == Some(1) && log.contains("has made no progress"), "{code:?}");
         }
         self.challenge_status().await;
         self.testbed.set_disk(victim, DiskFault::None);

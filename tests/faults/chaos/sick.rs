@@ -122,16 +122,12 @@ impl Run {
         })
         .await;
         self.expect_writes().await;
-        // The store may have found an earlier bit just before its file was removed. The last one then needs a second repair.
-        let last = flipped.expect("safety: a store without a flipped bit repairs itself");
-        let retired = kv.join("RETIRED").join(last.file_name().unwrap());
-        self.until("the store has repaired itself", async |run| {
-            let is_purged = (!last.exists() || retired.exists()) && Damage::of(&kv).is_empty();
+        assert!(flipped.is_some(), "safety: a store without a flipped bit replaces itself");
+        self.until("the store has replaced itself", async |run| {
             let log = run.testbed.cluster.store(victim).log();
             let after = log.rsplit_once("the repair is complete").map(|(_, after)| after);
-            let serves =
-                after.is_some_and(|log| log.contains("serving") && !log.contains("restarting"));
-            if is_purged && serves { Ok(()) } else { Err(last.display().to_string()) }
+            let last_line = || log.lines().last().unwrap_or_default().to_owned();
+            after.and_then(|log| log.find("serving")).ok_or_else(last_line)
         })
         .await;
         self.testbed.is_faulty[victim] = false;

@@ -81,8 +81,7 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
         expect_health(&client).await;
         let timestamp = client.timestamp().await.unwrap();
         if *stop == Stop::Stopped {
-            site.process(*host).terminate();
-            site.process_mut(*host).wait();
+            site.stop(*host).await;
         }
         site.kill(*host);
 
@@ -105,8 +104,15 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
             assert!(start(site, *host).await, "the intact directory works");
         }
         std::fs::remove_dir_all(intact).unwrap();
+        let is_replaced = site.process(*host).log().contains("under a new id");
+        assert!(is_harmed || !is_replaced, "an intact store replaces itself");
+        if is_replaced {
+            // These are the files of another store now.
+            std::fs::remove_dir_all(&older).unwrap();
+        }
         outcomes.push(match (is_harmed, serves) {
             (false, _) => "-",
+            (true, true) if is_replaced => "replaced",
             (true, true) => "serves",
             (true, false) => "rejects",
         });
@@ -145,12 +151,6 @@ async fn check_store(site: &Site, host: Host, client: &Client, ledger: &Ledger, 
         return;
     }
     until("the store serves all data", async || {
-        // The raft engine may find a corrupt block only after the start.
-        let log = site.process(host).log();
-        if log.contains("cannot serve") {
-            expect_advice(&log);
-            return Ok(());
-        }
         // This reads all replicas, and so begins the repair of a corrupt file.
         site.ctl("check").await.result()?;
         lead_from(client, [host; 2]).await?;

@@ -1,30 +1,34 @@
-//! Two matrices of single faults, on real processes with the settings and certificates that `tinykv-ctl setup` writes.
+//! Matrices of faults on real processes. The first two use the settings and certificates that `tinykv-ctl setup` writes.
 //!
 //! | matrix | what must hold in each cell |
 //! |---|---|
-//! | [`files`] | A server serves everything that it has acknowledged, or it does not start and says what to do. |
+//! | [`files`] | A server serves everything that it has acknowledged, if necessary after replacing itself, or it does not start and says what to do. |
 //! | [`links`] and resources | Old and new clients are soon served again, and `status` names the faulty server or link. |
+//! | [`kills`] | A store that dies during its start or its replacement needs no administrator. |
 //!
 //! The cells are the products of tables. A run fails if a cluster has a file or a port that these tables lack.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 #![expect(clippy::print_stdout, reason = "a long run shows its progress")]
 
+mod everywhere;
 mod files;
 mod gateway;
+mod kills;
 mod links;
 mod network;
 mod requests;
 mod site;
 
 use std::fmt::Display;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use util::Rng;
 
 use crate::network::Network;
-use crate::site::{Site, Template};
+use crate::site::{Placement, Site, Template};
 
 /// A cell mostly waits, so several clusters run at a time, each in a network of its own. Without optimisation, a
 /// cluster needs most of a core.
@@ -32,12 +36,46 @@ const CLUSTERS: u64 = if cfg!(debug_assertions) { 1 } else { 4 };
 
 #[test]
 fn no_damaged_file_loses_data() {
-    run_matrix(files::cells, files::run);
+    if !has_networks() {
+        return;
+    }
+    let template = template(Placement::Separate);
+    run_matrix(files::cells(&template), async |cell, rng| {
+        let mut site = Site::start(&template, &cell.to_string()).await;
+        files::run(cell, &mut site, rng).await
+    });
 }
 
 #[test]
 fn no_faulty_link_or_server_stops_clients() {
-    run_matrix(|_| links::cells(), links::run);
+    if !has_networks() {
+        return;
+    }
+    let templates = Placement::ALL.map(|placement| LazyLock::new(move || template(placement)));
+    run_matrix(links::cells(), async |cell, rng| {
+        let mut site = Site::start(&templates[cell.placement as usize], &cell.to_string()).await;
+        links::run(cell, &mut site, rng).await
+    });
+}
+
+#[test]
+fn no_kill_of_a_store_needs_an_administrator() {
+    let is_sample = number("CELLS").is_some();
+    run_matrix(kills::SCENARIOS.into(), async |scenario, rng| {
+        kills::run(*scenario, is_sample, rng).await
+    });
+}
+
+fn has_networks() -> bool {
+    let is_possible = Network::is_possible();
+    if !is_possible {
+        println!("skipped: the matrix needs root, for network namespaces");
+    }
+    is_possible
+}
+
+fn template(placement: Placement) -> Template {
+    on_own_thread(async || Template::create(placement).await).expect("a cluster starts")
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -46,16 +84,11 @@ fn number(variable: &str) -> Option<u64> {
 
 /// Runs the cells whose names have all words of `ONLY`, or `CELLS` random ones of these, each on a new cluster.
 fn run_matrix<C: Display + Sync>(
-    cells: impl Fn(&Template) -> Vec<C>,
-    run: impl AsyncFn(&C, &mut Site, &mut Rng) -> String + Sync,
+    mut cells: Vec<C>,
+    run: impl AsyncFn(&C, &mut Rng) -> String + Sync,
 ) {
-    if !Network::is_possible() {
-        return println!("skipped: the matrix needs root, for network namespaces");
-    }
     let seed = number("SEED").unwrap_or_else(sim::swarm::new_seed);
-    let template = on_own_thread(Template::create).expect("a cluster starts");
     let only = std::env::var("ONLY").unwrap_or_default();
-    let mut cells = cells(&template);
     cells.retain(|cell| only.split([' ', ',']).all(|word| cell.to_string().contains(word)));
     Rng::new(seed).shuffle(&mut cells);
     cells.truncate(number("CELLS").map_or(usize::MAX, |count| count.try_into().unwrap()));
@@ -66,10 +99,8 @@ fn run_matrix<C: Display + Sync>(
     let work = || {
         while let Some(cell) = cells.get(next.fetch_add(1, Ordering::Relaxed)) {
             let name = cell.to_string();
-            let outcome = on_own_thread(async || {
-                let mut site = Site::start(&template, &name).await;
-                Box::pin(run(cell, &mut site, &mut Rng::new(seed).fork(&name))).await
-            });
+            let outcome =
+                on_own_thread(async || Box::pin(run(cell, &mut Rng::new(seed).fork(&name))).await);
             println!("{name}: {}", outcome.as_deref().unwrap_or("FAILED"));
             if outcome.is_none() {
                 failed.lock().push(format!("make test SUITE=matrix SEED={seed} ONLY='{name}'"));

@@ -1,4 +1,4 @@
-//! Three schedulers and three stores, each on a host of its own, so that a fault hits exactly one link or server.
+//! Three schedulers and three stores. A server is named after the host that it has when it shares none.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,6 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use launcher::{Process, Server};
+use proto::StoreId;
+use proto::tinykvext::StoreChange;
 use rpc::Cluster as _;
 use tempfile::TempDir;
 use test_support::cluster::{Cluster, DiskFault, Finished, binary};
@@ -29,6 +31,26 @@ pub(crate) const GATEWAY: Host = ADMIN;
 /// A store that replaces itself waits for several heartbeats, which are ten seconds apart.
 const TIMEOUT: Duration = Duration::from_mins(2);
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Placement {
+    /// Each server has a machine of its own, as in the Compose file. A fault then hits exactly one link or server.
+    Separate,
+    /// Each store runs on the machine of a scheduler, as in the guide for three machines.
+    Shared,
+}
+
+impl Placement {
+    pub(crate) const ALL: [Placement; 2] = [Placement::Separate, Placement::Shared];
+
+    /// Returns the host on which a server or a client runs.
+    pub(crate) fn machine(self, host: Host) -> Host {
+        match STORES.iter().position(|store| *store == host) {
+            Some(index) if self == Placement::Shared => SCHEDULERS[index],
+            Some(_) | None => host,
+        }
+    }
+}
+
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// Repeats an attempt until it succeeds.
@@ -48,20 +70,25 @@ pub(crate) fn servers() -> impl Iterator<Item = Host> {
 }
 
 /// The files of a cluster with two regions and some data. Copying them is much faster than forming a cluster.
-pub(crate) struct Template(TempDir);
+pub(crate) struct Template(TempDir, Placement);
 
 impl Template {
-    pub(crate) async fn create() -> Self {
-        let mut site = Site::new("template");
+    pub(crate) async fn create(placement: Placement) -> Self {
+        let mut site = Site::new("template", placement);
         let home = site.cluster.home();
         DiskFault::library(home);
         let mut setup = Command::new(binary("tinykv-ctl"));
-        setup.arg("setup").args(servers().map(|host| host.to_string()));
+        let machines = servers().filter(|host| placement.machine(*host) == *host);
+        setup.arg("setup").args(machines.map(|host| host.to_string()));
         Finished::run(setup.current_dir(home)).success();
         for host in servers() {
-            let file = home.join(settings_of(host));
+            let file = home.join(settings_of(host, placement));
             let settings = fs::read_to_string(&file).unwrap();
-            fs::write(file, settings.replace("/etc/tinykv", &format!("bundles/{host}"))).unwrap();
+            fs::write(
+                file,
+                settings.replace("/etc/tinykv", &format!("bundles/{}", placement.machine(host))),
+            )
+            .unwrap();
         }
         // etcd would write its first snapshot only after an hour.
         site.set_etcd_flags("--snapshot-count=20");
@@ -74,7 +101,7 @@ impl Template {
         site.boot().await;
         servers().for_each(|host| site.kill(host));
         site.set_etcd_flags("");
-        let template = Template(TempDir::new().unwrap());
+        let template = Template(TempDir::new().unwrap(), placement);
         copy(site.cluster.home(), template.0.path());
         template
     }
@@ -98,13 +125,13 @@ fn binary_of(host: Host) -> &'static str {
     if STORES.contains(&host) { "tinykv-server" } else { "tinyscheduler-server" }
 }
 
-fn settings_of(host: Host) -> String {
-    format!("bundles/{host}/{}.toml", binary_of(host))
+fn settings_of(host: Host, placement: Placement) -> String {
+    format!("bundles/{}/{}.toml", placement.machine(host), binary_of(host))
 }
 
-fn command_of(host: Host, network: &Network, home: &Path) -> Command {
-    let mut command = network.command(host, &binary(binary_of(host)));
-    command.arg(format!("-config={}", settings_of(host)));
+fn command_of(host: Host, placement: Placement, network: &Network, home: &Path) -> Command {
+    let mut command = network.command(placement.machine(host), &binary(binary_of(host)));
+    command.arg(format!("-config={}", settings_of(host, placement)));
     if STORES.contains(&host) {
         command.arg(format!("-path={}", home.join(data_name(host)).display()));
     } else {
@@ -126,11 +153,12 @@ fn data_name(host: Host) -> String {
 pub(crate) struct Site {
     cluster: Cluster,
     pub(crate) network: Network,
+    pub(crate) placement: Placement,
     name: String,
 }
 
 impl Site {
-    fn new(name: &str) -> Self {
+    fn new(name: &str, placement: Placement) -> Self {
         let home = TempDir::new().unwrap();
         let network = Network::enter(APPLICATION);
         let mut schedulers =
@@ -138,17 +166,18 @@ impl Site {
         let mut stores =
             STORES.map(|host| Server::store(home.path(), data_name(host), "", &[]).unwrap());
         for (server, host) in schedulers.iter_mut().chain(&mut stores).zip(servers()) {
-            server.use_command(&command_of(host, &network, home.path()));
+            server.use_command(&command_of(host, placement, &network, home.path()));
         }
         Site {
             cluster: Cluster::of(home, schedulers, stores.into()),
             network,
+            placement,
             name: name.to_owned(),
         }
     }
 
     pub(crate) async fn start(template: &Template, name: &str) -> Self {
-        let mut site = Site::new(name);
+        let mut site = Site::new(name, template.1);
         copy(template.0.path(), site.cluster.home());
         site.boot().await;
         site
@@ -196,6 +225,27 @@ impl Site {
 
     pub(crate) fn data_of(&self, host: Host) -> PathBuf {
         self.cluster.home().join(data_name(host))
+    }
+
+    /// Stops a server in order. The server waits for its clients, so those on this thread must keep running.
+    pub(crate) async fn stop(&mut self, host: Host) {
+        self.process(host).terminate();
+        until("the server exits", async || {
+            Ok(self.process_mut(host).exit_status().ok_or("it runs")?)
+        })
+        .await;
+    }
+
+    /// Moves all leaders away from a store.
+    pub(crate) async fn drain(&self, client: &Client, host: Host) {
+        let id = store_on(client, self.placement.machine(host)).await.unwrap();
+        let scheduler = client.scheduler();
+        until("the store leads nothing", async || {
+            scheduler.change_store(id, StoreChange::Drain).await?;
+            let status = scheduler.store_status(id).await?.unwrap();
+            if status.leaders == 0 { Ok(()) } else { Err(format!("{status:?}").into()) }
+        })
+        .await;
     }
 
     pub(crate) async fn connect(&self) -> Outcome<Client> {
@@ -259,15 +309,19 @@ pub(crate) async fn expect_health(client: &Client) {
     .await;
 }
 
-/// Makes these stores the leaders of the two regions.
-pub(crate) async fn lead_from(client: &Client, hosts: [Host; 2]) -> Outcome<()> {
+async fn store_on(client: &Client, machine: Host) -> Outcome<StoreId> {
     let stores = client.scheduler().stores(false).await?;
+    let store = stores.iter().find(|it| it.address.starts_with(&machine.to_string()));
+    Ok(store.ok_or("no such store")?.store_id())
+}
+
+/// Makes the stores on these machines the leaders of the two regions.
+pub(crate) async fn lead_from(client: &Client, hosts: [Host; 2]) -> Outcome<()> {
     let regions = client.scheduler().scan_regions(b"", b"", 0).await?;
     for (found, host) in regions.into_iter().zip(hosts) {
-        let store = stores.iter().find(|it| it.address.starts_with(&host.to_string()));
-        let store = store.ok_or("no such store")?;
+        let store = store_on(client, host).await?;
         let region = found.region;
-        let peer = region.peer_on_store(store.store_id()).ok_or("the store has no replica")?;
+        let peer = region.peer_on_store(store).ok_or("the store has no replica")?;
         Box::pin(client.admin().transfer_leader(&region, *peer)).await?;
     }
     Ok(())

@@ -145,6 +145,14 @@ pub enum DiskFault {
     NoSpace,
     /// The sync of the kv engine's write-ahead log, with which each flush begins, takes 60 ms.
     SlowFlush,
+    /// Only the syncs of the write-ahead logs block.
+    HungLog,
+    /// They block for 1.5 s in every 4.
+    Stuttering,
+    /// A sync takes between 0 and 300 ms.
+    Noisy,
+    /// They succeed, but each read of RocksDB takes 20 ms.
+    SlowReads,
 }
 
 impl DiskFault {
@@ -162,6 +170,13 @@ impl DiskFault {
 /// Sets how far the wall clock of a server is ahead. It must have preloaded [`DiskFault::library`].
 pub fn set_clock(data: &Path, seconds_ahead: i64) {
     write_fault(data, 8, &seconds_ahead.to_ne_bytes());
+}
+
+/// Kills a store just before it creates, syncs, renames or removes a file for the `step`th time from now. Zero cancels that.
+/// The store must have preloaded [`DiskFault::library`].
+pub fn kill_at_step(data: &Path, step: u64, counts_only_repair: bool) {
+    write_fault(data, 1, &[counts_only_repair.into()]);
+    write_fault(data, 16, &step.to_ne_bytes());
 }
 
 fn write_fault(data: &Path, offset: u64, bytes: &[u8]) {
@@ -211,9 +226,18 @@ impl Interference {
 
     /// Delays some system calls of a process. Commas separate their names.
     pub fn delay_calls(process: u32, calls: &str, milliseconds: u64) -> Self {
+        Self::inject(process, calls, &format!("delay_enter={milliseconds}ms"))
+    }
+
+    /// Delays every other sync of each thread by 300 ms, which is as close as strace gets to [`DiskFault::Noisy`].
+    pub fn add_noise_to_syncs(process: u32) -> Self {
+        Self::inject(process, "fsync,fdatasync", "delay_enter=300ms:when=1+2")
+    }
+
+    fn inject(process: u32, calls: &str, fault: &str) -> Self {
         let mut strace = Command::new("strace");
         strace.args(["-fqq", "-o/dev/null", &format!("-etrace={calls}"), &format!("-p{process}")]);
-        strace.arg(format!("-einject={calls}:delay_enter={milliseconds}ms"));
+        strace.arg(format!("-einject={calls}:{fault}"));
         Interference(strace.spawn().expect("strace is installed"))
     }
 

@@ -29,8 +29,8 @@ use tempfile::TempDir;
 
 pub use ctl::{Finished, ctl};
 pub use machine::{
-    DiskFault, Interference, SmallDisk, VolatileDisk, flip_bits, flip_random_bit, preload_library,
-    set_clock,
+    DiskFault, Interference, SmallDisk, VolatileDisk, flip_bits, flip_random_bit, kill_at_step,
+    preload_library, set_clock,
 };
 pub use playground::Playground;
 pub use process::{Process, binary, status_page};
@@ -58,6 +58,11 @@ pub struct Settings {
     /// Whether many clusters run side by side. Each server then has an IP address of its own, so that no other process
     /// takes its port while it is stopped. The data is in memory, if there is room.
     pub is_one_of_many: bool,
+}
+
+/// Returns the directory with the binaries of the last release, if they are built.
+pub fn last_release() -> Option<PathBuf> {
+    std::env::var_os("EARLIER").filter(|it| !it.is_empty()).map(PathBuf::from)
 }
 
 /// Returns the setting `cores` for a seed, unless the variable `CORES` has one. Most users have many cores, and so another
@@ -206,7 +211,8 @@ impl Cluster {
 
     /// Starts a gateway with its HTTP API and etcd's API at these addresses.
     pub fn start_gateway(&self, [http, etcd]: &[String; 2]) -> Process {
-        let mut command = Command::new(binary("tinykv-gateway"));
+        let chosen = self.settings.binaries.as_ref().map(|it| it.join("tinykv-gateway"));
+        let mut command = Command::new(chosen.unwrap_or_else(|| binary("tinykv-gateway")));
         command.args(["-scheduler", self.address(), "-addr", http, "-etcd-addr", etcd]);
         let mut gateway = Process::start(&mut command);
         gateway.wait_until_serving();

@@ -5,7 +5,7 @@
 
 use std::io::{self, Write as _};
 use std::net::TcpStream;
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 
@@ -70,6 +70,12 @@ impl Process {
 impl From<launcher::Process> for Process {
     fn from(process: launcher::Process) -> Self {
         Process { process, next: 0 }
+    }
+}
+
+impl DerefMut for Process {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.process
     }
 }
 
