@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -533,4 +534,19 @@ async fn a_single_store_with_a_corrupt_block_serves_its_other_keys() {
     assert_eq!(txn.scan(key(11)..key(ROWS)).await.unwrap().len(), ROWS as usize - 11);
     fixture.cluster.ctl("get row000010 --timeout=2s").result().unwrap_err();
     fixture.client.put("key", "value").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_bad_sector_counts_as_damage_even_if_no_client_reads_it() {
+    let (mut fixture, rows) = start(&["scrub-period=0s"]).await;
+    fixture.cluster.stop_store(0);
+    let data = fixture.cluster.data_of(0);
+    for file in &test_support::files::list(&data)["raft/*.sst"] {
+        fs::set_permissions(data.join(file), fs::Permissions::from_mode(0o1600)).unwrap();
+    }
+    DiskFault::BadSectors.inject(&data);
+    let library = DiskFault::library(Path::new(env!("CARGO_TARGET_TMPDIR")));
+    fixture.cluster.set_environment(vec![("LD_PRELOAD", library)]);
+    fixture.cluster.start_store(0);
+    fixture.expect_repair(0, &rows).await;
 }

@@ -145,7 +145,7 @@ pub(super) fn check_last_release(path: &Path) -> Result<()> {
     };
     let reason = format!(
         "{unfinished}; nothing was changed; run 0.5.0 on this directory, let it finish until `tinykv-ctl status` says \
-         healthy, and then upgrade again"
+         healthy, and then upgrade again; or replace this server as if its disk were lost"
     );
     Err(Error::Open { path: path.to_owned(), reason })
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rocksdb::ErrorKind;
+use rustix::io::Errno;
 
 use super::Damage;
 use crate::Error;
@@ -68,6 +69,8 @@ fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error 
     let message = error.to_string();
     match error.kind() {
         ErrorKind::Corruption => corrupt(path, &message),
+        // A write, a flush or a start also fails if a compaction or the recovery meets a bad sector.
+        ErrorKind::IOError if is_bad_sector(&message) => corrupt(path, &message),
         ErrorKind::InvalidArgument | ErrorKind::NotSupported => Error::invalid(message),
         ErrorKind::NotFound
         | ErrorKind::IOError
@@ -83,6 +86,19 @@ fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error 
         | ErrorKind::ColumnFamilyDropped
         | ErrorKind::Unknown => Error::io(path, doing, io::Error::other(message)),
     }
+}
+
+fn is_bad_sector(message: &str) -> bool {
+    let is_read = message.contains("While pread") || message.contains("While reading");
+    is_read && message.contains("Input/output error")
+}
+
+/// Maps the error of a read that the engine has done without RocksDB.
+pub(super) fn on_own_read(path: &Path, doing: &'static str, source: io::Error) -> Error {
+    if Errno::from_io_error(&source) == Some(Errno::IO) {
+        return corrupt(path, &format!("{source} while {doing}"));
+    }
+    Error::io(path, doing, source)
 }
 
 fn corrupt(path: &Path, message: &str) -> Error {

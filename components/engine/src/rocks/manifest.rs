@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 
 use codec::varint::decode_uvarint;
 
+use super::failure::on_own_read;
 use super::records;
 use super::side_file::SideFile;
 use crate::{Error, Result};
@@ -151,7 +152,7 @@ fn current(directory: &Path) -> io::Result<(PathBuf, u64)> {
 fn unreadable(directory: &Path) -> impl FnOnce(io::Error) -> Error {
     move |source| {
         if !matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) {
-            return Error::io(directory, "reading the MANIFEST", source);
+            return on_own_read(directory, "reading the MANIFEST", source);
         }
         let reason = "the file CURRENT names no MANIFEST that exists; nothing was deleted";
         Error::Corrupt { path: directory.to_owned(), reason: reason.to_owned() }

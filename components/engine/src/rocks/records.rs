@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use super::failure::on_own_read;
 use crate::{Error, Result};
 
 /// A file consists of blocks. Each part of a record has a header: checksum, length and type.
@@ -48,7 +49,7 @@ fn checksum(kind: u8, payload: &[u8]) -> [u8; 4] {
 /// must not read the file.
 pub(super) fn read(path: &Path, visit: impl FnMut(u8, &[u8])) -> Result<bool> {
     let end = File::open(path).and_then(|file| parse(file, visit));
-    match end.map_err(|source| Error::io(path, "reading the records", source))? {
+    match end.map_err(|source| on_own_read(path, "reading the records", source))? {
         End::Whole => Ok(true),
         End::Broken => Ok(false),
         End::Misleading => {

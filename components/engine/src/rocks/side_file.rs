@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use super::failure::on_own_read;
 use crate::{Error, Result};
 
 /// An open file with `N` numbers.
@@ -31,7 +32,7 @@ impl<const N: usize> SideFile<N> {
                     .to_owned(),
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok([0; N]),
-            Err(source) => Err(Error::io(path, "reading the synced position", source)),
+            Err(source) => Err(on_own_read(path, "reading the synced position", source)),
         }
     }
 

@@ -21,7 +21,7 @@
 #include <unistd.h>
 
 // As `DiskFault` in src/machine.rs.
-enum { NONE, SLOW, HUNG, NO_SPACE, SLOW_FLUSH, HUNG_LOG, STUTTERING, NOISY, SLOW_READS };
+enum { NONE, SLOW, HUNG, NO_SPACE, SLOW_FLUSH, HUNG_LOG, STUTTERING, NOISY, SLOW_READS, BAD_SECTORS };
 
 static struct faults {
     char disk;
@@ -103,6 +103,11 @@ ssize_t write(int file, const void *bytes, size_t count) {
 
 ssize_t pread(int file, void *bytes, size_t count, off_t offset) {
     if (faults->disk == SLOW_READS) usleep(20000);
+    struct stat about;
+    if (faults->disk == BAD_SECTORS && fstat(file, &about) == 0 && about.st_mode & S_ISVTX) {
+        errno = EIO;
+        return -1;
+    }
     return syscall(SYS_pread64, file, bytes, count, offset);
 }
 
