@@ -115,7 +115,7 @@ impl Fixture {
         until("two blocked repairs", async || {
             let logs = indexes.map(|index| self.cluster.store(index).log());
             assert!(!logs.concat().contains("the store replaces itself"), "{logs:?}");
-            logs.iter().all(|log| log.contains("has no majority on other stores"))
+            logs.iter().all(|log| log.contains("is damaged too"))
         })
         .await;
     }
@@ -549,4 +549,21 @@ async fn a_bad_sector_counts_as_damage_even_if_no_client_reads_it() {
     fixture.cluster.set_environment(vec![("LD_PRELOAD", library)]);
     fixture.cluster.start_store(0);
     fixture.expect_repair(0, &rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_damaged_store_that_is_being_removed_does_not_come_back() {
+    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
+    let id = fixture.store_id(0).await.into();
+    fixture.cluster.add_store();
+    fixture.wait_for_health().await;
+    // The removal has to wait for this store.
+    fixture.cluster.store(3).pause();
+    fixture.client.scheduler().change_store(id, StoreChange::Remove).await.unwrap();
+    Damage::of(&fixture.cluster.data_of(0).join("kv")).add(Path::new("999999.sst"));
+    eventually("the reason", async || fixture.cluster.store(0).log().find("is removing it")).await;
+    fixture.cluster.store(3).resume();
+    let status = eventually("the exit", async || fixture.cluster.store(0).exit_status()).await;
+    assert!(status.success() && !fixture.cluster.store(0).log().contains("under a new id"));
+    fixture.expect(&rows).await;
 }

@@ -4,13 +4,13 @@
 //! be a majority, and all readable replicas must have the same hash. That is not enough, because a cache may have a good
 //! copy of a block that is corrupt on the disk. So the witnesses also scrub their files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use proto::StoreId;
-use proto::metapb::{Peer, Region, Store};
+use proto::metapb::{Peer, Region, Store, StoreState};
 use proto::region::ends_within;
 use rpc::Admin;
 use rpc::admin::Hashed;
@@ -34,8 +34,10 @@ const PROGRESS_EVERY: usize = 100;
 /// Why the replacement of a store has to wait.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Blocked {
-    #[error("region {0} has no majority on other stores that are up, intact and not drained")]
-    NoWitnesses(u64),
+    #[error("region {0} has no majority on other stores{1}")]
+    NoWitnesses(u64, String),
+    #[error("an administrator is removing it, so it must not come back")]
+    BeingRemoved,
     #[error("no majority of region {0} has verified its data")]
     Unverified(u64),
     #[error("the replicas of region {0} differ, and this store may have the last good one")]
@@ -111,8 +113,21 @@ impl<'a> Verifier<'a> {
     /// Returns the witnesses. Fails unless they are enough for each region.
     async fn witnesses(&self) -> Result<BTreeSet<StoreId>, Blocked> {
         let stores = self.client.scheduler.stores(false).await?;
-        let responses = join_all(stores.iter().map(|store| self.as_witness(store))).await;
-        let witnesses: BTreeSet<_> = responses.into_iter().flatten().collect();
+        let mut witnesses = BTreeSet::new();
+        let mut excused = BTreeMap::new();
+        let (own, others): (Vec<_>, Vec<_>) =
+            stores.iter().partition(|it| it.store_id() == self.own);
+        if own.iter().any(|own| own.state() == StoreState::Offline) {
+            return Err(Blocked::BeingRemoved);
+        }
+        let responses = join_all(others.iter().map(|store| self.excuse(store))).await;
+        for (store, excuse) in others.iter().zip(responses) {
+            if let Some(excuse) = excuse {
+                excused.insert(store.id, format!("; store {} {excuse}", store.id));
+            } else {
+                witnesses.insert(store.store_id());
+            }
+        }
         // An unreadable replica cannot be compared any more, so only the scheduler's record shows that it has differed.
         let differences = self.client.scheduler.differences(self.own).await?;
         for region in &self.regions {
@@ -120,19 +135,21 @@ impl<'a> Verifier<'a> {
                 return Err(Blocked::Differing(region.id));
             }
             if !region.has_majority(|peer| witnesses.contains(&peer.on_store())) {
-                return Err(Blocked::NoWitnesses(region.id));
+                let reasons = region.voters().filter_map(|peer| excused.remove(&peer.store_id));
+                return Err(Blocked::NoWitnesses(region.id, reasons.collect()));
             }
         }
         Ok(witnesses)
     }
 
-    async fn as_witness(&self, store: &Store) -> Option<StoreId> {
-        if store.store_id() == self.own || store.is_drained {
-            return None;
+    /// Returns why a store is no witness.
+    async fn excuse(&self, store: &Store) -> Option<&'static str> {
+        let info = ServerClient::new(&store.address, self.client.security()).info().await;
+        let Ok(info) = info else { return Some("does not respond") };
+        if info.problems.iter().any(|problem| PROBLEMS.contains(&problem.kind())) {
+            return Some("is damaged too");
         }
-        let info = ServerClient::new(&store.address, self.client.security()).info().await.ok()?;
-        let is_damaged = info.problems.iter().any(|problem| PROBLEMS.contains(&problem.kind()));
-        (!is_damaged).then(|| store.store_id())
+        store.is_drained.then_some("is drained")
     }
 
     /// Compares the replicas of the region with this key, and returns that region. The replica of the damaged store takes

@@ -275,7 +275,10 @@ fn absent_stores(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     if others >= cluster.replicas {
         advice += " If this lasts, the scheduler moves the replicas to other stores.";
     }
-    Some(assessment(Level::Action, absence(cluster, absent) + ".", text, advice))
+    let is_blocked = cluster.reported.iter().any(|(kind, _)| *kind == ProblemKind::RepairBlocked);
+    let ends_by_itself = all_are(cluster, absent, StoreState::Repairing) && !is_blocked;
+    let level = if ends_by_itself { Level::Repairing } else { Level::Action };
+    Some(assessment(level, absence(cluster, absent) + ".", text, advice))
 }
 
 fn unverified_stores(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
