@@ -532,7 +532,10 @@ async fn a_single_store_with_a_corrupt_block_serves_its_other_keys() {
     fixture.wait_for_problem("repair-blocked").await;
     let txn = fixture.client.begin().await.unwrap();
     assert_eq!(txn.scan(key(11)..key(ROWS)).await.unwrap().len(), ROWS as usize - 11);
-    fixture.cluster.ctl("get row000010 --timeout=2s").result().unwrap_err();
+    let error = fixture.cluster.ctl("export --timeout=4s").result().unwrap_err();
+    assert!(error.contains("--start"), "{error}");
+    let rest = fixture.cluster.ctl("export --start row000011 --end rox").stdout;
+    assert_eq!(rest.lines().count(), ROWS as usize - 11);
     fixture.client.put("key", "value").await.unwrap();
 }
 

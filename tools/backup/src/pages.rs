@@ -29,6 +29,9 @@ const PAGE_MAX: usize = 16_384;
 /// that died in the middle of a commit leaves locks for some minutes.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_mins(5);
 
+/// How a store reports a corrupt block. Clients retry such a read, because another replica will usually lead soon.
+const CORRUPT: &str = "corrupt data in";
+
 /// The pages of a range.
 pub(crate) struct Pages {
     source: Source,
@@ -67,6 +70,15 @@ impl Pages {
         let mut limit = self.limit;
         loop {
             match self.source.page(start.clone(), self.end.clone(), limit).await {
+                Err(Error::Cluster(error)) if error.to_string().contains(CORRUPT) => {
+                    let what = format!(
+                        "some of the {limit} keys from \"{}\" on are unreadable: {error}",
+                        start.escape_ascii()
+                    );
+                    let advice = "run `tinykv-ctl status`; if no intact replica exists, export the ranges before and after \
+                                  the corrupt block with --start and --end";
+                    return Err(Error::rejected(what, advice));
+                }
                 Err(Error::Cluster(error))
                     if error.is_retryable() && begin.elapsed() < UNAVAILABLE_TIMEOUT =>
                 {
