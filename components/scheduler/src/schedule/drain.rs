@@ -10,7 +10,7 @@ use super::Context;
 use super::balance_leader::healthy_followers;
 use super::builder;
 use super::filter::StoreRole;
-use super::operator::{Kind, Operator};
+use super::operator::{Kind, Operator, Priority};
 use crate::cluster::regions::PeerRole;
 use crate::cluster::stores::Store;
 
@@ -32,7 +32,9 @@ impl Context<'_> {
             self.stores(StoreRole::PeerTarget).map(|store| (store.id(), rank(store))).collect();
         for store in drained {
             for region in cluster.regions.sample(store, PeerRole::Leader, self.rng) {
-                if self.operators.get(region.id()).is_some() {
+                // The transfer replaces the move of a balancer, which may wait for as long as this store is drained.
+                let priority = self.operators.get(region.id()).map(|operator| operator.priority);
+                if priority == Some(Priority::High) || region.meta.is_frozen() {
                     continue;
                 }
                 let followers = healthy_followers(region);

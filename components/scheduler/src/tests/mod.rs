@@ -3,6 +3,7 @@
 mod balance;
 mod convergence;
 mod differences;
+mod drain;
 mod fixture;
 mod learners;
 mod lesson_models;
