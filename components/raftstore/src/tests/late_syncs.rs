@@ -58,6 +58,21 @@ fn leader_with_stalled_disk_commits_then_rejects_then_transfers() {
 }
 
 #[test]
+fn a_leader_whose_log_hangs_gives_way_even_to_an_unfit_store() {
+    let mut cluster = led_by_first(quiet());
+    for store in [3, 2, 1] {
+        cluster.process(store).unwrap().router.set_fitness(Fitness::Unfit);
+        cluster.tick(4);
+    }
+    cluster.at(1).is_log_stalled = true;
+    let _waiting = begin_put(&mut cluster, "2");
+    cluster.tick(40);
+    assert_eq!(cluster.leader(FIRST), Some(1));
+    cluster.tick(20);
+    assert!(matches!(cluster.leader(FIRST), Some(2 | 3)));
+}
+
+#[test]
 fn a_drained_store_gives_its_leader_to_an_unfit_one_and_does_not_get_it_back() {
     let mut cluster = led_by_first(quiet());
     cluster.process(1).unwrap().router.set_drained(true);

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use proto::metapb::Peer as PeerRecord;
 use proto::raft_serverpb::{Fitness, RaftMessage};
 use proto::{RegionId, StoreId};
+use util::disk::Work;
 
 use super::peers::Peers;
 use crate::context::Context;
@@ -18,6 +19,9 @@ use crate::message::{Admin, Command};
 
 /// Maximum number of leader transfers that begin at one tick.
 const TRANSFERS_MAX: usize = 128;
+
+/// A log write hangs, and is not just slow, after this many election timeouts.
+const HUNG_AFTER_ELECTIONS: u32 = 5;
 
 /// The fitness of this store and of the others.
 #[derive(Debug, Default)]
@@ -110,14 +114,21 @@ impl Eviction {
         if self.own != Fitness::Unfit && !self.is_almost_full {
             return;
         }
+        // A leader that still serves gives way only to a better store. If its log hangs, any store is better.
+        let election_timeout = context.config.tick.get() * context.config.election_ticks;
+        let successors: &[Fitness] =
+            if context.disk.stalled(Work::Log) < election_timeout * HUNG_AFTER_ELECTIONS {
+                &[Fitness::Fit, Fitness::Recovering]
+            } else {
+                &[Fitness::Fit, Fitness::Recovering, Fitness::Suspect, Fitness::Unfit]
+            };
         let limit = self.transferred.len() + TRANSFERS_MAX;
         for &id in leaders {
             if self.transferred.len() < limit
                 && let Some(peer) = peers.get_mut(id).filter(|peer| peer.is_leader())
-                && let Some(to) =
-                    [Fitness::Fit, Fitness::Recovering].into_iter().find_map(|wanted| {
-                        peer.best_transferee(context, |to| self.fitness_of(to) == wanted)
-                    })
+                && let Some(to) = successors.iter().find_map(|&wanted| {
+                    peer.best_transferee(context, |to| self.fitness_of(to) == wanted)
+                })
                 && self.transferred.insert(id)
             {
                 util::mark!("an unfit store gives a leader away");
