@@ -185,5 +185,12 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
     };
     let ends_by_itself = kind == ProblemKind::ReplicasDamaged;
     let level = if ends_by_itself { Level::Repairing } else { Level::Action };
+    // If many servers are unfit, the cause is probably not on the one that the title names.
+    let count = cluster.reported.iter().filter(|(found, _)| *found == kind).count();
+    let text = if kind == ProblemKind::Unfit && count > 1 {
+        format!("{text} In all, {count} servers are unfit.")
+    } else {
+        text.to_owned()
+    };
     Some(assessment(level, title, text, advice))
 }

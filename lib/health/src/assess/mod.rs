@@ -162,8 +162,13 @@ fn no_timestamps(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
 }
 
 fn down_schedulers(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
-    let member = cluster.members.iter().find(|member| member.state() == MemberState::Down)?;
-    let title = format!("The {} does not respond.", schedulers::name(member));
+    let down = cluster.members.iter().filter(|member| member.state() == MemberState::Down);
+    let sentences: Vec<_> =
+        down.map(|member| format!("The {} does not respond.", schedulers::name(member))).collect();
+    if sentences.is_empty() {
+        return None;
+    }
+    let title = sentences.join(" ");
     let advice =
         "Start it again. If it is permanently lost, replace it: see `tinykv-ctl members --help`.";
     Some(assessment(Level::Action, title, transactions(cluster), advice))

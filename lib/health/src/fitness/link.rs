@@ -178,8 +178,12 @@ impl Links {
         table::is_isolated(&own.row(Some(&own_report)), &others)
     }
 
-    pub(super) fn has_peer_with_timestamps(&self) -> bool {
-        self.states.lock().values().flat_map(|state| &state.report).any(|it| it.has_timestamps)
+    /// Returns whether most of the stores that respond get timestamps.
+    pub(super) fn most_stores_have_timestamps(&self) -> bool {
+        let states = self.states.lock();
+        let stores = states.iter().filter(|(link, _)| link.kind == Kind::Store);
+        let reports = stores.filter_map(|(_, state)| state.report.as_ref());
+        2 * reports.clone().filter(|it| it.has_timestamps).count() > reports.count()
     }
 
     /// Opens connections until the future is dropped, with the certificates for the cluster and for etcd.

@@ -185,8 +185,8 @@ impl Prober {
                 return;
             };
             self.timestamps.store(0, Relaxed);
-            // If no store gets timestamps, the fault is the scheduler's.
-            if self.links.has_peer_with_timestamps() {
+            // Otherwise the fault is the scheduler's, even if the store on its own machine still reaches it.
+            if self.links.most_stores_have_timestamps() {
                 self.judge.lock().record(Probe::Timestamp, time, self.clock.now());
             }
         };
