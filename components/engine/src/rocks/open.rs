@@ -119,7 +119,8 @@ impl<'a> Opener<'a> {
     ) -> Result<Rocks> {
         let exists = directory::prepare(path, layout, mode)?;
         let manifest = if exists { manifest::verify(path)? } else { Summary::default() };
-        let is_damaged = self.is_for_store && !Damage::of(path).is_empty();
+        let is_replaceable = self.is_for_store || recovery == Recovery::PointInTime;
+        let is_damaged = is_replaceable && !Damage::of(path).is_empty();
         let candidates = Candidates::list(path);
         let attempt = Attempt { opener: self, path, layout, recovery, manifest, is_damaged };
         let (db, options) = match attempt.open(attempt.options(), exists) {

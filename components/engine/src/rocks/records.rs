@@ -20,8 +20,7 @@ const MIDDLE: u8 = 3;
 /// The type of the record that describes the previous WAL file.
 pub(super) const PREDECESSOR: u8 = 130;
 
-/// The types that only recycled files have: the four kinds of parts, the sizes of timestamps, and the predecessor. The files
-/// that this module reads are never recycled.
+/// The types that only recycled files have: the four kinds of parts, the sizes of timestamps, and the predecessor.
 const RECYCLED: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
 /// RocksDB masks a stored checksum, by a rotation and an addition.
@@ -33,7 +32,7 @@ const MASK_DELTA: u32 = 0xa282_ead8;
 enum End {
     /// All records are readable.
     Whole,
-    /// A record is incomplete or corrupt. RocksDB stops there, too.
+    /// A record is incomplete, corrupt or in another format. RocksDB deals with that correctly.
     Broken,
     /// RocksDB would not report the corruption. It skips zeros if a record begins in a later block, and it loops
     /// for ever at a record with a type of recycled files.
@@ -62,11 +61,16 @@ pub(super) fn read(path: &Path, visit: impl FnMut(u8, &[u8])) -> Result<bool> {
 fn parse(mut file: impl Read, mut visit: impl FnMut(u8, &[u8])) -> io::Result<End> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
     let mut record = Vec::new();
+    let mut is_first = true;
     let mut has_zeros = false;
     while file.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut block)? > 0 {
         let mut rest = block.as_slice();
         while let Some((header, body)) = rest.split_first_chunk::<HEADER_BYTES>() {
             let [expected @ .., low, high, kind] = *header;
+            // The whole file has the recycled format if somebody has started the store with `--standalone` by mistake.
+            if std::mem::take(&mut is_first) && RECYCLED.contains(&kind) {
+                return Ok(End::Broken);
+            }
             let length = usize::from(u16::from_le_bytes([low, high]));
             if kind == ZEROS && length == 0 && record.is_empty() {
                 has_zeros = true;
