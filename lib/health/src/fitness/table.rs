@@ -51,14 +51,18 @@ impl Row<'_> {
 /// Returns whether a server is cut off from most stores or from most schedulers, by a fault at its own end.
 pub(super) fn is_isolated(own: &Row<'_>, others: &[Row<'_>]) -> bool {
     let is_one_machine = others.iter().all(|other| other.machine == own.machine);
-    // A server that is stopped, or whose machine has lost its network, is cut off from everybody, and accuses nobody.
-    let has_network = |server: &Row<'_>| {
+    let has_remote_link = |server: &Row<'_>| {
         let mut remote = others.iter().filter(|it| is_one_machine || it.machine != server.machine);
         remote.any(|third| server.works_with(third))
     };
+    // A server that is stopped, or whose machine has lost its network, is cut off from everybody, and accuses nobody.
+    let is_credible = |server: &Row<'_>| {
+        let is_running = others.iter().any(|third| server.works_with(third));
+        is_running && others.iter().filter(|it| it.machine == server.machine).any(has_remote_link)
+    };
     [Kind::Store, Kind::Scheduler].into_iter().any(|kind| {
         let servers = others.iter().filter(|other| other.kind == kind);
-        let accusers = servers.clone().filter(|it| it.is_cut_from(own) && has_network(it)).count();
+        let accusers = servers.clone().filter(|it| it.is_cut_from(own) && is_credible(it)).count();
         // The server has a vote too, so one word against another decides nothing.
         let voters = servers.count() + usize::from(own.kind == kind);
         2 * accusers > voters
