@@ -143,6 +143,13 @@ async fn gc_range_deletes_and_merges_preserve_keys_and_backups() {
     fixture.abandon("h", "a").await;
     fixture.delete_range("txn", "h", "i").await;
     let regions = fixture.regions.len();
+    // The scheduler rightly rejects a merge for a while after a busy machine has held up a store.
+    until("fit stores", async || {
+        let stores = fixture.main.client.scheduler().store_statuses().await?;
+        let slow = stores.into_iter().filter_map(|it| it.stats).find(|stats| stats.is_slow);
+        slow.map_or(Ok(()), |stats| Err(format!("store {} is slow", stats.store_id).into()))
+    })
+    .await;
     fixture.merge("h").await;
     assert_eq!(fixture.regions.len(), regions - 1, "{}", history.text());
     fixture.backup(Form::Nightly, Fault::None).await;
