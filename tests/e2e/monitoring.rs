@@ -68,6 +68,8 @@ impl Prometheus {
 async fn every_query_finds_its_metrics_and_killed_servers_raise_alerts() {
     let mut settings = quick();
     settings.scheduler.push("schedule.max-store-disconnect-time=5s");
+    // With so few requests, a single slow one on a busy machine would raise an alert for five minutes.
+    settings.store.push("slow-threshold=10s");
     let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
     fixture.wait_for_replicas().await;
     let addresses = gateway_addresses();
