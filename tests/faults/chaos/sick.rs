@@ -19,6 +19,9 @@ use crate::schedulers::send;
 /// Timestamps must flow again this long after the leading scheduler has failed.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
 
+/// A store verifies all its regions twice, while they keep splitting, merging and moving.
+const REPLACEMENT_MAX: Duration = Duration::from_mins(3);
+
 const DAY: Duration = Duration::from_hours(24);
 
 impl Run {
@@ -123,7 +126,7 @@ impl Run {
         .await;
         self.expect_writes().await;
         assert!(flipped.is_some(), "safety: a store without a flipped bit replaces itself");
-        self.until("the store has replaced itself", async |run| {
+        self.within(REPLACEMENT_MAX, "the store has replaced itself", async |run| {
             let log = run.testbed.cluster.store(victim).log();
             let after = log.rsplit_once("the repair is complete").map(|(_, after)| after);
             let last_line = || log.lines().last().unwrap_or_default().to_owned();

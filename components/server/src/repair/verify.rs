@@ -24,9 +24,9 @@ use crate::cluster::ClusterClient;
 /// The pause before something that has failed is tried again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How often a region is compared before it blocks the repair. In a busy cluster some region always changes, and that must
+/// How often a region is tried before it blocks the repair. In a busy cluster some region always changes, and that must
 /// not make the whole verification begin again.
-const COMPARISONS_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 /// The log shows the progress after this many regions.
 const PROGRESS_EVERY: usize = 100;
@@ -167,7 +167,7 @@ impl<'a> Verifier<'a> {
                 return Ok(hashed.region);
             }
             attempts += 1;
-            if attempts == COMPARISONS_MAX {
+            if attempts == ATTEMPTS_MAX {
                 let Some(difference) = hashed.comparison().filter(|_| hashed.differs()) else {
                     return Err(Blocked::Unverified(hashed.region.id));
                 };
@@ -180,24 +180,29 @@ impl<'a> Verifier<'a> {
     }
 }
 
-/// Fails if a region or its leader is unknown, because the scheduler forgets no store then.
+/// Fails if a region or its leader stays unknown, because the scheduler forgets no store then.
 async fn all_regions(client: &ClusterClient) -> Result<Vec<Region>, Blocked> {
     let mut regions = Vec::new();
     let mut start = Bytes::new();
+    let mut attempts = 0;
     loop {
-        let page = client.scheduler.scan_regions(&start, b"", 0).await?;
-        if page.is_empty() {
-            return Err(Blocked::UnknownRegions);
-        }
-        for found in page {
+        attempts += 1;
+        for found in client.scheduler.scan_regions(&start, b"", 0).await? {
+            // After a split, there is a gap until both halves have reported.
             if found.region.start_key > start || found.leader.is_none() {
-                return Err(Blocked::UnknownRegions);
+                break;
             }
+            attempts = 0;
             start = found.region.end_key.clone();
             regions.push(found.region);
+            if start.is_empty() {
+                return Ok(regions);
+            }
         }
-        if start.is_empty() {
-            return Ok(regions);
+        match attempts {
+            0 => {}
+            ATTEMPTS_MAX => return Err(Blocked::UnknownRegions),
+            _ => sleep(RETRY_PAUSE).await,
         }
     }
 }
