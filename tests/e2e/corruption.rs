@@ -525,11 +525,15 @@ async fn a_single_store_with_a_corrupt_block_serves_its_other_keys() {
     settings.store.extend(["engine.kv.compression=none", "scrub-period=200ms"]);
     let mut fixture = Fixture::with(Cluster::start(1, &settings)).await;
     fixture.fill(ROWS).await;
+    fixture.client.raw().put("zebra", value(ROWS)).await.unwrap();
     fixture.cluster.stop_store(0);
     fixture.cluster.start_store(0);
     fixture.corrupt(0, 10);
+    fixture.corrupt(0, ROWS);
 
     fixture.wait_for_problem("repair-blocked").await;
+    // The store looks at the old value before it decides whether to ingest such a large one.
+    fixture.client.raw().put("zebra", vec![1; 2 << 20]).await.unwrap();
     let txn = fixture.client.begin().await.unwrap();
     assert_eq!(txn.scan(key(11)..key(ROWS)).await.unwrap().len(), ROWS as usize - 11);
     let error = fixture.cluster.ctl("export --timeout=4s").result().unwrap_err();

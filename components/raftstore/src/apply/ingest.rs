@@ -35,9 +35,13 @@ pub(crate) fn ingest_bulk(kv: &dyn Engine, batch: &mut WriteBatch, bytes_min: us
     let Some(last) = parts.iter().rposition(|part| part.bytes >= bytes_min) else { return Ok(()) };
     let (bulk, rest) = parts.split_at(last + 1);
     for part in bulk {
-        // A file among existing keys would need a flush, and compactions would rewrite it anyway.
-        if !is_range_empty(kv, part)? {
-            return Ok(());
+        match is_range_empty(kv, part) {
+            Ok(true) => {}
+            // A file among existing keys would need a flush, and compactions would rewrite it anyway.
+            Ok(false) => return Ok(()),
+            // A plain write reads nothing. An error would stop the store at this entry, again at each start.
+            Err(error) if error.is_corrupt() => return Ok(()),
+            Err(error) => return Err(error.into()),
         }
     }
     util::mark!("an entry is ingested");
@@ -73,7 +77,7 @@ fn sorted_parts(batch: &WriteBatch) -> Option<Vec<Part>> {
 }
 
 /// Whether the engine has no key from the first to the last key of a part.
-fn is_range_empty(kv: &dyn Engine, part: &Part) -> Result<bool> {
+fn is_range_empty(kv: &dyn Engine, part: &Part) -> engine::Result<bool> {
     let (first, _) = &part.pairs[0];
     let (last, _) = &part.pairs[part.pairs.len() - 1];
     let end = [&last[..], &[0]].concat();
