@@ -84,8 +84,8 @@ pub trait Engine: Send + Sync {
         Ok(())
     }
 
-    /// Reads the files from the disk, and records those that do not match their checksums as damaged. `pace` is called
-    /// after each read. It may wait, and ends the scrub by returning `false`.
+    /// Reads the files from the disk, and fails if one does not match its checksum. All such files are recorded as damaged.
+    /// `pace` is called after each read. It may wait, and ends the scrub by returning `false`.
     fn scrub(&self, _pace: &mut dyn FnMut() -> bool) -> Result<()> {
         Ok(())
     }

@@ -17,24 +17,29 @@ const ALIGNMENT: usize = 4096;
 
 pub(super) fn run(engine: &Rocks, pace: &mut dyn FnMut() -> bool) -> Result<()> {
     let damage = Damage::of(engine.path());
+    let mut result = Ok(());
     for (name, expected) in engine.manifest_files()? {
         let Some(expected) = expected else { continue };
         let path = engine.path().join(&name);
-        let is_corrupt = match checksum(&path, pace) {
-            Ok(None) => return Ok(()),
-            Ok(Some(found)) => found != expected,
-            // A compaction may have removed it.
+        let reason = match checksum(&path, pace) {
+            Ok(None) => break,
+            Ok(Some(found)) if found == expected => continue,
+            Ok(Some(_)) => "the file does not match its checksum".to_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                engine.manifest_files()?.contains_key(&name)
+                // A compaction may have removed it.
+                if !engine.manifest_files()?.contains_key(&name) {
+                    continue;
+                }
+                error.to_string()
             }
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => true,
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => error.to_string(),
             Err(source) => return Err(Error::io(&path, "scrubbing", source)),
         };
-        if is_corrupt {
-            damage.add(&path);
-        }
+        // On a full disk the record may fail, so the caller also gets an error.
+        damage.add(&path);
+        result = Err(Error::Corrupt { path, reason });
     }
-    Ok(())
+    result
 }
 
 /// Returns the CRC32C of a file, or `None` if `pace` has ended the scrub.

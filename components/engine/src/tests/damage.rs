@@ -87,7 +87,7 @@ proptest! {
         let offset = content.len() - 1 - usize::try_from(from_end).unwrap();
         content[offset] ^= 1 << rng.below(8);
         fs::write(file, content).unwrap();
-        engine.scrub(&mut || true).unwrap();
+        prop_assert!(engine.scrub(&mut || true).is_err_and(|error| error.is_corrupt()));
         prop_assert!(damage.entries().iter().eq([file.file_name().unwrap().to_str().unwrap()]));
         drop(engine);
 
