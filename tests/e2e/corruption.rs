@@ -40,6 +40,8 @@ async fn start(settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
     fixture.wait_for_replicas().await;
     let rows = fixture.fill(ROWS).await;
     eventually("splits", async || (fixture.regions().await.len() > 3).then_some(())).await;
+    let library = DiskFault::library(fixture.cluster.home());
+    fixture.cluster.set_environment(vec![("LD_PRELOAD", library)]);
     for index in 0..3 {
         fixture.flush(index).await;
     }
@@ -89,6 +91,16 @@ impl Fixture {
         });
         assert!(!files.is_empty());
         files
+    }
+
+    /// Makes all reads of one kind of file fail.
+    fn fail_reads(&self, index: usize, kind: &str) {
+        let data = self.cluster.data_of(index);
+        for file in &test_support::files::list(&data)[kind] {
+            // A compaction may just have removed the file.
+            let _ = fs::set_permissions(data.join(file), fs::Permissions::from_mode(0o1600));
+        }
+        DiskFault::BadSectors.inject(&data);
     }
 
     /// Makes a hole in a stopped store that its files do not reveal.
@@ -547,15 +559,35 @@ async fn a_single_store_with_a_corrupt_block_serves_its_other_keys() {
 async fn a_bad_sector_counts_as_damage_even_if_no_client_reads_it() {
     let (mut fixture, rows) = start(&["scrub-period=0s"]).await;
     fixture.cluster.stop_store(0);
-    let data = fixture.cluster.data_of(0);
-    for file in &test_support::files::list(&data)["raft/*.sst"] {
-        fs::set_permissions(data.join(file), fs::Permissions::from_mode(0o1600)).unwrap();
-    }
-    DiskFault::BadSectors.inject(&data);
-    let library = DiskFault::library(Path::new(env!("CARGO_TARGET_TMPDIR")));
-    fixture.cluster.set_environment(vec![("LD_PRELOAD", library)]);
+    fixture.fail_reads(0, "raft/*.sst");
     fixture.cluster.start_store(0);
     fixture.expect_repair(0, &rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn read_errors_on_all_stores_are_forgotten_when_they_end() {
+    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
+    // A store can run without its blob files, but not without the SST files that have its own records.
+    for kind in ["kv/*.blob", "kv/*.sst"] {
+        let waits = |log: String| log.matches("the repair has to wait").count();
+        let before = [0, 1, 2].map(|index| waits(fixture.cluster.store(index).log()));
+        (0..3).for_each(|index| fixture.fail_reads(index, kind));
+        until("three blocked repairs", async || {
+            (0..3).all(|index| waits(fixture.cluster.store(index).log()) > before[index])
+        })
+        .await;
+
+        (0..3).for_each(|index| DiskFault::None.inject(&fixture.cluster.data_of(index)));
+        until("no store is damaged", async || {
+            let found = health::Monitor::new(fixture.client.admin()).assess().await;
+            let mut kinds = found.problems.iter().map(|problem| problem.kind);
+            let is_damaged = kinds.any(|it| ["repair-blocked", "replicas-damaged"].contains(&it));
+            found.survives_store_loss && !is_damaged
+        })
+        .await;
+        fixture.expect(&rows).await;
+    }
+    fixture.expect_equal_replicas().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -567,7 +599,7 @@ async fn a_damaged_store_that_is_being_removed_does_not_come_back() {
     // The removal has to wait for this store.
     fixture.cluster.store(3).pause();
     fixture.client.scheduler().change_store(id, StoreChange::Remove).await.unwrap();
-    Damage::of(&fixture.cluster.data_of(0).join("kv")).add(Path::new("999999.sst"));
+    Damage::of(&fixture.cluster.data_of(0).join("kv")).add(Path::new("999999.sst"), "a test");
     eventually("the reason", async || fixture.cluster.store(0).log().find("is removing it")).await;
     fixture.cluster.store(3).resume();
     let status = eventually("the exit", async || fixture.cluster.store(0).exit_status()).await;

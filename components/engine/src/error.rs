@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 /// Begins the text of [`Error::Corrupt`]. A thread that stops the process passes only that text on.
 pub const CORRUPT: &str = "corrupt data in";
 
+/// The text of `EIO`. RocksDB passes on only the text of an error, and not its number.
+pub(crate) const UNREADABLE: &str = "Input/output error";
+
 /// The result of a call to an engine.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -78,6 +81,11 @@ impl Error {
     /// Returns whether data is corrupt. Another replica may still have it.
     pub fn is_corrupt(&self) -> bool {
         matches!(self, Error::Corrupt { .. })
+    }
+
+    /// Returns whether data counts as corrupt because the disk has failed to read it. Such a fault may pass.
+    pub fn is_unreadable(&self) -> bool {
+        matches!(self, Error::Corrupt { reason, .. } if reason.contains(UNREADABLE))
     }
 
     /// Returns whether the engine rejects all calls.

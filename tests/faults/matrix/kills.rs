@@ -158,7 +158,7 @@ impl Run {
         let completions = |log: &str| log.matches("the repair is complete").count();
         let before = completions(&self.cluster.store(0).log());
         kill_at_step(&data, step, true);
-        Damage::of(&data.join("kv")).add(Path::new("999999.sst"));
+        Damage::of(&data.join("kv")).add(Path::new("999999.sst"), "a test");
         let is_killed =
             is_killed_before(self.cluster.store(0), |log| completions(log) > before).await;
         kill_at_step(&data, 0, true);

@@ -1,15 +1,16 @@
 //! The record of an engine's corrupt files, which outlives the process that has found them.
 //!
-//! It is a directory of empty files, so no entry can be written in part. The entry of a corrupt file is not synced: if it
-//! is lost, the corruption is found again.
+//! It is a directory with one file for each entry, and the name alone counts, so no entry can be written in part. The entry
+//! of a corrupt file contains the first error. It is not synced: if it is lost, the corruption is found again.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::Rocks;
 use super::failure::on_write;
+use super::{Rocks, scrub};
+use crate::error::UNREADABLE;
 use crate::{Engine as _, Result};
 
 /// The entry for an error that names no file.
@@ -44,11 +45,24 @@ impl Damage {
     }
 
     /// Records a corrupt file.
-    pub fn add(&self, file: &Path) {
+    pub fn add(&self, file: &Path, reason: &str) {
         let name = file.file_name().and_then(|name| name.to_str());
         let name = name.filter(|_| Self::is_data_file(file)).unwrap_or(UNKNOWN);
         // The caller is already reporting an error, and the next read of the file tries again.
-        let _ = self.create(name);
+        let _ = self.create(name, reason);
+    }
+
+    /// Forgets the files of which a read had failed, if they can be read now. An I/O error may come from a bad sector, but
+    /// also from a network disk that was away for a moment.
+    pub fn forget_readable(&self) -> io::Result<()> {
+        for name in self.entries() {
+            let entry = self.directory.join(&name);
+            let was_unreadable = fs::read_to_string(&entry)?.contains(UNREADABLE);
+            if was_unreadable && scrub::is_readable(&self.directory.with_file_name(name)) {
+                fs::remove_file(entry)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether a flag is set.
@@ -58,7 +72,7 @@ impl Damage {
 
     /// Sets a flag durably. It is deleted together with the engine.
     pub fn set_flag(&self, name: &str) -> io::Result<()> {
-        self.create(name)?;
+        self.create(name, "")?;
         File::open(&self.directory)?.sync_all()?;
         File::open(self.directory.join(".."))?.sync_all()
     }
@@ -72,10 +86,14 @@ impl Damage {
         File::open(&self.directory)?.sync_all()
     }
 
-    fn create(&self, name: &str) -> io::Result<()> {
+    /// Creates an entry, unless it exists.
+    fn create(&self, name: &str, content: &str) -> io::Result<()> {
         // If this fails although the directory is missing, the next line fails too.
         let _ = fs::create_dir(&self.directory);
-        File::create(self.directory.join(name)).map(drop)
+        match File::create_new(self.directory.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            created => created?.write_all(content.as_bytes()),
+        }
     }
 }
 

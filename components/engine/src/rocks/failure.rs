@@ -9,6 +9,7 @@ use rustix::io::Errno;
 use super::Damage;
 use crate::Error;
 use crate::cache_only::HAS_MISSED;
+use crate::error::UNREADABLE;
 
 /// Maps a read error.
 pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
@@ -17,10 +18,10 @@ pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
     }
     let message = error.to_string();
     // An unreadable sector or a missing file loses data just as a flipped bit does.
-    let is_lost = ["Input/output error", "No such file"].iter().any(|text| message.contains(text));
+    let is_lost = [UNREADABLE, "No such file"].iter().any(|text| message.contains(text));
     let error = if is_lost { corrupt(path, &message) } else { translate(path, "reading", error) };
-    if let Error::Corrupt { path: file, .. } = &error {
-        Damage::of(path).add(file);
+    if let Error::Corrupt { path: file, reason } = &error {
+        Damage::of(path).add(file, reason);
     }
     error
 }
@@ -28,8 +29,8 @@ pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
 /// Maps the error of a write, a sync or a flush.
 pub(super) fn on_write(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error {
     let error = translate(path, doing, error);
-    if let Error::Corrupt { path: file, .. } = &error {
-        Damage::of(path).add(file);
+    if let Error::Corrupt { path: file, reason } = &error {
+        Damage::of(path).add(file, reason);
     }
     error
 }
@@ -90,7 +91,7 @@ fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error 
 
 fn is_bad_sector(message: &str) -> bool {
     let is_read = message.contains("While pread") || message.contains("While reading");
-    is_read && message.contains("Input/output error")
+    is_read && message.contains(UNREADABLE)
 }
 
 /// Maps the error of a read that the engine has done without RocksDB.

@@ -36,10 +36,18 @@ pub(super) fn run(engine: &Rocks, pace: &mut dyn FnMut() -> bool) -> Result<()> 
             Err(source) => return Err(Error::io(&path, "scrubbing", source)),
         };
         // On a full disk the record may fail, so the caller also gets an error.
-        damage.add(&path);
+        damage.add(&path, &reason);
         result = Err(Error::Corrupt { path, reason });
     }
     result
+}
+
+/// Returns whether the disk delivers all of a file, if that still exists.
+pub(super) fn is_readable(path: &Path) -> bool {
+    match checksum(path, &mut || true) {
+        Ok(_) => true,
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
 }
 
 /// Returns the CRC32C of a file, or `None` if `pace` has ended the scrub.

@@ -110,6 +110,25 @@ proptest! {
 }
 
 #[test]
+fn only_a_file_that_was_unreadable_and_no_longer_is_can_be_forgotten() {
+    let home = tempfile::tempdir().unwrap();
+    let damage = Damage::of(home.path());
+    let bad_sector = std::io::Error::from(rustix::io::Errno::IO).to_string();
+    for (name, reason) in [("1.sst", "checksum mismatch"), ("2.sst", &bad_sector)] {
+        fs::write(home.path().join(name), "content").unwrap();
+        damage.add(Path::new(name), reason);
+        damage.add(Path::new(name), &bad_sector);
+    }
+    // The reads of a directory fail.
+    fs::create_dir(home.path().join("3.sst")).unwrap();
+    damage.add(Path::new("3.sst"), &bad_sector);
+    damage.set_flag("flag").unwrap();
+
+    damage.forget_readable().unwrap();
+    assert_eq!(Vec::from_iter(damage.entries()), ["1.sst", "3.sst", "flag"]);
+}
+
+#[test]
 fn an_engine_with_a_missing_file_still_checks_its_wal() {
     for is_wal_corrupt in [false, true] {
         let home = tempfile::tempdir().unwrap();
@@ -132,7 +151,7 @@ fn an_engine_with_a_missing_file_still_checks_its_wal() {
         let table = newest("sst");
         fs::remove_file(&table).unwrap();
         assert!(open().is_err_and(|error| error.is_corrupt()));
-        Damage::of(&path).add(&table);
+        Damage::of(&path).add(&table, "it is missing");
 
         if is_wal_corrupt {
             let mut wal = fs::read(newest("log")).unwrap();

@@ -11,6 +11,9 @@
 //! A double line is a restart. The first one clears the error after which RocksDB rejects all writes, and turns off the
 //! compactions that would meet the corrupt file. The second one stops the peers.
 //!
+//! A failed read counts as damage too, but it may hit all stores at once and then pass, if they share a network disk. So a
+//! store that cannot be replaced reads such files again, and restarts as a healthy store if that succeeds.
+//!
 //! [`serving`] does the work of the first two states, in which the store votes and replicates. [`startup`] does the rest.
 
 mod serving;
@@ -91,6 +94,16 @@ impl Repair {
         if self.blocked.lock().replace(reason.clone()).as_ref() != Some(&reason) {
             warn!(log, "the repair has to wait; see docs/operate/corruption.md"; "reason" => reason);
         }
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.blocked.lock().is_some()
+    }
+
+    /// Returns whether all damage has consisted of failed reads, which succeed now.
+    fn has_passed(&self) -> bool {
+        let forgotten = self.kv.forget_readable().and_then(|()| self.raft.forget_readable());
+        forgotten.is_ok() && self.damage().is_empty()
     }
 
     fn unblock(&self) {

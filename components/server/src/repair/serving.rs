@@ -97,6 +97,9 @@ impl Inspector {
         loop {
             sleep(pause).await;
             let began = SystemClock.now();
+            if self.repair.is_blocked() && self.repair.has_passed() {
+                return "its files can be read again".to_owned();
+            }
             let Err(reason) = Box::pin(verify()).await else { break };
             self.repair.block(&reason, &self.log);
             // An attempt may read whole stores, which must not go on all the time.

@@ -89,11 +89,11 @@ impl Startup<'_> {
     fn open_engines(&self) -> engine::Result<Engines> {
         let opened =
             Engines::open(&self.config.path, &self.config.engine, OpenMode::CreateIfMissing);
-        if let Err(engine::Error::Corrupt { path, .. }) = &opened
+        if let Err(engine::Error::Corrupt { path, reason }) = &opened
             && Damage::is_data_file(path)
             && path.parent().is_some_and(|directory| directory.ends_with(Layout::Kv.name()))
         {
-            self.repair.kv.add(path);
+            self.repair.kv.add(path, reason);
         }
         let engines = opened?;
         if !self.repair.kv.is_empty() {
@@ -102,14 +102,17 @@ impl Startup<'_> {
         Ok(engines)
     }
 
-    /// Returns when the scheduler has forgotten the store, or when the store should run with its damage.
+    /// Returns when the scheduler has forgotten the store, or when the store should try to run after all.
     pub(crate) async fn leave(&self, departure: Departure) -> Result<(), NodeError> {
         let reason = match &departure {
             Departure::Requested => format!("corrupt files were found: {:?}", self.repair.damage()),
             Departure::Forced(error) => error.to_string(),
         };
-        warn!(self.log, "the store replaces itself once the others have verified its regions"; "reason" => &reason);
+        if !self.repair.is_blocked() {
+            warn!(self.log, "the store replaces itself once the others have verified its regions"; "reason" => &reason);
+        }
         let can_run = matches!(departure, Departure::Requested);
+        let may_pass = matches!(&departure, Departure::Forced(error) if error.is_unreadable());
         let identity = self.identity()?;
         let mut is_blocked = false;
         loop {
@@ -129,6 +132,9 @@ impl Startup<'_> {
                 return Ok(self.repair.kv.clear_flag(LEAVING)?);
             }
             let Some(own) = own else { return Err(NodeError::Unrepairable(reason)) };
+            if may_pass && is_blocked {
+                return Ok(());
+            }
             if let Err(reason) = Box::pin(self.verify_and_forget(own.store_id())).await {
                 self.repair.block(&reason, self.log);
                 is_blocked = true;

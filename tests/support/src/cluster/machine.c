@@ -101,14 +101,20 @@ ssize_t write(int file, const void *bytes, size_t count) {
     return fails(file) ? -1 : syscall(SYS_write, file, bytes, count);
 }
 
+static int read_fails(int file) {
+    struct stat about;
+    if (faults->disk != BAD_SECTORS || fstat(file, &about) != 0 || !(about.st_mode & S_ISVTX)) return 0;
+    errno = EIO;
+    return 1;
+}
+
+ssize_t read(int file, void *bytes, size_t count) {
+    return read_fails(file) ? -1 : syscall(SYS_read, file, bytes, count);
+}
+
 ssize_t pread(int file, void *bytes, size_t count, off_t offset) {
     if (faults->disk == SLOW_READS) usleep(20000);
-    struct stat about;
-    if (faults->disk == BAD_SECTORS && fstat(file, &about) == 0 && about.st_mode & S_ISVTX) {
-        errno = EIO;
-        return -1;
-    }
-    return syscall(SYS_pread64, file, bytes, count, offset);
+    return read_fails(file) ? -1 : syscall(SYS_pread64, file, bytes, count, offset);
 }
 
 int open(const char *path, int flags, ...) {

@@ -153,7 +153,7 @@ pub enum DiskFault {
     Noisy,
     /// They succeed, but each read of RocksDB takes 20 ms.
     SlowReads,
-    /// They succeed, but RocksDB gets `EIO` from the files that have the sticky bit.
+    /// They succeed, but reads fail with `EIO` in the files that have the sticky bit.
     BadSectors,
 }
 
