@@ -313,6 +313,17 @@ async fn a_leaving_store_votes_again_if_another_store_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_store_with_a_hung_log_is_no_witness() {
+    let (mut fixture, rows) = start(&["scrub-period=200ms"]).await;
+    DiskFault::HungLog.inject(&fixture.cluster.data_of(2));
+    fixture.corrupt(0, 10);
+    eventually("the reason", async || fixture.cluster.store(0).log().find("finish its writes"))
+        .await;
+    DiskFault::None.inject(&fixture.cluster.data_of(2));
+    fixture.expect_repair(0, &rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_damaged_store_with_the_last_good_replica_is_not_outvoted() {
     let (mut fixture, _) = start(&["scrub-period=200ms"]).await;
     fixture.client.raw().put("key", "value").await.unwrap();

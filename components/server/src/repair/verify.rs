@@ -1,6 +1,6 @@
 //! Proves that other stores have all data of a damaged store, before that store deletes its own.
 //!
-//! A *witness* is a store that runs, is not drained, and knows of no damage of its own. In each region, the witnesses must
+//! A *witness* is a store that can write, is not drained, and knows of no damage of its own. In each region, the witnesses must
 //! be a majority, and all readable replicas must have the same hash. That is not enough, because a cache may have a good
 //! copy of a block that is corrupt on the disk. So the witnesses also scrub their files.
 
@@ -16,7 +16,7 @@ use rpc::Admin;
 use rpc::admin::Hashed;
 use rpc::diagnostics::ServerClient;
 use slog::{Logger, info};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::PROBLEMS;
 use crate::cluster::ClusterClient;
@@ -27,6 +27,9 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How often a region is tried before it blocks the repair. In a busy cluster some region always changes, and that must
 /// not make the whole verification begin again.
 const ATTEMPTS_MAX: usize = 3;
+
+/// A store is no witness if a write takes longer than this.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The log shows the progress after this many regions.
 const PROGRESS_EVERY: usize = 100;
@@ -148,6 +151,11 @@ impl<'a> Verifier<'a> {
         let Ok(info) = info else { return Some("does not respond") };
         if info.problems.iter().any(|problem| PROBLEMS.contains(&problem.kind())) {
             return Some("is damaged too");
+        }
+        // A store whose disk hangs still responds. An error is no excuse, because a busy store rejects the probe.
+        let admin = self.client.new_admin();
+        if timeout(WRITE_TIMEOUT, admin.probe(store.store_id())).await.is_err() {
+            return Some("does not finish its writes");
         }
         store.is_drained.then_some("is drained")
     }
