@@ -1,7 +1,9 @@
 //! The main function of a binary: reads the settings, runs the binary, and logs why it failed.
 
 use std::fmt::Display;
+use std::io;
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::{Arc, OnceLock};
 
@@ -82,10 +84,12 @@ pub fn entry<C: Config + 'static, E: Display>(
         warn!(log.logger(), "a setting no longer exists, and is ignored"; "name" => name);
     }
     let about = About::new::<C>(settings, log.level().clone());
+    // Once an upgrade has replaced the file, the system no longer tells its path.
+    let binary = std::env::current_exe();
     let served = serve(&config, &about, log.logger());
     if let Some(arguments) = about.restart.get() {
         drop(log);
-        print_error(C::PROGRAM, format!("cannot restart: {}", restart(arguments)));
+        print_error(C::PROGRAM, format!("cannot restart: {}", restart(binary, arguments)));
         return ExitCode::FAILURE;
     }
     match served {
@@ -99,8 +103,8 @@ pub fn entry<C: Config + 'static, E: Display>(
 }
 
 /// Replaces the process, which keeps its id. So this works with and without a supervisor.
-fn restart(arguments: &[String]) -> std::io::Error {
-    match std::env::current_exe() {
+fn restart(binary: io::Result<PathBuf>, arguments: &[String]) -> io::Error {
+    match binary {
         Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).args(arguments).exec(),
         Err(error) => error,
     }
