@@ -110,7 +110,8 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
     let label = label(path)?;
     let (name, format) = label.split_once(' ').unwrap_or((&label, "0"));
     let reason = if name.is_empty() {
-        "it has no valid file ENGINE, so it is damaged or belongs to another application; check the path".to_owned()
+        "it has no valid file ENGINE, so it may belong to another application; check the path"
+            .to_owned()
     } else if name != layout.name() {
         format!("it holds the {name} engine, not the {} engine; check the path", layout.name())
     } else if format.parse().is_ok_and(|format: u32| format < FORMAT) {
@@ -126,6 +127,10 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
              version that wrote the data"
         )
     };
+    // The file has no checksum, so a flipped bit looks like any of these mistakes.
+    let reason = format!(
+        "{reason}; if that is not the cause, the file ENGINE is corrupt, so replace this server as if its disk were lost"
+    );
     Err(Error::Open { path: path.to_owned(), reason })
 }
 

@@ -86,7 +86,7 @@ fn a_directory_that_cannot_be_used_is_rejected_with_advice() {
         (dir("missing"), OpenMode::MustExist, "does not exist"),
         (dir("empty"), OpenMode::MustExist, "holds no engine"),
         (dir("raft"), OpenMode::CreateIfMissing, "it holds the raft engine"),
-        (dir("nameless"), OpenMode::CreateIfMissing, "belongs to another application"),
+        (dir("nameless"), OpenMode::CreateIfMissing, "belong to another application"),
         (dir("unnumbered"), OpenMode::CreateIfMissing, "one release at a time"),
         (dir("old"), OpenMode::MustExist, "its data has the old format 2"),
         (dir("new"), OpenMode::CreateIfMissing, "newer format 99"),
