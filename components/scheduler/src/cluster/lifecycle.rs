@@ -172,6 +172,14 @@ impl Cluster {
                     drained.unwrap_or_default()
                 )));
             }
+            // A damaged store reports that it is busy. It still votes, but its replica may be unreadable.
+            if left.iter().filter_map(|other| self.stores.get(*other)).all(Store::is_busy) {
+                return Err(reject(format!(
+                    "store {id} may have the last readable replica of {}, because the others are damaged or stopping; \
+                     start it again, and see docs/operate/corruption.md",
+                    name(region)
+                )));
+            }
             // A leader steps down without a majority. So a heartbeat of another leader shows that the region works,
             // if the leader has sent it when the store was already down.
             let is_recent = region.reported.is_some_and(|reported| {

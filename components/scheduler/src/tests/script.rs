@@ -16,6 +16,7 @@
 //! | `wait 30s` | time passes |
 //! | `peers 2 5` | heartbeat of a store that reports five peers |
 //! | `stop 2`, `start 2` | a store sends no more heartbeats, or sends them again |
+//! | `damage 2` | the next heartbeats of a store say that it is busy |
 //! | `remove 2`, `forget 2`, `drain 2`, `resume 2` | an administrator changes a store; prints why it is rejected |
 //! | `obstacle 2` | prints why a store cannot be taken offline, or why a drained store must not stop |
 //! | `scatter 1` | an administrator scatters a region |
@@ -142,6 +143,7 @@ struct Cluster {
     core: Core,
     now: Instant,
     stopped: BTreeSet<u64>,
+    damaged: BTreeSet<u64>,
     regions: BTreeMap<u64, RegionInfo>,
     /// The last command for each region.
     commands: BTreeMap<u64, Command>,
@@ -161,9 +163,10 @@ impl Cluster {
             core.cluster.stores.put(metapb::Store { id, address, ..Default::default() }, now);
         }
         let stopped = BTreeSet::new();
+        let damaged = BTreeSet::new();
         let regions = BTreeMap::new();
         let commands = BTreeMap::new();
-        let mut cluster = Cluster { core, now, stopped, regions, commands, restarts: 0 };
+        let mut cluster = Cluster { core, now, stopped, damaged, regions, commands, restarts: 0 };
         cluster.send_store_heartbeats();
         cluster
     }
@@ -174,7 +177,8 @@ impl Cluster {
             if self.stopped.contains(&store_id) {
                 continue;
             }
-            let stats = StoreStats { store_id, ..StoreStats::default() };
+            let is_busy = self.damaged.contains(&store_id);
+            let stats = StoreStats { store_id, is_busy, ..StoreStats::default() };
             // A removed store gets an error, and stops.
             if self.core.store_heartbeat(stats, self.now).is_err() {
                 self.stopped.insert(store_id);
@@ -243,6 +247,7 @@ impl Cluster {
         match name {
             "wait" => return self.wait(args),
             "stop" => drop(self.stopped.insert(number(args)?)),
+            "damage" => drop(self.damaged.insert(number(args)?)),
             "peers" => {
                 let store_id = number(args)?;
                 let region_count = number(args)?.try_into()?;
