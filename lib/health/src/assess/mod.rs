@@ -474,7 +474,10 @@ fn restart(cluster: &Cluster, absent: &[StoreId]) -> String {
     absent.retain(|store| !all_are(cluster, &[*store], StoreState::Repairing));
     let absent = absent.as_slice();
     if absent.is_empty() {
-        return "Let the repair run. If it is blocked, see docs/operate/corruption.md.".to_owned();
+        return match reported(cluster, ProblemKind::RepairBlocked) {
+            Some(blocked) => format!("{} {}", blocked.title, blocked.advice),
+            None => "Let the repair run.".to_owned(),
+        };
     }
     let failed = cluster.stores.iter().find(|it| absent.contains(&it.id) && !it.failure.is_empty());
     if let Some(Store { id, address, failure, .. }) = failed {

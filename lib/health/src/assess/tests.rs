@@ -19,6 +19,19 @@ fn regions_without_a_majority_of_disks_with_space_are_reported() {
     assert_eq!(found.text, "One region accepts no new data, because another disk is almost full.");
 }
 
+#[test]
+fn an_absent_store_does_not_hide_why_its_repair_is_blocked() {
+    let mut cluster = cluster(ALL, &[5], &[ALL]);
+    cluster.stores[2].state = StoreState::Repairing;
+    assert_eq!(assess(&cluster).advice, "Let the repair run.");
+
+    let reason = "Store 5 cannot replace itself: store 4 is damaged too.";
+    cluster.reported.push((ProblemKind::RepairBlocked, reason.to_owned()));
+    let found = assess(&cluster);
+    assert_eq!(found.level, Level::Action);
+    assert!(found.advice.starts_with(reason), "{found:?}");
+}
+
 /// Creates a cluster with these stores, of which some are down. Each region is given by its stores; the first one
 /// leads, unless it is down.
 fn cluster(stores: &[u64], unresponsive: &[u64], regions: &[&[u64]]) -> Cluster {
