@@ -26,6 +26,10 @@ const WRITES_PER_LEASE: u32 = 3;
 /// The limit of that growth, and so of a failover.
 const SLOW_LEASE_MAX: Duration = Duration::from_secs(8);
 
+/// Each write forgets only this fraction of the latency, so the lease shrinks to half in about ten seconds. On overloaded
+/// machines most writes are still fast, and a lease that followed them would lapse at the next slow one.
+const LATENCY_DECAY: u32 = 32;
+
 /// The writes before the first election.
 impl<E: Etcd> EtcdClient<E> {
     /// Writes records in their order. Returns `false` if the cluster is bootstrapped, or a scheduler runs.
@@ -151,7 +155,8 @@ impl<E: Etcd> EtcdMetadataStore<E> {
         let is_written = self.client.write(snapshot, term, changes).await?;
         let took = self.state.clock.now().since(sent);
         let latency = &mut self.leadership.lock().latency;
-        *latency = took.min(SLOW_LEASE_MAX / 2).max(*latency * 7 / 8);
+        let remembered = latency.saturating_sub(*latency / LATENCY_DECAY);
+        *latency = took.min(SLOW_LEASE_MAX / 2).max(remembered);
         Ok(is_written)
     }
 
