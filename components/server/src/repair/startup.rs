@@ -56,6 +56,16 @@ pub(crate) enum Departure {
     Forced(engine::Error),
 }
 
+impl Departure {
+    /// Returns whether the engines may open if the store tries again. A failed read can pass, but corruption stays.
+    fn is_reversible(&self) -> bool {
+        match self {
+            Departure::Requested => true,
+            Departure::Forced(error) => error.is_unreadable(),
+        }
+    }
+}
+
 /// What a damaged directory still tells about its store.
 enum Identity {
     /// The raft engine has the epoch, which also shows whether the directory is an outdated copy.
@@ -111,8 +121,6 @@ impl Startup<'_> {
         if !self.repair.is_blocked() {
             warn!(self.log, "the store replaces itself once the others have verified its regions"; "reason" => &reason);
         }
-        let can_run = matches!(departure, Departure::Requested);
-        let may_pass = matches!(&departure, Departure::Forced(error) if error.is_unreadable());
         let identity = self.identity()?;
         let mut is_blocked = false;
         loop {
@@ -128,12 +136,14 @@ impl Startup<'_> {
             self.repair.kv.clear_flag(VERIFIED)?;
             // At another address, this may be a broken copy of a store that is intact.
             let own = own.filter(|own| own.address == self.address);
-            if can_run && (is_blocked || own.is_none()) {
-                return Ok(self.repair.kv.clear_flag(LEAVING)?);
-            }
-            let Some(own) = own else { return Err(NodeError::Unrepairable(reason)) };
-            if may_pass && is_blocked {
-                return Ok(());
+            let Some(own) = own else {
+                if matches!(departure, Departure::Forced(_)) {
+                    return Err(NodeError::Unrepairable(reason));
+                }
+                break;
+            };
+            if is_blocked && departure.is_reversible() {
+                break;
             }
             if let Err(reason) = Box::pin(self.verify_and_forget(own.store_id())).await {
                 self.repair.block(&reason, self.log);
@@ -141,6 +151,8 @@ impl Startup<'_> {
                 sleep(RETRY_PAUSE).await;
             }
         }
+        // The store cannot leave now, so it is more useful if it runs and votes.
+        Ok(self.repair.kv.clear_flag(LEAVING)?)
     }
 
     fn identity(&self) -> Result<Identity, NodeError> {

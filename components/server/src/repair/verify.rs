@@ -56,6 +56,8 @@ pub(super) enum Blocked {
 /// One attempt of a damaged store to have its regions verified.
 pub(super) struct Verifier<'a> {
     client: &'a ClusterClient,
+    /// Keeps its connections between the probes, which are sent every second.
+    prober: Admin,
     own: StoreId,
     /// The regions with a replica on the damaged store. That store gets no further ones.
     regions: Vec<Region>,
@@ -71,7 +73,7 @@ impl<'a> Verifier<'a> {
     ) -> Result<Self, Blocked> {
         let mut regions = all_regions(client).await?;
         regions.retain(|region| region.peer_on_store(own).is_some());
-        let verifier = Verifier { client, own, regions, log };
+        let verifier = Verifier { client, prober: client.new_admin(), own, regions, log };
         verifier.witnesses().await?;
         Ok(verifier)
     }
@@ -153,8 +155,7 @@ impl<'a> Verifier<'a> {
             return Some("is damaged too");
         }
         // A store whose disk hangs still responds. An error is no excuse, because a busy store rejects the probe.
-        let admin = self.client.new_admin();
-        if timeout(WRITE_TIMEOUT, admin.probe(store.store_id())).await.is_err() {
+        if timeout(WRITE_TIMEOUT, self.prober.probe(store.store_id())).await.is_err() {
             return Some("does not finish its writes");
         }
         store.is_drained.then_some("is drained")
