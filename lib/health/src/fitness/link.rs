@@ -1,6 +1,6 @@
 //! The probes of a server's links. Each opens a new connection to another server, and asks for that server's report.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -90,6 +90,12 @@ impl Link {
         Link { timing: Timing { pause: LONG_PAUSE, ..self.timing }, ..self }
     }
 
+    /// A link to etcd is only reported. Whether a scheduler can use etcd shows in its lease. And if a slow member leads etcd,
+    /// it is as slow for every successor, whose election would then take many seconds.
+    fn is_in_table(&self) -> bool {
+        self.etcd_url.is_none()
+    }
+
     fn row<'a>(&'a self, report: Option<&'a FitnessReport>) -> Row<'a> {
         Row { kind: self.kind, name: &self.name, machine: dial::machine(&self.address), report }
     }
@@ -149,21 +155,15 @@ impl Links {
 
     /// Returns this server's row of the [`table`].
     pub(super) fn report(&self) -> FitnessReport {
-        let mut reached = BTreeSet::new();
-        let mut unreached = BTreeSet::new();
-        for (link, state) in &*self.states.lock() {
+        let mut report = FitnessReport::default();
+        for (link, state) in self.states.lock().iter().filter(|(link, _)| link.is_in_table()) {
             if state.is_cut() {
-                unreached.insert(link.name.clone());
+                report.unreached.push(link.name.clone());
             } else if state.failed_for == Some(Duration::ZERO) {
-                reached.insert(link.name.clone());
+                report.reached.push(link.name.clone());
             }
         }
-        FitnessReport {
-            // A scheduler has two ports, and needs both.
-            reached: Vec::from_iter(&reached - &unreached),
-            unreached: Vec::from_iter(unreached),
-            ..FitnessReport::default()
-        }
+        report
     }
 
     /// Returns whether the [`table`] shows a fault of this server, to which the others have the link `own`.
@@ -172,7 +172,7 @@ impl Links {
         let states = self.states.lock();
         let published = self.published.lock();
         let mut others = Vec::new();
-        for (link, state) in states.iter().filter(|(link, _)| link.etcd_url.is_none()) {
+        for (link, state) in states.iter().filter(|(link, _)| link.is_in_table()) {
             others.push(link.row(published.get(&link.name).or(state.report.as_ref())));
         }
         table::is_isolated(&own.row(Some(&own_report)), &others)
@@ -245,4 +245,22 @@ async fn greet_etcd(url: &str, security: &Security) -> Option<()> {
         stream.read_u8().await.ok()?;
     }
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_link_to_etcd_is_a_problem_but_accuses_no_scheduler() {
+        let scheduler = Link::to_scheduler("a", "http://10.0.0.1:2379");
+        let etcd = Link::to_etcd("a", "http://10.0.0.1:2379", "http://10.0.0.1:2380");
+        let links = Links::default();
+        links.set([scheduler.clone(), etcd.clone()]);
+        links.record(&scheduler, Ok(()));
+        links.record(&etcd, Err(CUT_AFTER));
+        assert_eq!(links.problems().len(), 1);
+        assert_eq!(links.report().reached, ["a"]);
+        assert!(links.report().unreached.is_empty());
+    }
 }
