@@ -90,8 +90,10 @@ impl Link {
         Link { timing: Timing { pause: LONG_PAUSE, ..self.timing }, ..self }
     }
 
-    /// A link to etcd is only reported. Whether a scheduler can use etcd shows in its lease. And if a slow member leads etcd,
-    /// it is as slow for every successor, whose election would then take many seconds.
+    /// Whether the link counts when the servers decide who is unfit. A bad link to etcd only appears in `status`.
+    ///
+    /// A scheduler that cannot use etcd loses its lease anyway. And giving way because of a slow etcd would not help: if the
+    /// slow member leads etcd, the next scheduler must use it too, and needs many seconds for its election.
     fn is_in_table(&self) -> bool {
         self.etcd_url.is_none()
     }
