@@ -89,7 +89,7 @@ pub use crate::kv::Kv;
 pub use crate::limits::Limits;
 pub use crate::phases::{Phase, Stopwatch};
 pub use crate::pipeline::timestamps::Timestamps;
-pub use crate::pipeline::{DiskRead, ReadPool};
+pub use crate::pipeline::{DiskRead, ReadKind, ReadPool};
 pub use crate::txn::pessimistic::waits::WAIT_TICK;
 pub use crate::txn::recovery::{Recovery, Undecided};
 

@@ -11,6 +11,7 @@
 //! and its latches are held until its outcome is known.
 
 pub mod latches;
+mod miss_rate;
 mod observer;
 mod read_phase;
 mod request;
@@ -20,7 +21,8 @@ mod yield_now;
 
 use std::sync::Arc;
 
-use engine::WriteBatch;
+use bytes::Bytes;
+use engine::{Cf, WriteBatch};
 use proto::RegionId;
 use proto::Timestamp;
 use proto::kvrpcpb::Context;
@@ -29,7 +31,10 @@ pub use self::latches::{Keys, LatchGuard, Latches};
 pub(crate) use self::observer::{Decided, Observer, WriteGuard};
 pub use self::read_phase::{DiskRead, ReadPool};
 use self::read_phase::{ReadExecutor, Source};
-pub use self::request::{Command, Decision, Latched, Outcome, Query, ReadPhase, Response, View};
+use self::request::ReadKey;
+pub use self::request::{
+    Command, Decision, Latched, Outcome, Query, ReadKind, ReadPhase, Response, View,
+};
 use self::timestamps::Oracle;
 pub use self::writer::Writer;
 pub(crate) use self::yield_now::YieldNow;
@@ -178,6 +183,16 @@ impl Pipeline {
     ) -> impl Future<Output = Result<(R, R::Output)>> {
         Phase::Read.begin();
         self.reads.run(request, Source { reader, safe_point: self.storage.safe_point() }, budget)
+    }
+
+    /// Reads the value of one key, as the engine has it.
+    pub(crate) async fn read_key(
+        &self,
+        reader: &Arc<dyn Reader>,
+        cf: Cf,
+        key: Bytes,
+    ) -> Result<Option<Bytes>> {
+        Ok(self.read_phase(ReadKey { cf, key }, reader, &Unlimited).await?.1)
     }
 
     /// Runs a function as a read phase. Its result must be small.

@@ -7,6 +7,9 @@
 //!
 //! The gRPC threads also carry Raft's messages, so they must not wait for the disk. A request whose data is in memory
 //! needs no other thread. Otherwise only its [`ReadPhase`] runs again, on the same snapshot and under the same latches.
+//!
+//! If the data is much larger than the cache, the first attempt is wasted. So short reads skip it while most of them
+//! [miss](MissRate).
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -16,7 +19,8 @@ use std::task::Poll;
 use parking_lot::Mutex;
 use proto::Timestamp;
 
-use super::{ReadPhase, View};
+use super::miss_rate::MissRate;
+use super::{ReadKind, ReadPhase, View};
 use crate::backend::{Pending, Reader};
 use crate::budget::Budget;
 use crate::error::Result;
@@ -29,7 +33,7 @@ pub type DiskRead = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Threads that may wait for the disk.
 pub trait ReadPool: Send + Sync {
     /// Runs `read` to its end.
-    fn run(&self, read: DiskRead) -> Pending<'_, ()>;
+    fn run(&self, read: DiskRead, kind: ReadKind) -> Pending<'_, ()>;
 }
 
 /// Runs read phases.
@@ -38,6 +42,7 @@ pub(super) struct ReadExecutor {
     limits: Limits,
     /// Without a pool, the calling thread waits for the disk.
     pub(crate) pool: Option<Arc<dyn ReadPool>>,
+    short_misses: MissRate,
 }
 
 /// A snapshot, and the safe point that was read after it was taken.
@@ -49,7 +54,7 @@ pub(super) struct Source<'a> {
 
 impl ReadExecutor {
     pub(super) fn new(locks: Arc<LockTable>, limits: Limits) -> Self {
-        ReadExecutor { locks, limits, pool: None }
+        ReadExecutor { locks, limits, pool: None, short_misses: MissRate::default() }
     }
 
     /// Runs a read phase, and applies its changes of pessimistic locks. Returns the request with its output.
@@ -59,11 +64,19 @@ impl ReadExecutor {
         source: Source<'_>,
         budget: &dyn Budget,
     ) -> Result<(R, R::Output)> {
+        let misses = (R::KIND == ReadKind::Short).then_some(&self.short_misses);
         let cached = {
             let mut attempt = pin!(self.attempt(&request, source, budget));
-            match self.pool {
-                Some(_) => from_cache(attempt.as_mut()).await,
-                None => Some(attempt.await),
+            if self.pool.is_none() {
+                Some(attempt.await)
+            } else if misses.is_some_and(MissRate::should_skip_cache) {
+                None
+            } else {
+                let cached = from_cache(attempt.as_mut()).await;
+                if let Some(misses) = misses {
+                    misses.record(cached.is_none());
+                }
+                cached
             }
         };
         let (request, result) = match cached {
@@ -109,7 +122,7 @@ impl ReadExecutor {
             let result = executor.attempt(&request, source, &*budget).await;
             *slot.lock() = Some((request, result));
         };
-        pool.run(Box::pin(read)).await?;
+        pool.run(Box::pin(read), R::KIND).await?;
         Ok(done.lock().take().expect("the pool has run the read to its end"))
     }
 }

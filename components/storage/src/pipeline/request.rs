@@ -1,7 +1,7 @@
 //! What a request tells the pipeline.
 
 use bytes::Bytes;
-use engine::WriteBatch;
+use engine::{Cf, WriteBatch};
 use proto::Timestamp;
 
 use super::{Keys, Writer};
@@ -33,11 +33,23 @@ impl View<'_> {
     }
 }
 
+/// How much a read phase may have to read from the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadKind {
+    /// A few blocks, as for the value of one key.
+    Short,
+    /// Any amount.
+    Long,
+}
+
 /// The part of a request that reads a snapshot. It gets only `&self` and a [`View`], so it cannot change anything, and
 /// is safe to retry.
 pub trait ReadPhase: Send + Sync + 'static {
     /// The response of a [`Query`], or the [`Decision`] of a [`Command`].
     type Output: Send + 'static;
+
+    /// Short reads share the threads of the read pool with each other.
+    const KIND: ReadKind = ReadKind::Long;
 
     /// Reads the snapshot. It does not wait, but yields regularly, so that other requests can run.
     fn execute(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Output>> + Send;
@@ -53,6 +65,22 @@ where
 
     fn execute(&self, view: &View<'_>) -> impl Future<Output = Result<T>> + Send {
         std::future::ready(self(view))
+    }
+}
+
+/// The read phase of a raw get.
+pub(super) struct ReadKey {
+    pub(super) cf: Cf,
+    pub(super) key: Bytes,
+}
+
+impl ReadPhase for ReadKey {
+    type Output = Option<Bytes>;
+
+    const KIND: ReadKind = ReadKind::Short;
+
+    fn execute(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Output>> + Send {
+        std::future::ready(view.reader.get(self.cf, &self.key))
     }
 }
 

@@ -40,7 +40,7 @@ impl Stored<'_> {
         self.limits().check_key(&key)?;
         let reader = self.storage().snapshot(context).await?;
         reader.check(&key)?;
-        self.0.look_up(&reader, move |view| view.reader.get(cf, &key)).await
+        self.0.read_key(&reader, cf, key).await
     }
 
     /// Sets the value of a key.

@@ -7,6 +7,7 @@ use super::{Keys, Query, ReadOptions, ReadPhase, View};
 use crate::error::{KeyError, Locked, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccReader, Row, encode_user_key};
+use crate::pipeline::ReadKind;
 
 /// Reads one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +38,8 @@ impl Query for Get {
 impl ReadPhase for Get {
     /// The value, which may be empty.
     type Output = Option<Bytes>;
+
+    const KIND: ReadKind = ReadKind::Short;
 
     /// Reads the value. The encoded key must be in the region. If a lock blocks the read, `on_lock` decides the
     /// result, unless `may_bypass_lock` allows the read to ignore the lock.

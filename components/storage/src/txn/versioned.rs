@@ -11,7 +11,7 @@ use crate::error::{KeyError, Locked, Result};
 use crate::limits::Limits;
 use crate::mvcc::reader::value_is_missing;
 use crate::mvcc::{MvccReader, Row, WriteKind, encode_key, encode_user_key};
-use crate::pipeline::YieldNow;
+use crate::pipeline::{ReadKind, YieldNow};
 
 /// A get with the version. At the maximum timestamp it is linearizable, because it does not ignore the lock of a primary key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +33,8 @@ impl Query for GetVersioned {
 
 impl ReadPhase for GetVersioned {
     type Output = Option<(Bytes, Timestamp)>;
+
+    const KIND: ReadKind = ReadKind::Short;
 
     async fn execute(&self, view: &View<'_>) -> Result<Self::Output> {
         let Get { key, version, options } = &self.0;
