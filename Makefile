@@ -86,8 +86,8 @@ lint: packages ## format, Clippy, links and layers
 	$(CARGO) fmt --all --check
 	scripts/mutants --check
 	$(CARGO) clippy --all-targets --features e2e,criterion -- -D warnings
-	@# --all-targets leaves out the targets with `test = false` or `bench = false`, and overrides a pattern.
-	$(CARGO) clippy --test '*' --bench '*' --features e2e,criterion -- -D warnings
+	@# --all-targets leaves out the targets with `test = false`, and overrides a pattern.
+	$(CARGO) clippy --test '*' --features e2e,criterion -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --keep-going --no-deps --lib --features s3 --document-private-items
 	$(TEST) --test tidy --test lessons
 fix: packages ## applies what lint can fix
@@ -180,8 +180,15 @@ bench: packages etcd ## three stores beside etcd; SUITE=scenarios, micro or clie
 	$(call variant,benchmark,$(or $(SUITE),cluster))
 LOAD = bin/tinykv-bench --playground 3 --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
 	--rounds $(or $(ROUNDS),3) --note "commit $$(git rev-parse --short HEAD 2>/dev/null || echo unknown)"
+# The scenarios start the servers that are beside them in bin/. BASELINE is the bin/ of another commit.
+define scenarios
+@scripts/system-packages pgbench:postgresql || true
+$(call programs,$(PROGRAMS) tinykv-scenarios,$(RELEASED) -p scenarios,release)
+bin/tinykv-scenarios $(1) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) --rounds $(or $(ROUNDS),3) \
+	$(call option,baseline,BASELINE) $(OPTIONS)
+endef
 define benchmark.cluster
-@$(AGAIN) build
+$(call scenarios,sharded)
 $(LOAD) --batched --peer etcd,bare --workload put,get --clients 1,256 --json $(TARGET_DIR)/bench-raw.json --html $(TARGET_DIR)/bench-raw.html
 $(LOAD) --peer etcd --workload scan --scan-rows 100 --clients 8
 $(LOAD) --peer etcd --workload scan --scan-rows 1000 --clients 8
@@ -191,9 +198,8 @@ $(LOAD) --batched --transactions --peer etcd --workload put --keys 2 --clients 3
 $(LOAD) --batched --transactions --peer etcd --workload put,get,pairs,bank,ycsb-f --clients 256 --json $(TARGET_DIR)/bench-txn.json --html $(TARGET_DIR)/bench-txn.html
 endef
 # Each scenario starts clusters of its own. A quick look: SECONDS=2 ROUNDS=1 KILLS=2 ENDURANCE=30.
-benchmark.scenarios = $(CARGO) bench --bench scenarios -- $(or $(ONLY),all) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
-	--rounds $(or $(ROUNDS),3) --kills $(or $(KILLS),10) --endurance $(or $(ENDURANCE),600) \
-	$(if $(ENDURANCE),--steady $(ENDURANCE) --watch $(ENDURANCE))
+benchmark.scenarios = $(call scenarios,$(or $(ONLY),all) --kills $(or $(KILLS),10) --endurance $(or $(ENDURANCE),600) \
+	$(if $(ENDURANCE),--steady $(ENDURANCE) --watch $(ENDURANCE)))
 benchmark.clients = $(BUILT) && PATH="$(abspath $(TARGET_DIR))/debian/usr/bin:$$PATH" tests/benches/clients/run $(or $(SECONDS),10) $(or $(ROUNDS),3)
 benchmark.micro = $(CARGO) bench --features criterion --bench micro -- $(if $(QUICK),--quick) $(ONLY)
 

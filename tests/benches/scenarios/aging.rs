@@ -32,7 +32,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let periods = ["gc.life-time", "gc.period", "schedule.split-merge-interval"];
     let periods = periods.map(|name| format!("{name}={}ms", context.arguments.period.as_millis()));
     let periods = periods.each_ref().map(String::as_str);
-    let on = Settings { scheduler: &periods, stores: &FAST_HEARTBEATS, tls: false };
+    let on = Settings { scheduler: &periods, stores: &FAST_HEARTBEATS, ..Settings::DEFAULT };
     let off = Settings { scheduler: &["gc.enabled=false"], ..on };
     let has = |part| context.arguments.parts.contains(&part);
     let mut scenario = Aging { context, table: Table::new(&HEAD), figures: Vec::new() };

@@ -9,6 +9,8 @@ use clap::{Parser, ValueEnum};
 /// A scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Scenario {
+    /// Many busy regions, more data than the block cache holds, transactions across regions, and the refill of a store.
+    Sharded,
     /// Memory of a store after a million puts.
     Memory,
     /// Number of disk syncs for each put.
@@ -33,6 +35,19 @@ pub(super) enum Scenario {
     Watches,
     /// All scenarios.
     All,
+}
+
+/// A part of the scenario `sharded`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum ShardedPart {
+    /// Puts over many regions, compared with puts and gets in one region.
+    Puts,
+    /// Gets that miss the block cache.
+    Gets,
+    /// Transfers between accounts, compared with PostgreSQL.
+    Bank,
+    /// The speed at which a new store gets the replicas of a lost one.
+    Refill,
 }
 
 /// A row of the scenario `growth`.
@@ -73,12 +88,8 @@ pub(super) enum Part {
 
 /// Start clusters, cause events such as the crash of a leader, and compare the measured effects with targets.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "scenarios")]
+#[command(name = "tinykv-scenarios")]
 pub(super) struct Arguments {
-    /// Ignored; `cargo bench` passes it.
-    #[arg(long, hide = true)]
-    pub(super) bench: bool,
-
     /// Scenarios to run.
     #[arg(value_name = "NAME", required = true)]
     pub(super) names: Vec<Scenario>,
@@ -109,6 +120,29 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "NUMBER", default_value_t = 100_000,
           value_parser = clap::value_parser!(u64).range(8..=1_000_000_000))]
     pub(super) keys: u64,
+
+    /// Scenario `sharded`: parts to run, separated by commas.
+    #[arg(
+        long,
+        value_name = "PART",
+        value_delimiter = ',',
+        default_value = "puts,gets,bank,refill"
+    )]
+    pub(super) sharded: Vec<ShardedPart>,
+
+    /// Scenario `sharded`: directory with the servers of another build, to compare with.
+    #[arg(long, value_name = "DIR")]
+    pub(super) baseline: Option<PathBuf>,
+
+    /// Scenario `sharded`: size of the data for the gets that miss the block cache, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 1152,
+          value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub(super) uncached_mib: u64,
+
+    /// Scenario `sharded`: size of the data of the store that is refilled, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 2304,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(super) refill_mib: u64,
 
     /// Scenarios `memory`, `aging` and `watches`: number of keys to write. Scenario `bytes`: their maximum.
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000,

@@ -51,7 +51,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     for &value_bytes in &context.arguments.value_sizes {
         // Each replica writes the same, so one store is enough.
         let scheduler = &["replication.max-replicas=1"];
-        let settings = Settings { scheduler, stores: &FAST_HEARTBEATS, ..Settings::default() };
+        let settings = Settings { scheduler, stores: &FAST_HEARTBEATS, ..Settings::DEFAULT };
         let cluster = context.start_wrapped(vec![Vec::new()], settings).await?;
         let loaded = load(context, &cluster.client, value_bytes).await?;
         context

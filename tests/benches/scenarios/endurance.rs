@@ -18,7 +18,7 @@ const GROWTH: f64 = 1.1;
 const MIB: f64 = 1_048_576.0;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
+    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::DEFAULT };
     let cluster = context.start_cluster(settings).await?;
     let clients = context.clients(&cluster).await?;
     let length = context.arguments.endurance;

@@ -20,7 +20,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         }
         Err(error) => return Err(error),
     };
-    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
+    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::DEFAULT };
     let cluster = context.start_cluster(settings).await?;
     let ours = ("tinykv", cluster.address.as_str());
     let theirs = ("etcd", etcd.address.as_str());

@@ -2,6 +2,7 @@
 //!
 //! | scenario | load and event | figure |
 //! |---|---|---|
+//! | [`sharded`] | many busy regions, uncached gets, a bank beside PostgreSQL, the refill of a store | operations/s, CPU time, MiB/s |
 //! | [`memory`] | a million puts | memory of each store |
 //! | [`syncs`] | puts of many clients | synced writes to the disk for each put |
 //! | [`bytes`] | puts of large values | bytes written to the disk for each byte |
@@ -14,15 +15,10 @@
 //! | [`transactions`] | transactions, compared with raw puts; many processes on two keys | throughput, latency and fairness |
 //! | [`watches`] | watches of a few keys and of many regions, compared with etcd | latency, transactions/s, cores |
 //!
-//! `make bench SUITE=scenarios` runs them. Each one starts its own clusters from this build, and deletes their data. The
+//! `make bench SUITE=scenarios` runs them. Each one starts its own clusters from the binaries beside it, and deletes their data. The
 //! clusters have the default settings, unless the scenario needs others. In most scenarios, stores send heartbeats
 //! every second, so that new regions get their replicas within seconds. A missed target is a line of the
 //! report and not an error, because the reason may be the machine.
-
-#![allow(
-    unused_imports,
-    reason = "without a test harness, `mod tests` is compiled without its tests"
-)]
 
 mod aging;
 mod arguments;
@@ -39,6 +35,7 @@ mod memory;
 mod progress;
 mod read_index;
 mod report;
+mod sharded;
 mod snapshot;
 mod syncs;
 mod transactions;
@@ -59,7 +56,7 @@ use self::counters::Count;
 use self::report::Report;
 
 // As in `tinykv-bench`, because the load shares the CPU with the cluster.
-#[cfg(feature = "jemalloc")]
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -113,6 +110,7 @@ fn selected(names: &[Scenario]) -> Vec<Scenario> {
 
 async fn run_one(scenario: Scenario, context: &Context<'_>) -> Result<Report> {
     match scenario {
+        Scenario::Sharded => Box::pin(sharded::run(context)).await,
         Scenario::Memory => memory::run(context).await,
         Scenario::Syncs => syncs::run(context).await,
         Scenario::Bytes => Box::pin(bytes::run(context)).await,

@@ -11,7 +11,7 @@ use super::report::{Report, Table, Target};
 const MIB: f64 = 1_048_576.0;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
+    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::DEFAULT };
     let cluster = context.start_cluster(settings).await?;
     let empty = cluster.memory()?;
     let system = cluster.system(VALUE_BYTES, true).await?;

@@ -10,9 +10,9 @@ use super::report::{Report, Target};
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let [regions, stores] = FAST_HEARTBEATS;
-    let lease = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
+    let lease = Settings { stores: &FAST_HEARTBEATS, ..Settings::DEFAULT };
     let without = [regions, stores, "raftstore.lease-reads=false"];
-    let read_index = Settings { stores: &without, ..Settings::default() };
+    let read_index = Settings { stores: &without, ..Settings::DEFAULT };
     let lease = context.start_cluster(lease).await?;
     let read_index = context.start_cluster(read_index).await?;
     let systems =

@@ -78,8 +78,11 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
 async fn measure(context: &Context<'_>) -> Result<Snapshot> {
     let whole = ["raftstore.region-size-max=2TiB", "raftstore.region-size-split=1TiB"];
     let stores: Vec<&str> = FAST_HEARTBEATS.into_iter().chain(whole).collect();
-    let settings =
-        Settings { scheduler: &["replication.max-replicas=4"], stores: &stores, tls: false };
+    let settings = Settings {
+        scheduler: &["replication.max-replicas=4"],
+        stores: &stores,
+        ..Settings::DEFAULT
+    };
     let mut cluster = context.start_cluster(settings).await?;
     let value_bytes = usize::try_from(ROW_BYTES - KEY_BYTES).expect("a row is small");
     let rows = context.arguments.region_mib * (1 << 20) / ROW_BYTES;

@@ -17,7 +17,7 @@ const LOG: &str = "tinykv_engine_raft_write_seconds_count{durability=\"synced\"}
 const DATA: &str = "tinykv_engine_kv_write_seconds_count{durability=\"synced\"}";
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::default() };
+    let settings = Settings { stores: &FAST_HEARTBEATS, ..Settings::DEFAULT };
     let cluster = context.start_cluster(settings).await?;
     let arguments = context.arguments;
     let keys = context.arguments.keys;

@@ -1,4 +1,4 @@
-//! Runs some scenarios with a tiny load, and the unit tests of their modules. The benchmark itself has no test harness.
+//! Runs some scenarios with a tiny load, and the unit tests of their modules.
 
 #[expect(dead_code, reason = "the harness replaces `main`")]
 #[path = "main.rs"]
@@ -18,6 +18,17 @@ async fn syncs_compares_a_figure_with_its_target() {
     // Eight puts at a time sometimes share a sync, and no put succeeds without one.
     assert!((0.06..2.0).contains(&figure), "{text}");
     assert_eq!(cells[3..5], ["at most 0.05", "missed"], "{text}");
+}
+
+#[tokio::test]
+async fn sharded_compares_gets_with_a_baseline() {
+    let server = launcher::binary("tinykv-server").expect("Cargo has built it");
+    let baseline = server.parent().expect("it is in a directory").display();
+    let sizes = "--uncached-mib=1 --clients=4";
+    let times = "--rounds=1 --seconds=0.2 --warm-up=0.1 --watch=0.1";
+    let line = format!("sharded --sharded=gets {sizes} {times} --baseline={baseline}");
+    let text = report_of(&line).await;
+    assert!(text.contains("| gets/s of 1 MiB on disk / the baseline's |"), "{text}");
 }
 
 #[tokio::test]

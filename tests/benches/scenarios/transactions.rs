@@ -118,7 +118,7 @@ async fn measure_cluster(context: &Context<'_>) -> Result<Round> {
     let scheduler = &["schedule.merge-schedule-limit=0"];
     let stores = [&FAST_HEARTBEATS[..], &["raftstore.region-size-max=2TiB"]].concat();
     let cluster =
-        context.start_cluster(Settings { scheduler, stores: &stores, tls: false }).await?;
+        context.start_cluster(Settings { scheduler, stores: &stores, ..Settings::DEFAULT }).await?;
     let mut round = Round::new();
     for (load, processes) in [(Load::Alone, 1), (Load::Contended, arguments.processes)] {
         let measured = contend(context, &cluster.address, processes).await?;

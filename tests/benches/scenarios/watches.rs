@@ -49,7 +49,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let keys = context.arguments.puts;
     let scheduler = &["schedule.split-merge-interval=24h"];
     // The default periods: heartbeats every second would be a third of the idle cost.
-    let settings = Settings { scheduler, ..Settings::default() };
+    let settings = Settings { scheduler, ..Settings::DEFAULT };
     let cluster = context.start_cluster(settings).await?;
     let etcd = context.start_etcd().await?;
     let starts = (1..REGIONS).map(|part| codec::boundary::at(&key(keys * part / REGIONS)).into());

@@ -126,7 +126,7 @@ impl Bench<'_> {
         for (name, tls) in [("tinykv", false)].into_iter().chain(encrypted) {
             let Some(stores) = self.options.playground else { break };
             output::report("starting a cluster ...");
-            let settings = Settings { stores: &FAST_HEARTBEATS, tls, ..Settings::default() };
+            let settings = Settings { stores: &FAST_HEARTBEATS, tls, ..Settings::DEFAULT };
             let cluster = Cluster::start(&self.clock, stores.into(), settings).await?;
             self.add_when_serving(name, cluster.into_started()).await?;
         }

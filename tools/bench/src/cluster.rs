@@ -42,12 +42,25 @@ pub enum ClusterError {
 type Result<T, E = ClusterError> = std::result::Result<T, E>;
 
 /// Settings that differ from the defaults, as names and values.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct Settings<'a> {
     pub scheduler: &'a [&'a str],
     pub stores: &'a [&'a str],
+    /// The directory with the servers of another build.
+    pub binaries: Option<&'a Path>,
     /// Whether all connections are encrypted.
     pub tls: bool,
+}
+
+impl Settings<'_> {
+    /// The default settings, on this build.
+    pub const DEFAULT: Self = Settings { scheduler: &[], stores: &[], binaries: None, tls: false };
+
+    fn choose_binary(&self, server: &mut Server) {
+        if let Some(directory) = self.binaries {
+            server.use_binary_in(directory);
+        }
+    }
 }
 
 /// Arguments of `env` in front of a store's command: variables, and then perhaps a command that executes the store.
@@ -73,6 +86,8 @@ pub struct Cluster<'a> {
     /// The configuration and the process of the scheduler.
     pub scheduler: Server,
     pub stores: Vec<Store>,
+    /// Each store gets a directory with a new name.
+    stores_added: usize,
     home: TempDir,
 }
 
@@ -99,14 +114,23 @@ impl<'a> Cluster<'a> {
             Encryption::default()
         };
         let mut scheduler = Server::scheduler(home.path(), &encryption.with(settings.scheduler))?;
+        settings.choose_binary(&mut scheduler);
         run(clock.as_ref(), &mut scheduler, &[]).await?;
         let address = scheduler.address.clone();
         let config = Config { security: encryption.client.clone(), ..Config::default() };
         let client = Client::connect_with(&address, config).await?;
         let clock = Arc::clone(clock);
-        let stores = Vec::new();
-        let mut cluster =
-            Cluster { clock, settings, encryption, client, address, scheduler, stores, home };
+        let mut cluster = Cluster {
+            clock,
+            settings,
+            encryption,
+            client,
+            address,
+            scheduler,
+            stores: Vec::new(),
+            stores_added: 0,
+            home,
+        };
         for wrapper in wrappers {
             cluster.add_store(wrapper).await?;
         }
@@ -116,10 +140,12 @@ impl<'a> Cluster<'a> {
 
     /// Starts one more store, and returns its id.
     pub async fn add_store(&mut self, wrapper: Wrapper) -> Result<u64> {
-        let data = format!("store{}", self.stores.len());
+        let data = format!("store{}", self.stores_added);
+        self.stores_added += 1;
         let home = self.home.path();
         let settings = self.encryption.with(self.settings.stores);
         let mut server = Server::store(home, data, &self.address, &settings)?;
+        self.settings.choose_binary(&mut server);
         run(self.clock.as_ref(), &mut server, &wrapper).await?;
         let registered = async || {
             let stores = self.client.scheduler().stores(false).await.ok()?;
@@ -134,6 +160,14 @@ impl<'a> Cluster<'a> {
     pub async fn restart(&mut self, index: usize) -> Result<()> {
         let store = &mut self.stores[index];
         run(self.clock.as_ref(), &mut store.server, &store.wrapper).await
+    }
+
+    /// Kills the store at this index of `stores`, deletes its data, and returns its id.
+    pub fn delete_store(&mut self, index: usize) -> Result<u64> {
+        let mut store = self.stores.remove(index);
+        store.server.process = None;
+        std::fs::remove_dir_all(self.home.path().join(&store.server.name))?;
+        Ok(store.id)
     }
 
     /// Returns the directory with the data of all servers.

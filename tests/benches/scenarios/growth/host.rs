@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use bench::cluster::Wrapper;
 
 /// Runs a command to completion, and returns its output.
-pub(super) fn execute(command: &mut Command) -> Result<String> {
+pub(crate) fn execute(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output =
         command.output().map_err(|error| Error::other(format!("cannot run {name}: {error}")))?;

@@ -3,7 +3,7 @@
 //! Most ratios compare one cluster before and after a change. With two running clusters, the idle regions of one would
 //! slow down both. Regions are neither merged nor split by their load, so that their number is known.
 
-mod host;
+pub(crate) mod host;
 pub(crate) mod regions;
 
 use std::process::Command;
@@ -33,10 +33,10 @@ use super::progress::Progress;
 use super::report::Target::{AtLeast, AtMost};
 use super::report::{Report, Table, Target, shown};
 
-const NO_MERGES: &str = "schedule.merge-schedule-limit=0";
+pub(super) const NO_MERGES: &str = "schedule.merge-schedule-limit=0";
 
 /// Settings for the rows in which the heartbeat period matters.
-const USUAL: Settings<'static> = Settings { scheduler: &[NO_MERGES], stores: &[], tls: false };
+const USUAL: Settings<'static> = Settings { scheduler: &[NO_MERGES], ..Settings::DEFAULT };
 
 /// Settings with which a cluster starts sooner.
 const QUICK: Settings<'static> = Settings { stores: &FAST_HEARTBEATS, ..USUAL };
@@ -116,7 +116,7 @@ impl Growth<'_> {
         active[0] = key(0);
         let took = context.clock.now().since(begin).as_secs_f64();
         self.add(&format!("time to make {count} regions, s"), &[took]);
-        self.rest(&cluster).await?;
+        rest(self.context, &cluster).await?;
         if arguments.rows.contains(&Row::Idle) {
             let name = format!("cores for {count} idle regions");
             let cores = cores(&cluster, arguments.watch).await?;
@@ -145,7 +145,7 @@ impl Growth<'_> {
         let length = SECOND + arguments.seconds.max(AFTER_CRASH);
         let mut gaps = Vec::new();
         for _ in 0..arguments.kills {
-            self.rest(cluster).await?;
+            rest(self.context, cluster).await?;
             let clients = context.clients(cluster).await?;
             let progress = Progress::new(&context.clock, length);
             let keys = (arguments.keys / ACTIVE).max(2);
@@ -285,7 +285,7 @@ impl Growth<'_> {
         for _ in 0..self.arguments.rounds {
             let home = tempfile::TempDir::new()?;
             let directory = home.path().join("backup").display().to_string();
-            self.rest(&cluster).await?;
+            rest(self.context, &cluster).await?;
             let begin = clock.now();
             ctl(&cluster, &["backup", &directory])?;
             backups.push(float(mib) / clock.now().since(begin).as_secs_f64());
@@ -348,16 +348,6 @@ impl Growth<'_> {
         Box::pin(self.context.start_wrapped(stores, settings)).await
     }
 
-    /// Waits for a quiet second, but no longer than `--watch`.
-    async fn rest(&self, cluster: &Cluster<'_>) -> Result<()> {
-        for _ in 0..self.arguments.watch.as_secs() {
-            if cores(cluster, SECOND).await? < 0.1 {
-                break;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the median of the rounds, in puts per second.
     async fn puts(&mut self, cluster: &Cluster<'_>, name: &str) -> Result<f64> {
         let mut rates = Vec::new();
@@ -406,6 +396,16 @@ impl Growth<'_> {
     fn figure(&mut self, name: &str, figure: f64, target: Target) {
         self.figures.push((name.to_owned(), figure, target));
     }
+}
+
+/// Waits for a quiet second, but no longer than `--watch`.
+pub(super) async fn rest(context: &Context<'_>, cluster: &Cluster<'_>) -> Result<()> {
+    for _ in 0..context.arguments.watch.as_secs() {
+        if cores(cluster, SECOND).await? < 0.1 {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the cores that all servers use during the next period.

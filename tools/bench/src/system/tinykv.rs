@@ -14,7 +14,7 @@ use crate::keys::{Values, key};
 use crate::workload::Operation;
 
 /// The initial balance of each account.
-const INITIAL_MONEY: u64 = 1000;
+pub const INITIAL_MONEY: u64 = 1000;
 
 /// The number of keys that one transaction writes to fill the cluster.
 const FILL: usize = 100;
@@ -126,7 +126,8 @@ impl TinyKv {
         .await
     }
 
-    async fn write(&self, pairs: &[(Bytes, Bytes)]) -> Result<Done, Failure> {
+    /// Writes pairs in one transaction.
+    pub async fn write(&self, pairs: &[(Bytes, Bytes)]) -> Result<Done, Failure> {
         self.transact(async |txn| {
             pairs.iter().try_for_each(|(key, value)| txn.put(key.clone(), value.clone()))
         })
@@ -160,7 +161,7 @@ impl TinyKv {
     }
 
     /// Gives each account its initial money.
-    pub(crate) async fn create_bank(&self, accounts: u64) -> Result<(), Failure> {
+    pub async fn create_bank(&self, accounts: u64) -> Result<(), Failure> {
         for first in (0..accounts).step_by(FILL) {
             let next = (first + FILL as u64).min(accounts);
             let pairs: Vec<_> = (first..next).map(|n| (account(n), money(INITIAL_MONEY))).collect();
@@ -170,7 +171,7 @@ impl TinyKv {
     }
 
     /// Checks that the total balance has not changed.
-    pub(crate) async fn check_bank(&self, accounts: u64) -> Result<(), Failure> {
+    pub async fn check_bank(&self, accounts: u64) -> Result<(), Failure> {
         let txn = self.client.begin().await?;
         let enough = usize::try_from(accounts).unwrap_or(usize::MAX);
         let found = txn.scan(KeyRange::new(account(0), Bytes::from("accu"))).limit(enough).await?;
