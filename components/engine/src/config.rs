@@ -7,7 +7,7 @@ use util::units::ByteSize;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Size of the cache for blocks read from disk, which both engines share. A larger cache makes reads faster if the
+    /// Size of the cache for data, indexes and filters, which both engines share. A larger cache makes reads faster if the
     /// data does not fit into memory.
     pub block_cache: ByteSize,
     /// Memory for the write buffers of all column families of both engines together. If they need more, the engine that
@@ -41,7 +41,7 @@ pub struct RocksConfig {
     pub log_size: ByteSize,
     /// Compression of data files: `none`, `lz4` (fast) or `zstd` (slower, smaller files).
     pub compression: Compression,
-    /// Maximum number of open files. Each open file needs a file descriptor, and memory for its index.
+    /// Maximum number of open SST files and blob files. Further files are closed, and reopened when a read needs them.
     pub open_files: u32,
 }
 

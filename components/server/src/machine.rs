@@ -13,9 +13,6 @@ const SHARE_MIN: ByteSize = ByteSize::mib(32);
 /// Larger buffers would only make queues and restarts longer.
 const BUFFER_MAX: ByteSize = ByteSize::mib(256);
 
-/// The index and the filter of an open file take at most a fifth of this.
-const MEMORY_PER_FILE: u64 = 4 << 20;
-
 /// The resources that the process may use.
 #[derive(Clone, Copy)]
 pub(crate) struct Machine {
@@ -52,7 +49,8 @@ impl Machine {
         fill(&mut config.limits.bytes, eighth.min(BUFFER_MAX));
         config.engine = config.engine.for_cores(server_common::cores(config.cores));
         if config.engine.kv.open_files == 0 {
-            let files = (config.memory.get() / MEMORY_PER_FILE).min(self.descriptors / 4);
+            // Connections may take half of the descriptors.
+            let files = self.descriptors / 4;
             config.engine.kv.open_files = u32::try_from(files.max(16)).unwrap_or(u32::MAX);
         }
         config
@@ -115,6 +113,6 @@ mod tests {
         assert_eq!(fitted(&config), ([8192, 256, 256], 2000));
         config.memory = ByteSize::gib(1);
         config.engine.block_cache = ByteSize::mib(7);
-        assert_eq!(fitted(&config), ([7, 128, 128], 256));
+        assert_eq!(fitted(&config), ([7, 128, 128], 2000));
     }
 }

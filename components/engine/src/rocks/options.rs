@@ -4,8 +4,8 @@ use std::path::Path;
 
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompressionType, DBPath, DataBlockIndexType, LogLevel, Options,
-    WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBPath, DataBlockIndexType,
+    LogLevel, Options, WriteBufferManager,
 };
 
 use super::blobs;
@@ -213,6 +213,12 @@ fn tables(filter: bool) -> BlockBasedOptions {
     let mut tables = BlockBasedOptions::default();
     tables.set_block_size(16 << 10);
     tables.set_format_version(5);
+    // Indexes and filters compete for the block cache, so an open file takes almost no memory of its own. They are
+    // partitioned, because those of a region's snapshot have megabytes, and a read that misses would load all of that.
+    tables.set_cache_index_and_filter_blocks(true);
+    tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    tables.set_partition_filters(true);
+    tables.set_pin_top_level_index_and_filter(true);
     if filter {
         tables.set_block_restart_interval(KEYS_SHARING_A_PREFIX);
         tables.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);

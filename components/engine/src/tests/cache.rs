@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use util::Rng;
+use util::units::ByteSize;
+
 use crate::{
     Cf, Config, Engine, KeyRange, Layout, OpenMode, Recovery, Result, Rocks, Snapshot, cache_only,
 };
@@ -63,4 +66,59 @@ fn bloom_filter_of_ingested_file_avoids_disk_reads() {
     let is_cached =
         (1..100).step_by(2).filter_map(|key| cache_only(|| snapshot.get(Cf::Raw, &[key])));
     assert!(is_cached.count() >= 45);
+}
+
+/// A cursor or a get that took a missing partition of an index for an empty one would return an older value, or none.
+#[test]
+fn an_evicted_index_or_filter_is_a_miss_and_never_a_wrong_value() {
+    const KEYS: u32 = 60_000;
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { block_cache: ByteSize::mib(1), ..Config::default() };
+    let mode = OpenMode::CreateIfMissing;
+    let engine =
+        Rocks::open(&dir.path().join("kv"), Layout::Kv, &config, mode, Recovery::Strict).unwrap();
+    // Each file overwrites some keys of the earlier ones. Long keys make indexes of many partitions.
+    let key = |number: u32| [&[b'k'; 100][..], &number.to_be_bytes()].concat();
+    for step in 1..=3_u8 {
+        let numbers = (0..KEYS).step_by(step.into());
+        let pairs: Vec<_> = numbers.map(|it| (key(it).into(), vec![step; 100].into())).collect();
+        engine.ingest_sorted(Cf::Write, &pairs).unwrap();
+    }
+    let newest = |number: u32| (1..=3_u8).rfind(|step| number.is_multiple_of((*step).into()));
+
+    let snapshot = engine.snapshot().unwrap();
+    let get = |number| Ok(vec![snapshot.get(Cf::Write, &key(number))?.map(|value| value[0])]);
+    let walk = |number, is_forward: bool| {
+        let mut cursor = snapshot.cursor(Cf::Write, KeyRange::ALL)?;
+        let mut is_valid = cursor.seek(&key(number))?;
+        let mut found = Vec::new();
+        for _ in 0..100 {
+            found.push(is_valid.then(|| cursor.value()[0]));
+            is_valid = is_valid && if is_forward { cursor.next()? } else { cursor.prev()? };
+        }
+        Ok(found)
+    };
+    let mut rng = Rng::new(1);
+    let mut hits = 0;
+    let mut misses = 0;
+    let mut number = 0;
+    for _ in 0..2000 {
+        // A read near the last one finds some of its blocks in the cache.
+        let distance = if rng.below(4) == 0 { u64::from(KEYS) } else { 200 };
+        number = 100 + (number + u32::try_from(rng.below(distance)).unwrap()) % (KEYS - 200);
+        let (read, numbers): (&dyn Fn() -> Result<Vec<_>>, Vec<u32>) = match rng.below(3) {
+            0 => (&|| get(number), vec![number]),
+            1 => (&|| walk(number, true), (number..).take(100).collect()),
+            _ => (&|| walk(number, false), (0..=number).rev().take(100).collect()),
+        };
+        let expected: Vec<_> = numbers.into_iter().map(newest).collect();
+        if let Some(cached) = cache_only(read) {
+            hits += 1;
+            assert_eq!(cached.unwrap(), expected, "from key {number}");
+        } else {
+            misses += 1;
+            assert_eq!(read().unwrap(), expected, "from key {number}");
+        }
+    }
+    assert!(hits > 100 && misses > 100, "{hits} hits and {misses} misses");
 }
