@@ -50,6 +50,9 @@ const RANGE_TOMBSTONES_MAX: usize = 128;
 /// entries that are about to be truncated.
 const LOG_TOMBSTONES_MAX: usize = 1024;
 
+/// The length of the prefix that names a region and one of its records, such as its log, in the column family `local`.
+const REGION_RECORD_PREFIX: usize = 11;
+
 /// Creates the block cache that both engines of a store share. This type of cache has lock-free reads, and
 /// estimates the size of its entries itself.
 pub(super) fn block_cache(config: &Config) -> Cache {
@@ -131,6 +134,9 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
     let mut options = Options::default()
         .get_options_from_string(tombstone_limit)
         .expect("RocksDB has this option");
+    if cf == Cf::Local {
+        options = with_insert_hints(options);
+    }
     let memtables = memtables_per_write_buffer(cf);
     options.set_write_buffer_size(engine.write_buffer.as_usize() / usize::from(memtables));
     // This must stay 1. Of two concurrent flush requests, RocksDB may drop the second. It then flushes the remaining
@@ -177,6 +183,15 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
     tables.set_block_cache(cache);
     options.set_block_based_table_factory(&tables);
     options
+}
+
+/// Makes a memtable remember where it has last inserted a key of each record of a region. The next log entry or state
+/// belongs right there, so its insert needs no search, however many regions there are.
+fn with_insert_hints(mut options: Options) -> Options {
+    let option = format!(
+        "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.{REGION_RECORD_PREFIX}"
+    );
+    options.get_options_from_string(option).expect("RocksDB has this option")
 }
 
 /// Returns into how many memtables a write buffer is divided.
