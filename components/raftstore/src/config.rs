@@ -170,6 +170,14 @@ impl Config {
         }
     }
 
+    /// Returns the number of threads that build snapshots. A build learns its size only as it proceeds, so all builds must
+    /// fit into a quarter of the space. Otherwise they could take all space of the incoming snapshots, or of each other.
+    pub(crate) fn snapshot_builders(&self) -> usize {
+        let fitting = self.snapshot_space_max.get() / 4 / self.region_size_max.get().max(1);
+        let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
+        fitting.min(self.snapshot_concurrency as usize).max(1)
+    }
+
     /// Converts the periods into ticks.
     pub fn ticks(&self) -> Ticks {
         let tick = self.tick.get().as_micros().max(1);
@@ -262,6 +270,15 @@ mod tests {
                 "snapshot-concurrency must be at least 1",
             ]
         );
+    }
+
+    #[test]
+    fn little_space_for_snapshots_means_fewer_builders() {
+        let builders = |snapshot_space_max| {
+            Config { snapshot_space_max, ..Config::default() }.snapshot_builders()
+        };
+        assert_eq!(builders(Config::default().snapshot_space_max), 4);
+        assert_eq!(builders(Config::default().region_size_max), 1);
     }
 
     #[test]

@@ -41,7 +41,7 @@ use crate::snapshot::SnapManager;
 use crate::state;
 use crate::worker::apply::ApplyWorker;
 use crate::worker::raft::{RaftWorker, Workers};
-use crate::worker::region::RegionWorker;
+use crate::worker::region::{Readers, RegionWorker};
 use crate::worker::scheduler::SchedulerWorker;
 
 /// Capacity of the completion queue. It is never reached, because the queue of the apply worker bounds its
@@ -231,6 +231,7 @@ pub struct Node {
     workers: Vec<Worker>,
     disk: DiskMonitor,
     engines: Engines,
+    snapshots: Arc<SnapManager>,
     log: Logger,
 }
 
@@ -238,15 +239,19 @@ impl Node {
     /// Starts the threads of a store, and declares its metrics in `metrics`.
     pub fn start(setup: Setup, alarm: &Alarm, registry: &Registry) -> Result<Node> {
         let engines = setup.engines.clone();
+        let snapshots = Arc::clone(&setup.snapshots);
         let log = setup.log.clone();
         let clock = Arc::clone(&setup.clock);
         let tick = setup.config.tick.get();
+        let builders = setup.config.snapshot_builders();
         let StoreParts { router, apply, region, scheduler, raft } =
             setup.parts_with_metrics(false, registry);
         let (apply, apply_worker) = Worker::spawn("apply", APPLY_QUEUE, alarm, apply)?;
         let (scans, scan_worker) =
             Worker::spawn("region-scans", SLOW_QUEUE, alarm, region.clone())?;
-        let region = region.with_scans(scans);
+        let (builds, build_workers) =
+            Worker::spawn_pool("snapshot-build", builders, SLOW_QUEUE, alarm, &region)?;
+        let region = region.with_readers(Readers { builds, scans });
         let (region, region_worker) = Worker::spawn("region", SLOW_QUEUE, alarm, region)?;
         let (scheduler, scheduler_worker) =
             Worker::spawn("scheduler-calls", SLOW_QUEUE, alarm, scheduler)?;
@@ -259,8 +264,9 @@ impl Node {
         let loop_progress = disk.tracker(Work::RaftLoop).clone();
         // The standby thread runs the Raft loop while the raft thread is blocked in a slow log write.
         let (raft, standby) = raft_loop::spawn(worker, clock, tick, loop_progress, alarm)?;
-        let workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];
-        Ok(Node { router, stop, raft, workers, disk, engines, log })
+        let mut workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];
+        workers.extend(build_workers);
+        Ok(Node { router, stop, raft, workers, disk, engines, snapshots, log })
     }
 
     /// Returns the router.
@@ -284,6 +290,7 @@ impl Node {
         drop(self.stop.send(Inbound::Store(StoreMsg::Stop)));
         let panicked = |panicked: worker::Panicked| Error::Worker(panicked.to_string());
         self.raft.join().map_err(panicked)?;
+        self.snapshots.close();
         for worker in self.workers {
             worker.join().map_err(panicked)?;
         }

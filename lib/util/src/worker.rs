@@ -241,6 +241,28 @@ impl Worker {
         Ok((tasks, Worker(thread)))
     }
 
+    /// Like [`spawn`](Worker::spawn), with several threads that take their tasks from one queue, in no particular order.
+    pub fn spawn_pool<R: Runner + Clone>(
+        name: &str,
+        threads: usize,
+        capacity: usize,
+        alarm: &Alarm,
+        runner: &R,
+    ) -> io::Result<(Tasks<R::Task>, Vec<Worker>)> {
+        assert!(threads > 0, "a pool must have a thread");
+        let (tasks, queue) = queue(capacity, false);
+        // The last thread that ends closes the queue.
+        let queue = Arc::new(queue);
+        let mut workers = Vec::new();
+        for _ in 0..threads {
+            let queue = Arc::clone(&queue);
+            let runner = runner.clone();
+            let thread = Thread::spawn(name, alarm, move || run_until_closed(&queue, runner))?;
+            workers.push(Worker(thread));
+        }
+        Ok((tasks, workers))
+    }
+
     /// Like [`spawn`](Worker::spawn), but also calls [`Runner::tick`] every `interval`.
     pub fn spawn_ticking<R: Runner>(
         name: &str,

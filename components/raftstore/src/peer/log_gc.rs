@@ -65,8 +65,8 @@ impl LogGc {
         self.log_kept.get_or_insert((index, ticks));
     }
 
-    /// Extends the time for which the log is kept, because the snapshot is in flight. The transport's timeout bounds
-    /// this.
+    /// Extends the time for which the log is kept, because the snapshot is being built, or is in flight. Both come to an
+    /// end.
     pub(crate) fn keep_log_longer(&mut self, ticks: u32) {
         if let Some((_, left)) = &mut self.log_kept {
             *left = ticks;

@@ -226,6 +226,10 @@ impl Peer {
     /// Keeps a built snapshot while it is being sent, or while a follower may request it. A follower that
     /// responds to heartbeats does so after each heartbeat.
     fn tick_snapshot(&mut self, context: &Context) {
+        // A build may wait behind many others. If the log were compacted meanwhile, the snapshot would be useless.
+        if self.storage().is_building_snapshot() {
+            self.log_gc.keep_log_longer(context.ticks.snapshot_max);
+        }
         if !self.storage().has_snapshot() {
             return;
         }

@@ -83,6 +83,11 @@ impl SnapManager {
         self.registry().bytes()
     }
 
+    /// Makes the builds fail that are running or waiting, because the stop of a store would have to wait for them.
+    pub(crate) fn close(&self) {
+        self.registry().is_closed = true;
+    }
+
     /// Returns the directory.
     pub fn dir(&self) -> &Path {
         self.shared.directory.root()

@@ -101,11 +101,13 @@ pub(super) struct Registry {
     entries: BTreeMap<SnapId, Entry>,
     /// The number of snapshots that were completed so far.
     completed: u64,
+    /// The store stops, so no snapshot gets more space.
+    pub(super) is_closed: bool,
 }
 
 impl Registry {
     pub(super) fn new(limits: Limits) -> Self {
-        Registry { limits, entries: BTreeMap::new(), completed: 0 }
+        Registry { limits, entries: BTreeMap::new(), completed: 0, is_closed: false }
     }
 
     /// Returns the size of all snapshots, with the space that is reserved for incoming ones.
@@ -222,7 +224,8 @@ impl Registry {
     pub(super) fn begin_make_room(&mut self, id: SnapId, bytes: u64) -> Option<SnapId> {
         let before = self.entries.get(&id).map(|entry| entry.bytes);
         let has_name = before.is_some() || self.entries.len() < SNAPSHOTS_MAX;
-        if has_name && self.check_room(before.unwrap_or_default(), bytes).is_ok() {
+        let has_room = has_name && self.check_room(before.unwrap_or_default(), bytes).is_ok();
+        if has_room || self.is_closed {
             return None;
         }
         let idle = self.entries.iter_mut().filter(|(_, entry)| entry.is_idle());
@@ -333,6 +336,9 @@ impl Registry {
     }
 
     fn check_room(&self, before: u64, after: u64) -> Result<()> {
+        if self.is_closed {
+            return Err(busy("the store stops"));
+        }
         let others = self.bytes() - before;
         let fits = others.checked_add(after).is_some_and(|all| all <= self.limits.space_bytes);
         if after > before && !fits {

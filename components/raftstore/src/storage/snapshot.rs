@@ -104,6 +104,11 @@ impl PeerStorage {
         self.snapshot.built = None;
     }
 
+    /// Whether a build was requested, and has not ended.
+    pub(crate) fn is_building_snapshot(&self) -> bool {
+        self.snapshot.is_being_built
+    }
+
     /// Whether there is a built snapshot.
     pub(crate) fn has_snapshot(&self) -> bool {
         self.snapshot.built.is_some()

@@ -22,7 +22,7 @@ const REGION: RegionId = RegionId::new(1);
 
 /// A region worker without a thread, on empty engines.
 pub(super) struct Stepped {
-    engines: Engines,
+    pub(super) engines: Engines,
     tasks: Tasks<RegionTask>,
     worker: Inline<RegionWorker>,
     pub(super) completions: Queue<Completion>,
@@ -42,7 +42,7 @@ impl Stepped {
         let directory = tempfile::tempdir().unwrap();
         let log = Logger::root(Discard, o!());
         let age = config.snapshot_age_max.get();
-        let limits = Limits { space_bytes: 0, builds: 1, sends: 1, receives: 1, age };
+        let limits = Limits { space_bytes: 1 << 20, builds: 1, sends: 1, receives: 1, age };
         let snapshots = Arc::new(SnapManager::open(directory.path(), limits, log.clone()).unwrap());
         let (reports, completions) = worker::queue(16, true);
         let clock = Arc::new(ManualClock::new());

@@ -1,7 +1,7 @@
 //! Snapshots between stores: accepted ones, rejected ones, and crashes during an install.
 
 use bytes::Bytes;
-use engine::{Cf, Engine as _};
+use engine::{Cf, Durability, Engine as _, WriteBatch};
 use prost::Message as _;
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::eraftpb::{Message, MessageType};
@@ -14,15 +14,16 @@ use util::units::Period;
 
 use super::apply::Fixture;
 use super::cluster::{Cluster, FIRST, corrupt, peer, put, quiet, short_logs};
+use super::course_workers::Stepped;
 use super::net::{kind, to_store};
 use crate::config::Config;
 use crate::error::RegionError;
-use crate::message::Admin;
+use crate::message::{Admin, Completion};
 use crate::peer::stage::Stage;
 use crate::snapshot::{Side, SnapKey, Stage as FileStage};
 use crate::state::ApplyingState;
-use crate::task::ApplyTask;
-use crate::{keys, state};
+use crate::task::{ApplyTask, RegionTask};
+use crate::{bootstrap, keys, state};
 
 /// Store 3 is cut off, and the entries that it needs are compacted everywhere.
 pub(super) fn left_behind(config: Config) -> Cluster {
@@ -504,4 +505,23 @@ fn transport_failure_reports_snapshot_as_lost() {
     let region = cluster.region(3, FIRST);
     assert_eq!(region.peer_on_store(StoreId::new(3)), Some(&peer(3)));
     assert_eq!(cluster.data(3, &Region::new(FIRST, "q", "r")).len(), 1);
+}
+
+/// The builder runs beside the worker that installs, so a build that a former leader has requested may come that late.
+#[test]
+fn no_snapshot_is_built_of_a_region_whose_data_is_being_replaced() {
+    let mut stepped = Stepped::new(&Config::default());
+    let engines = stepped.engines.clone();
+    bootstrap::prepare_bootstrap(&engines, StoreId::new(1), FIRST, PeerId::new(1)).unwrap();
+    let mut is_built = || {
+        stepped.run(RegionTask::BuildSnapshot(FIRST));
+        let completion = stepped.completions.try_take();
+        matches!(completion, Some(Completion::SnapshotBuilt { snapshot: Some(_), .. }))
+    };
+    assert!(is_built());
+
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Local, keys::applying_state(FIRST), ApplyingState::default().encode_to_vec());
+    engines.kv.write(&batch, Durability::Synced).unwrap();
+    assert!(!is_built());
 }

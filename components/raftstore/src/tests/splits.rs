@@ -14,6 +14,7 @@ use super::stale::message;
 use crate::config::Config;
 use crate::message::{Admin, Completion};
 use crate::task::RegionTask;
+use crate::worker::region::Readers;
 
 #[test]
 fn vote_requests_are_kept_until_split_is_applied() {
@@ -169,13 +170,15 @@ fn split_check_read_error_does_not_stop_the_store() {
 
 #[test]
 fn snapshot_does_not_wait_for_split_checks() {
-    let (scans, waiting) = util::worker::queue(1, true);
-    let mut stepped = Stepped::with(&Config::default(), |worker| worker.with_scans(scans));
+    let (scans, waiting_scans) = util::worker::queue(1, true);
+    let (builds, waiting_builds) = util::worker::queue(1, true);
+    let readers = Readers { builds, scans };
+    let mut stepped = Stepped::with(&Config::default(), |worker| worker.with_readers(readers));
     let check = || RegionTask::CheckSize { region: Region::new(FIRST, "", ""), written: 0 };
     stepped.run(check());
     stepped.run(RegionTask::BuildSnapshot(FIRST));
-    assert!(matches!(stepped.completions.try_take(), Some(Completion::SnapshotBuilt { .. })));
-    assert_eq!(waiting.len(), 1);
+    assert!(matches!(waiting_builds.try_take(), Some(RegionTask::BuildSnapshot(FIRST))));
+    assert_eq!(waiting_scans.len(), 1);
     stepped.run(check());
     assert!(matches!(stepped.completions.try_take(), Some(Completion::SizeUnknown { .. })));
 }

@@ -24,6 +24,16 @@ use crate::storage::finish_install;
 use crate::task::RegionTask;
 use crate::{hash, keys};
 
+/// The workers for the tasks that read a whole region. Such a task reads one snapshot of the engine, so its order among the
+/// other tasks does not matter.
+#[derive(Clone)]
+pub(crate) struct Readers {
+    /// Builds snapshots, several at a time, because each build mostly waits for the disk.
+    pub(crate) builds: Tasks<RegionTask>,
+    /// Computes sizes and hashes. A repair must not wait for these.
+    pub(crate) scans: Tasks<RegionTask>,
+}
+
 /// Executes one task after the other. All deletions of log entries share one sync.
 #[derive(Clone)]
 pub struct RegionWorker {
@@ -35,8 +45,8 @@ pub struct RegionWorker {
     log: Logger,
     /// The first entry that remains in the log of each region, until the earlier ones are deleted.
     log_gc_ends: BTreeMap<RegionId, u64>,
-    /// A second worker, for sizes and hashes. They read whole regions, and a repair must not wait for that.
-    scans: Option<Tasks<RegionTask>>,
+    /// Without them, this worker does all tasks itself.
+    readers: Option<Readers>,
     /// Each record that a scan reads is a step.
     pub(crate) scan_progress: ProgressTracker,
 }
@@ -61,7 +71,7 @@ impl RegionWorker {
             completions,
             log,
             log_gc_ends: BTreeMap::new(),
-            scans: None,
+            readers: None,
             scan_progress: ProgressTracker::default(),
         }
     }
@@ -72,9 +82,22 @@ impl RegionWorker {
         std::mem::replace(&mut self.completions, completions)
     }
 
-    /// Passes scans to another worker. They only read a snapshot, so their order among the other tasks does not matter.
-    pub(crate) fn with_scans(self, scans: Tasks<RegionTask>) -> Self {
-        RegionWorker { scans: Some(scans), ..self }
+    /// Passes the tasks that read a whole region to other workers.
+    pub(crate) fn with_readers(self, readers: Readers) -> Self {
+        RegionWorker { readers: Some(readers), ..self }
+    }
+
+    /// Returns the other worker that should execute a task.
+    fn reader_for(&self, task: &RegionTask) -> Option<&Tasks<RegionTask>> {
+        let readers = self.readers.as_ref()?;
+        match task {
+            RegionTask::BuildSnapshot(_) => Some(&readers.builds),
+            RegionTask::CheckSize { .. } | RegionTask::Hash { .. } => Some(&readers.scans),
+            RegionTask::CheckSnapshot { .. }
+            | RegionTask::Install(_)
+            | RegionTask::DeleteLog { .. }
+            | RegionTask::CollectSnapshots => None,
+        }
     }
 
     fn do_task(&mut self, task: RegionTask) -> Result<()> {
@@ -282,10 +305,8 @@ impl Runner for RegionWorker {
     type Task = RegionTask;
 
     fn run(&mut self, mut task: RegionTask) {
-        if let Some(scans) = &self.scans
-            && matches!(task, RegionTask::CheckSize { .. } | RegionTask::Hash { .. })
-        {
-            let Err(rejected) = scans.try_send(task) else { return };
+        if let Some(reader) = self.reader_for(&task) {
+            let Err(rejected) = reader.try_send(task) else { return };
             task = rejected.into_task();
             if let RegionTask::CheckSize { region, .. } = &task {
                 // The leader asks again.
@@ -305,13 +326,17 @@ impl Runner for RegionWorker {
 }
 
 /// Returns a region with its apply state, both from one snapshot of the engine, if the region exists and has
-/// data.
+/// the data of that state.
 fn load_applied_region(
     data: &dyn EngineSnapshot,
     id: RegionId,
 ) -> Result<Option<(Region, RaftApplyState)>> {
     let corrupt =
         |record| move |error: prost::DecodeError| Error::corrupt(record, id, error.to_string());
+    // A former leader may be installing a snapshot by now. Until that ends, its states are those of the replaced data.
+    if data.get(Cf::Local, &keys::applying_state(id))?.is_some() {
+        return Ok(None);
+    }
     let Some(bytes) = data.get(Cf::Local, &keys::region_state(id))? else { return Ok(None) };
     let state = RegionLocalState::decode(bytes).map_err(corrupt("region state"))?;
     let Some(bytes) = data.get(Cf::Local, &keys::apply_state(id))? else { return Ok(None) };
