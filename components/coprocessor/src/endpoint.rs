@@ -22,7 +22,7 @@ use storage::{Budget, KeyError, Locked, Reader};
 
 use crate::analyze;
 use crate::error::{Error, Result};
-use crate::exec::{self, Cancellation, Ranges, ReadContext};
+use crate::exec::{self, Cancellation, Ranges, ReadContext, Trail};
 use crate::expr::Session;
 use crate::memory::Memory;
 use crate::payload;
@@ -38,7 +38,7 @@ pub const ANALYZE: i64 = 104;
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The maximum memory of a request, including its response. A region returns one response for
-    /// all its rows, so this is several times the maximum size of a region.
+    /// all its rows, so a larger region has to be [split](Response::split_key).
     pub memory_bytes: usize,
 }
 
@@ -57,6 +57,8 @@ pub struct Response {
     pub locked: Option<Locked>,
     /// The error, or an empty text.
     pub other_error: String,
+    /// If the error is that the region has too many rows for one response: a user key at which to split the region.
+    pub split_key: Option<Bytes>,
 }
 
 /// Executes a request on a snapshot of its region. The response takes its memory from `budget`.
@@ -67,16 +69,19 @@ pub fn respond(
     budget: &dyn Budget,
     cancellation: &dyn Cancellation,
 ) -> storage::Result<Response> {
+    let trail = Trail::new(options.memory_bytes);
+    let context =
+        ReadContext { reader, version: request.start_ts.into(), cancellation, trail: &trail };
     let mut session = Session::default();
     let outcome = match request.tp {
-        DAG => match select(reader, request, options, budget, cancellation, &mut session) {
+        DAG => match select(context, request, options, budget, &mut session) {
             Ok(data) => Ok(data),
             Err(Failure::Before(error)) => Err(error),
-            Err(Failure::During(error)) => return failed_plan(error, session),
+            Err(Failure::During(error)) => return failed_plan(error, session, &trail),
         },
         // There are no statistics without ranges.
         ANALYZE if request.ranges.is_empty() => Ok(Vec::new()),
-        ANALYZE => collect(reader, request, options, budget, cancellation),
+        ANALYZE => collect(context, request, options, budget),
         tp => Err(Error::invalid(format!("unsupported request type {tp}"))),
     };
     match outcome {
@@ -92,11 +97,10 @@ enum Failure {
 }
 
 fn select(
-    reader: &dyn Reader,
+    context: ReadContext<'_>,
     request: &Request,
     options: Options,
     budget: &dyn Budget,
-    cancellation: &dyn Cancellation,
     session: &mut Session,
 ) -> std::result::Result<Vec<u8>, Failure> {
     if request.ranges.is_empty() {
@@ -108,7 +112,7 @@ fn select(
     *session = Session::new(dag.flags);
     let mut run = || {
         let plan = Plan::build(&dag)?;
-        let ranges = ranges(reader, request, cancellation)?;
+        let ranges = ranges(context, request)?;
         exec::run(&plan, ranges, session, &mut memory)
     };
     let chunks = run().map_err(Failure::During)?;
@@ -116,30 +120,23 @@ fn select(
 }
 
 fn collect(
-    reader: &dyn Reader,
+    context: ReadContext<'_>,
     request: &Request,
     options: Options,
     budget: &dyn Budget,
-    cancellation: &dyn Cancellation,
 ) -> Result<Vec<u8>> {
     let mut memory = Memory::new(options.memory_bytes, budget);
     let error = "no request for statistics";
     let analyze: AnalyzeReq =
         payload::decode(&request.data, &payload::ANALYZE, error, &mut memory)?;
-    let ranges = ranges(reader, request, cancellation)?;
+    let ranges = ranges(context, request)?;
     analyze::run(&analyze, ranges, &mut memory)
 }
 
 /// Checks that the ranges are valid and in the region.
-fn ranges<'a>(
-    reader: &'a dyn Reader,
-    request: &'a Request,
-    cancellation: &'a dyn Cancellation,
-) -> Result<Ranges<'a>> {
-    let ranges = Ranges::new(
-        ReadContext { reader, version: request.start_ts.into(), cancellation },
-        &request.ranges,
-    )?;
+fn ranges<'a>(context: ReadContext<'a>, request: &'a Request) -> Result<Ranges<'a>> {
+    let reader = context.reader;
+    let ranges = Ranges::new(context, &request.ranges)?;
     for range in &request.ranges {
         reader.check(&encode_user_key(&range.start))?;
         reader.check(&encode_user_key(&last_before(&range.end)))?;
@@ -147,11 +144,12 @@ fn ranges<'a>(
     Ok(ranges)
 }
 
-fn failed_plan(error: Error, session: Session) -> storage::Result<Response> {
+fn failed_plan(error: Error, session: Session, trail: &Trail) -> storage::Result<Response> {
+    let split_key = trail.split_key(&error);
     let reported = tipb::Error { code: error.code(), msg: error.to_string() };
     let warnings = session.into_warnings();
     let response = SelectResponse { error: Some(reported), warnings, ..SelectResponse::default() };
-    rejected(error, response.encode_to_vec().into())
+    Ok(Response { split_key, ..rejected(error, response.encode_to_vec().into())? })
 }
 
 /// Returns the response for an error, or the error itself if it is not caused by the request.

@@ -518,6 +518,7 @@ mod tests {
             data: key(),
             locked: Some(Locked { key: key(), lock }),
             other_error: "why".to_owned(),
+            split_key: None,
         };
         let expected = wire::Response {
             data: key(),

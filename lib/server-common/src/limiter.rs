@@ -205,6 +205,11 @@ impl Limiter {
         self.pool(Resource::Memory).taken()
     }
 
+    /// Returns the number of bytes that the requests in progress may hold.
+    pub fn bytes_max(&self) -> usize {
+        self.pool(Resource::Memory).max()
+    }
+
     /// Returns a quota for the events of the watches of one share. They get half of the memory, so that other requests go on.
     pub fn watch_quota(self: &Arc<Self>, share: Option<Arc<ConnectionQuota>>) -> Arc<MemoryQuota> {
         let max = self.pool(Resource::Memory).max() / 2;

@@ -4,6 +4,7 @@
 //! (1, 2, "x", 1.5), (3, 4, "y", 2.5) and (5, 6, NULL, NULL).
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use prost::Message as _;
 use proto::coprocessor::{KeyRange, Request, Response};
 use proto::kvrpcpb::{Mutation, PrewriteRequest};
@@ -12,6 +13,8 @@ use proto::tipb::{
     AnalyzeReq, AnalyzeType, ColumnInfo, DagRequest, ExecType, Executor, Expr, ExprType, FieldType,
     IndexScan, Limit, SelectResponse, TableScan,
 };
+use test_support::cluster::{Cluster, Settings};
+use test_support::wait::eventually;
 
 use crate::one_store;
 use crate::tinysql::{TinySql, put};
@@ -318,5 +321,62 @@ impl TinySql {
         let (response, _) = self.ask(&first, request).await;
         assert_eq!((response.other_error.as_str(), response.locked), ("", None));
         response.data
+    }
+}
+
+const TEXT_BYTES: u16 = 40_000;
+
+/// Reads the column `c` of all rows as TinySQL does, with a request for each region. Returns the number of rows.
+async fn count_texts(cluster: &Cluster, is_descending: bool) -> usize {
+    let mut sql = TinySql::connect(cluster.address()).await;
+    let data = plan(vec![table_scan(&[3], is_descending)], &[0]);
+    let start_ts = sql.timestamp().await;
+    let mut tasks = vec![all_rows()];
+    let mut texts = 0;
+    let read_next = async || {
+        let Some(mut task) = tasks.pop() else { return Some(texts) };
+        let known = sql.locate(&task.start).await;
+        if !known.end.is_empty() && known.end < task.end {
+            tasks.push(KeyRange { start: known.end.clone(), end: task.end });
+            task.end = known.end.clone();
+        }
+        let context = Some(known.context());
+        let ranges = vec![task.clone()];
+        let request = Request { context, tp: DAG, data: data.clone(), ranges, start_ts };
+        let stub = sql.stub(known.peer().store_id).await.unwrap();
+        let response = stub.max_decoding_message_size(usize::MAX).coprocessor(request).await;
+        let response = response.unwrap().into_inner();
+        if let Some(error) = &response.region_error {
+            sql.handle_error(&known, error);
+            tasks.push(task);
+        }
+        assert_eq!(response.other_error, "");
+        texts += response.data.len() / usize::from(TEXT_BYTES);
+        None
+    };
+    eventually("all rows", read_next).await
+}
+
+/// The protocol has one response for each region, so the table can only be read if its region is split. The readers also
+/// compete for the memory.
+#[tokio::test]
+async fn a_region_whose_rows_exceed_the_memory_for_responses_is_split() {
+    const READERS: usize = 8;
+    let head = [&unhex("8000 0100 0000 03")[..], &TEXT_BYTES.to_le_bytes()].concat();
+    let row = Bytes::from([head, vec![b'x'; TEXT_BYTES.into()]].concat());
+    for is_descending in [false, true] {
+        let mut settings = Settings { cores: Some(4), ..crate::quick() };
+        settings.store.push("limits.bytes=20MiB");
+        let cluster = Cluster::start(1, &settings);
+        let mut sql = TinySql::connect(cluster.address()).await;
+        for first in (0..400).step_by(20) {
+            let rows: Vec<_> =
+                (first..first + 20).map(|it| put(row_key(it), row.clone())).collect();
+            sql.commit(&rows).await.unwrap();
+        }
+        let readers = (0..READERS).map(|_| count_texts(&cluster, is_descending));
+        assert_eq!(join_all(readers).await, [400; READERS]);
+        let regions = cluster.ctl("regions").success().lines().count() - 1;
+        assert!((4..=8).contains(&regions), "16 MB in {regions} parts of up to 5 MiB");
     }
 }

@@ -38,6 +38,7 @@ mod ranges;
 mod sink;
 pub(crate) mod source;
 mod top;
+mod trail;
 
 use std::borrow::Cow;
 
@@ -53,6 +54,7 @@ use source::{Filled, Source};
 
 pub use ranges::Cancellation;
 pub(crate) use ranges::{Ranges, ReadContext};
+pub(crate) use trail::Trail;
 
 /// The number of rows in the first batch, if the number of required rows is unknown. Each batch has
 /// twice as many as the one before.

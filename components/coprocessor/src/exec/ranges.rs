@@ -17,6 +17,7 @@ use proto::coprocessor::KeyRange;
 use storage::mvcc::{Direction, MvccReader, Scanner, StepRef};
 use storage::{KeyError, Locked, Reader};
 
+use super::Trail;
 use crate::error::{Error, Interrupt, Result, decimal_list};
 use crate::table::{RECORD_KEY_LEN, is_point};
 
@@ -32,6 +33,8 @@ pub(crate) struct ReadContext<'a> {
     pub version: Timestamp,
     /// Whether the request is cancelled.
     pub cancellation: &'a dyn Cancellation,
+    /// Gets every pair that is read.
+    pub trail: &'a Trail,
 }
 
 /// Tells a request when to stop.
@@ -116,6 +119,11 @@ impl<'a> Ranges<'a> {
 
     /// Passes references to the next key and value to `visit`. Returns `None` at the end.
     pub(crate) fn next<T>(&mut self, visit: impl FnOnce(&[u8], &[u8]) -> T) -> Result<Option<T>> {
+        let trail = self.context.trail;
+        let visit = |key: &[u8], value: &[u8]| {
+            trail.pass(key, value);
+            visit(key, value)
+        };
         loop {
             self.check_cancelled()?;
             if let Some(scanner) = &mut self.scanner {

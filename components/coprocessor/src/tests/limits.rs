@@ -60,7 +60,9 @@ fn oversized_response_is_rejected() {
         Some(Executor { aggregation: Some(groups), ..step(ExecType::TypeAggregation) }),
     ] {
         let plan = dag([table_scan(&["id"])].into_iter().chain(last).collect());
-        assert_eq!(rejection(&fixture.select(&plan, all(), 100)), text);
+        let response = fixture.select(&plan, all(), 100);
+        assert_eq!(rejection(&response), text);
+        assert!(response.split_key.is_some(), "a part of the rows would fit");
     }
     let limit = Executor { limit: Some(Limit { limit: 3 }), ..step(ExecType::TypeLimit) };
     let response = fixture.select(&dag(vec![table_scan(&["id"]), limit]), all(), 100);
