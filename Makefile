@@ -118,9 +118,9 @@ $(TEST) --no-fail-fast $(ONLY) -- $(THREADS) $(if $(ONLY),,--and --test binaries
 endef
 suite.binaries = $(TEST) --no-fail-fast --test binaries --test model --test scenarios $(ONLY) -- $(THREADS)
 suite.e2e = EARLIER="$$(scripts/last-release --if-built)" $(TEST_IN_PROFILE) $(E2E) $(ONLY) -- \
-	--test-threads 2 --skip abuse:: --skip browser:: \
+	--test-threads 2 --skip abuse:: --skip browser:: --skip a_full_region \
 	$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
-suite.upgrade = earlier=$$(scripts/last-release) && EARLIER="$$earlier" $(TEST_IN_PROFILE) $(E2E) upgrade:: -- --nocapture
+suite.upgrade = earlier=$$(scripts/last-release) && EARLIER="$$earlier" $(TEST_IN_PROFILE) $(E2E) upgrade:: -- --nocapture --test-threads 1
 define suite.browser
 @scripts/system-packages chromium:chromium chromedriver:chromium-driver
 $(TEST_IN_PROFILE) $(E2E) browser:: -- --test-threads 1

@@ -7,14 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use bytes::Bytes;
+use launcher::FAST_HEARTBEATS;
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Process, Settings, binary, gateway_addresses, last_release};
-use test_support::wait::eventually;
+use test_support::wait::{eventually, until};
 use tinykv_client::{Client, Transaction};
 use tokio::task::JoinSet;
+use util::Rng;
 use util::clock::{Clock as _, SystemClock};
 
-use crate::fixture::{Fixture, quick};
+use crate::fixture::{Fixture, key, quick};
 use crate::stores::leaders;
 
 const SCHEDULERS: usize = 3;
@@ -179,5 +182,55 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
         assert!(longest < WAIT_MAX);
     }
     fixture.expect(&rows).await;
+    fixture.cluster.ctl("check").success();
+}
+
+/// The last release has smaller regions, so it must cope with one that it would never make itself.
+#[tokio::test]
+async fn a_full_region_moves_between_small_stores_of_both_versions() {
+    const VALUE_BYTES: usize = 256 << 10;
+    const VALUES: u32 = 380 * 4;
+    let own = binary("tinykv-server").parent().unwrap().to_owned();
+    let release = last_release().unwrap_or(own.clone());
+    let store = [&FAST_HEARTBEATS[..], &["memory=512MiB"]].concat();
+    // A leader of the last release would split the region before it has moved.
+    let scheduler = vec!["schedule.leader-schedule-limit=0"];
+    let settings = Settings { store, scheduler, ..Settings::default() };
+    let mut fixture = Fixture::with(Cluster::start(1, &settings)).await;
+    // Random bytes, so that the snapshot is as large as the region.
+    let mut rng = Rng::new(1);
+    let noise: Bytes = (0..VALUE_BYTES / 4).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+    let value = |number: u32| noise.slice(number as usize..).slice(..VALUE_BYTES);
+    for number in 0..VALUES {
+        fixture.client.put(key(number), value(number)).await.unwrap();
+    }
+
+    for (binaries, voters) in [(&own, 2), (&release, 3)] {
+        fixture.cluster.use_binaries_in(binaries.clone());
+        fixture.cluster.add_store();
+        let has_moved = async || fixture.regions().await[0].region.voters().count() == voters;
+        until("a replica on the new store", has_moved).await;
+    }
+    assert_eq!(fixture.regions().await.len(), 1);
+    for index in 0..2 {
+        let peak_mib = crate::abuse::peak(fixture.cluster.store(index).id()) >> 20;
+        assert!(peak_mib < 512, "store {index} has taken {peak_mib} MiB");
+    }
+    fixture.cluster.ctl("check").success();
+
+    for binaries in [&release, &own] {
+        fixture.cluster.use_binaries_in(binaries.clone());
+        for index in 0..3 {
+            fixture.cluster.stop_store(index);
+            fixture.cluster.start_store(index);
+        }
+        if *binaries != own {
+            until("a split", async || fixture.regions().await.len() > 2).await;
+        }
+        for number in 0..VALUES {
+            let found = fixture.client.get(key(number)).await.unwrap().unwrap();
+            assert!(found.value == value(number), "row {number} has changed");
+        }
+    }
     fixture.cluster.ctl("check").success();
 }

@@ -109,13 +109,13 @@ impl Default for Config {
             hibernate_after: Period::secs(2),
             log_gc_period: Period::secs(10),
             log_gc_count: 128_000,
-            log_gc_size: ByteSize::mib(72),
+            log_gc_size: ByteSize::mib(192),
             log_gc_total: ByteSize::gib(1),
             entry_size_max: ByteSize::mib(8),
             ingest_size_min: ByteSize::mib(2),
             split_check_period: Period::secs(10),
-            region_size_max: ByteSize::mib(144),
-            region_size_split: ByteSize::mib(96),
+            region_size_max: ByteSize::mib(384),
+            region_size_split: ByteSize::mib(256),
             region_heartbeat_period: Period::secs(10),
             store_heartbeat_period: Period::secs(10),
             leader_missing_period: Period::secs(120),
@@ -258,7 +258,7 @@ mod tests {
         assert_eq!(Config::default().validate(), Vec::<String>::new());
         let config = Config {
             election_ticks: 4,
-            region_size_split: ByteSize::mib(144),
+            region_size_split: ByteSize::mib(384),
             snapshot_concurrency: 0,
             ..Config::default()
         };

@@ -164,7 +164,7 @@ pub(super) struct Arguments {
     pub(super) value_sizes: Vec<usize>,
 
     /// Scenario `snapshot`: size of the region, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 96,
+    #[arg(long, value_name = "MIB", default_value_t = 256,
           value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub(super) region_mib: u64,
 

@@ -1,4 +1,4 @@
-//! Measures puts while a new store receives a snapshot. The region has 96 MiB and three replicas. The scheduler wants
+//! Measures puts while a new store receives a snapshot. The region has 256 MiB and three replicas. The scheduler wants
 //! four replicas, so the region gets one on the new store.
 //!
 //! ```text

@@ -91,7 +91,7 @@ pub(crate) async fn connect(address: &str) -> Option<Channel> {
 }
 
 /// Returns the largest memory that a process has had since the last call, in bytes.
-fn peak(process: u32) -> u64 {
+pub(crate) fn peak(process: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
     // This number resets the maximum.
     std::fs::write(format!("/proc/{process}/clear_refs"), "5").unwrap();

@@ -23,6 +23,10 @@ use crate::command::UsageError;
 use crate::faults::Faults;
 use crate::output::print;
 
+/// With the default sizes, a user would have to write 384 MiB to see a split.
+const SMALL_REGIONS: [&str; 2] =
+    ["raftstore.region-size-split=16MiB", "raftstore.region-size-max=24MiB"];
+
 /// The polling interval for a server.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -239,7 +243,8 @@ impl Cluster {
     async fn start_store(&mut self, number: u16) -> Result<(), PlaygroundError> {
         let data = data_dir(number);
         let encryption = &self.certificates.store_settings;
-        let settings = FAST_HEARTBEATS.into_iter().chain(encryption.iter().map(String::as_str));
+        let settings = FAST_HEARTBEATS.into_iter().chain(SMALL_REGIONS);
+        let settings = settings.chain(encryption.iter().map(String::as_str));
         let zone =
             self.line.zones.map(|zones| format!("labels=zone=z{}", (number - 1) % zones + 1));
         let settings: Vec<&str> = settings.chain(zone.as_deref()).collect();

@@ -31,7 +31,7 @@ const ENTRIES_MIN: u64 = 64;
 const CHUNK_BYTES: u64 = 64 << 10;
 
 /// Maximum size of a log that is kept after a snapshot, as a multiple of `log-gc-size`.
-const LOG_KEPT_FACTOR: u64 = 8;
+const LOG_KEPT_FACTOR: u64 = 4;
 
 /// Which entries a compaction may remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

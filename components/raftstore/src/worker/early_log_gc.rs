@@ -9,8 +9,11 @@ use super::peers::Peers;
 use crate::context::Context;
 use crate::peer::log_gc::CompactMode;
 
-/// GC begins after this fraction of `log-gc-size` was written: by default a fourteenth of a memtable.
+/// GC begins after this fraction of `log-gc-size` was written.
 const LOG_SIZE_DIVISOR: u64 = 16;
+
+/// It begins no later than this, which is a small part of a memtable.
+const WRITTEN_MAX: u64 = 4 << 20;
 
 /// Counts the bytes that a store has written to its logs since the last early GC.
 #[derive(Debug, Default)]
@@ -25,7 +28,8 @@ impl EarlyLogGc {
 
     /// Lets the leaders that are awake compact their logs, if enough was written.
     pub(super) fn tick(&mut self, peers: &mut Peers, hibernation: &Hibernation, context: &Context) {
-        if self.written <= context.config.log_gc_size.get() / LOG_SIZE_DIVISOR {
+        let due = WRITTEN_MAX.min(context.config.log_gc_size.get() / LOG_SIZE_DIVISOR);
+        if self.written <= due {
             return;
         }
         self.written = 0;

@@ -131,14 +131,12 @@ impl StoreHandle {
         disk: &Disk,
     ) -> Result<Done, Status> {
         self.check_cluster(&request)?;
-        if disk.usage() == DiskUsage::AlreadyFull {
-            return Err(snapshot_rejected("the disk is full"));
-        }
+        check_space(disk)?;
         if self.cut_off.is_on() {
             return Err(snapshot_rejected("the store is cut off"));
         }
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
-        let received = self.receive(request.into_inner(), permit.as_deref()).await;
+        let received = self.receive(request.into_inner(), permit.as_deref(), disk).await;
         let metrics = &self.metrics;
         if received.is_ok() {
             &metrics.snapshots_received
@@ -167,6 +165,7 @@ impl StoreHandle {
         &self,
         mut chunks: Streaming<SnapshotChunk>,
         permit: Option<&Permit>,
+        disk: &Disk,
     ) -> Result<Done, Status> {
         let first = next(&mut chunks).await?.and_then(|chunk| chunk.message);
         let message =
@@ -183,6 +182,8 @@ impl StoreHandle {
         let snapshots = Arc::clone(&self.snapshots);
         let writing = tokio::task::spawn_blocking(move || write(&snapshots, key, &data, received));
         while let Some(chunk) = next(&mut chunks).await? {
+            // The snapshots that arrive at a time can be larger than the space that a full disk has left.
+            check_space(disk)?;
             let Some(data) = counted(chunk.data, permit) else {
                 return Err(snapshot_rejected("too many bytes of snapshots wait for the disk"));
             };
@@ -206,6 +207,13 @@ impl StoreHandle {
             Err(snapshot_rejected("its region cannot take it now"))
         }
     }
+}
+
+fn check_space(disk: &Disk) -> Result<(), Status> {
+    if disk.usage() == DiskUsage::AlreadyFull {
+        return Err(snapshot_rejected("the disk is full"));
+    }
+    Ok(())
 }
 
 /// The memory of the messages of a stream that wait for the Raft thread.

@@ -21,8 +21,9 @@ use super::{Shared, TransportError};
 /// Maximum number of chunks that are read from disk and not sent yet.
 const CHUNKS_WAITING: usize = 4;
 
-/// How long it may take to send a snapshot. After that, the leader sends a new one.
-const SEND_TIMEOUT: Duration = Duration::from_mins(10);
+/// How long it may take to send a snapshot. After that, the leader sends a new one. Four full regions at a time
+/// need 26 minutes at the lowest `limits.snapshot-bytes`.
+const SEND_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// How often the transport reports the progress of a snapshot to the leader.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);

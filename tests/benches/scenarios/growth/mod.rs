@@ -235,7 +235,7 @@ impl Growth<'_> {
             Settings { scheduler: &[NO_MERGES, "schedule.leader-schedule-limit=0"], ..QUICK };
         let cluster = self.start(settings, ceilings.iter().map(Ceiling::wrapper).collect()).await?;
         let keys = (arguments.data_mib << 20) / LARGE_VALUE as u64;
-        let starts = starts(keys, arguments.data_mib.div_ceil(96));
+        let starts = starts(keys, arguments.data_mib.div_ceil(256));
         divide(context, &cluster, &starts).await?;
         let empty = terms(&cluster, &starts).await?;
         let system = cluster.system(LARGE_VALUE, true).await?;
