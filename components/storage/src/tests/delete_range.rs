@@ -8,6 +8,7 @@ use super::fixture::{Builder, Row, lock, value, wait, write};
 use crate::mvcc::WriteKind::{Put, Rollback};
 use crate::mvcc::encode_key;
 use crate::txn::DeleteRange;
+use crate::txn::delete_range::RECORDS_PER_WRITE;
 
 fn version(key: &[u8], start_ts: u64, commit_ts: u64) -> [Row; 2] {
     [value(key, start_ts, b"v"), write(key, commit_ts, Put, start_ts)]
@@ -61,4 +62,14 @@ fn paged_delete_range_deletes_oldest_version_first() {
     );
     wait(builder.kv.delete_range(&context, range(200))).unwrap();
     assert_eq!((builder.lens(), builder.storage.writes()), ((1, 0, 1), 2));
+}
+
+#[test]
+fn a_range_with_many_records_is_deleted_in_several_writes() {
+    let record = |number| write(format!("k{number:06}").as_bytes(), 9, Put, 8);
+    let rows: Vec<Row> = (0..=RECORDS_PER_WRITE).map(record).collect();
+    let builder = Builder::with(&rows);
+    let has_remainder = wait(builder.kv.delete_range(&Context::default(), range(20))).unwrap();
+    assert!(!has_remainder);
+    assert_eq!((builder.lens(), builder.storage.writes()), ((0, 0, 0), 2));
 }

@@ -26,8 +26,12 @@ use crate::mvcc::{
 };
 use crate::pipeline::{Decision, Writer, YieldNow};
 
-/// The maximum size of a write batch. Only a range in which thousands of records are kept needs a second one.
+/// The maximum size of a write batch. Only a range in which thousands of records are kept reaches it.
 const WRITE_BYTES_MAX: usize = 1 << 20;
+
+/// The number of records after which a write begins no further key. A region may have millions, and a request that times
+/// out keeps only what it has written.
+pub(crate) const RECORDS_PER_WRITE: usize = 100_000;
 
 /// Deletes the committed versions of a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +46,7 @@ pub struct DeleteRange {
 
 /// What one write of a range delete achieves.
 pub struct Deleted {
-    /// The user key at which to continue if the batch is full.
+    /// The user key at which the next write continues, if one is needed.
     pub(crate) next: Option<Bytes>,
     /// Whether the range has a lock, or a commit after the version.
     pub(crate) has_remainder: bool,
@@ -97,7 +101,7 @@ impl ReadPhase for DeleteRange {
         reader.check(&start)?;
         let end = encode_bound(&self.end);
         let mut locks = reader.cursor(Cf::Lock, KeyRange::new(&self.start, &self.end))?;
-        let mut records = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;
+        let mut records = reader.uncached_cursor(Cf::Write, KeyRange::new(&start, &end))?;
         let mut versions = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;
         let mut has_remainder = locks.seek_to_first()?;
         records.seek_to_first()?;
@@ -107,6 +111,10 @@ impl ReadPhase for DeleteRange {
         while records.is_valid() && next.is_none() {
             let encoded = split_key(records.key())?.0.to_vec();
             let key = decode_user_key(&encoded)?;
+            if count >= RECORDS_PER_WRITE {
+                next = Some(Bytes::from(key));
+                break;
+            }
             let mut is_entirely_deleted = true;
             while locks.is_valid() && locks.key() <= key.as_slice() {
                 deletes.end_run();
