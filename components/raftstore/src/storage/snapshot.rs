@@ -45,7 +45,7 @@ pub(crate) struct SnapshotRequest {
 
 impl SnapshotRequest {
     /// Returns the built snapshot if it contains the entry `at_least`. Otherwise drops it and requests a new one, also
-    /// during a build, whose result may be too old as well. Returning the snapshot resets `idle_ticks`.
+    /// during a build, which may fail. Returning the snapshot resets `idle_ticks`.
     pub(super) fn ask(&mut self, at_least: u64) -> Result<Snapshot, StorageError> {
         match &self.built {
             Some((snapshot, _)) if snapshot.index() >= at_least => {
@@ -97,6 +97,11 @@ impl PeerStorage {
             }
             is_as_now
         });
+        if self.snapshot.built.is_some() {
+            // Raft has repeated its request after each heartbeat during the build. This snapshot answers those requests,
+            // and if it is too old, Raft's next request begins another build.
+            self.snapshot.is_wanted = false;
+        }
     }
 
     /// Drops the built snapshot, which is corrupt or shows an old state of the region.

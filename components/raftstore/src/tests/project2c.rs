@@ -56,6 +56,8 @@ fn a_snapshot_that_is_too_old_is_built_again() {
     let (mut storage, _) = storage_with(&OLD_LOG);
     assert!(matches!(storage.snapshot(4), Err(StorageError::SnapshotPending)));
     assert!(storage.take_snapshot_request(), "the first request begins a build");
+    // Raft repeats its request while the build runs, which must not cause a second build.
+    assert!(matches!(storage.snapshot(4), Err(StorageError::SnapshotPending)));
     storage.snapshot_built(Some((snapshot_of(&storage, 4), Offer::default())));
     for at_least in [4, 3, 4] {
         storage.tick_snapshot(false, 2);
