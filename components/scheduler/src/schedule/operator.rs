@@ -35,8 +35,12 @@ use crate::cluster::regions::Load;
 /// Timeout of an operator that moves no data.
 pub const LEADER_OPERATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout of an operator that adds or removes peers, which can need a snapshot.
+/// The shortest timeout of an operator that adds or removes peers, which can need a snapshot.
 pub const REGION_OPERATOR_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// The time that such an operator gets for each MiB of a large region. Four snapshots may share a rate of 1 MiB/s, and a move
+/// that times out loses all that it has copied.
+const SECONDS_PER_MIB: u64 = 5;
 
 /// A step of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,6 +214,8 @@ pub struct Operator {
     current: usize,
     /// The [membership changes that were still due](due_changes) at `epoch`.
     due_changes: u64,
+    /// The size of the region when the operator was created.
+    size_mib: u64,
     started: Option<Instant>,
 }
 
@@ -219,6 +225,7 @@ impl Operator {
         let priority = if kind.intersects(Kind::ADMIN) { Priority::High } else { Priority::Normal };
         let due_changes = due_changes(region);
         let epoch = region.epoch();
+        let size_mib = region.size_mib;
         let region = region.id();
         Operator {
             desc,
@@ -229,6 +236,7 @@ impl Operator {
             steps,
             current: 0,
             due_changes,
+            size_mib,
             started: None,
         }
     }
@@ -333,7 +341,8 @@ impl Operator {
     /// Returns whether the timeout has passed.
     pub fn is_timed_out(&self, now: Instant) -> bool {
         let limit = if self.kind.intersects(Kind::REGION) {
-            REGION_OPERATOR_TIMEOUT
+            let copying = Duration::from_secs(self.size_mib.saturating_mul(SECONDS_PER_MIB));
+            copying.max(REGION_OPERATOR_TIMEOUT)
         } else {
             LEADER_OPERATOR_TIMEOUT
         };

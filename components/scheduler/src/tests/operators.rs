@@ -76,6 +76,13 @@ fn an_operator_skips_complete_steps_and_has_a_timeout() {
     leading.start(fixture.now);
     assert!(!leading.is_timed_out(fixture.now + 10 * second));
     assert!(leading.is_timed_out(fixture.now + 11 * second));
+
+    let mut full = pair();
+    full.size_mib = 384;
+    let mut copying = Operator::new("test", &full, Kind::REGION, vec![last]);
+    copying.start(fixture.now);
+    assert!(!copying.is_timed_out(fixture.now + Duration::from_mins(30)));
+    assert!(copying.is_timed_out(fixture.now + Duration::from_mins(33)));
 }
 
 #[test]
