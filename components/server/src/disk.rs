@@ -23,6 +23,7 @@ use proto::eraftpb::Message;
 use proto::metapb::Region;
 use proto::raft_serverpb::{DiskUsage, RaftMessage};
 use proto::{ALMOST_FULL, StoreId};
+use raftstore::snapshot::SnapManager;
 use slog::{Logger, error, info, warn};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -51,12 +52,19 @@ pub(crate) enum NoSpace {
 pub(crate) struct Disk {
     path: PathBuf,
     reserve: u64,
+    region_size_max: u64,
     is_almost_full: AtomicBool,
     is_full: AtomicBool,
-    /// The copy of `is_almost_full` that the raft thread reads.
-    shared: OnceLock<Arc<AtomicBool>>,
+    raftstore: OnceLock<Subscribers>,
     /// The other stores that lack space, each with the number of checks until it is forgotten.
     others: Mutex<BTreeMap<StoreId, (DiskUsage, u32)>>,
+}
+
+/// The parts of the raftstore that learn the result of each check.
+#[derive(Debug)]
+struct Subscribers {
+    is_almost_full: Arc<AtomicBool>,
+    snapshots: SnapManager,
 }
 
 impl Disk {
@@ -64,7 +72,8 @@ impl Disk {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
         let path = config.path.clone();
         let reserve = config.reserve.get();
-        Arc::new(Disk { path, reserve, ..Disk::default() })
+        let region_size_max = config.raftstore.region_size_max.get();
+        Arc::new(Disk { path, reserve, region_size_max, ..Disk::default() })
     }
 
     /// Returns the capacity and the free space in bytes.
@@ -88,9 +97,10 @@ impl Disk {
         }
     }
 
-    /// Lets each check set this flag to whether the disk is almost full.
-    pub(crate) fn report_to(&self, flag: &Arc<AtomicBool>) {
-        self.shared.get_or_init(|| Arc::clone(flag));
+    /// Lets each check set this flag to whether the disk is almost full, and limit the builds of snapshots.
+    pub(crate) fn report_to(&self, flag: &Arc<AtomicBool>, snapshots: &SnapManager) {
+        let is_almost_full = Arc::clone(flag);
+        self.raftstore.get_or_init(|| Subscribers { is_almost_full, snapshots: snapshots.clone() });
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<StoreId, (DiskUsage, u32)>> {
@@ -179,8 +189,11 @@ impl Disk {
         let was_full = self.is_full.load(Ordering::Relaxed);
         let is_full = free < if was_full { needed / 2 } else { limit / 2 };
         self.is_full.store(is_full, Ordering::Relaxed);
-        if let Some(shared) = self.shared.get() {
-            shared.store(self.is_almost_full(), Ordering::Relaxed);
+        if let Some(raftstore) = self.raftstore.get() {
+            raftstore.is_almost_full.store(self.is_almost_full(), Ordering::Relaxed);
+            // The scheduler moves the replicas of an almost full store, whose snapshots must not make the disk full.
+            let regions = free.saturating_sub(limit / 2) / self.region_size_max.max(1);
+            raftstore.snapshots.set_disk_room(usize::try_from(regions).unwrap_or(usize::MAX));
         }
     }
 

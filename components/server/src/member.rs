@@ -136,7 +136,7 @@ impl Member {
         };
         let node = Node::start(setup, alarm, registry)?;
         transport.set_router(node.router().clone());
-        context.disk.report_to(node.router().almost_full());
+        context.disk.report_to(node.router().almost_full(), &snapshots);
         scheduler.set_router(Some(node.router().clone()));
         let (storage, responses) = Replicated::new(node.router().clone()).for_runtime();
         runtime.spawn(responses);

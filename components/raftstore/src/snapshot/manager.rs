@@ -88,6 +88,11 @@ impl SnapManager {
         self.registry().is_closed = true;
     }
 
+    /// Sets the number of full regions for which the disk has free space. It limits the builds that begin from now on.
+    pub fn set_disk_room(&self, regions: usize) {
+        self.registry().disk_room = regions;
+    }
+
     /// Returns the directory.
     pub fn dir(&self) -> &Path {
         self.shared.directory.root()

@@ -16,6 +16,8 @@
 //! - **No deadlock on space:** a store always gets space again. Unneeded snapshots are deleted for others. A store builds a snapshot only
 //!   while its kept snapshots use less than half of the space; the rest is for incoming ones. Otherwise two stores
 //!   that are full of snapshots for each other would wait forever.
+//! - **Room on the disk:** the disk may have less free space than the limit. A build begins only if all running builds could still
+//!   write a full region, or if the store has no other snapshot of its own, so that regions can always leave a full disk.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -103,11 +105,14 @@ pub(super) struct Registry {
     completed: u64,
     /// The store stops, so no snapshot gets more space.
     pub(super) is_closed: bool,
+    /// The number of full regions for which the disk has free space.
+    pub(super) disk_room: usize,
 }
 
 impl Registry {
     pub(super) fn new(limits: Limits) -> Self {
-        Registry { limits, entries: BTreeMap::new(), completed: 0, is_closed: false }
+        let entries = BTreeMap::new();
+        Registry { limits, entries, completed: 0, is_closed: false, disk_room: usize::MAX }
     }
 
     /// Returns the size of all snapshots, with the space that is reserved for incoming ones.
@@ -151,13 +156,15 @@ impl Registry {
                 (Stage::Receiving, self.limits.receives, "too many are being received")
             }
         };
-        let running = self.list().filter(|&(_, other)| other == stage).count();
-        if running >= limit as usize {
+        if self.count(stage) >= limit as usize {
             return Err(busy(reason));
         }
         let is_over_half = self.offered_bytes() >= self.limits.space_bytes.div_ceil(2);
         if id.side == Side::Built && is_over_half {
             return Err(busy("enough of them wait to be sent"));
+        }
+        if self.waits_for_disk_space(id) {
+            return Err(busy("the disk has no space for another one"));
         }
         if self.entries.len() >= SNAPSHOTS_MAX {
             return Err(busy("there are too many of them"));
@@ -165,6 +172,17 @@ impl Registry {
         self.check_room(0, bytes)?;
         self.entries.insert(id, Entry { bytes, state: State::Writing });
         Ok(())
+    }
+
+    fn count(&self, stage: Stage) -> usize {
+        self.list().filter(|&(_, other)| other == stage).count()
+    }
+
+    /// Whether `id` is a new build that might fill the disk, together with the store's other snapshots.
+    fn waits_for_disk_space(&self, id: SnapId) -> bool {
+        let is_new_build = id.side == Side::Built && !self.entries.contains_key(&id);
+        let has_others = self.entries.keys().any(|other| other.side == Side::Built);
+        is_new_build && has_others && self.count(Stage::Building) >= self.disk_room
     }
 
     /// Changes the space that is reserved for a snapshot.
@@ -225,11 +243,15 @@ impl Registry {
         let before = self.entries.get(&id).map(|entry| entry.bytes);
         let has_name = before.is_some() || self.entries.len() < SNAPSHOTS_MAX;
         let has_room = has_name && self.check_room(before.unwrap_or_default(), bytes).is_ok();
-        if has_room || self.is_closed {
+        if self.is_closed || (has_room && !self.waits_for_disk_space(id)) {
             return None;
         }
         let idle = self.entries.iter_mut().filter(|(_, entry)| entry.is_idle());
         let (&oldest, entry) = idle.min_by_key(|(id, entry)| (id.side, entry.number()))?;
+        if has_room && oldest.side == Side::Received {
+            // The build waits only for other built snapshots, and this one is about to be installed.
+            return None;
+        }
         entry.state = State::Removing;
         Some(oldest)
     }

@@ -66,6 +66,27 @@ fn concurrent_sends_receives_and_builds_are_limited() {
 }
 
 #[test]
+fn builds_wait_for_disk_space_but_one_always_runs() {
+    let pair = Pair::new();
+    let manager = limited(&pair, Limits { builds: 4, ..ROOMY });
+    let begin = |index| manager.write(SnapId { key: at(index), side: Side::Built }, 0);
+    manager.set_disk_room(2);
+    let running = [begin(1).unwrap(), begin(2).unwrap()];
+    let rejected = begin(3).unwrap_err();
+    assert!(rejected.to_string().contains("the disk has no space"), "{rejected}");
+    drop(running);
+
+    manager.set_disk_room(0);
+    transfer(&pair.sender, &manager, KEY, &pair.data).unwrap();
+    build_all(&pair.engine, &manager);
+    let offer = manager.offer(KEY).unwrap();
+    assert!(begin(1).unwrap_err().is_busy(), "the first snapshot is not sent yet");
+    drop(offer);
+    begin(1).unwrap();
+    assert_eq!(manager.list(), [(SnapId { key: KEY, side: Side::Received }, Stage::Received)]);
+}
+
+#[test]
 fn receive_without_space_is_busy_or_rejected() {
     let pair = Pair::new();
     let size = pair.data.file_size;
