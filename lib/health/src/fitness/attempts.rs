@@ -8,11 +8,14 @@ use util::clock::Clock;
 
 use super::{PAUSE_MAX, TICK};
 
-/// How long an attempt may take, and the pause after one that has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Timing {
+    /// How long an attempt may take.
     pub(super) deadline: Duration,
+    /// The pause between two attempts while the probe works.
     pub(super) pause: Duration,
+    /// After a failure, the probe works again when this many attempts in a row have passed.
+    pub(super) passes: u32,
 }
 
 /// Runs one attempt after the other. A failure is recorded with the time since the previous result. An attempt that hangs
@@ -24,21 +27,69 @@ pub(super) async fn repeat<F: Future<Output = bool>>(
     record: impl Fn(Result<(), Duration>),
 ) {
     let mut previous = clock.now();
+    let mut missing_passes: u32 = 0;
     loop {
         let started = clock.now();
         let mut running = pin!(attempt());
         let mut wait = timing.deadline;
-        let has_passed = loop {
+        loop {
             let result = timeout(wait, &mut running).await;
             let now = clock.now();
-            let has_passed = result == Ok(true) && now.since(started) <= timing.deadline;
-            record(if has_passed { Ok(()) } else { Err(now.since(previous).min(PAUSE_MAX)) });
+            if result == Ok(true) && now.since(started) <= timing.deadline {
+                missing_passes = missing_passes.saturating_sub(1);
+            } else {
+                missing_passes = timing.passes;
+                record(Err(now.since(previous).min(PAUSE_MAX)));
+            }
             previous = now;
             if result.is_ok() {
-                break has_passed;
+                break;
             }
             wait = TICK;
+        }
+        if missing_passes == 0 {
+            record(Ok(()));
+            sleep(timing.pause).await;
+        } else {
+            sleep(TICK).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::future::pending;
+
+    use futures_util::future::{AbortHandle, Abortable};
+    use util::clock::SystemClock;
+
+    use super::*;
+
+    /// Returns what is recorded for these attempts. A `+` passes, and a `-` fails.
+    async fn recorded(passes: u32, attempts: &str) -> String {
+        let timing = Timing { deadline: Duration::from_mins(1), pause: Duration::ZERO, passes };
+        let attempts = RefCell::new(attempts.chars());
+        let results = RefCell::new(String::new());
+        let (end, registration) = AbortHandle::new_pair();
+        let attempt = || async {
+            let Some(next) = attempts.borrow_mut().next() else {
+                end.abort();
+                return pending().await;
+            };
+            next == '+'
         };
-        sleep(if has_passed { timing.pause } else { TICK }).await;
+        let record = |result: Result<(), Duration>| {
+            results.borrow_mut().push(if result.is_ok() { '+' } else { '-' });
+        };
+        let probe = repeat(&SystemClock, timing, attempt, record);
+        Abortable::new(probe, registration).await.unwrap_err();
+        results.take()
+    }
+
+    #[tokio::test]
+    async fn a_failure_ends_only_with_enough_passes_in_a_row() {
+        assert_eq!(recorded(1, "+-+").await, "+-+");
+        assert_eq!(recorded(2, "+-+-+++").await, "+--++");
     }
 }

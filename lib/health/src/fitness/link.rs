@@ -22,10 +22,13 @@ use super::table::{self, Kind, Row};
 const CUT_AFTER: Duration = Duration::from_secs(2);
 
 const TO_SERVER: Timing =
-    Timing { deadline: Duration::from_secs(1), pause: Duration::from_secs(2) };
+    Timing { deadline: Duration::from_secs(1), pause: Duration::from_secs(2), passes: 1 };
 
 /// This probe takes fewer round trips, and no client keeps that port busy.
-const TO_ETCD: Timing = Timing { deadline: Duration::from_millis(500), ..TO_SERVER };
+///
+/// A store or scheduler that hangs again and again reports that itself, but for etcd only this probe can show it. One pass
+/// proves little, because the attempt that follows a hung one begins just when etcd runs again.
+const TO_ETCD: Timing = Timing { deadline: Duration::from_millis(500), passes: 3, ..TO_SERVER };
 
 const LONG_PAUSE: Duration = Duration::from_secs(10);
 

@@ -49,7 +49,7 @@ const DISK_PAUSE: Duration = Duration::from_millis(500);
 const DISK_PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(50);
 
 const TIMESTAMP: Timing =
-    Timing { deadline: Duration::from_millis(500), pause: Duration::from_secs(1) };
+    Timing { deadline: Duration::from_millis(500), pause: Duration::from_secs(1), passes: 1 };
 
 /// A store reports that it gets timestamps after this many in a row.
 const TIMESTAMPS_MIN: u64 = 3;
