@@ -18,13 +18,20 @@ pub(super) struct Timing {
     pub(super) passes: u32,
 }
 
-/// Runs one attempt after the other. A failure is recorded with the time since the previous result. An attempt that hangs
-/// fails at each tick, and no second one piles up behind it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Outcome {
+    /// The probe works, and its last attempt took this long.
+    Passed(Duration),
+    /// The probe fails, and this much time has passed since the previous result.
+    Failed(Duration),
+}
+
+/// Runs one attempt after the other. An attempt that hangs fails at each tick, and no second one piles up behind it.
 pub(super) async fn repeat<F: Future<Output = bool>>(
     clock: &dyn Clock,
     timing: Timing,
     attempt: impl Fn() -> F,
-    record: impl Fn(Result<(), Duration>),
+    record: impl Fn(Outcome),
 ) {
     let mut previous = clock.now();
     let mut missing_passes: u32 = 0;
@@ -39,7 +46,7 @@ pub(super) async fn repeat<F: Future<Output = bool>>(
                 missing_passes = missing_passes.saturating_sub(1);
             } else {
                 missing_passes = timing.passes;
-                record(Err(now.since(previous).min(PAUSE_MAX)));
+                record(Outcome::Failed(now.since(previous).min(PAUSE_MAX)));
             }
             previous = now;
             if result.is_ok() {
@@ -48,7 +55,7 @@ pub(super) async fn repeat<F: Future<Output = bool>>(
             wait = TICK;
         }
         if missing_passes == 0 {
-            record(Ok(()));
+            record(Outcome::Passed(clock.now().since(started)));
             sleep(timing.pause).await;
         } else {
             sleep(TICK).await;
@@ -79,8 +86,9 @@ mod tests {
             };
             next == '+'
         };
-        let record = |result: Result<(), Duration>| {
-            results.borrow_mut().push(if result.is_ok() { '+' } else { '-' });
+        let record = |outcome| match outcome {
+            Outcome::Passed(_) => results.borrow_mut().push('+'),
+            Outcome::Failed(_) => results.borrow_mut().push('-'),
         };
         let probe = repeat(&SystemClock, timing, attempt, record);
         Abortable::new(probe, registration).await.unwrap_err();

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use util::clock::SystemClock;
 
 use super::TICK;
-use super::attempts::{Timing, repeat};
+use super::attempts::{Outcome, Timing, repeat};
 use super::table::{self, Kind, Row};
 
 /// A link is cut when its probe has been failing for this long.
@@ -197,7 +197,7 @@ impl Links {
             let links: Vec<Link> = self.states.lock().keys().cloned().collect();
             let probes = links.iter().map(|link| {
                 let attempt = || self.opens(link, cluster, etcd);
-                repeat(&SystemClock, link.timing, attempt, |result| self.record(link, result))
+                repeat(&SystemClock, link.timing, attempt, |outcome| self.record(link, outcome))
             });
             let changed = async {
                 while self.states.lock().keys().eq(&links) {
@@ -232,11 +232,11 @@ impl Links {
         has_opened
     }
 
-    fn record(&self, link: &Link, result: Result<(), Duration>) {
+    fn record(&self, link: &Link, outcome: Outcome) {
         if let Some(state) = self.states.lock().get_mut(link) {
-            state.failed_for = Some(match result {
-                Ok(()) => Duration::ZERO,
-                Err(time) => state.failed_for.unwrap_or_default() + time,
+            state.failed_for = Some(match outcome {
+                Outcome::Passed(_) => Duration::ZERO,
+                Outcome::Failed(time) => state.failed_for.unwrap_or_default() + time,
             });
         }
     }
@@ -262,8 +262,8 @@ mod tests {
         let etcd = Link::to_etcd("a", "http://10.0.0.1:2379", "http://10.0.0.1:2380");
         let links = Links::default();
         links.set([scheduler.clone(), etcd.clone()]);
-        links.record(&scheduler, Ok(()));
-        links.record(&etcd, Err(CUT_AFTER));
+        links.record(&scheduler, Outcome::Passed(Duration::ZERO));
+        links.record(&etcd, Outcome::Failed(CUT_AFTER));
         assert_eq!(links.problems().len(), 1);
         assert_eq!(links.report().reached, ["a"]);
         assert!(links.report().unreached.is_empty());

@@ -31,7 +31,7 @@ use util::Rng;
 use util::clock::Clock;
 use util::disk::{DiskMonitor, Work};
 
-use self::attempts::{Timing, repeat};
+use self::attempts::{Outcome, Timing, repeat};
 use self::judge::{Judge, Probe};
 pub use self::link::{Link, Links};
 
@@ -51,8 +51,12 @@ const DISK_PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(50);
 const TIMESTAMP: Timing =
     Timing { deadline: Duration::from_millis(500), pause: Duration::from_secs(1), passes: 1 };
 
-/// A store reports that it gets timestamps after this many in a row.
+/// A store reports that it gets timestamps after this many prompt ones in a row.
 const TIMESTAMPS_MIN: u64 = 3;
+
+/// A timestamp is prompt if it takes half of the deadline. Without this margin, a scheduler that needs about as long as the
+/// deadline would let some stores pass by chance, and the other stores would blame themselves.
+const PROMPT: Duration = Duration::from_millis(250);
 
 /// For this long after a start, the peers may still report that they have not reached the stopped process.
 const START_GRACE: Duration = Duration::from_secs(5);
@@ -61,7 +65,7 @@ const START_GRACE: Duration = Duration::from_secs(5);
 pub struct Prober {
     clock: Arc<dyn Clock>,
     judge: Mutex<Judge>,
-    /// The number of timestamps that have arrived in time since the last failure.
+    /// The number of prompt timestamps in a row.
     timestamps: AtomicU64,
     /// The monitor of the disk, which the caller ticks.
     pub disk: DiskMonitor,
@@ -179,17 +183,38 @@ impl Prober {
 
     /// Takes timestamps until the future is dropped. An attempt returns whether it has got one.
     pub async fn probe_timestamps<F: Future<Output = bool>>(&self, attempt: impl Fn() -> F) {
-        let record = |result| {
-            let Err(time) = result else {
-                self.timestamps.fetch_add(1, Relaxed);
-                return;
-            };
+        repeat(&*self.clock, TIMESTAMP, attempt, |outcome| self.record_timestamp(outcome)).await;
+    }
+
+    fn record_timestamp(&self, outcome: Outcome) {
+        if matches!(outcome, Outcome::Passed(took) if took <= PROMPT) {
+            self.timestamps.fetch_add(1, Relaxed);
+        } else {
             self.timestamps.store(0, Relaxed);
-            // Otherwise the fault is the scheduler's, even if the store on its own machine still reaches it.
-            if self.links.most_stores_have_timestamps() {
-                self.judge.lock().record(Probe::Timestamp, time, self.clock.now());
+        }
+        // If most stores fail, the fault is the scheduler's, even if the store on its own machine still reaches it.
+        if let Outcome::Failed(time) = outcome
+            && self.links.most_stores_have_timestamps()
+        {
+            self.judge.lock().record(Probe::Timestamp, time, self.clock.now());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use util::clock::SystemClock;
+
+    use super::*;
+
+    #[test]
+    fn a_store_that_barely_gets_timestamps_is_no_witness_against_others() {
+        let prober = Prober::new(Arc::new(SystemClock), DiskMonitor::default());
+        for (took, is_witness) in [(PROMPT, true), (TIMESTAMP.deadline, false)] {
+            for _ in 0..TIMESTAMPS_MIN {
+                prober.record_timestamp(Outcome::Passed(took));
             }
-        };
-        repeat(&*self.clock, TIMESTAMP, attempt, record).await;
+            assert_eq!(prober.report().has_timestamps, is_witness, "{took:?}");
+        }
     }
 }
