@@ -58,6 +58,7 @@ pub(super) async fn repeat<F: Future<Output = bool>>(
             record(Outcome::Passed(clock.now().since(started)));
             sleep(timing.pause).await;
         } else {
+            // The next attempt comes soon, so that a server that hangs again does not hide in the pause.
             sleep(TICK).await;
         }
     }

@@ -54,8 +54,8 @@ const TIMESTAMP: Timing =
 /// A store reports that it gets timestamps after this many prompt ones in a row.
 const TIMESTAMPS_MIN: u64 = 3;
 
-/// A timestamp is prompt if it takes half of the deadline. Without this margin, a scheduler that needs about as long as the
-/// deadline would let some stores pass by chance, and the other stores would blame themselves.
+/// A timestamp is prompt if it arrives within half of the deadline. Without this margin, a scheduler that needs about as long
+/// as the deadline would let some stores pass by chance, and the other stores would blame themselves.
 const PROMPT: Duration = Duration::from_millis(250);
 
 /// For this long after a start, the peers may still report that they have not reached the stopped process.
