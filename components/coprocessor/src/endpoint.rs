@@ -73,11 +73,15 @@ pub fn respond(
     let context =
         ReadContext { reader, version: request.start_ts.into(), cancellation, trail: &trail };
     let mut session = Session::default();
+    let mut error_data = Bytes::new();
     let outcome = match request.tp {
         DAG => match select(context, request, options, budget, &mut session) {
             Ok(data) => Ok(data),
             Err(Failure::Before(error)) => Err(error),
-            Err(Failure::During(error)) => return failed_plan(error, session, &trail),
+            Err(Failure::During(error)) => {
+                error_data = failed_plan(&error, session);
+                Err(error)
+            }
         },
         // There are no statistics without ranges.
         ANALYZE if request.ranges.is_empty() => Ok(Vec::new()),
@@ -86,7 +90,10 @@ pub fn respond(
     };
     match outcome {
         Ok(data) => Ok(Response { data: data.into(), ..Response::default() }),
-        Err(error) => rejected(error, Bytes::new()),
+        Err(error) => {
+            let split_key = trail.split_key(&error);
+            Ok(Response { split_key, ..rejected(error, error_data)? })
+        }
     }
 }
 
@@ -144,12 +151,12 @@ fn ranges<'a>(context: ReadContext<'a>, request: &'a Request) -> Result<Ranges<'
     Ok(ranges)
 }
 
-fn failed_plan(error: Error, session: Session, trail: &Trail) -> storage::Result<Response> {
-    let split_key = trail.split_key(&error);
+/// Returns the encoded `SelectResponse` of a plan that has failed.
+fn failed_plan(error: &Error, session: Session) -> Bytes {
     let reported = tipb::Error { code: error.code(), msg: error.to_string() };
     let warnings = session.into_warnings();
     let response = SelectResponse { error: Some(reported), warnings, ..SelectResponse::default() };
-    Ok(Response { split_key, ..rejected(error, response.encode_to_vec().into())? })
+    response.encode_to_vec().into()
 }
 
 /// Returns the response for an error, or the error itself if it is not caused by the request.

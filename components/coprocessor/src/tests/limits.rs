@@ -18,7 +18,7 @@ use storage::mvcc::encode_user_key;
 use storage::{Reader, RegionError, TermEpoch, Unlimited};
 
 use super::bad_input::{dag, rejection, selection, step, table_scan, with_rows};
-use super::fixture::{Fixture, TABLE, all_rows, one_row, range, wait};
+use super::fixture::{Fixture, TABLE, all_rows, column, one_row, range, record, wait};
 use super::language::Parser;
 use crate::datum::Datum;
 use crate::{ANALYZE, DAG, Interrupt, Options, respond, row, table};
@@ -40,7 +40,7 @@ fn a_cancelled_request_returns_the_reason() {
 #[test]
 fn oversized_response_is_rejected() {
     let mut fixture = with_rows();
-    fixture.put((1..=1000).map(|handle| super::fixture::record(handle, &[])).collect());
+    fixture.put((1..=1000).map(|handle| record(handle, &[])).collect());
     fixture.options.memory_bytes = 1000;
     let all = || vec![all_rows(TABLE)];
     let text = "coprocessor: the request would take more than 1000 bytes of memory";
@@ -67,6 +67,23 @@ fn oversized_response_is_rejected() {
     let limit = Executor { limit: Some(Limit { limit: 3 }), ..step(ExecType::TypeLimit) };
     let response = fixture.select(&dag(vec![table_scan(&["id"]), limit]), all(), 100);
     assert_eq!(response.other_error, "", "a partial scan must fit into the limit");
+}
+
+#[test]
+fn statistics_whose_samples_exceed_the_memory_ask_for_a_split() {
+    let mut fixture = Fixture::new();
+    fixture.put((1..=1000).map(|handle| record(handle, &[Datum::Int(handle)])).collect());
+    fixture.options.memory_bytes = 10_000;
+    let columns = AnalyzeColumnsReq {
+        columns_info: vec![column("a")],
+        sample_size: 1000,
+        sketch_size: 10,
+        ..AnalyzeColumnsReq::default()
+    };
+    let request = AnalyzeReq { tp: 1, col_req: Some(columns), ..AnalyzeReq::default() };
+    let response = fixture.analyze(&request, vec![all_rows(TABLE)]);
+    assert!(rejection(&response).contains("of memory"), "{}", response.other_error);
+    assert!(response.split_key.is_some());
 }
 
 #[test]
@@ -177,7 +194,7 @@ fn intermediate_values_count_against_memory_limit() {
 #[test]
 fn exhausted_budget_returns_busy() {
     let mut fixture = Fixture::new();
-    fixture.put((1..=10_000).map(|handle| super::fixture::record(handle, &[])).collect());
+    fixture.put((1..=10_000).map(|handle| record(handle, &[])).collect());
     let reader = wait(fixture.kv.reader(&Context::default(), 100.into())).unwrap();
     let data: Bytes = dag(vec![table_scan(&["id"])]).encode_to_vec().into();
     let steps = AtomicUsize::new(0);
@@ -275,7 +292,7 @@ fn a_million_ranges_are_served() {
 #[test]
 fn long_and_or_chains_are_served() {
     let mut fixture = Fixture::new();
-    fixture.put((1..=310).map(|handle| super::fixture::record(handle, &[])).collect());
+    fixture.put((1..=310).map(|handle| record(handle, &[])).collect());
     let parse = |text: &str| Parser::one(text, &["id".to_owned()]);
     let select = |condition: Expr| {
         let plan = dag(vec![table_scan(&["id"]), selection(condition)]);
