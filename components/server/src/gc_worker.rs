@@ -16,7 +16,7 @@ use crate::cluster::ClusterView;
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
 
 /// Average number of regions that an idle GC worker checks per period.
-const IDLE_REGIONS: usize = 2000;
+const IDLE_REGIONS: usize = 500;
 
 /// How long a region without a majority may delay the others.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(3);
