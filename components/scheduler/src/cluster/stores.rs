@@ -118,6 +118,19 @@ impl Store {
         self.stats.as_ref().is_none_or(|stats| stats.available >= least(stats))
     }
 
+    /// Returns whether a region of this size would leave the disk enough space. A replica that makes a disk almost full is
+    /// removed at once, and would be copied there again and again.
+    pub fn has_room_for(&self, mib: u64) -> bool {
+        let Some(stats) = self.stats.as_ref().filter(|stats| stats.capacity > 0) else {
+            return true;
+        };
+        // With default settings, the store calls its disk almost full below this.
+        let limit = SPACE_MIN.min(stats.capacity / 4);
+        let room_mib = stats.available.saturating_sub(limit) >> 20;
+        // For a moment, the disk may have both the snapshot and the files into which the engine rewrites it.
+        mib < room_mib / 2
+    }
+
     /// Returns whether a learner on this store has recently failed to catch up. A store that reaches the scheduler may
     /// still be partitioned from other stores.
     pub fn has_recent_learner_failure(&self, now: Instant) -> bool {

@@ -41,6 +41,9 @@ impl Fullness<'_> {
 
     /// Returns whether the move of a region of this size evens the stores out, so that it would not be moved back.
     pub(super) fn should_give(&self, mib: u64, target: &Self) -> bool {
+        if !target.store.has_room_for(mib) {
+            return false;
+        }
         let is_short =
             self.free_percent < SHORT_PERCENT && target.free_percent > 2 * self.free_percent;
         if is_short || !self.store.has_space() {

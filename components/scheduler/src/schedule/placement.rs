@@ -106,17 +106,21 @@ impl Context<'_> {
         from: Option<StoreId>,
     ) -> Option<StoreId> {
         let placement = self.view.placement(region.stores(), from);
-        self.best_target(&placement, |store| region.peer_on(store.id()).is_none())
+        self.best_target(region, &placement, |store| region.peer_on(store.id()).is_none())
     }
 
     fn best_target(
         &self,
+        region: &RegionInfo,
         placement: &Placement<'_>,
         fits: impl Fn(&Store) -> bool,
     ) -> Option<StoreId> {
         let stores = self.fullness().into_iter();
-        let free =
-            stores.filter(|it| self.allows(StoreRole::PeerTarget, it.store) && fits(it.store));
+        let free = stores.filter(|it| {
+            self.allows(StoreRole::PeerTarget, it.store)
+                && it.store.has_room_for(region.size_mib)
+                && fits(it.store)
+        });
         let cost = |it: &Fullness<'_>| {
             (
                 it.store.has_recent_learner_failure(self.view.now),
@@ -136,7 +140,7 @@ impl Context<'_> {
             }
             // A store with a recent learner failure is tried, too. The attempt costs only a learner, and its zone may
             // have no other store.
-            self.best_target(&placement, |store| {
+            self.best_target(region, &placement, |store| {
                 placement.closeness(store) < placement.present && placement.allows(store)
             })
         };

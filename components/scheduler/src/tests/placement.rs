@@ -153,6 +153,28 @@ fn balancing_weighs_bytes_disks_and_free_space() {
     }
 }
 
+#[test]
+fn a_store_gets_no_replica_that_would_make_its_disk_almost_full() {
+    for (disk_mib, free_mib, fits) in
+        [(100_000, 1600, false), (100_000, 1700, true), (2000, 1050, false), (2000, 1150, true)]
+    {
+        let mut fixture = stores(&[("", 10), ("", 0)]);
+        // The first store is almost full, so it gives its replicas to any store with room.
+        for (id, free_mib) in [(1, 0), (2, free_mib)] {
+            let stats = store(&mut fixture, id).stats.get_or_insert_default();
+            stats.capacity = disk_mib << 20;
+            stats.available = free_mib << 20;
+        }
+        let mut region = fixture.region(1, &[1]);
+        region.size_mib = 300;
+        assert_eq!(fixture.repair(&region).is_some(), fits, "a repair, {free_mib} MiB free");
+
+        fixture.set_replicas(1);
+        fixture.put(region);
+        assert_eq!(fixture.balance_region().is_some(), fits, "a move, {free_mib} MiB free");
+    }
+}
+
 fn heat(fixture: &mut Fixture, store_id: u64, regions: &[(u64, u64)]) {
     let calls = regions.iter().map(|(_, calls)| calls).sum();
     let hot = regions.iter().map(|&(region_id, calls)| HotRegion { region_id, calls });
