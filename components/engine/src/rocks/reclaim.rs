@@ -22,7 +22,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, properties};
 
 use super::failure::on_read;
 use super::{Rocks, explicit_end, physical_name};
-use crate::{Cf, Engine as _, KeyRange, Op, Result, WriteBatch};
+use crate::{Cf, Engine as _, KeyRange, Layout, Op, Result, WriteBatch};
 
 /// Maximum size of a column family that is compacted as a whole. A store that stops waits for the compaction.
 const SMALL_CF_BYTES: u64 = 1 << 30;
@@ -49,10 +49,20 @@ const CALLS_PER_FLUSH: u64 = 8;
 pub(super) struct DeletedRanges {
     /// The end for each start. All truncations of one Raft log have the same start.
     ends: BTreeMap<(Cf, Vec<u8>), Vec<u8>>,
-    needs_flush: bool,
+    /// The batches that have deleted ranges since the last compactions, and their number at the previous call.
+    batches: usize,
+    batches_seen: usize,
 }
 
 impl DeletedRanges {
+    /// Returns whether more ranges are likely to follow, as when regions leave a store one by one. The compactions of all
+    /// of them rewrite the same upper levels, so they cost much less together than each by itself.
+    fn is_worth_waiting(&mut self) -> bool {
+        let has_grown = self.batches > self.batches_seen;
+        self.batches_seen = self.batches;
+        has_grown && self.batches < COMPACTIONS_MAX
+    }
+
     fn add(&mut self, cf: Cf, range: KeyRange<'_>, ranges_max: usize) {
         if self.ends.len() < ranges_max {
             let end = self.ends.entry((cf, range.start.to_vec())).or_default();
@@ -70,16 +80,23 @@ impl Rocks {
 
     /// Remembers the ranges that a written batch has deleted.
     pub(super) fn note_deleted_ranges(&self, batch: &WriteBatch) {
+        let mut has_range = false;
         for op in batch.ops() {
             if let Op::DeleteRange { cf, start, end } = op {
-                let mut deleted = self.deleted();
-                deleted.add(*cf, KeyRange::new(start, end), RANGES_MAX);
-                deleted.needs_flush = true;
+                self.deleted().add(*cf, KeyRange::new(start, end), RANGES_MAX);
+                has_range = true;
             }
+        }
+        if has_range {
+            self.deleted().batches += 1;
         }
     }
 
     pub(super) fn compact_deleted(&self) -> Result<()> {
+        // The raft engine deletes ranges all the time.
+        if self.layout() == Layout::Kv && self.deleted().is_worth_waiting() {
+            return Ok(());
+        }
         let deleted = std::mem::take(&mut *self.deleted());
         let call = self.reclaims.fetch_add(1, Ordering::Relaxed);
         let cfs = self.layout().cfs();
@@ -87,7 +104,7 @@ impl Rocks {
             cf == Cf::Raw && self.property(cf, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE) > 0
         };
         let is_due = (call + 1).is_multiple_of(CALLS_PER_FLUSH) && cfs.iter().any(has_raw_writes);
-        if is_due || deleted.needs_flush || cfs.iter().any(|&cf| self.has_tombstones_in_memory(cf))
+        if is_due || deleted.batches > 0 || cfs.iter().any(|&cf| self.has_tombstones_in_memory(cf))
         {
             self.flush()?;
         }

@@ -65,6 +65,23 @@ fn reclaim_compacts_only_large_deletions() {
 }
 
 #[test]
+fn ranges_that_follow_each_other_are_compacted_together_but_not_never() {
+    let dir = tempfile::tempdir().unwrap();
+    let mode = OpenMode::CreateIfMissing;
+    let engine =
+        Rocks::open(dir.path(), Layout::Kv, &Config::default(), mode, Recovery::PointInTime)
+            .unwrap();
+    put(&engine, 0..20, 10_000);
+    engine.flush().unwrap();
+    for count in 1..=16 {
+        delete(&engine, count - 1..count, true);
+        engine.reclaim().unwrap();
+        let entries: u64 = engine.db().live_files().unwrap().iter().map(|it| it.num_entries).sum();
+        assert_eq!(entries, if count < 16 { 20 } else { 4 }, "after {count} ranges");
+    }
+}
+
+#[test]
 fn small_ranges_add_up() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path(), Recovery::PointInTime);
