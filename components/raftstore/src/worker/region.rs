@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::{Cf, Durability, Engines, Snapshot as EngineSnapshot, WriteBatch};
+use engine::{Cf, Durability, Engines, KeyRange, Snapshot as EngineSnapshot, WriteBatch};
 use prost::Message;
 use proto::RegionId;
 use proto::eraftpb::{Entry, Snapshot};
@@ -228,9 +228,13 @@ impl RegionWorker {
             Error::corrupt("applying state", RegionId::new(region.id), error.to_string())
         })?;
         snapshot::verify(&self.snapshots, key, &data)?;
-        let mut batch = WriteBatch::new();
-        state::clear_data(&mut batch, &applying.clear_start, &applying.clear_end);
-        self.engines.kv.write(&batch, Durability::Unsynced)?;
+        // Most snapshots are for new replicas. Clearing their empty range would make the engine flush its memtables, put
+        // the files above the tombstone, and then compact them all the way down.
+        if self.may_have_data(KeyRange::new(&applying.clear_start, &applying.clear_end)) {
+            let mut batch = WriteBatch::new();
+            state::clear_data(&mut batch, &applying.clear_start, &applying.clear_end);
+            self.engines.kv.write(&batch, Durability::Unsynced)?;
+        }
         snapshot::ingest(&*self.engines.kv, &self.snapshots, key, &data)?;
 
         let mut batch = WriteBatch::new();
@@ -238,6 +242,14 @@ impl RegionWorker {
         self.engines.kv.write(&batch, Durability::Synced)?;
         self.retire(key);
         Ok(())
+    }
+
+    /// Returns whether a range has keys, or cannot be read.
+    fn may_have_data(&self, range: KeyRange<'_>) -> bool {
+        let has_keys = |cf: Cf| -> engine::Result<bool> {
+            self.engines.kv.snapshot()?.uncached_cursor(cf, range)?.seek_to_first()
+        };
+        Cf::DATA.into_iter().any(|cf| has_keys(cf).unwrap_or(true))
     }
 
     /// Deletes the files of a snapshot that is no longer needed. If this fails, the next start deletes them.
