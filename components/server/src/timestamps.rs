@@ -2,7 +2,13 @@
 //!
 //! The connection belongs to the runtime of the requests, which avoids a thread switch. Concurrent commits share a
 //! round trip.
+//!
+//! A commit without a timestamp falls back to two phases, which costs several times as much. So the store falls back only
+//! while its connection to the scheduler fails. A late response is no failure: most likely the store itself is overloaded,
+//! and the fallback would add to its load.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,16 +23,21 @@ use util::clock::{Clock, Instant, SystemClock};
 use crate::cluster::ClusterClient;
 use crate::transport::CutOff;
 
-/// How long a commit, and the readers of its keys, wait for a timestamp.
-const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a commit, and the readers of its keys, wait for a scheduler that is silent. The client waits longer, so it still
+/// learns of the fallback.
+const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Backoff after a failure, so that most commits do not wait for a timeout.
+/// If the connection is refused or breaks, these attempts take about half a second, which outlasts a leader transfer.
+const ATTEMPTS_MAX: u32 = 6;
+
+/// The pause between two tests of the connection.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct CommitTimestamps {
     client: SchedulerClient,
     cut_off: CutOff,
-    paused_until: Mutex<Instant>,
+    /// While this is set, commits do not wait for the scheduler. Only the test of the connection clears it.
+    has_failed: Arc<AtomicBool>,
     /// The physical part of the last timestamp, and when it arrived. Before the first one, the wall clock.
     last: Mutex<(u64, Instant)>,
     /// The same for the expiry clock.
@@ -37,17 +48,17 @@ pub(crate) struct CommitTimestamps {
 impl CommitTimestamps {
     pub(crate) fn new(cluster: &ClusterClient, runtime: &Handle, log: Logger) -> Self {
         let _inside = runtime.enter();
-        let client = cluster.scheduler.with_own_connection(TIMESTAMP_TIMEOUT);
-        runtime.spawn(stay_connected(client.clone()));
+        let client = cluster.scheduler.with_own_limits(TIMESTAMP_TIMEOUT, ATTEMPTS_MAX);
+        let has_failed = Arc::default();
+        runtime.spawn(stay_connected(client.clone(), Arc::clone(&has_failed)));
         let cut_off = cluster.cut_off.clone();
         let wall = (whole_ms(SystemClock.wall()), SystemClock.now());
         let [last, last_expiry] = [wall; 2].map(Mutex::new);
-        CommitTimestamps { client, cut_off, paused_until: Mutex::default(), last, last_expiry, log }
+        CommitTimestamps { client, cut_off, has_failed, last, last_expiry, log }
     }
 
     async fn request(&self, count: u16) -> storage::Result<(Timestamp, Option<ExpiryTime>)> {
-        let is_paused = SystemClock.now() < *self.paused_until.lock();
-        if !is_paused && !self.cut_off.is_on() {
+        if !self.has_failed.load(Ordering::Relaxed) && !self.cut_off.is_on() {
             let response = self.client.timestamps_and_time(count).await;
             let now = SystemClock.now();
             let error = match response {
@@ -57,7 +68,7 @@ impl CommitTimestamps {
                 }
                 Err(error) => error,
             };
-            if std::mem::replace(&mut *self.paused_until.lock(), now + PAUSE) <= now {
+            if !self.has_failed.swap(true, Ordering::Relaxed) {
                 warn!(self.log, "no timestamp from the scheduler; commits need two phases"; "error" => %error);
             }
         }
@@ -99,9 +110,11 @@ impl Timestamps for CommitTimestamps {
 
 /// Follows the leading scheduler also while no client needs a timestamp. The timestamp probe uses another connection,
 /// and says nothing about one that has yet to be opened.
-async fn stay_connected(client: SchedulerClient) {
+async fn stay_connected(client: SchedulerClient, has_failed: Arc<AtomicBool>) {
     loop {
-        drop(client.timestamp().await);
+        if client.timestamp().await.is_ok() {
+            has_failed.store(false, Ordering::Relaxed);
+        }
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -100,10 +100,10 @@ impl Members {
         }
     }
 
-    /// Returns the same members without a connection, and with another request timeout.
-    pub(crate) fn unconnected(&self, scheduler_total: Duration) -> Self {
+    /// Returns the same members without a connection, and with other settings.
+    pub(crate) fn unconnected(&self, config: Config) -> Self {
         Members {
-            config: Config { scheduler_total, ..self.config.clone() },
+            config,
             cluster: self.cluster.clone(),
             initial: self.initial.clone(),
             advertised: Arc::clone(&self.advertised),

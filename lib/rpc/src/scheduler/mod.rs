@@ -89,7 +89,15 @@ impl SchedulerClient {
     /// take at most `limit`. It connects lazily.
     #[must_use]
     pub fn with_own_connection(&self, limit: Duration) -> Self {
-        let members = Arc::new(self.members.unconnected(limit));
+        self.with_own_limits(limit, self.members.config().attempts_max)
+    }
+
+    /// Like [`with_own_connection`](Self::with_own_connection), but a request for timestamps also fails after this many
+    /// failed attempts. So a caller can wait long for a slow response, without waiting long for a scheduler that is gone.
+    #[must_use]
+    pub fn with_own_limits(&self, scheduler_total: Duration, attempts_max: u32) -> Self {
+        let config = Config { scheduler_total, attempts_max, ..self.members.config().clone() };
+        let members = Arc::new(self.members.unconnected(config));
         let timestamps = Timestamps::start(Arc::clone(&members), self.new_rng());
         SchedulerClient { members, timestamps, rng: Arc::clone(&self.rng) }
     }

@@ -14,7 +14,7 @@
 //! caller has asked, and they are greater than all commit timestamps from before.
 //!
 //! If the stream breaks, the task opens a new one to the current leader. The callers continue to wait, up to
-//! their own timeouts.
+//! their own timeouts and the limit on attempts.
 
 use std::sync::Arc;
 
@@ -108,18 +108,30 @@ struct Stream {
 impl Task {
     async fn run(mut self) {
         while let Some(caller) = self.queue.recv().await {
-            let mut callers = vec![caller];
-            while !callers.is_empty() {
-                let mut count = callers.iter().map(|caller| caller.count).sum();
-                while count < BATCH_MAX
-                    && let Ok(caller) = self.queue.try_recv()
-                {
-                    count += caller.count;
-                    callers.push(caller);
-                }
-                self.serve(&mut callers, count).await;
+            self.serve_with_retries(vec![caller]).await;
+        }
+    }
+
+    /// Each attempt also serves the callers that have arrived since the previous one.
+    async fn serve_with_retries(&mut self, mut callers: Vec<Caller>) {
+        for attempts_left in (0..self.members.config().attempts_max).rev() {
+            let mut count = callers.iter().map(|caller| caller.count).sum();
+            while count < BATCH_MAX
+                && let Ok(caller) = self.queue.try_recv()
+            {
+                count += caller.count;
+                callers.push(caller);
+            }
+            self.serve(&mut callers, count).await;
+            if !callers.is_empty() && attempts_left > 0 {
+                sleep(self.backoff.pause(Reason::Scheduler)).await;
+                callers.retain(|caller| !caller.sender.is_closed());
+            }
+            if callers.is_empty() {
+                return;
             }
         }
+        fail(&mut callers, &Cause::Exhausted);
     }
 
     /// Makes one request for all callers, and removes those that got a result from `callers`.
@@ -135,16 +147,8 @@ impl Task {
                     let _ = caller.sender.send(Ok((own, time)));
                 }
             }
-            Err(AttemptError::Final(cause)) => {
-                for caller in callers.drain(..) {
-                    let _ = caller.sender.send(Err(cause.clone()));
-                }
-            }
-            Err(AttemptError::Again(target, reason)) => {
-                *self.last_error.lock() = (target, reason);
-                sleep(self.backoff.pause(Reason::Scheduler)).await;
-                callers.retain(|caller| !caller.sender.is_closed());
-            }
+            Err(AttemptError::Final(cause)) => fail(callers, &cause),
+            Err(AttemptError::Again(target, reason)) => *self.last_error.lock() = (target, reason),
         }
     }
 
@@ -192,6 +196,13 @@ impl Task {
         };
         self.members.forget(&leader).await;
         Err(AttemptError::Again(leader.url, reason))
+    }
+}
+
+fn fail(callers: &mut Vec<Caller>, cause: &Cause) {
+    for caller in callers.drain(..) {
+        // The caller may be gone.
+        let _ = caller.sender.send(Err(cause.clone()));
     }
 }
 
