@@ -15,6 +15,8 @@ pub enum Reason {
     Moved,
     /// The region has no leader, has changed, or is busy.
     Region,
+    /// The store gets more writes than it can take, and each retry adds to them.
+    Overload,
     /// The store does not respond.
     Store,
     /// The scheduler does not respond, or does not know the region yet.
@@ -30,6 +32,7 @@ const fn bounds(reason: Reason) -> (u64, u64) {
     match reason {
         Reason::Moved => (1, 10),
         Reason::Region => (2, 500),
+        Reason::Overload => (20, 500),
         Reason::Store => (20, 2_000),
         Reason::Scheduler => (20, 1_000),
         Reason::Lock => (5, 200),
@@ -38,7 +41,7 @@ const fn bounds(reason: Reason) -> (u64, u64) {
 }
 
 /// The number of variants of `Reason`.
-const REASONS: usize = 6;
+const REASONS: usize = 7;
 
 /// The backoff state of one operation.
 #[derive(Clone, Debug)]
@@ -86,6 +89,7 @@ mod tests {
     const ALL: [Reason; REASONS] = [
         Reason::Moved,
         Reason::Region,
+        Reason::Overload,
         Reason::Store,
         Reason::Scheduler,
         Reason::Lock,

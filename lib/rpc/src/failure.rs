@@ -12,6 +12,7 @@
 //! | `epoch_not_match`, without | no | looks the region up again | 2 to 500 ms |
 //! | `stale_command`, or for a commit the status `ABORTED` | **unknown** | none | 2 to 500 ms |
 //! | `store_not_match` | no | reconnects | 20 ms to 2 s |
+//! | `is_overloaded` | no | none | 20 to 500 ms |
 //! | a region error with only a message: busy | no | none | 2 to 500 ms |
 //! | a status marked [`NOT_DONE`](proto::NOT_DONE): the store has no memory for the request | no | none | 2 to 500 ms |
 //! | connection refused, or no address while the scheduler is unreachable | no | reconnects, selects the next peer | 20 ms to 2 s |
@@ -67,6 +68,9 @@ pub enum Failure {
     /// Another store uses this address.
     #[error("the request reached the wrong store")]
     StoreNotMatch,
+    /// The store works, but gets more writes than it can take.
+    #[error("the store cannot keep up with the writes")]
+    Overloaded,
     /// The limit on requests is reached.
     #[error("{0}")]
     Busy(String),
@@ -142,6 +146,9 @@ impl Failure {
         if error.store_not_match.is_some() {
             return Failure::StoreNotMatch;
         }
+        if error.is_overloaded {
+            return Failure::Overloaded;
+        }
         Failure::Busy(error.message)
     }
 
@@ -201,6 +208,7 @@ impl Failure {
             | Failure::KeyNotInRegion
             | Failure::EpochNotMatch { .. }
             | Failure::StoreNotMatch
+            | Failure::Overloaded
             | Failure::Busy(_)
             | Failure::Unreachable(_)
             | Failure::NotLocated(_)
@@ -223,6 +231,7 @@ impl Failure {
             Failure::StoreNotMatch => CacheUpdate::ForgetStore,
             Failure::Unreachable(_) | Failure::NoResponse(_) => CacheUpdate::ForgetStoreAndNextPeer,
             Failure::StaleCommand
+            | Failure::Overloaded
             | Failure::Busy(_)
             | Failure::Rejected(_)
             | Failure::Corrupt(_) => CacheUpdate::Nothing,
@@ -242,6 +251,7 @@ impl Failure {
             Failure::StoreNotMatch | Failure::Unreachable(_) | Failure::NoResponse(_) => {
                 Some(Reason::Store)
             }
+            Failure::Overloaded => Some(Reason::Overload),
             Failure::NotLocated(_) => Some(Reason::Scheduler),
             Failure::Rejected(_) | Failure::Corrupt(_) => None,
         }
@@ -361,6 +371,7 @@ mod tests {
             ),
             (Failure::StaleCommand, (Unknown, CacheUpdate::Nothing, Some(Reason::Region))),
             (Failure::StoreNotMatch, (NotDone, CacheUpdate::ForgetStore, Some(Reason::Store))),
+            (Failure::Overloaded, (NotDone, CacheUpdate::Nothing, Some(Reason::Overload))),
             (Failure::Busy(why()), (NotDone, CacheUpdate::Nothing, Some(Reason::Region))),
             (Failure::Unreachable(why()), (NotDone, elsewhere.clone(), Some(Reason::Store))),
             (Failure::NoResponse(why()), (Unknown, elsewhere, Some(Reason::Store))),

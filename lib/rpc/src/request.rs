@@ -276,8 +276,9 @@ impl<E: Environment> Requests<E> {
         let target = format!("store {} for region {}", route.peer.store_id, route.region.id);
         operation.record_failure(target, failure);
         self.update_caches(route, failure);
-        // Only a working leader reports a new epoch.
-        if !matches!(failure, Failure::EpochNotMatch { .. }) {
+        // Only a working leader reports a new epoch. An overloaded store works too, and would get even more requests if
+        // commits took two phases because of it.
+        if !matches!(failure, Failure::EpochNotMatch { .. } | Failure::Overloaded) {
             self.outages.on_failure(&route.region);
         }
         let is_unknown = failure.outcome() == Outcome::Unknown && R::EFFECT.decides_outcome();

@@ -22,6 +22,8 @@ pub(crate) enum Protocol {
 pub(crate) enum RequestError {
     /// The storage or the region reports an error.
     Storage(Error),
+    /// The store gets more writes than it can take.
+    Overloaded,
     /// The client gets this text, and must not send the request again.
     Rejected(String),
     /// The same, but the write may have been applied.
@@ -83,6 +85,7 @@ impl RequestError {
                 error.is_undetermined() || matches!(**error, RegionError::Busy(_))
             }
             RequestError::Storage(Error::Corrupt { .. } | Error::Engine(_))
+            | RequestError::Overloaded
             | RequestError::Undetermined(_) => true,
             RequestError::Status(status) => status.code() != Code::InvalidArgument,
             RequestError::Storage(Error::Key(_) | Error::Invalid(_) | Error::TooLarge { .. })
@@ -96,6 +99,7 @@ impl RequestError {
             RequestError::Storage(error) if error.is_undetermined() => error.to_string(),
             RequestError::Status(status) => status.message().to_owned(),
             RequestError::Storage(_)
+            | RequestError::Overloaded
             | RequestError::Rejected(_)
             | RequestError::Undetermined(_) => return self,
         };
@@ -106,6 +110,11 @@ impl RequestError {
     pub(crate) fn into_response<R: ErrorResponse>(self, protocol: Protocol) -> Result<R, Status> {
         let error = match self {
             RequestError::Storage(error) => error,
+            RequestError::Overloaded => {
+                let busy = RegionError::Busy("the store cannot keep up with the writes");
+                let error = errorpb::Error { is_overloaded: true, ..region_error(&busy) };
+                return Ok(R::with_region_error(error.into()));
+            }
             RequestError::Rejected(text) => return R::with_error(abort(&text), text),
             RequestError::Undetermined(text) => return R::undetermined(text),
             RequestError::Status(status) => return Err(status),

@@ -21,9 +21,9 @@ impl Handler for AtomicRequest {
     ) -> Result<AtomicResponse, RequestError> {
         let context = context(self.context);
         let operation = self.operation.unwrap_or_default();
-        if operation.writes.iter().any(|write| !matches!(write.change, Some(Change::Delete(_)))) {
-            service.check_space(&context)?;
-        }
+        let has_data =
+            operation.writes.iter().any(|write| !matches!(write.change, Some(Change::Delete(_))));
+        let _admitted = if has_data { Some(service.admit_data(&context)?) } else { None };
         let budget = ResponseMemory::new(permit);
         let atomic = Atomic { id: self.id.into(), operation };
         let mut response = AtomicResponse::default();

@@ -7,6 +7,7 @@
 //! | `raw`, `txn`, `tikv`, `atomic`, `coprocessor` | the handlers of reads and writes |
 //! | `delete_range`, `split` | the handlers that take several steps |
 //! | `limiter` | the limits on requests in progress |
+//! | `write_queue` | the limit on writes that follows the speed of the store |
 //! | `slow` | the log of slow requests |
 //! | `table` | the response type, the effect and the metric of each request |
 //! | `watch` | the changes of a region, for watches and backups |
@@ -38,6 +39,7 @@ mod tikv;
 mod txn;
 mod unsupported;
 mod watch;
+mod write_queue;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -55,6 +57,7 @@ use slog::{Logger, error, warn};
 use storage::RegionError;
 use storage::txn::Arrivals;
 use tonic::{Extensions, Request, Response, Status};
+use util::clock::{Clock as _, SystemClock};
 use util::metrics::Registry;
 
 use crate::config::MESSAGE_BYTES_MAX;
@@ -69,6 +72,7 @@ pub(crate) use self::read_pool::BlockingPool;
 use self::slow::Timed;
 pub use self::store::StoreHandle;
 use self::table::{RequestMetrics, RpcRequest};
+use self::write_queue::{Admitted, WriteQueue};
 
 /// The state that all handlers share.
 #[derive(Clone)]
@@ -81,6 +85,7 @@ pub struct Service {
     disk: Arc<Disk>,
     metrics: RequestMetrics,
     limiter: Arc<Limiter>,
+    write_queue: Arc<WriteQueue>,
     last_lock_scan: LastLockScan,
     /// Zero disables the log of slow requests.
     slow_threshold: Duration,
@@ -117,6 +122,7 @@ impl Service {
             disk,
             metrics,
             limiter,
+            write_queue: Arc::default(),
             last_lock_scan,
             slow_threshold: Duration::ZERO,
             dialect: Dialect::Generic,
@@ -173,6 +179,13 @@ impl Service {
         let of_token = request.get::<Arc<security::Identity>>().map(Arc::as_ref);
         let name = of_token.or(peer.identity()).map(|identity| identity.name().to_owned());
         self.log.new(slog::o!("caller" => peer.address().to_string(), "identity" => name))
+    }
+
+    /// Checks that the cluster has the space for a request with new data, and this store the time.
+    fn admit_data(&self, context: &Context) -> Result<Admitted<'_>, RequestError> {
+        self.check_space(context)?;
+        let region = RegionId::new(context.region_id);
+        self.write_queue.admit(region, SystemClock.now()).ok_or(RequestError::Overloaded)
     }
 
     /// Checks that a majority of a request's region has space for new data.

@@ -60,7 +60,7 @@ impl Handler for RawBatchGetRequest {
 impl Handler for RawPutRequest {
     async fn handle(self, service: &Service, _: &Permit) -> Result<RawPutResponse, RequestError> {
         let context = context(self.context);
-        service.check_space(&context)?;
+        let _admitted = service.admit_data(&context)?;
         let put = RawPut { key: self.key, value: self.value, ttl_secs: self.ttl };
         service.kv.raw().put(&context, &self.cf, put).await?;
         Ok(RawPutResponse::default())
@@ -74,7 +74,7 @@ impl Handler for RawBatchPutRequest {
         _: &Permit,
     ) -> Result<RawBatchPutResponse, RequestError> {
         let context = context(self.context);
-        service.check_space(&context)?;
+        let _admitted = service.admit_data(&context)?;
         let ttls = if self.ttls.is_empty() { vec![self.ttl] } else { self.ttls };
         if ttls.len() != 1 && ttls.len() != self.pairs.len() {
             let why = "a batch needs one time to live, or one for each pair";
@@ -139,7 +139,7 @@ impl Handler for RawCasRequest {
         permit: &Permit,
     ) -> Result<RawCasResponse, RequestError> {
         let context = context(self.context);
-        service.check_space(&context)?;
+        let _admitted = service.admit_data(&context)?;
         let put = RawPut { key: self.key, value: self.value, ttl_secs: self.ttl };
         let expected = (!self.previous_not_exist).then_some(self.previous_value);
         let swap = service.kv.raw().compare_and_swap(&context, &self.cf, put, expected.clone());

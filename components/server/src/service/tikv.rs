@@ -49,9 +49,16 @@ impl Handler for tikvpb::PrewriteRequest {
         let context = context(self.context.take());
         let try_one_pc = self.try_one_pc;
         let is_async = self.use_async_commit;
-        if self.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert)) {
+        let has_data = self.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert));
+        let _admitted = if !has_data {
+            None
+        } else if self.for_update_ts == 0 {
+            Some(service.admit_data(&context)?)
+        } else {
+            // A pessimistic transaction has its locks already, and the writes in the queue may be waiting for them.
             service.check_space(&context)?;
-        }
+            None
+        };
         let budget = ResponseMemory::new(permit);
         let prewrite = prewrite(self)?;
         let mut response = PrewriteResponse::default();

@@ -104,9 +104,8 @@ impl Handler for kvrpcpb::PrewriteRequest {
         let context = context(self.context);
         let mutations =
             mutations(self.mutations).map_err(|error| RequestError::Rejected(error.to_string()))?;
-        if mutations.iter().any(|mutation| matches!(mutation, Mutation::Put(..))) {
-            service.check_space(&context)?;
-        }
+        let has_data = mutations.iter().any(|mutation| matches!(mutation, Mutation::Put(..)));
+        let _admitted = if has_data { Some(service.admit_data(&context)?) } else { None };
         let prewrite = Prewrite {
             mutations,
             primary: self.primary_lock,

@@ -67,7 +67,7 @@ pub(crate) struct State {
     /// Whether writes are executed, and then fail with an unknown outcome.
     pub(crate) fails_after_writes: bool,
     /// The last request of each name.
-    last: BTreeMap<&'static str, AnyRequest>,
+    pub(crate) last: BTreeMap<&'static str, AnyRequest>,
     /// The failures of the next requests, by the name of the request.
     pub(crate) faults: BTreeMap<&'static str, VecDeque<Fault>>,
     /// All requests, by name and store.

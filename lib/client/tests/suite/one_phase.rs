@@ -1,5 +1,6 @@
 //! Commits with one request, and what the caller learns if its response is lost.
 
+use proto::tikvpb::batched_request::Request;
 use rpc::keys::encode;
 use test_support::wait::repeat_until;
 use tinykv_client::error::Cause;
@@ -94,4 +95,19 @@ async fn async_commit_with_a_rejected_prewrite_is_never_undetermined() {
         cluster.fault("kv_check_txn_status", Fault::NoResponse);
     }
     assert!(!commit(client).await.unwrap_err().is_undetermined());
+}
+
+#[tokio::test]
+async fn an_overloaded_store_does_not_make_a_commit_take_two_phases() {
+    for is_overloaded in [true, false] {
+        let cluster = MockCluster::start(1).await;
+        cluster.split(encode(b"m"));
+        let client = cluster.client_with(crate::mock_cluster::short_timeouts()).await;
+        let busy = proto::errorpb::Error { is_overloaded, ..Default::default() };
+        cluster.fault("kv_prewrite", Fault::Reject(Box::new(busy)));
+        commit(client).await.unwrap();
+        let last = cluster.state().last["kv_prewrite"].clone();
+        let Request::Prewrite(retry) = last else { panic!("{last:?}") };
+        assert_eq!(retry.use_async_commit, is_overloaded);
+    }
 }

@@ -481,6 +481,7 @@ fn error(operation: &'static str, target: impl Into<String>, failure: &Failure) 
         | Failure::EpochNotMatch { .. }
         | Failure::StaleCommand
         | Failure::StoreNotMatch
+        | Failure::Overloaded
         | Failure::Busy(_)
         | Failure::Unreachable(_)
         | Failure::NoResponse(_)

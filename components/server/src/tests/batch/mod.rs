@@ -6,7 +6,7 @@
 mod node;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{Context, GetRequest, RawGetRequest, RawPutRequest};
+use proto::kvrpcpb::{Context, GetRequest, RawDeleteRequest, RawGetRequest, RawPutRequest};
 use proto::tikvpb::batched_request::Request as AnyRequest;
 use proto::tikvpb::batched_response::Response as AnyResponse;
 use proto::tikvpb::{
@@ -231,8 +231,11 @@ async fn a_stream_limits_its_requests_in_progress() {
     const EACH: u64 = 500;
     let node = Node::start(Limiter::new(CALLS, BYTES)).await;
     let mut stream = node.stream().await;
+    // So many puts would be rejected by the queue of writes.
+    let delete = RawDeleteRequest { key: "k".into(), ..RawDeleteRequest::default() };
+    let delete = || AnyRequest::RawDelete(Box::new(delete.clone()));
     for message in 0..MESSAGES {
-        let requests = (0..EACH).map(|id| request(message * EACH + id, put("k", 1)));
+        let requests = (0..EACH).map(|id| request(message * EACH + id, delete()));
         stream.send(requests.collect()).await;
     }
     wait_for_usage(&node, |requests, _| requests > 1024).await;

@@ -1,0 +1,114 @@
+//! Rejects new data that would have to wait for seconds.
+//!
+//! A fixed limit on requests cannot do that, because what one store finishes in 50 ms takes another ten seconds. If clients
+//! time out there, the store works for requests that nobody waits for, and then for the status checks and the retries. So the
+//! limit follows the speed of the store: by Little's law, a write waits for about a second if the queue is as long as the
+//! number of writes that the store finishes in a second.
+//!
+//! Commits, rollbacks and deletes are not limited, because they finish work that has begun, or make room.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use proto::RegionId;
+use util::clock::Instant;
+
+/// The queue may always be this long. Otherwise an idle store would reject a burst.
+const LENGTH_MIN: u64 = 256;
+
+/// Each region may always have this many writes in progress. Otherwise one region that is stuck would fill the queue, and stop
+/// the others.
+const REGION_LENGTH_MIN: u64 = 8;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The writes of new data that are in progress.
+#[derive(Default)]
+pub(super) struct WriteQueue(Mutex<Counts>);
+
+#[derive(Default)]
+struct Counts {
+    in_progress: u64,
+    in_regions: HashMap<RegionId, u64>,
+    second_began: Instant,
+    finished_this_second: u64,
+    finished_last_second: u64,
+}
+
+/// The place of a write in the queue. Dropping it ends the write.
+pub(super) struct Admitted<'a> {
+    queue: &'a WriteQueue,
+    region: RegionId,
+}
+
+impl WriteQueue {
+    /// Returns `None` if the queue is full.
+    pub(super) fn admit(&self, region: RegionId, now: Instant) -> Option<Admitted<'_>> {
+        let counts = &mut *self.0.lock();
+        let elapsed = now.since(counts.second_began);
+        if elapsed >= SECOND {
+            // After a pause, the writes have finished over several seconds.
+            let finished = std::mem::take(&mut counts.finished_this_second);
+            counts.finished_last_second = finished / elapsed.as_secs();
+            counts.second_began = now;
+        }
+        let per_second = counts.finished_last_second.max(counts.finished_this_second);
+        let in_region = counts.in_regions.entry(region).or_default();
+        if counts.in_progress >= LENGTH_MIN.max(per_second) && *in_region >= REGION_LENGTH_MIN {
+            return None;
+        }
+        *in_region += 1;
+        counts.in_progress += 1;
+        Some(Admitted { queue: self, region })
+    }
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        let mut counts = self.queue.0.lock();
+        counts.in_progress -= 1;
+        counts.finished_this_second += 1;
+        if let Entry::Occupied(mut in_region) = counts.in_regions.entry(self.region) {
+            *in_region.get_mut() -= 1;
+            if *in_region.get() == 0 {
+                in_region.remove();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REGION: RegionId = RegionId::new(1);
+
+    fn burst(queue: &WriteQueue, region: RegionId, now: Instant) -> Vec<Admitted<'_>> {
+        std::iter::from_fn(|| queue.admit(region, now)).collect()
+    }
+
+    #[test]
+    fn the_queue_is_as_long_as_the_store_can_finish_in_a_second() {
+        let queue = WriteQueue::default();
+        let mut now = Instant::default();
+        assert_eq!(burst(&queue, REGION, now).len(), 256, "an idle store");
+
+        now = now + SECOND;
+        (0..5000).for_each(|_| drop(queue.admit(REGION, now).unwrap()));
+        now = now + SECOND;
+        assert_eq!(burst(&queue, REGION, now).len(), 5000, "a fast store");
+        let later = now + 10 * SECOND;
+        assert_eq!(burst(&queue, REGION, later).len(), 500, "these have taken ten seconds");
+    }
+
+    #[test]
+    fn a_stuck_region_does_not_stop_the_others() {
+        let queue = WriteQueue::default();
+        let stuck = burst(&queue, REGION, Instant::default());
+        assert_eq!(burst(&queue, RegionId::new(2), Instant::default()).len(), 8);
+        drop(stuck);
+        assert!(queue.0.lock().in_regions.is_empty());
+    }
+}
