@@ -113,7 +113,7 @@ pub use crate::ports::*;
 pub use crate::router::{Inbound, LocalRead, ReadDelegate, Router};
 pub use crate::storage::PeerStorage;
 pub use crate::task::*;
-pub use crate::traffic::RegionTraffic;
+pub use crate::traffic::{RegionTraffic, written_keys};
 pub use crate::worker::log_write::LogWrite;
 pub use crate::worker::raft::RaftWorker;
 

@@ -99,13 +99,12 @@ impl Default for Limits {
     }
 }
 
-/// The thresholds for hot regions.
+/// The measurement of the load of regions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct HotRegions {
-    /// Reads and writes per second at which a region is split, if it gets two thirds of the requests of its store.
-    /// Above a quarter of this rate, the scheduler spreads the leaders of regions and does not merge them. `0` disables
-    /// both.
+    /// Reads and writes per second below which a region is never split for its load. Above this rate, it is split if that
+    /// relieves a hot store (`schedule.hot-store-percent`). `0` disables these splits.
     pub qps_threshold: u64,
     /// Time over which the store measures its request rate. A split needs two such periods.
     pub period: Period,
@@ -113,7 +112,7 @@ pub struct HotRegions {
 
 impl Default for HotRegions {
     fn default() -> Self {
-        HotRegions { qps_threshold: 3000, period: Period::secs(10) }
+        HotRegions { qps_threshold: 50, period: Period::secs(10) }
     }
 }
 
@@ -174,7 +173,7 @@ impl Config {
             problems.push("status-addr must be an IP address and a port, or empty".to_owned());
         }
         problems.extend(Labels::parse(&self.labels).err());
-        // The scheduler expects to see the effect of a transfer after half a minute.
+        // The scheduler expects to see the load of a new leader after 20 seconds.
         if !(Period::secs(1)..=Period::secs(10)).contains(&self.hot_regions.period) {
             problems.push("hot-regions.period must be between 1s and 10s".to_owned());
         }

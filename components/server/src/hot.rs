@@ -1,196 +1,290 @@
-//! Reports the hot regions of a store to the scheduler, and splits a region that has most of the store's requests.
+//! Tells the scheduler the load of each region, and splits a region for load when the scheduler asks for it.
 //!
-//! A split helps only because the scheduler can then give a part to another store. A store whose requests are already
-//! spread over several regions splits none: more regions would only make the batches smaller.
-//!
-//! The split key must divide the requests of two periods. No key does so for one hot key, or for ascending keys:
+//! Only the scheduler knows whether a split would help, because a split relieves nobody until one half moves. But only the
+//! store has the keys. So each region heartbeat says whether some key divides the region's load. That key must divide the
+//! operations of two periods, which no key does for one hot key, or for ascending keys:
 //!
 //! ```text
-//!                 spread        one key      ascending
-//! last period     a c | e g     k k k k      a b | c d
-//! this period     b c | f g     k k k k          |     e f g h
+//!                   spread        one key      ascending
+//! earlier period    a c | e g     k k k k      a b | c d
+//! latest period     b c | f g     k k k k          |     e f g h
 //! ```
+//!
+//! The sample is searched by key, and not by region id. So both halves of a split have their figures at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use codec::boundary;
 use engine::{Cf, Engine, KeyRange};
-use proto::RegionId;
+use parking_lot::Mutex;
 use proto::metapb::Region;
-use proto::schedulerpb::HotRegion;
-use raftstore::{Admin, Command, CommandResult, Header, ReadDelegate, Router, split_check};
+use proto::region::is_before_end;
+use proto::schedulerpb::RegionRates;
+use raftstore::{Admin, Command, CommandResult, Header, Router, split_check};
 use rpc::SchedulerClient;
 use slog::{Logger, info};
-use storage::{Replicated, Sample, Sampler};
+use storage::{Access, Replicated, Sample, Sampler};
+use tokio::sync::Notify;
 use util::clock::{Clock, SystemClock};
 use util::reply::Reply;
 
-use crate::cluster::Description;
-use crate::config::{Config, HotRegions};
+use crate::config::HotRegions;
 
-/// Minimum number of sampled keys of a hot region. This also limits the number of hot regions in a heartbeat.
+/// Minimum number of sampled keys in each period, among which a split key is chosen.
 const KEYS_MIN: usize = 16;
 
 /// Maximum length of a split key, because each heartbeat of the region carries its boundaries.
 const BOUNDARY_BYTES_MAX: usize = 1024;
 
-/// Monitors the request rate of a store.
-pub(crate) struct Watcher {
+type SampledKey = (Vec<u8>, Access);
+
+/// The sample of one period, sorted by key.
+#[derive(Default)]
+struct Period {
+    sample: Sample,
+    /// Zero if the store has not run for this long.
+    length: Duration,
+}
+
+impl Period {
+    fn new(mut sample: Sample, length: Duration) -> Self {
+        sample.keys.sort_unstable();
+        Period { sample, length }
+    }
+
+    fn keys_of(&self, region: &Region) -> &[SampledKey] {
+        let keys = &self.sample.keys[..];
+        let from_start = &keys[count_below(keys, &region.start_key)..];
+        &from_start[..from_start.partition_point(|(key, _)| is_before_end(key, &region.end_key))]
+    }
+
+    /// Estimates the operations per second of one kind in a region.
+    fn rate(&self, region: &Region, access: Access) -> u32 {
+        let sampled = self.keys_of(region).iter().filter(|(_, it)| *it == access).count();
+        let operations = self.sample.operations * sampled as u64;
+        let operations = operations / self.sample.keys.len().max(1) as u64;
+        let millis = self.length.as_millis().max(1);
+        let rounded = (u128::from(operations) * 1000 + millis / 2) / millis;
+        u32::try_from(rounded).unwrap_or(u32::MAX)
+    }
+}
+
+/// The recent load of a store, which its heartbeats read.
+pub(crate) struct Heat {
     config: HotRegions,
+    /// The earlier period and the latest.
+    periods: Mutex<[Period; 2]>,
+    /// The region that the scheduler wants split. It repeats a command that another one has replaced here.
+    wanted_split: Mutex<Option<Header>>,
+    has_wanted_split: Notify,
+    /// The regions that have turned out not to allow their split key, each with its version at that time.
+    refused: Mutex<BTreeMap<u64, u64>>,
+}
+
+impl Heat {
+    pub(crate) fn new(config: HotRegions) -> Self {
+        Heat {
+            config,
+            periods: Mutex::default(),
+            wanted_split: Mutex::default(),
+            has_wanted_split: Notify::new(),
+            refused: Mutex::default(),
+        }
+    }
+
+    fn add_period(&self, period: Period) {
+        let mut periods = self.periods.lock();
+        periods.rotate_left(1);
+        periods[1] = period;
+    }
+
+    /// Returns the load of a region, or `None` until the first period has ended.
+    pub(crate) fn rates(&self, region: &Region) -> Option<RegionRates> {
+        let periods = self.periods.lock();
+        let [_, latest] = &*periods;
+        if latest.length.is_zero() {
+            return None;
+        }
+        let reads = latest.rate(region, Access::Read);
+        let writes = latest.rate(region, Access::Write);
+        let threshold = self.config.qps_threshold;
+        let may_split = threshold > 0 && u64::from(reads) + u64::from(writes) >= threshold;
+        let is_refused = self.refused.lock().get(&region.id) == Some(&region.epoch().version);
+        let is_divisible = may_split && !is_refused && split_key(region, &periods).is_some();
+        Some(RegionRates { reads, writes, is_divisible })
+    }
+
+    /// Takes the scheduler's command to split a region.
+    pub(crate) fn request_split(&self, header: Header) {
+        *self.wanted_split.lock() = Some(header);
+        self.has_wanted_split.notify_one();
+    }
+}
+
+/// Fills the [`Heat`] of a store, and executes the splits.
+pub(crate) struct HeatWorker {
     sampler: Arc<Sampler>,
     router: Router,
     kv: Arc<dyn Engine>,
     log: Logger,
 }
 
-impl Watcher {
-    pub(crate) fn new(
-        config: &Config,
-        storage: &Replicated,
-        kv: Arc<dyn Engine>,
-        log: Logger,
-    ) -> Self {
-        let sampler = storage.sampler();
-        let router = storage.router().clone();
-        Watcher { config: config.hot_regions.clone(), sampler, router, kv, log }
+impl HeatWorker {
+    pub(crate) fn new(storage: &Replicated, kv: Arc<dyn Engine>, log: Logger) -> Self {
+        HeatWorker { sampler: storage.sampler(), router: storage.router().clone(), kv, log }
     }
 
-    /// Evaluates the sample of each period. The future never completes, and may block on the disk.
-    pub(crate) async fn run(self, scheduler: &SchedulerClient, description: &Description) {
-        let mut last = Sample::default();
+    /// The future never completes, and may block on the disk.
+    pub(crate) async fn run(self, scheduler: &SchedulerClient, heat: &Heat) {
+        tokio::join!(self.sample(heat), self.split_on_request(scheduler, heat));
+    }
+
+    async fn sample(&self, heat: &Heat) {
         let mut began = SystemClock.now();
         loop {
-            tokio::time::sleep(self.config.period.get()).await;
-            let sample = self.sampler.take();
+            tokio::time::sleep(heat.config.period.get()).await;
             let now = SystemClock.now();
-            let millis = u64::try_from(now.since(began).as_millis()).unwrap_or(u64::MAX);
-            let calls = sample.calls * 1000 / millis.max(1);
-            let hot = hot_regions(&sample, calls, self.config.qps_threshold);
-            description.set_heat(calls, hot.clone());
-            // Both halves of a split are below this share.
-            let threshold = self.config.qps_threshold.max(calls / 3 * 2);
-            if let Some(hottest) = hot.iter().find(|region| region.calls >= threshold)
-                && let Some(delegate) = self.router.delegate(RegionId::new(hottest.region_id))
-                && delegate.leader == Some(delegate.peer)
-                && let Some(key) = split_key(&delegate.region, [&last, &sample], &*self.kv)
-            {
-                self.split(&delegate, key, scheduler).await;
-            }
-            last = sample;
+            heat.add_period(Period::new(self.sampler.take(), now.since(began)));
             began = now;
         }
     }
 
-    /// If the split fails, the next period tries again.
-    async fn split(&self, delegate: &ReadDelegate, key: Vec<u8>, scheduler: &SchedulerClient) {
-        let Ok((id, new_peers)) = scheduler.ask_split(&delegate.region).await else {
+    async fn split_on_request(&self, scheduler: &SchedulerClient, heat: &Heat) {
+        loop {
+            heat.has_wanted_split.notified().await;
+            let wanted = heat.wanted_split.lock().take();
+            if let Some(header) = wanted {
+                self.split(header, scheduler, heat).await;
+            }
+        }
+    }
+
+    /// If the split fails, the scheduler asks again.
+    async fn split(&self, header: Header, scheduler: &SchedulerClient, heat: &Heat) {
+        let Some(delegate) = self.router.delegate(header.region) else { return };
+        let region = &*delegate.region;
+        // The scheduler repeats its command, so the region may have been split already.
+        if region.epoch() != header.epoch {
             return;
-        };
-        info!(self.log, "splitting a hot region"; "region" => delegate.region.id);
-        let region = delegate.region.region_id();
-        let epoch = delegate.region.epoch();
-        let header = Header { region, peer: Some(delegate.peer), epoch, term: 0 };
-        let split = Admin::Split { key: key.into(), new_region: id, new_peers };
+        }
+        let Some(key) = split_key(region, &heat.periods.lock()) else { return };
+        // Transactional clients cannot decode a raw boundary.
+        let is_raw = boundary::user_key(&key).is_none();
+        if is_raw && has_transactional_data(region, &*self.kv).unwrap_or(true) {
+            heat.refused.lock().insert(region.id, region.epoch().version);
+            return;
+        }
+        let Ok((new_region, new_peers)) = scheduler.ask_split(region).await else { return };
+        info!(self.log, "splitting a hot region"; "region" => region.id);
+        let split = Admin::Split { key: key.into(), new_region, new_peers };
         self.router.command(header, Command::Admin(split), Reply::from_fn(|_: CommandResult| ()));
     }
 }
 
-/// Returns the regions with at least a quarter of the split threshold. The scheduler merges only other regions, so a
-/// merge never leads to a split.
-fn hot_regions(sample: &Sample, calls: u64, split_calls: u64) -> Vec<HotRegion> {
-    let mut counts: BTreeMap<RegionId, usize> = BTreeMap::new();
-    for (region, _) in &sample.keys {
-        *counts.entry(*region).or_default() += 1;
-    }
-    counts.retain(|_, count| *count >= KEYS_MIN);
-    let regions = counts.into_iter().map(|(region_id, count)| HotRegion {
-        region_id: region_id.get(),
-        calls: calls * count as u64 / sample.keys.len() as u64,
-    });
-    regions.filter(|region| split_calls > 0 && region.calls >= split_calls / 4).collect()
+fn count_below(keys: &[SampledKey], cut: &[u8]) -> usize {
+    keys.partition_point(|(key, _)| key.as_slice() < cut)
 }
 
-/// Returns a boundary with at least a quarter of the requests of both periods on each side, or else a fence for such a
+/// Returns by how many keys the two sides of a cut differ.
+fn imbalance(keys: &[SampledKey], cut: &[u8]) -> usize {
+    keys.len().abs_diff(2 * count_below(keys, cut))
+}
+
+/// Returns a boundary with at least a tenth of the operations of both periods on each side, or else a fence for such a
 /// boundary (see [`split_check`]).
-fn split_key(region: &Region, periods: [&Sample; 2], kv: &dyn Engine) -> Option<Vec<u8>> {
-    let periods = periods.map(|sample| {
-        let keys = sample.keys.iter().map(|(_, key)| key.as_slice());
-        let mut keys: Vec<&[u8]> = keys.filter(|key| region.contains(key)).collect();
-        keys.sort_unstable();
-        keys
-    });
-    let imbalance = |keys: &[&[u8]], cut: &[u8]| {
-        keys.len().abs_diff(2 * keys.partition_point(|key| *key < cut))
-    };
+fn split_key(region: &Region, periods: &[Period; 2]) -> Option<Vec<u8>> {
+    let [earlier, latest] = periods.each_ref().map(|period| period.keys_of(region));
+    if earlier.len().min(latest.len()) < KEYS_MIN {
+        return None;
+    }
     let divides = |cut: &[u8]| {
-        periods.iter().all(|keys| keys.len() >= KEYS_MIN && imbalance(keys, cut) <= keys.len() / 2)
+        [earlier, latest].iter().all(|keys| imbalance(keys, cut) <= keys.len() * 4 / 5)
     };
     let fits = |cut: &[u8]| {
         region.contains_inside(cut) && cut.len() <= BOUNDARY_BYTES_MAX && cut != boundary::at(b"")
     };
-    let middle = periods[1].iter().copied().min_by_key(|key| imbalance(&periods[1], key))?;
+    let (middle, _) = latest.iter().min_by_key(|(key, _)| imbalance(latest, key))?;
     if !divides(middle) || !fits(middle) {
         return None;
     }
     if boundary::user_key(middle).is_some() {
-        return Some(middle.to_vec());
+        return Some(middle.clone());
     }
     let fences = split_check::fences(middle, b"").into_iter().filter(|fence| fits(fence));
-    if let Some(fence) = fences.min_by_key(|fence| !divides(fence)) {
-        return Some(fence);
-    }
-    let snapshot = kv.snapshot().ok()?;
+    let fence = fences.min_by_key(|fence| !divides(fence));
+    Some(fence.unwrap_or_else(|| middle.clone()))
+}
+
+fn has_transactional_data(region: &Region, kv: &dyn Engine) -> engine::Result<bool> {
+    let snapshot = kv.snapshot()?;
     let range = KeyRange::new(&region.start_key, &region.end_key);
     for cf in Cf::TXN {
-        if snapshot.cursor(cf, range).ok()?.seek_to_first().ok()? {
-            return None;
+        if snapshot.cursor(cf, range)?.seek_to_first()? {
+            return Ok(true);
         }
     }
-    Some(middle.to_vec())
+    Ok(false)
 }
 
 #[cfg(test)]
 mod tests {
     use engine::{Durability, Layout, Memory, WriteBatch};
+    use proto::RegionId;
 
     use super::*;
 
-    fn sample(key: impl Fn(u8) -> Vec<u8>) -> Sample {
-        Sample {
-            calls: 100,
-            keys: (0..100).map(|number| (RegionId::new(1), key(number))).collect(),
-        }
+    /// Returns ten seconds with 10,000 operations, of which every fourth reads.
+    fn period(key: impl Fn(u8) -> Vec<u8>) -> Period {
+        let access = |number| if number % 4 == 0 { Access::Read } else { Access::Write };
+        let keys = (0..100).map(|number| (key(number), access(number))).collect();
+        Period::new(Sample { operations: 10_000, keys }, Duration::from_secs(10))
+    }
+
+    #[test]
+    fn each_half_of_a_split_has_its_own_rates() {
+        let heat = Heat::new(HotRegions::default());
+        let left = Region::new(RegionId::new(1), "", boundary::at(&[20]));
+        let right = Region::new(RegionId::new(2), boundary::at(&[20]), "");
+        assert_eq!(heat.rates(&left), None, "the load is unknown, and not zero");
+        let rates = |reads, writes, is_divisible| Some(RegionRates { reads, writes, is_divisible });
+
+        heat.add_period(period(|number| boundary::at(&[number])));
+        assert_eq!(heat.rates(&left), rates(50, 150, false));
+        heat.add_period(period(|number| boundary::at(&[number])));
+        assert_eq!(heat.rates(&right), rates(200, 600, true));
+        heat.add_period(Period::new(Sample::default(), Duration::from_secs(10)));
+        assert_eq!(heat.rates(&right), rates(0, 0, false));
     }
 
     #[test]
     fn split_key_must_divide_the_load() {
         let region = Region::new(RegionId::new(1), "", "");
-        let kv = Memory::new(Layout::Kv);
         let cut = |keys: [fn(u8) -> u8; 2]| {
-            let [last, this] = keys.map(|key| sample(|number| boundary::at(&[key(number)])));
-            split_key(&region, [&last, &this], &kv)
+            split_key(&region, &keys.map(|key| period(|number| boundary::at(&[key(number)]))))
         };
         assert_eq!(cut([|n| n, |n| n]), Some(boundary::at(&[50])));
         assert_eq!(cut([|n| n / 60, |n| n / 60]), Some(boundary::at(&[1])), "two hot keys");
         assert_eq!(cut([|_| 7, |_| 7]), None, "one hot key");
-        assert_eq!(cut([|n| n.max(80), |n| n.max(80)]), None, "one hot key among cold ones");
+        assert_eq!(cut([|n| n.max(92), |n| n.max(92)]), None, "one hot key among cold ones");
         assert_eq!(cut([|n| n, |n| n + 100]), None, "ascending keys");
     }
 
     #[test]
     fn a_raw_boundary_needs_fences_and_no_transactional_data() {
         let mut region = Region::new(RegionId::new(1), "", "");
-        let kv = Memory::new(Layout::Kv);
-        let keys = sample(|number| format!("user0000{number:02}").into_bytes());
-        let cut = |region: &Region| split_key(region, [&keys, &keys], &kv);
-        region.start_key = cut(&region).unwrap().into();
-        region.end_key = cut(&region).unwrap().into();
+        let periods = [(); 2].map(|()| period(|n| format!("user0000{n:02}").into_bytes()));
+        region.start_key = split_key(&region, &periods).unwrap().into();
+        region.end_key = split_key(&region, &periods).unwrap().into();
         assert_eq!(region.end_key, boundary::at(b"user0000"));
-        assert_eq!(cut(&region).unwrap(), b"user000050");
+        assert_eq!(split_key(&region, &periods).unwrap(), b"user000050");
+
+        let kv = Memory::new(Layout::Kv);
+        assert!(!has_transactional_data(&region, &kv).unwrap());
         let mut batch = WriteBatch::new();
         batch.put(Cf::Lock, region.start_key.clone(), "lock");
         kv.write(&batch, Durability::Unsynced).unwrap();
-        assert_eq!(cut(&region), None);
+        assert!(has_transactional_data(&region, &kv).unwrap());
     }
 }

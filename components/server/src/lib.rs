@@ -24,6 +24,7 @@
 mod address;
 mod cluster;
 pub mod config;
+mod cpu;
 mod disk;
 pub mod error;
 mod expiry;

@@ -32,7 +32,7 @@ use crate::config::Config;
 use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::fitness::Probes;
-use crate::hot::Watcher;
+use crate::hot::HeatWorker;
 use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
@@ -141,9 +141,9 @@ impl Member {
         let (storage, responses) = Replicated::new(node.router().clone()).for_runtime();
         runtime.spawn(responses);
 
-        let watcher = Watcher::new(config, &storage, Arc::clone(&engines.kv), log.clone());
+        let heat_worker = HeatWorker::new(&storage, Arc::clone(&engines.kv), log.clone());
         let gc_worker = GcWorker::new(node.router().clone());
-        let tasks = PeriodicTasks { gc_worker, watcher, copier, renewer };
+        let tasks = PeriodicTasks { gc_worker, heat_worker, copier, renewer };
         let inspector = Inspector {
             repair: Arc::clone(context.repair),
             kv: Arc::clone(&engines.kv),
@@ -311,7 +311,7 @@ fn transfer_leader(router: &Router, delegate: ReadDelegate, mut others: Vec<Peer
 /// The periodic tasks of a store that use its disk. They share a thread, which they may block.
 struct PeriodicTasks {
     gc_worker: GcWorker,
-    watcher: Watcher,
+    heat_worker: HeatWorker,
     copier: Copier,
     renewer: Renewer,
 }
@@ -344,7 +344,7 @@ impl PeriodicTasks {
             client.run_until_closed(async {
                 tokio::join!(
                     crate::gc_worker::run(self.gc_worker, &view, &log),
-                    self.watcher.run(&client.scheduler, &description),
+                    self.heat_worker.run(&client.scheduler, &description.heat),
                     renewals,
                 );
             });

@@ -76,7 +76,7 @@ mod txn_types;
 pub mod watch;
 
 pub use crate::backend::replicated::Replicated;
-pub use crate::backend::sampler::{Sample, Sampler};
+pub use crate::backend::sampler::{Access, Sample, Sampler};
 pub use crate::backend::standalone::{GroupWriter, Standalone, WriteTask, Written};
 pub use crate::backend::{Changes, Pending, Reader, Storage, TermEpoch};
 pub use crate::budget::{Budget, RequestContext, Reservation, Unlimited};

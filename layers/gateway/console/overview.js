@@ -13,8 +13,9 @@ export function overview(main) {
   const text = element("span");
   const heading = element("h1", {}, title, " ", text);
   const advice = element("span");
+  const scheduling = element("span");
   const facts = element("span", { class: "facts" });
-  const more = element("p", { class: "more-words" }, advice, " ", facts);
+  const more = element("p", { class: "more-words" }, advice, " ", scheduling, " ", facts);
   const picture = keySpace();
   const charts = loadCharts();
   const stores = storeTable();
@@ -45,6 +46,7 @@ export function overview(main) {
       write(title, assessment.title);
       write(text, assessment.text);
       write(advice, assessment.advice);
+      write(scheduling, assessment.scheduling ?? "");
       write(facts, describe(state));
       write(schedulers, state.get("schedulers")?.join(" ") ?? "");
       write(gateways, state.get("gateways")?.join(" ") || "No separate gateway has registered.");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::metapb::{self, Peer};
-use proto::tinykvext::{MemberStatus, ProblemKind};
+use proto::tinykvext::{MemberStatus, ProblemKind, SchedulingStatus};
 use proto::{PeerId, RegionId, StoreId};
 use serde::Serialize;
 
@@ -38,6 +38,8 @@ pub struct Cluster {
     pub garbage: Option<String>,
     /// Why garbage collection is stuck. Empty if it is not.
     pub gc_stall: String,
+    /// The long work of the scheduler.
+    pub scheduling: SchedulingStatus,
     /// Whether the scheduler has failed to issue a timestamp.
     pub lacks_timestamps: bool,
     /// What the servers report about themselves, as whole sentences.

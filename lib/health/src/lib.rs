@@ -17,6 +17,7 @@ mod maintenance;
 mod monitor;
 mod progress;
 mod schedulers;
+mod scheduling;
 mod servers;
 pub mod words;
 mod zones;

@@ -147,7 +147,8 @@ impl Monitor {
             // No store has joined yet.
             return Some(cluster);
         }
-        let statuses = with_timeout(scheduler.store_statuses()).await?;
+        let (statuses, scheduling) = with_timeout(scheduler.stores_and_scheduling()).await?;
+        cluster.scheduling = scheduling;
         cluster.stores = statuses.into_iter().filter_map(store).collect();
         cluster.stores.sort_by_key(|store| store.id);
         let replicas = with_timeout(scheduler.cluster_config()).await?.max_peer_count;

@@ -30,17 +30,48 @@ async fn a_cluster_survives_the_loss_of_a_zone_once_its_status_says_so() {
     assert_eq!(client.raw().get("apple").await.unwrap().unwrap(), "red");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn read_load_splits_a_hot_region() {
-    let store = vec!["hot-regions.qps-threshold=10", "hot-regions.period=2s"];
-    let cluster = Cluster::start(1, &Settings { store, ..Settings::default() });
+/// Returns three stores, which count as hot as soon as they do anything.
+async fn hot_cluster() -> (Cluster, Client) {
+    let scheduler = vec!["schedule.hot-store-percent=1", "schedule.max-interval=200ms"];
+    let store = vec![
+        "hot-regions.period=1s",
+        "raftstore.region-heartbeat-period=200ms",
+        "raftstore.store-heartbeat-period=500ms",
+    ];
+    let cluster = Cluster::start(3, &Settings { scheduler, store, ..Settings::default() });
     let client = Client::connect(cluster.address()).await.unwrap();
-    let raw = client.raw();
+    (cluster, client)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn puts_that_share_log_entries_split_their_region() {
+    let (_cluster, client) = hot_cluster().await;
     let boundary = eventually("a split", async || {
-        try_join_all((0..500).map(|call| raw.get(format!("k{}", call % 10)))).await.unwrap();
+        let puts = (0..200).map(|number| client.put(format!("k{}", number % 10), "value"));
+        try_join_all(puts).await.unwrap();
         let found = client.scheduler().region(b"z").await.ok()??;
         codec::boundary::user_key(&found.region.start_key)
     })
     .await;
-    assert!(matches!(boundary[..], [b'k', b'1'..=b'8', ..]), "{boundary:?}");
+    assert!(matches!(boundary[..], [b'k', b'1'..=b'9', ..]), "{boundary:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn status_names_the_region_of_one_hot_key() {
+    let (_cluster, client) = hot_cluster().await;
+    let raw = client.raw();
+    let read = async {
+        loop {
+            try_join_all((0..200).map(|_| raw.get("key"))).await.unwrap();
+        }
+    };
+    let is_named = eventually("a bottleneck", async || {
+        let found = health::Monitor::new(client.admin()).assess().await;
+        found.scheduling.contains("limits the throughput").then_some(())
+    });
+    tokio::select! {
+        () = read => {}
+        () = is_named => {}
+    }
+    assert_eq!(client.scheduler().scan_regions(b"", b"", 0).await.unwrap().len(), 1);
 }

@@ -47,6 +47,9 @@ pub(crate) async fn run(session: &Session) -> Result<Output> {
         let texts: Vec<_> = others.iter().map(|problem| problem.text.as_str()).collect();
         record.push(("also", Cell::Text(texts.join(" "))));
     }
+    if !found.scheduling.is_empty() {
+        record.push(("scheduling", Cell::Text(found.scheduling)));
+    }
     if let Ok(Ok(gc)) = timeout(DETAIL_TIMEOUT, session.client.scheduler().gc_status()).await {
         record.push(("gc", Cell::Text(health::describe_garbage(&gc))));
     }

@@ -4,12 +4,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::metapb::{Peer, Region, RegionEpoch};
-use proto::schedulerpb::{PeerStats, RegionHeartbeatRequest};
+use proto::schedulerpb::{PeerStats, RegionHeartbeatRequest, RegionRates};
 use proto::{PeerId, RegionId, StoreId};
 use util::clock::Instant;
 
 /// One mebibyte, the unit of region sizes.
 const MIB: u64 = 1 << 20;
+
+/// Higher rates count as this, so that no sum overflows.
+const RATE_MAX: u32 = 1 << 22;
+
+/// A store reports the load of its last whole period, which lasts up to ten seconds. So it knows the load of a region after it
+/// has led the region for twice as long.
+const MEASURING_TIME: Duration = Duration::from_secs(20);
+
+/// A store samples about a thousand operations in each period, so it can miss a region with a light load for minutes.
+const IDLE_AFTER: Duration = Duration::from_mins(5);
 
 /// A region, its leader and the state of its peers. It is never changed, only replaced.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,7 +40,14 @@ pub struct RegionInfo {
     pub split_size: u64,
     /// The region is hibernated, so its next heartbeat may take minutes.
     pub is_hibernated: bool,
-    /// The time of the first heartbeat, of the last split, or of the last attempt to merge the region into another.
+    /// The load. `None` if it is unknown.
+    pub rates: Option<RegionRates>,
+    /// When a heartbeat has last shown any load.
+    pub last_used: Option<Instant>,
+    /// When the leadership has last moved to another store.
+    pub leader_moved: Option<Instant>,
+    /// The time of the first heartbeat, of the last split, of the last attempt to merge the region into another, or of the
+    /// last heartbeat at which it was hot.
     pub stable_since: Option<Instant>,
     /// The number of merges that the region has rolled back since its range last changed.
     pub failed_merges: u32,
@@ -59,10 +76,58 @@ impl RegionInfo {
             size: heartbeat.approximate_size,
             split_size: heartbeat.split_size,
             is_hibernated: heartbeat.is_asleep,
+            // Any request would wake the region, and the rates from before it fell asleep would stay for minutes.
+            rates: if heartbeat.is_asleep { Some(RegionRates::default()) } else { heartbeat.rates },
+            last_used: None,
+            leader_moved: None,
             stable_since: None,
             failed_merges: 0,
             reported: None,
         }
+    }
+
+    /// Combines the reported load with the load that is `known` from the previous heartbeats.
+    pub fn smooth_rates(&mut self, known: &RegionInfo, now: Instant) {
+        let has_moved = known.leader_store().is_some_and(|it| Some(it) != self.leader_store());
+        self.leader_moved = if has_moved { Some(now) } else { known.leader_moved };
+        self.last_used = if self.leader_work() > 0 { Some(now) } else { known.last_used };
+        if self.is_hibernated || !self.epoch().is_same_range_as(&known.epoch()) {
+            return;
+        }
+        if self.has_new_leader(now) {
+            // Its store has seen only a part of the load.
+            self.rates = known.rates;
+        } else if let (Some(rates), Some(earlier)) = (&mut self.rates, known.rates) {
+            // The balancers would take the random changes from one period to the next for an imbalance.
+            rates.reads = rates.reads.midpoint(earlier.reads);
+            rates.writes = rates.writes.midpoint(earlier.writes);
+        }
+    }
+
+    /// Returns whether the region has had no load for minutes.
+    pub fn is_idle(&self, now: Instant) -> bool {
+        self.leader_work() == 0 && self.last_used.is_none_or(|used| now.since(used) >= IDLE_AFTER)
+    }
+
+    /// Returns whether the leader's store has not measured the region's load yet.
+    pub fn has_new_leader(&self, now: Instant) -> bool {
+        self.leader_moved.is_some_and(|moved| now.since(moved) < MEASURING_TIME)
+    }
+
+    /// Returns the work of each follower. Its unit is the CPU time that a follower needs for one write per second.
+    pub fn follower_work(&self) -> u64 {
+        self.rates.map_or(0, |rates| rates.writes.min(RATE_MAX).into())
+    }
+
+    /// Returns the work of the leader. A read costs it about as much as a write, which is twice as much as a follower pays.
+    pub fn leader_work(&self) -> u64 {
+        let reads = self.rates.map_or(0, |rates| rates.reads.min(RATE_MAX).into());
+        2 * (reads + self.follower_work())
+    }
+
+    /// Returns the work of the peer on a store, if the leader is on `leader`.
+    pub fn work_on(&self, store: StoreId, leader: Option<StoreId>) -> u64 {
+        if Some(store) == leader { self.leader_work() } else { self.follower_work() }
     }
 
     /// Returns the id of the region.

@@ -51,6 +51,8 @@ struct StoreRegions {
     leader_mib: u64,
     follower_mib: u64,
     leaderless: u64,
+    work: u64,
+    unmeasured: u64,
 }
 
 /// The load of a store.
@@ -66,6 +68,10 @@ pub struct Load {
     pub leader_mib: u64,
     /// Size of the regions with a peer on the store, in mebibytes.
     pub region_mib: u64,
+    /// The [work](RegionInfo::follower_work) of all peers on the store.
+    pub work: u64,
+    /// Number of peers on the store whose work is unknown.
+    pub unmeasured: u64,
 }
 
 /// The role of a peer.
@@ -103,6 +109,12 @@ impl Regions {
     /// Returns the smallest number of peers of any region.
     pub fn fewest_replicas(&self) -> Option<usize> {
         self.replicas.keys().next().copied()
+    }
+
+    /// Returns how many voters the regions lack, if each should have `wanted`.
+    pub fn missing_replicas(&self, wanted: usize) -> u64 {
+        let missing = self.replicas.iter().map(|(has, count)| wanted.saturating_sub(*has) * count);
+        missing.sum::<usize>() as u64
     }
 
     /// Counts the adjacent neighbours of this region: 0, 1 or 2.
@@ -195,14 +207,19 @@ impl Regions {
     }
 
     fn add_peers(&mut self, region: &RegionInfo) {
+        let unmeasured = u64::from(region.rates.is_none());
         for peer in &region.meta.peers {
             let on_store = self.stores.entry(peer.on_store()).or_default();
             if region.leader.as_ref().is_some_and(|leader| leader.id == peer.id) {
                 if on_store.leaders.insert(region.id()) {
                     on_store.leader_mib += region.size_mib;
+                    on_store.work += region.leader_work();
+                    on_store.unmeasured += unmeasured;
                 }
             } else if on_store.followers.insert(region.id()) {
                 on_store.follower_mib += region.size_mib;
+                on_store.work += region.follower_work();
+                on_store.unmeasured += unmeasured;
                 on_store.leaderless += u64::from(region.leader.is_none());
             }
         }
@@ -214,6 +231,7 @@ impl Regions {
     }
 
     fn remove_peers(&mut self, region: &RegionInfo) {
+        let unmeasured = u64::from(region.rates.is_none());
         let id = region.id();
         self.leaderless -= usize::from(region.leader.is_none());
         let replicas = region.meta.voters().count();
@@ -226,9 +244,13 @@ impl Regions {
             let Some(on_store) = self.stores.get_mut(&peer.on_store()) else { continue };
             if on_store.leaders.remove(id) {
                 on_store.leader_mib -= region.size_mib;
+                on_store.work -= region.leader_work();
+                on_store.unmeasured -= unmeasured;
             }
             if on_store.followers.remove(id) {
                 on_store.follower_mib -= region.size_mib;
+                on_store.work -= region.follower_work();
+                on_store.unmeasured -= unmeasured;
                 on_store.leaderless -= u64::from(region.leader.is_none());
             }
             on_store.pending.remove(id);
@@ -246,6 +268,8 @@ impl Regions {
             pending: on_store.pending.len(),
             leader_mib: on_store.leader_mib,
             region_mib: on_store.leader_mib + on_store.follower_mib,
+            work: on_store.work,
+            unmeasured: on_store.unmeasured,
         })
     }
 

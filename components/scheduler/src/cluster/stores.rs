@@ -44,12 +44,25 @@ pub struct Store {
     pub known_since: Instant,
     /// The load, from the heartbeats of the regions.
     pub load: Load,
+    /// The CPU usage in the last two heartbeats, the newer one last.
+    cpu_readings: [Option<CpuReading>; 2],
     /// The time without a heartbeat after which the store is disconnected.
     pub disconnected_after: Duration,
     /// The time at which a leader last reported a learner on this store as unresponsive.
     pub learner_unresponsive_at: Option<Instant>,
     /// When and why the store has last failed to start.
     pub failure: Option<(Instant, String)>,
+}
+
+/// How busy a store has been, and with what.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuReading {
+    /// The CPU time that the store may use, in thousandths of a core. At least 1.
+    pub millicores: u64,
+    /// The part of it that the store has used.
+    pub percent: u64,
+    /// The work of its peers at that time.
+    pub work: u64,
 }
 
 impl Store {
@@ -61,10 +74,32 @@ impl Store {
             last_heartbeat: None,
             known_since: now,
             load: Load::default(),
+            cpu_readings: [None; 2],
             disconnected_after: DISCONNECTED_AFTER,
             learner_unresponsive_at: None,
             failure: None,
         }
+    }
+
+    /// Records a heartbeat.
+    pub fn on_heartbeat(&mut self, stats: StoreStats, now: Instant) {
+        // The limits keep the scheduler's arithmetic from overflowing.
+        let reading = stats.cpu.map(|cpu| CpuReading {
+            millicores: cpu.millicores.clamp(1, 1 << 20).into(),
+            percent: cpu.percent.min(10_000).into(),
+            work: self.load.work,
+        });
+        self.cpu_readings = [self.cpu_readings[1], reading];
+        self.stats = Some(stats);
+        self.last_heartbeat = Some(now);
+    }
+
+    /// Returns how busy the store has been in both of its last two heartbeats, so that a short burst does not count. `None` if
+    /// that is unknown.
+    pub fn cpu(&self) -> Option<CpuReading> {
+        let [Some(earlier), Some(latest)] = self.cpu_readings else { return None };
+        let percent = earlier.percent.min(latest.percent);
+        Some(CpuReading { percent, work: earlier.work.max(latest.work), ..latest })
     }
 
     /// Returns the id.

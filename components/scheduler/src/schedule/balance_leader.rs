@@ -43,7 +43,7 @@ impl Context<'_> {
     pub fn balance_leader_within(&mut self, mut regions_left: usize) -> Option<Operator> {
         let regions = &self.view.cluster.regions;
         let operators = self.operators;
-        let loads = operators.expected_loads(self.view.cluster);
+        let loads = self.expected_loads().clone();
         let leaders = |store: StoreId| loads.get(&store).map_or(0, |load| load.leaders);
         let mut sources: Vec<StoreId> =
             self.stores(StoreRole::LeaderSource).map(Store::id).collect();
@@ -76,8 +76,7 @@ impl Context<'_> {
                     }
                     let mut followers = healthy_followers(region);
                     followers.retain(|&to| {
-                        targets.contains(&to)
-                            && !(is_low(leaders(to)) && self.view.would_overheat(region, to))
+                        targets.contains(&to) && self.load_allows_transfer(region, to)
                     });
                     followers.sort_by_key(|&store| leaders(store));
                     match followers.first() {
@@ -101,7 +100,7 @@ impl Context<'_> {
             region.leader_store().is_some_and(|leader| sources.contains(&leader))
                 && self.operators.get(region.id()).is_none()
                 && healthy_followers(region).contains(&target)
-                && !self.view.would_overheat(region, target)
+                && self.load_allows_transfer(region, target)
         })?;
         builder::transfer_leader("balance-leader", region, target, Kind::BALANCE)
     }

@@ -2,7 +2,8 @@
 //!
 //! The scheduler moves a peer from the fullest store to the emptiest one, if the two differ by at least twice the size
 //! of the region. With a smaller difference, the move would only reverse the imbalance. `fullness.rs` compares the
-//! stores, and `placement.rs` decides which of them may take the peer.
+//! stores, and `placement.rs` decides which of them may take the peer. Beyond the course, a move must stay within the
+//! [budgets](super::budget) of its stores, and must not undo a move for [load](super::workload).
 //!
 //! Of the peers on the full store, the scheduler prefers
 //!
@@ -37,8 +38,12 @@ impl<'a> Context<'a> {
                 && it.store.is_up()
                 && !it.store.is_disconnected(self.view.now)
         });
+        // While the best partners have no budget, the others must not pass peers along.
+        sources.retain(|it| !self.snapshots().is_gaining(it.store.id()));
+        targets.retain(|it| !self.snapshots().is_losing(it.store.id()));
         sources.sort_by_cached_key(|it| Reverse(it.rank()));
         targets.retain(|it| self.allows(StoreRole::PeerTarget, it.store));
+        targets.retain(|it| self.may_receive(it.store.id(), Kind::BALANCE));
         targets.sort_by_cached_key(Fullness::rank);
         sources.iter().find_map(|source| self.move_from(source, &targets))
     }
@@ -53,10 +58,15 @@ impl<'a> Context<'a> {
         let from = source.store.id();
         let roles = [PeerRole::Pending, PeerRole::Follower, PeerRole::Leader];
         let (region, target) = roles.into_iter().find_map(|role| {
-            let moves = self.movable(from, role).filter_map(|region| {
+            let regions = self.movable(from, role);
+            let regions = regions.filter(|it| self.may_copy(it, Some(from), Kind::BALANCE));
+            let moves = regions.filter_map(|region| {
                 let placement = self.view.placement(region.stores(), Some(from));
                 let target = targets.iter().find(|it| {
-                    source.should_give(region.size_mib, it) && placement.allows(it.store)
+                    source.should_give(region.size_mib, it)
+                        && placement.allows(it.store)
+                        && (source.is_short_of_space()
+                            || self.load_allows_move(region, from, it.store.id()))
                 })?;
                 Some((region, target))
             });
@@ -78,10 +88,9 @@ impl<'a> Context<'a> {
         let operators = self.operators;
         // The target of a merge stays where it is, or its source would follow it forever.
         let merging: Vec<RegionId> = operators.iter().filter_map(Operator::merge_target).collect();
-        // The replica checker repairs the other regions first.
         view.cluster.regions.sample(store, role, self.rng).filter(move |region| {
-            region.meta.peers.len() == view.cluster.replicas()
-                && (role == PeerRole::Pending || region.is_healthy() && view.may_add_peer(region))
+            let has_all_peers = region.meta.peers.len() == view.cluster.replicas();
+            (view.is_movable(region) || role == PeerRole::Pending && has_all_peers)
                 && operators.get(region.id()).is_none()
                 && !merging.contains(&region.id())
         })

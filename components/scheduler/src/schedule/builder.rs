@@ -34,7 +34,37 @@ pub fn add_peer(
     Operator::new(desc, region, kind.union(Kind::REGION), steps)
 }
 
+/// Moves a peer to another store. Unlike with [`move_peer`](ClusterView::move_peer), the new peer leads if the old one did.
+pub fn move_with_role(
+    desc: &'static str,
+    region: &RegionInfo,
+    from: StoreId,
+    (to, peer): (StoreId, PeerId),
+    kind: Kind,
+) -> Operator {
+    let mut kind = kind.union(Kind::REGION);
+    let mut steps = vec![Step::AddPeer { store: to, peer }];
+    if region.leader_store() == Some(from) {
+        kind = kind.union(Kind::LEADER);
+        steps.push(Step::TransferLeader { from, to });
+    }
+    steps.push(Step::RemovePeer { store: from });
+    Operator::new(desc, region, kind, steps)
+}
+
 impl ClusterView<'_> {
+    /// Returns whether a balancer may move a peer that does not lag. The replica checker repairs other regions first.
+    pub(super) fn is_movable(self, region: &RegionInfo) -> bool {
+        region.meta.peers.len() == self.cluster.replicas()
+            && region.is_healthy()
+            && self.may_add_peer(region)
+    }
+
+    /// Returns the store of the follower that leads a region after its leader has been moved.
+    pub(super) fn heir(self, region: &RegionInfo) -> Option<StoreId> {
+        self.first_healthy(region.follower_stores(), region)
+    }
+
     /// Removes a peer from a region. Returns `None` if the peer is the leader and no other peer can lead.
     pub fn remove_peer(
         self,
@@ -101,7 +131,9 @@ impl ClusterView<'_> {
             };
             is_peer_healthy && store.is_some_and(can_lead)
         };
-        known.iter().find(is_healthy).or(known.first()).copied()
+        // A leader does not transfer to a store that is less fit than its own.
+        let is_slow = |id: &&StoreId| self.cluster.stores.get(**id).is_some_and(Store::is_slow);
+        known.iter().filter(is_healthy).min_by_key(is_slow).or(known.first()).copied()
     }
 
     /// Returns whether an administrator removes or drains a store.

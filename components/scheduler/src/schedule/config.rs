@@ -14,13 +14,18 @@ pub struct Config {
     /// Largest difference between the numbers of leaders of two stores that is not balanced. At least `1`, because a
     /// smaller difference cannot always be reached.
     pub leader_tolerance: u64,
-    /// Maximum number of concurrent peer moves that balance stores. `0` disables the balancing of regions.
+    /// Maximum number of replicas that one store sends at a time to balance the cluster, and likewise receives. For a hot
+    /// store, it is one. Repairs count towards this limit, so they go first. `0` disables the balancing of regions.
     pub region_schedule_limit: u64,
-    /// Maximum number of concurrent region repairs. `0` disables repair.
+    /// Maximum number of replicas that one store sends at a time for repairs, and likewise receives. For a hot store, it is
+    /// at most two. `0` disables repair.
     pub replica_schedule_limit: u64,
+    /// Percentage of its CPU time from which a store is hot. If a hot store has more than its share of the load, the
+    /// scheduler moves load away from it. `0` means that the scheduler ignores the load.
+    pub hot_store_percent: u64,
     /// Maximum number of concurrent merges of small regions. `0` disables automatic merges.
     pub merge_schedule_limit: u64,
-    /// Time for which a region is not merged after a split, after a failed merge, and after a start of the scheduler.
+    /// Time for which a region is not merged after a split, a failed merge or a high load, and after a start of the scheduler.
     pub split_merge_interval: Period,
     /// Time without a heartbeat after which a store is shown as down, gets no peers or leaders, and can be forgotten.
     /// Choose at least twice the heartbeat periods of the stores.
@@ -40,8 +45,9 @@ impl Default for Config {
         Config {
             leader_schedule_limit: 4,
             leader_tolerance: 1,
-            region_schedule_limit: 16,
-            replica_schedule_limit: 64,
+            region_schedule_limit: 2,
+            replica_schedule_limit: 4,
+            hot_store_percent: 60,
             merge_schedule_limit: 8,
             split_merge_interval: Period::secs(10 * 60),
             max_store_disconnect_time: DISCONNECTED_AFTER.into(),
@@ -54,6 +60,17 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns whether a store is hot if it uses this much of its CPU time.
+    pub(super) fn is_hot(&self, percent: u64) -> bool {
+        self.hot_store_percent > 0 && percent >= self.hot_store_percent
+    }
+
+    /// Returns whether such a store is at least halfway to being hot. The gap between the two keeps the rules that spread
+    /// load and those that gather it from taking turns.
+    pub(super) fn is_warm(&self, percent: u64) -> bool {
+        self.is_hot(percent.saturating_mul(2))
+    }
+
     /// Returns all problems, each with the name of the setting.
     pub fn validate(&self) -> Vec<String> {
         let mut problems = Vec::new();
@@ -64,6 +81,7 @@ impl Config {
         };
         let zero = Period::millis(0);
         require(self.leader_tolerance > 0, "leader-tolerance must not be zero");
+        require(self.hot_store_percent <= 100, "hot-store-percent must be at most 100");
         require(
             (Period::secs(1)..=self.max_store_down_time).contains(&self.max_store_disconnect_time),
             "max-store-disconnect-time must be between 1s and max-store-down-time",

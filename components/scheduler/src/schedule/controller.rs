@@ -31,7 +31,7 @@ use crate::cluster::Cluster;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Load;
 
-/// A transfer or a merge takes milliseconds, so it is repeated after this time without a heartbeat.
+/// A transfer, a merge or a split takes milliseconds, so it is repeated after this time without a heartbeat.
 const REPEAT_TRANSFER: Duration = Duration::from_secs(2);
 /// A membership change can need a snapshot, so it is repeated after this time without a heartbeat.
 const REPEAT_CHANGE: Duration = Duration::from_secs(5);
@@ -124,6 +124,7 @@ impl Controller {
             for step in operator.remaining_steps() {
                 step.apply_to(&mut loads, region);
             }
+            operator.shift_work(&mut loads, region);
         }
         loads
     }
@@ -246,7 +247,9 @@ impl Controller {
             return None;
         }
         let pause = match step {
-            Step::TransferLeader { .. } | Step::Merge { .. } => REPEAT_TRANSFER,
+            Step::TransferLeader { .. } | Step::Merge { .. } | Step::Split { .. } => {
+                REPEAT_TRANSFER
+            }
             Step::AddPeer { .. } | Step::RemovePeer { .. } => REPEAT_CHANGE,
         };
         running.resend_at = view.now + pause;
@@ -328,6 +331,9 @@ fn command(
                 merge: Some(Merge { target }),
                 ..RegionHeartbeatResponse::default()
             }
+        }
+        Step::Split { .. } => {
+            RegionHeartbeatResponse { split_for_load: true, ..RegionHeartbeatResponse::default() }
         }
     };
     let message = RegionHeartbeatResponse {

@@ -1,8 +1,9 @@
 //! Decides when each scheduler runs.
 //!
-//! The patrol checks the next regions in each interval, and repairs or merges them. Each balancer creates at most one
-//! operator per tick. Its pause grows as long as it finds no operator, and is short again after it has found
-//! one. The scheduler that drains stores has no pause. The numbers of operators in progress are limited.
+//! The patrol checks the next regions in each interval, and repairs or merges them. Each balancer creates a few
+//! operators per tick. Its pause grows as long as it finds no operator, and is short again after it has found
+//! one. The scheduler that drains stores has no pause. The numbers of transfers and merges in progress are limited for the
+//! cluster, and those of snapshots [for each store](super::budget).
 //!
 //! No scheduler runs before enough regions have sent heartbeats (see [`Cluster::is_prepared`]).
 
@@ -11,10 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use util::clock::Instant;
 
+use super::Context;
 use super::config::Config;
 use super::controller::{Command, Controller};
 use super::operator::{Kind, Operator, Priority};
-use super::{Context, hot};
+use super::progress::ProgressTracker;
 use crate::cluster::Cluster;
 use crate::time::id::Ids;
 use util::Rng;
@@ -29,6 +31,9 @@ const DRAIN_TRANSFERS_MAX: u64 = 16;
 /// stores fill, most searches fail, and exhaustive ones would delay the heartbeats.
 const SHORT_SEARCH_REGIONS: usize = 128;
 
+/// Maximum number of operators that a balancer creates in one tick. More would delay the heartbeats.
+const OPERATORS_PER_TICK: usize = 8;
+
 /// Backoff factor of a balancer that has found no operator, in percent.
 const PAUSE_GROWTH_PERCENT: u32 = 130;
 
@@ -40,9 +45,9 @@ fn transfers(kind: Kind) -> bool {
 /// The balance schedulers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Balance {
-    /// Balances the numbers of leaders.
+    /// Transfers leaders, for their load or else for their numbers.
     Leaders,
-    /// Balances the amounts of data.
+    /// Moves peers, for their load or else for their size.
     Regions,
 }
 
@@ -71,22 +76,19 @@ impl Balancer {
             // An operator that moves a peer takes minutes, even if it also transfers the leader. It must not
             // block transfers.
             Balance::Leaders => controller.count_if(transfers) < config.leader_schedule_limit,
-            Balance::Regions => {
-                let moves =
-                    |kind: Kind| kind.contains(Kind::REGION) && !kind.contains(Kind::REPLICA);
-                controller.count_if(moves) < config.region_schedule_limit
-            }
+            Balance::Regions => config.region_schedule_limit > 0,
         }
     }
 
-    /// Runs the scheduler, and sets the next pause.
+    /// Runs the scheduler, and sets the next pause. The load comes first, or a long rebalancing would use up all budgets.
     pub fn schedule(&mut self, context: &mut Context<'_>) -> Option<Operator> {
+        let is_thorough = self.pause >= context.config.max_interval.get();
+        let search_regions = if is_thorough { usize::MAX } else { SHORT_SEARCH_REGIONS };
         let found = match self.balance {
-            Balance::Leaders if self.pause < context.config.max_interval.get() => {
-                context.balance_leader_within(SHORT_SEARCH_REGIONS)
-            }
-            Balance::Leaders => context.balance_leader(),
-            Balance::Regions => context.balance_region(),
+            Balance::Leaders => context
+                .transfer_for_load()
+                .or_else(|| context.balance_leader_within(search_regions)),
+            Balance::Regions => context.move_for_load().or_else(|| context.balance_region()),
         };
         self.pause = match found {
             Some(_) => context.config.min_interval.get(),
@@ -104,7 +106,8 @@ pub struct Coordinator {
     balancers: [Balancer; 2],
     patrol_due: Instant,
     patrol_from: Bytes,
-    hot_due: Instant,
+    /// What `status` shows of the long work.
+    pub progress: ProgressTracker,
 }
 
 /// The inputs of a tick.
@@ -128,7 +131,12 @@ impl Coordinator {
         let all = [Balance::Regions, Balance::Leaders];
         let balancers = all.map(|balance| Balancer::new(balance, config, now));
         let patrol_from = Bytes::new();
-        Coordinator { balancers, patrol_due: now, patrol_from, hot_due: now }
+        Coordinator {
+            balancers,
+            patrol_due: now,
+            patrol_from,
+            progress: ProgressTracker::default(),
+        }
     }
 
     /// Lets the patrol and all balancers run in the next tick, whatever their old intervals were.
@@ -151,24 +159,20 @@ impl Coordinator {
             let operator = tick.context(now).drain();
             tick.start(operator, now, &mut commands);
         }
-        if now >= self.hot_due {
-            self.hot_due = now + hot::PAUSE;
-            for operator in tick.context(now).spread_hot_leaders() {
-                if tick.controller.count_if(transfers) < tick.config.leader_schedule_limit {
-                    tick.start(Some(operator), now, &mut commands);
-                }
-            }
-        }
         for balancer in &mut self.balancers {
             if now < balancer.due {
                 continue;
             }
-            if balancer.is_allowed(tick.controller, tick.config) {
-                let operator = balancer.schedule(&mut tick.context(now));
-                tick.start(operator, now, &mut commands);
+            for _ in 0..OPERATORS_PER_TICK {
+                if !balancer.is_allowed(tick.controller, tick.config) {
+                    break;
+                }
+                let Some(operator) = balancer.schedule(&mut tick.context(now)) else { break };
+                tick.start(Some(operator), now, &mut commands);
             }
             balancer.due = now + balancer.pause;
         }
+        self.progress.tick(&tick.context(now));
         commands
     }
 
@@ -176,12 +180,6 @@ impl Coordinator {
         let cluster = tick.cluster;
         let from = std::mem::take(&mut self.patrol_from);
         for region in cluster.regions.scan(&from, b"").take(PATROL_REGIONS) {
-            let limit = tick.config.replica_schedule_limit;
-            if limit > 0 && tick.controller.count(Kind::REPLICA) >= limit {
-                // Too many repairs are in progress. The next patrol continues here.
-                self.patrol_from = region.meta.start_key.clone();
-                return;
-            }
             self.patrol_from = region.meta.end_key.clone();
             let current = tick.controller.get(region.id());
             // A move waits for a quorum while a peer is lost, so it must not block the repair.
@@ -190,7 +188,8 @@ impl Coordinator {
                     && !region.meta.is_changing_peers()
                     && !cluster.view(now).may_add_peer(region)
             };
-            if limit > 0 && current.is_none_or(|it| it.allows_next_peer(region) || is_stuck(it)) {
+            let is_enabled = tick.config.replica_schedule_limit > 0;
+            if is_enabled && current.is_none_or(|it| it.allows_next_peer(region) || is_stuck(it)) {
                 let operator = tick.context(now).repair(region);
                 tick.start(operator, now, commands);
             }
@@ -203,13 +202,11 @@ impl Coordinator {
 impl TickContext<'_> {
     /// Returns the context for a scheduler.
     pub fn context(&mut self, now: Instant) -> Context<'_> {
-        let view = self.cluster.view(now);
-        let operators = &*self.controller;
-        Context { view, operators, config: self.config, ids: self.ids, rng: self.rng }
+        Context::new(self.cluster.view(now), self.controller, self.config, self.ids, self.rng)
     }
 
     /// Cancels the repairs of peers that are up again, and the operators that block a repair. The patrol would come too
-    /// late, and pauses while many repairs run.
+    /// late.
     fn cancel_obsolete_repairs(&mut self, now: Instant, commands: &mut Vec<Command>) {
         let cluster = self.cluster;
         let context = self.context(now);

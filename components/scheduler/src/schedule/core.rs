@@ -93,7 +93,11 @@ impl Core {
         self.cluster.meta()?;
         check(&region)?;
         region.reported = Some(now);
-        region.stable_since = merge_checker::stable_since(&self.cluster, &region).or(Some(now));
+        if let Some(known) = self.cluster.regions.get(region.id()) {
+            region.smooth_rates(known, now);
+        }
+        let stable_since = merge_checker::stable_since(&self.cluster, &region, &self.config);
+        region.stable_since = stable_since.or(Some(now));
         region.failed_merges = merge_checker::failed_merges(&self.cluster, &region);
         let reported = self.cluster.region_heartbeat(region)?;
         for evicted in &reported.evicted {
@@ -115,8 +119,7 @@ impl Core {
         if store.is_tombstone() {
             return Err(Error::StoreTombstone(id));
         }
-        store.stats = Some(stats);
-        store.last_heartbeat = Some(now);
+        store.on_heartbeat(stats, now);
         Ok(())
     }
 
@@ -230,13 +233,8 @@ impl Core {
 
     /// Returns the context for a scheduler.
     pub fn context(&mut self, now: Instant) -> Context<'_> {
-        Context {
-            view: self.cluster.view(now),
-            operators: &self.controller,
-            config: &self.config,
-            ids: &mut self.ids,
-            rng: &mut self.rng,
-        }
+        let view = self.cluster.view(now);
+        Context::new(view, &self.controller, &self.config, &mut self.ids, &mut self.rng)
     }
 }
 

@@ -25,7 +25,7 @@ impl Context<'_> {
         if drained.is_empty() {
             return None;
         }
-        let loads = self.operators.expected_loads(cluster);
+        let loads = self.expected_loads();
         // The drained store is about to stop, so even an unfit store is better. Such a store may still get peers.
         let rank = |store: &Store| (store.fitness(), loads[&store.id()].leaders);
         let targets: BTreeMap<_, _> =

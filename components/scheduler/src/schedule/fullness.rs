@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use super::Context;
+use super::filter::StoreRole;
 use crate::cluster::stores::Store;
 
 /// Fixed weight of a region in addition to its data. Empty regions cost memory too, and often fill soon.
@@ -54,12 +55,35 @@ impl Fullness<'_> {
             && self.level(self.weight.saturating_sub(moved)) >= target.level(target.weight + moved)
     }
 
+    /// Returns whether the store should give peers away for the sake of its disk.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.free_percent < SHORT_PERCENT || !self.store.has_space()
+    }
+
     fn level(&self, weight: u64) -> u64 {
         weight.saturating_mul(1 << 24) / self.disk_gib
     }
 }
 
 impl<'a> Context<'a> {
+    /// Estimates how many more peers must move until each store has its share of the data.
+    pub(super) fn peers_to_balance(&self) -> u64 {
+        let mut stores = self.fullness();
+        stores.retain(|it| self.allows(StoreRole::PeerTarget, it.store));
+        let weight: u64 = stores.iter().map(|it| it.weight).sum();
+        let disk_gib: u64 = stores.iter().map(|it| it.disk_gib).sum();
+        let peers: u64 = stores.iter().map(|it| it.store.load.regions).sum();
+        let weight_of_peer = (weight / peers.max(1)).max(1);
+        // However large its disk is, a store has at most one peer of each region.
+        let weight_max = weight / self.view.cluster.replicas().max(1) as u64;
+        let missing = stores.iter().map(|it| {
+            let share = (weight.saturating_mul(it.disk_gib) / disk_gib).min(weight_max);
+            let tolerated = share / TOLERANCE_PARTS;
+            share.saturating_sub(it.weight + tolerated) / weight_of_peer
+        });
+        missing.sum()
+    }
+
     /// Returns the fullness of all stores, in the order of their ids.
     pub(super) fn fullness(&self) -> Vec<Fullness<'a>> {
         let cluster = self.view.cluster;
@@ -69,7 +93,7 @@ impl<'a> Context<'a> {
         };
         // A store that has not reported its disk yet must not look full.
         let largest = cluster.stores.iter().filter_map(disk).max().unwrap_or_default().0;
-        let loads = self.operators.expected_loads(cluster).into_values();
+        let loads = self.expected_loads().values();
         let all = cluster.stores.iter().zip(loads).map(|(store, load)| {
             let (capacity, free_percent) = disk(store).unwrap_or((largest, AMPLE_PERCENT));
             Fullness {

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Merges and splits do not undo each other: a merged region has at most half the size that a split leaves, and a
-//! region is not merged for `split-merge-interval` after a split.
+//! region is not merged for `split-merge-interval` after a split. A region that was split for its load is small, so the
+//! same pause follows each heartbeat in which a region is hot. A region whose load is unknown is not merged.
 //!
 //! A merge needs all its stores, and the source serves nothing until the merge ends. So none starts while one of the
 //! stores is slow, and after each rollback the region waits twice as long.
@@ -20,16 +21,29 @@ use proto::StoreId;
 use proto::region::ends_within;
 use util::clock::Instant;
 
+use super::config::Config;
 use super::operator::{Kind, Operator, Step};
+use super::workload::is_heavy;
 use super::{ClusterView, Context};
 use crate::cluster::Cluster;
 use crate::cluster::region::RegionInfo;
+use crate::cluster::stores::Store;
 
 /// The pause after the first rollback of a merge, unless `split-merge-interval` is longer.
 const BACKOFF_MIN: Duration = Duration::from_secs(30);
 
 /// How often further rollbacks double the pause.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
+
+/// A region is hot if it is heavy for a warm store. Two other regions are together far from being split again.
+fn is_hot(cluster: &Cluster, region: &RegionInfo, config: &Config) -> bool {
+    let is_hot_on = |store: &Store| {
+        let work = region.work_on(store.id(), region.leader_store());
+        let is_warm = store.cpu().is_some_and(|cpu| config.is_warm(cpu.percent));
+        is_warm && is_heavy(work, store.load.work)
+    };
+    region.stores().filter_map(|id| cluster.stores.get(id)).any(is_hot_on)
+}
 
 /// Returns the [`RegionInfo::failed_merges`] of a reported region.
 pub fn failed_merges(cluster: &Cluster, region: &RegionInfo) -> u32 {
@@ -50,7 +64,10 @@ fn backoff(region: &RegionInfo) -> Duration {
 
 /// Returns the known [`RegionInfo::stable_since`] of a reported region, or `None` if its pause begins now. The target
 /// of a merge may merge again immediately.
-pub fn stable_since(cluster: &Cluster, region: &RegionInfo) -> Option<Instant> {
+pub fn stable_since(cluster: &Cluster, region: &RegionInfo, config: &Config) -> Option<Instant> {
+    if is_hot(cluster, region, config) {
+        return None;
+    }
     let known = cluster.regions.get(region.id())?;
     let has_grown = !ends_within(&region.meta.end_key, &known.meta.end_key);
     known.stable_since.filter(|_| has_grown || known.epoch().version == region.epoch().version)
@@ -68,15 +85,24 @@ impl Context<'_> {
             let pause = self.config.split_merge_interval.get().max(backoff(region));
             source.size.saturating_add(target.size) < region.split_size / 2
                 && region.stable_since.is_some_and(|since| now.since(since) >= pause)
+                && region.rates.is_some()
                 && region.is_healthy()
-                && self.view.region_qps(region) == 0
                 && self.operators.get(region.id()).is_none()
         };
         let is_allowed = may_merge(source)
             && may_merge(target)
             && source.meta.peers.len() == target.meta.peers.len()
             && self.operators.count(Kind::MERGE) < self.config.merge_schedule_limit;
-        if is_allowed { self.merge(source, Kind::default()).ok() } else { None }
+        if !is_allowed {
+            return None;
+        }
+        let [_, missing] = self.view.differences(source, target);
+        if let Some(&to) = missing.first()
+            && !(self.may_copy(source, None, Kind::MERGE) && self.may_receive(to, Kind::MERGE))
+        {
+            return None;
+        }
+        self.merge(source, Kind::default()).ok()
     }
 
     /// Returns an operator that merges a region into its left neighbour, or the reason why there is none.

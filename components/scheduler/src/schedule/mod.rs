@@ -4,8 +4,8 @@
 //!      Cluster --> replica_checker --+
 //!         |        balance_leader ---+--> Operator --> Controller --> Command to a leader
 //!         |        balance_region ---+                 one per region      |
+//!         |        balance_load -----+                                     |
 //!         |        drain ------------+                                     |
-//!         |        hot --------------+                                     |
 //!         |        merge_checker ----+                                     |
 //!         |        scatter ----------+                                     |
 //!         +<------------------------- heartbeats <-------------------------+
@@ -15,7 +15,9 @@
 //! inputs give the same operators. They never block: a tick returns the commands, and the caller sends them.
 
 pub mod balance_leader;
+pub mod balance_load;
 pub mod balance_region;
+mod budget;
 pub mod builder;
 pub mod config;
 pub mod controller;
@@ -24,23 +26,30 @@ pub mod core;
 pub mod drain;
 pub mod filter;
 mod fullness;
-mod hot;
 pub mod learners;
 pub mod merge_checker;
 pub mod operator;
 mod placement;
+pub mod progress;
 pub mod replica_checker;
 pub mod scatter;
+mod workload;
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
 
 use proto::StoreId;
 use util::Rng;
 
 pub use crate::cluster::ClusterView;
+use crate::cluster::regions::Load;
 use crate::cluster::stores::Store;
 use crate::time::id::Ids;
+use budget::Snapshots;
 use config::Config;
 use controller::Controller;
 use filter::StoreRole;
+use workload::Workloads;
 
 /// The inputs of a scheduler.
 pub struct Context<'a> {
@@ -54,9 +63,37 @@ pub struct Context<'a> {
     pub ids: &'a mut Ids,
     /// The source of random numbers.
     pub rng: &'a mut Rng,
+    // These follow from the cluster and the operators, which cannot change while they are borrowed. Most runs need none.
+    expected_loads: OnceCell<BTreeMap<StoreId, Load>>,
+    snapshots: OnceCell<Snapshots>,
+    workloads: OnceCell<Workloads>,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    fn new(
+        view: ClusterView<'a>,
+        operators: &'a Controller,
+        config: &'a Config,
+        ids: &'a mut Ids,
+        rng: &'a mut Rng,
+    ) -> Self {
+        Context {
+            view,
+            operators,
+            config,
+            ids,
+            rng,
+            expected_loads: OnceCell::new(),
+            snapshots: OnceCell::new(),
+            workloads: OnceCell::new(),
+        }
+    }
+
+    /// Returns the loads of the stores as if all operators had finished.
+    fn expected_loads(&self) -> &BTreeMap<StoreId, Load> {
+        self.expected_loads.get_or_init(|| self.operators.expected_loads(self.view.cluster))
+    }
+
     /// Returns the stores that may have this role.
     fn stores(&self, role: StoreRole) -> impl Iterator<Item = &Store> {
         self.view.cluster.stores.iter().filter(move |store| self.allows(role, store))

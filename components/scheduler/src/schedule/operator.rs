@@ -20,7 +20,7 @@
 //!                  leader 2, peers 2 3 1     conf 9     (complete: none)
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -69,6 +69,11 @@ pub enum Step {
         /// The id of the neighbour.
         target: RegionId,
     },
+    /// Splits the region at a key that divides its load. The leader chooses the key.
+    Split {
+        /// The version of the region before the split.
+        version: u64,
+    },
 }
 
 impl Step {
@@ -81,6 +86,7 @@ impl Step {
             Step::RemovePeer { store } => region.peer_on(store).is_none(),
             // A region that is merged sends no more heartbeats.
             Step::Merge { .. } => false,
+            Step::Split { version } => region.epoch().version > version,
         }
     }
 
@@ -106,14 +112,14 @@ impl Step {
                 load.regions = load.regions.saturating_sub(1);
                 load.region_mib = load.region_mib.saturating_sub(mib);
             }),
-            Step::Merge { .. } => {}
+            Step::Merge { .. } | Step::Split { .. } => {}
         }
     }
 
     /// Returns whether the region shows the step's membership change.
     fn is_applied(self, region: &RegionInfo) -> bool {
         match self {
-            Step::TransferLeader { .. } | Step::Merge { .. } => false,
+            Step::TransferLeader { .. } | Step::Merge { .. } | Step::Split { .. } => false,
             Step::AddPeer { store, peer } => {
                 region.peer_on(store).is_some_and(|found| found.peer_id() == peer)
             }
@@ -131,6 +137,7 @@ impl fmt::Display for Step {
             Step::AddPeer { store, peer } => write!(f, "add peer {peer} on store {store}"),
             Step::RemovePeer { store } => write!(f, "remove peer on store {store}"),
             Step::Merge { target } => write!(f, "merge into region {target}"),
+            Step::Split { .. } => f.write_str("split for load"),
         }
     }
 }
@@ -269,6 +276,46 @@ impl Operator {
         self.remaining_steps().iter().any(|step| matches!(step, Step::AddPeer { .. }))
     }
 
+    /// Returns the stores that send and receive the operator's next snapshot.
+    pub fn next_snapshot(&self, region: &RegionInfo) -> Option<(StoreId, StoreId)> {
+        let mut leader = region.leader_store()?;
+        for step in self.remaining_steps() {
+            match *step {
+                Step::TransferLeader { to, .. } => leader = to,
+                // A new peer that votes has its snapshot, even if it lags now.
+                Step::AddPeer { store, .. }
+                    if region.meta.voters().any(|it| it.on_store() == store) => {}
+                Step::AddPeer { store, .. } => return Some((leader, store)),
+                Step::RemovePeer { .. } | Step::Merge { .. } | Step::Split { .. } => {}
+            }
+        }
+        None
+    }
+
+    /// Moves the work of the region to the stores that will do it when the operator has finished.
+    pub fn shift_work(&self, loads: &mut BTreeMap<StoreId, Load>, region: &RegionInfo) {
+        if region.leader_work() == 0 {
+            return;
+        }
+        let mut leader = region.leader_store();
+        let mut stores: BTreeSet<StoreId> = region.stores().collect();
+        for &store in &stores {
+            let work = region.work_on(store, leader);
+            loads.entry(store).and_modify(|load| load.work = load.work.saturating_sub(work));
+        }
+        for step in self.remaining_steps() {
+            match *step {
+                Step::TransferLeader { to, .. } => leader = Some(to),
+                Step::AddPeer { store, .. } => _ = stores.insert(store),
+                Step::RemovePeer { store } => _ = stores.remove(&store),
+                Step::Merge { .. } | Step::Split { .. } => {}
+            }
+        }
+        for &store in &stores {
+            loads.entry(store).and_modify(|load| load.work += region.work_on(store, leader));
+        }
+    }
+
     /// Returns whether the region may get another peer although this operator has not finished.
     ///
     /// This is so if the operator only waits until its new peer has caught up, and the region has an even number
@@ -316,7 +363,7 @@ impl Operator {
             Step::RemovePeer { store } => {
                 u64::from((0..position).all(|earlier| self.replaced_at(earlier) != Some(store)))
             }
-            Step::TransferLeader { .. } | Step::Merge { .. } => 0,
+            Step::TransferLeader { .. } | Step::Merge { .. } | Step::Split { .. } => 0,
         };
         so_far.filter(|(_, step)| step.is_applied(region)).map(changes).sum()
     }
@@ -340,7 +387,10 @@ impl Operator {
 
     /// Returns whether the timeout has passed.
     pub fn is_timed_out(&self, now: Instant) -> bool {
-        let limit = if self.kind.intersects(Kind::REGION) {
+        // A move that cannot even begin must not keep the budgets of its stores for long.
+        let awaits_first_transfer =
+            self.current == 0 && matches!(self.step(), Some(Step::TransferLeader { .. }));
+        let limit = if self.kind.intersects(Kind::REGION) && !awaits_first_transfer {
             let copying = Duration::from_secs(self.size_mib.saturating_mul(SECONDS_PER_MIB));
             copying.max(REGION_OPERATOR_TIMEOUT)
         } else {

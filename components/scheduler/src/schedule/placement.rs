@@ -122,11 +122,11 @@ impl Context<'_> {
                 && fits(it.store)
         });
         let cost = |it: &Fullness<'_>| {
-            (
-                it.store.has_recent_learner_failure(self.view.now),
-                placement.closeness(it.store),
-                it.rank(),
-            )
+            let has_failed = it.store.has_recent_learner_failure(self.view.now);
+            let (free_space, level) = it.rank();
+            // A repair does not wait for the emptiest store. Balancing can move the peer there later.
+            let must_wait = !self.may_receive(it.store.id(), Kind::REPLICA);
+            (has_failed, placement.closeness(it.store), free_space, must_wait, level)
         };
         Some(free.min_by_key(cost)?.store.id())
     }
@@ -151,7 +151,7 @@ impl Context<'_> {
         }
         let sources = self.fullness().into_iter().filter(|it| targets.contains_key(&it.store.id()));
         let from = sources.max_by_key(Fullness::rank)?.store.id();
-        let new = (targets[&from], self.ids.take_peer_id()?);
+        let new = (targets[&from], self.id_for_repair(region, Some(from), targets[&from])?);
         self.view.move_peer("move-to-better-location", region, from, new, Kind::REPLICA)
     }
 }

@@ -16,9 +16,9 @@
 //! returns before that, the replacement is canceled. Only the peer of a removed store, which never returns, is removed
 //! without a replacement if no store can take one.
 
-use proto::StoreId;
 use proto::replacement::Stage;
 use proto::schedulerpb::OperatorStatus;
+use proto::{PeerId, StoreId};
 
 use super::Context;
 use super::builder;
@@ -63,7 +63,7 @@ impl Context<'_> {
                 return None;
             }
             let store = self.target_for_new_peer(region, None)?;
-            let peer = self.ids.take_peer_id()?;
+            let peer = self.id_for_repair(region, None, store)?;
             return Some(builder::add_peer("make-up-replica", region, store, peer, Kind::REPLICA));
         }
         if peers > replicas {
@@ -71,6 +71,20 @@ impl Context<'_> {
             return self.view.remove_peer("remove-extra-replica", region, store, Kind::REPLICA);
         }
         self.separate(region)
+    }
+
+    /// Returns the id for a new peer on `to`, which may replace the one on `from`. Returns `None` if the stores have no
+    /// [budget](super::budget) for the snapshot now; the next patrol tries again.
+    pub(super) fn id_for_repair(
+        &mut self,
+        region: &RegionInfo,
+        from: Option<StoreId>,
+        to: StoreId,
+    ) -> Option<PeerId> {
+        if !self.may_copy(region, from, Kind::REPLICA) || !self.may_receive(to, Kind::REPLICA) {
+            return None;
+        }
+        self.ids.take_peer_id()
     }
 
     /// Returns whether the leader should continue the region's replacement. It needs no operator for that, so a
@@ -128,7 +142,7 @@ impl Context<'_> {
                 region.meta.voters().all(|peer| peer.on_store() != store)
                     || cluster.stores.get(store).is_some_and(Store::is_tombstone)
             }
-            Step::TransferLeader { .. } | Step::Merge { .. } => false,
+            Step::TransferLeader { .. } | Step::Merge { .. } | Step::Split { .. } => false,
         };
         !operator.kind.contains(Kind::ADMIN) && !operator.steps().iter().all(is_harmless)
     }
@@ -159,6 +173,15 @@ impl Context<'_> {
         }
     }
 
+    /// Returns the number of peers that are missing, or on stores that are lost or leaving.
+    pub(super) fn peers_to_repair(&self) -> u64 {
+        let cluster = self.view.cluster;
+        let down_max = self.config.max_store_down_time.get();
+        let is_gone = |store: &&Store| !store.is_up() || store.down_time(self.view.now) > down_max;
+        let misplaced: u64 = cluster.stores.iter().filter(is_gone).map(|it| it.load.regions).sum();
+        misplaced + cluster.regions.missing_replicas(cluster.replicas())
+    }
+
     fn bad_peer(&self, region: &RegionInfo) -> Option<(StoreId, Problem)> {
         let of = |id: StoreId| Some((id, self.problem(region, self.view.cluster.stores.get(id)?)?));
         region.stores().filter_map(of).min_by_key(|(_, problem)| *problem)
@@ -187,7 +210,7 @@ impl Context<'_> {
             }
             return None;
         };
-        let peer = self.ids.take_peer_id()?;
+        let peer = self.id_for_repair(region, Some(from), to)?;
         let desc = match problem {
             Problem::Lost | Problem::Unresponsive => "replace-down-replica",
             Problem::Offline => "replace-offline-replica",

@@ -62,7 +62,7 @@ impl Context<'_> {
     /// Returns the moves from the region's fullest stores to the emptiest other stores.
     fn moves(&self, region: &RegionInfo) -> Vec<(StoreId, StoreId)> {
         // New regions are empty and fill soon, so their number says more than their size.
-        let loads = self.operators.expected_loads(self.view.cluster);
+        let loads = self.expected_loads();
         let regions = |store: StoreId| loads.get(&store).map_or(0, |load| load.regions);
         let mut stores: Vec<StoreId> = region.stores().collect();
         stores.sort_by_key(|&store| (std::cmp::Reverse(regions(store)), store));

@@ -58,18 +58,22 @@ impl SchedulerExt for Service {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let now = self.state.clock.now();
-        let (stores, differences) = self.state.run_as_leader(|core| {
+        let listed = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
             let stores = &core.cluster.stores;
+            let mut listed = ListStoresResponse::default();
             if request.store_id == 0 {
-                return Ok((stores.iter().map(|store| status(store, now)).collect(), Vec::new()));
+                listed.stores = stores.iter().map(|store| status(store, now)).collect();
+                listed.scheduling = Some(core.coordinator.progress.status());
+                return Ok(listed);
             }
             let store = stores.require(StoreId::new(request.store_id))?;
             let obstacle = core.obstacle(store, now).unwrap_or_default();
-            let differences = core.cluster.comparisons.different.clone();
-            Ok((vec![StoreStatus { obstacle, ..status(store, now) }], differences))
+            listed.stores = vec![StoreStatus { obstacle, ..status(store, now) }];
+            listed.differences.clone_from(&core.cluster.comparisons.different);
+            Ok(listed)
         })?;
-        Ok(Response::new(ListStoresResponse { header: self.state.header(), stores, differences }))
+        Ok(Response::new(ListStoresResponse { header: self.state.header(), ..listed }))
     }
 
     async fn change_store(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::metapb::{MergeState, Region, RegionEpoch};
-use proto::schedulerpb::{OperatorStatus, StoreStats};
+use proto::schedulerpb::{OperatorStatus, RegionRates, StoreStats};
 use proto::tinykvext::Comparison;
 use proto::{RegionId, StoreId};
 
@@ -30,7 +30,9 @@ fn small_regions(count: u64) -> Fixture {
         fixture.set_regions(store, 0);
     }
     for id in 1..=count {
-        let region = RegionInfo { size: 10, split_size: 100, ..fixture.region(id, &[1, 2, 3]) };
+        let rates = Some(RegionRates::default());
+        let region =
+            RegionInfo { size: 10, split_size: 100, rates, ..fixture.region(id, &[1, 2, 3]) };
         fixture.core.region_heartbeat(region, fixture.now).unwrap();
     }
     // The heartbeats have shown ids beyond the reserved ones.
@@ -84,9 +86,10 @@ fn regions_merge_in_pairs_up_to_the_limit_and_again_without_a_pause() {
 
 #[test]
 fn ineligible_regions_are_not_merged() {
-    let changes: [fn(&mut RegionInfo); 5] = [
+    let changes: [fn(&mut RegionInfo); 6] = [
         |region| region.size = 40,
         |region| region.split_size = 0,
+        |region| region.rates = None,
         |region| region.pending.push(region.meta.peers[1]),
         |region| region.meta.region_epoch = Some(region.epoch().after_split()),
         |region| region.meta.merge = Some(MergeState::default()),
@@ -175,15 +178,6 @@ fn the_balancer_does_not_move_the_target_away() {
     assert!(fixture.balance_region().is_some());
     assert_eq!(merges(&mut fixture), [(1, 2)]);
     assert!(fixture.balance_region().is_none());
-}
-
-#[test]
-fn a_hot_region_is_not_merged() {
-    let mut fixture = small_regions(4);
-    let stats =
-        fixture.core.cluster.stores.get_mut(StoreId::new(1)).unwrap().stats.get_or_insert_default();
-    stats.hot_regions.push(proto::schedulerpb::HotRegion { region_id: 2, calls: 1000 });
-    assert_eq!(merges(&mut fixture), [(3, 4)]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The larger test suites.
 
 mod balance;
+mod budgets;
 mod convergence;
 mod differences;
 mod drain;
@@ -8,6 +9,7 @@ mod fixture;
 mod learners;
 mod lesson_models;
 mod lifecycle;
+mod load;
 mod merges;
 mod metadata_writer;
 mod multi_scheduler;

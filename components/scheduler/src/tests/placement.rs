@@ -1,10 +1,9 @@
-//! Which stores get peers and leaders: zones, hosts, bytes, free space and requests.
+//! Which stores get peers and leaders: zones, hosts, bytes and free space.
 
 use proto::metapb;
-use proto::schedulerpb::{HotRegion, StoreStats};
 use proto::{RegionId, StoreId};
 
-use super::fixture::{Fixture, assert_adds, assert_moves, assert_removes, assert_transfers};
+use super::fixture::{Fixture, assert_adds, assert_moves, assert_removes};
 use crate::cluster::stores::Store;
 use crate::schedule::operator::{Kind, Operator, Step};
 
@@ -173,30 +172,4 @@ fn a_store_gets_no_replica_that_would_make_its_disk_almost_full() {
         fixture.put(region);
         assert_eq!(fixture.balance_region().is_some(), fits, "a move, {free_mib} MiB free");
     }
-}
-
-fn heat(fixture: &mut Fixture, store_id: u64, regions: &[(u64, u64)]) {
-    let calls = regions.iter().map(|(_, calls)| calls).sum();
-    let hot = regions.iter().map(|&(region_id, calls)| HotRegion { region_id, calls });
-    let stats = StoreStats { store_id, calls, hot_regions: hot.collect(), ..Default::default() };
-    fixture.core.store_heartbeat(stats, fixture.now).unwrap();
-}
-
-#[test]
-fn other_hot_leaders_leave_the_store_of_a_hot_key() {
-    let mut fixture = stores(&[("", 2), ("", 2)]);
-    fixture.set_replicas(2);
-    fixture.put_new(1, &[1, 2]);
-    fixture.put_new(2, &[1, 2]);
-    heat(&mut fixture, 1, &[(1, 9000)]);
-    assert!(fixture.core.context(fixture.now).spread_hot_leaders().is_empty());
-    heat(&mut fixture, 1, &[(1, 9000), (2, 2000)]);
-    assert_eq!(fixture.tick().len(), 1);
-    assert_transfers(fixture.core.controller.get(RegionId::new(2)).cloned(), 1, 2);
-    let moved = fixture.region(2, &[2, 1]);
-    fixture.dispatch(&moved);
-    fixture.leads(2, 9);
-    assert!(fixture.balance_leader().is_none(), "a hot leader must not move back");
-    heat(&mut fixture, 1, &[(1, 9000)]);
-    assert_transfers(fixture.balance_leader(), 2, 1);
 }

@@ -42,8 +42,12 @@ impl SchedulerAdapter {
         let heartbeats = {
             let _inside = client.runtime().enter();
             let router = Arc::clone(&router);
+            let description = Arc::clone(description);
             let log = log.clone();
             client.scheduler.region_heartbeats(move |response| match response {
+                Ok(command) if command.split_for_load => {
+                    description.heat.request_split(header(&command));
+                }
                 Ok(command) => execute(&router, &command),
                 Err(error) => {
                     debug!(log, "region heartbeats do not reach the scheduler"; "error" => %error);
@@ -121,14 +125,18 @@ fn execute(router: &Mutex<Option<Router>>, command: &RegionHeartbeatResponse) {
     } else {
         return;
     };
-    let header = Header {
+    // The result is not needed. If the step failed, the scheduler repeats it after the next heartbeat.
+    let reply = Reply::from_fn(|_response: CommandResult| ());
+    router.command(header(command), Command::Admin(admin), reply);
+}
+
+fn header(command: &RegionHeartbeatResponse) -> Header {
+    Header {
         region: RegionId::new(command.region_id),
         peer: command.target_peer,
         epoch: command.region_epoch.unwrap_or_default(),
         term: 0,
-    };
-    // The result is not needed. If the step failed, the scheduler repeats it after the next heartbeat.
-    router.command(header, Command::Admin(admin), Reply::from_fn(|_response: CommandResult| ()));
+    }
 }
 
 impl SchedulerClient for SchedulerAdapter {
@@ -163,6 +171,7 @@ impl SchedulerClient for SchedulerAdapter {
         }
         let request = RegionHeartbeatRequest {
             header: None,
+            rates: self.description.heat.rates(&heartbeat.region),
             region: Some(heartbeat.region),
             leader: Some(heartbeat.leader),
             down_peers: heartbeat.down_peers,

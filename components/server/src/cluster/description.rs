@@ -1,15 +1,17 @@
-//! What the scheduler learns about a store besides its regions.
+//! What the scheduler learns about a store besides the state of its regions.
 
 use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use proto::metapb::Store;
-use proto::schedulerpb::{HotRegion, StoreStats};
+use proto::schedulerpb::StoreStats;
 use util::clock::{Clock as _, SystemClock};
 
 use crate::config::Config;
+use crate::cpu::CpuMeter;
 use crate::disk::Disk;
+use crate::hot::Heat;
 use crate::labels::Labels;
 
 pub(crate) struct Description {
@@ -20,8 +22,8 @@ pub(crate) struct Description {
     started: u32,
     disk: Arc<Disk>,
     is_damaged: bool,
-    /// The QPS of the store, and its hot regions.
-    heat: Mutex<(u64, Vec<HotRegion>)>,
+    cpu: Mutex<CpuMeter>,
+    pub(crate) heat: Heat,
 }
 
 impl Description {
@@ -37,13 +39,9 @@ impl Description {
             started: u32::try_from(SystemClock.wall().as_secs()).unwrap_or(u32::MAX),
             disk,
             is_damaged,
-            heat: Mutex::default(),
+            cpu: Mutex::new(CpuMeter::new(server_common::cores(config.cores))),
+            heat: Heat::new(config.hot_regions.clone()),
         }))
-    }
-
-    /// Sets the QPS and the hot regions for the next heartbeats of the store.
-    pub(crate) fn set_heat(&self, calls: u64, regions: Vec<HotRegion>) {
-        *self.heat.lock() = (calls, regions);
     }
 
     /// Completes the registration of the store.
@@ -58,7 +56,7 @@ impl Description {
         stats.start_time = self.started;
         // A busy store gets no peers and no leaders.
         stats.is_busy |= self.is_damaged;
-        (stats.calls, stats.hot_regions) = self.heat.lock().clone();
+        stats.cpu = self.cpu.lock().measure();
         if let Some((capacity, free)) = self.disk.space() {
             stats.capacity = capacity;
             // The remaining space is not for new data. So the scheduler adds no peers, and `status` shows a warning.

@@ -62,7 +62,7 @@ impl Reader for RegionReader {
     fn check(&self, region_key: &[u8]) -> Result<()> {
         if self.0.region.contains(region_key) {
             if let Some(probe) = &self.1 {
-                probe.record(self.0.region.region_id(), region_key);
+                probe.record(region_key);
             }
             return Ok(());
         }

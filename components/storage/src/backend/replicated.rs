@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use engine::{Cf, Op};
+use engine::Cf;
 use proto::RegionId;
 use proto::Timestamp;
 use proto::kvrpcpb::Context;
@@ -57,7 +57,7 @@ impl Replicated {
     }
 
     fn reader(&self, snapshot: RegionSnapshot) -> Arc<dyn Reader> {
-        Arc::new(RegionReader::new(snapshot).with_probe(self.sampler.count()))
+        Arc::new(RegionReader::new(snapshot).with_probe(self.sampler.count_read()))
     }
 
     fn reply(&self) -> (Reply<CommandResult>, reply::ResponseFuture<CommandResult>) {
@@ -119,11 +119,7 @@ impl Storage for Replicated {
         let Changes { term_epoch, mut batch, latches, safe_point, range_deleted_at } = changes;
         // Regions are split at encoded keys, so a lock must be under the encoded key as well.
         batch.map_keys(Cf::Lock, lock_key);
-        if let Some(probe) = self.sampler.count()
-            && let Some(Op::Put { key, .. } | Op::Delete { key, .. }) = batch.ops().first()
-        {
-            probe.record(RegionId::new(context.region_id), key);
-        }
+        self.sampler.count_writes(raftstore::written_keys(&batch));
         if let Some(safe_point) = safe_point {
             raftstore::safe_point::put(&mut batch, safe_point);
         }

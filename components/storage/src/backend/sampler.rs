@@ -1,39 +1,48 @@
-//! A random sample of the requests of a store, which shows the hot regions and their keys.
+//! A random sample of the operations of a store, which shows where in the key space its load is.
 //!
-//! Each snapshot and each write counts as a request. Most requests cost one atomic addition, and regions without
-//! requests cost nothing.
+//! Each snapshot counts as a read, and each written key as a write. Most operations cost one atomic addition, and regions
+//! without requests cost nothing.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use proto::RegionId;
 use util::Rng;
 
-/// One request in this many may get into the sample. It is a prime, because clients repeat short series of requests.
-const STRIDE: u64 = 31;
+/// One operation in this many may get into the sample. It is a prime, because clients repeat short series of requests.
+const STRIDE: usize = 13;
 
 /// Maximum number of keys in a sample. Further keys replace random ones.
 const KEYS_MAX: usize = 1024;
 
-/// The requests of a period.
+/// What an operation does with its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// It takes a snapshot, and begins to read at the key.
+    Read,
+    /// It writes the key.
+    Write,
+}
+
+/// The operations of a period.
 #[derive(Debug, Default)]
 pub struct Sample {
-    /// The approximate number of all requests.
-    pub calls: u64,
-    /// The region and the first key of some requests. The keys are encoded like region boundaries.
-    pub keys: Vec<(RegionId, Vec<u8>)>,
+    /// The approximate number of all operations.
+    pub operations: u64,
+    /// The keys of some operations, encoded like region boundaries.
+    pub keys: Vec<(Vec<u8>, Access)>,
 }
 
 /// Collects a [`Sample`].
 pub struct Sampler {
-    calls: AtomicU64,
+    operations: AtomicUsize,
     sample: Mutex<(Sample, Rng)>,
 }
 
 impl Default for Sampler {
     fn default() -> Self {
-        Sampler { calls: AtomicU64::new(0), sample: Mutex::new((Sample::default(), Rng::new(0))) }
+        let sample = Mutex::new((Sample::default(), Rng::new(0)));
+        Sampler { operations: AtomicUsize::new(0), sample }
     }
 }
 
@@ -43,31 +52,45 @@ impl Sampler {
         std::mem::take(&mut self.sample.lock().0)
     }
 
-    /// Counts a request, and returns a probe if the key of the request is wanted.
-    pub(crate) fn count(self: &Arc<Self>) -> Option<Probe> {
-        let is_wanted = self.calls.fetch_add(1, Ordering::Relaxed).is_multiple_of(STRIDE);
+    /// Counts a read, and returns a probe if its key is wanted. The key is not known yet when the snapshot is taken.
+    pub(crate) fn count_read(self: &Arc<Self>) -> Option<Probe> {
+        let is_wanted = self.operations.fetch_add(1, Ordering::Relaxed).is_multiple_of(STRIDE);
         is_wanted.then(|| Probe { sampler: Arc::clone(self), is_used: AtomicBool::new(false) })
+    }
+
+    /// Counts the keys of a write.
+    pub(crate) fn count_writes<'a>(&self, keys: impl Iterator<Item = &'a [u8]> + Clone) {
+        let earlier = self.operations.fetch_add(keys.clone().count(), Ordering::Relaxed);
+        let first_wanted = (STRIDE - earlier % STRIDE) % STRIDE;
+        for key in keys.skip(first_wanted).step_by(STRIDE) {
+            self.record(key, Access::Write);
+        }
+    }
+
+    /// Reservoir sampling: all keys of a period have the same chance to be in the sample at its end.
+    fn record(&self, key: &[u8], access: Access) {
+        let entry = || (codec::boundary::shorten(key).to_vec(), access);
+        let (sample, rng) = &mut *self.sample.lock();
+        sample.operations += STRIDE as u64;
+        let offered = sample.operations / STRIDE as u64;
+        if sample.keys.len() < KEYS_MAX {
+            sample.keys.push(entry());
+        } else if let Ok(place @ ..KEYS_MAX) = usize::try_from(rng.below(offered)) {
+            sample.keys[place] = entry();
+        }
     }
 }
 
-/// Records the first key of a request.
+/// Records the first key of a read.
 pub(crate) struct Probe {
     sampler: Arc<Sampler>,
     is_used: AtomicBool,
 }
 
 impl Probe {
-    pub(crate) fn record(&self, region: RegionId, key: &[u8]) {
-        if self.is_used.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        let entry = (region, codec::boundary::shorten(key).to_vec());
-        let (sample, rng) = &mut *self.sampler.sample.lock();
-        sample.calls += STRIDE;
-        if sample.keys.len() < KEYS_MAX {
-            sample.keys.push(entry);
-        } else if let Ok(place @ ..KEYS_MAX) = usize::try_from(rng.below(sample.calls / STRIDE)) {
-            sample.keys[place] = entry;
+    pub(crate) fn record(&self, key: &[u8]) {
+        if !self.is_used.swap(true, Ordering::Relaxed) {
+            self.sampler.record(key, Access::Read);
         }
     }
 }
@@ -79,15 +102,28 @@ mod tests {
     #[test]
     fn sample_is_uniform_over_time() {
         let sampler = Arc::new(Sampler::default());
-        for call in 0..310_000 {
-            if let Some(probe) = sampler.count() {
-                probe.record(RegionId::new(call / 155_000), b"first");
-                probe.record(RegionId::new(9), b"second");
+        for read in 0..130_000 {
+            if let Some(probe) = sampler.count_read() {
+                probe.record(if read < 65_000 { b"early" } else { b"later" });
+                probe.record(b"second key");
             }
         }
-        let Sample { calls, keys } = sampler.take();
-        assert_eq!((calls, keys.len(), sampler.take().calls), (310_000, KEYS_MAX, 0));
-        let early = keys.iter().filter(|(region, _)| *region == RegionId::new(0)).count();
+        let Sample { operations, keys } = sampler.take();
+        assert_eq!((operations, keys.len(), sampler.take().operations), (130_000, KEYS_MAX, 0));
+        let early = keys.iter().filter(|(key, _)| key == b"early").count();
         assert!((450..574).contains(&early), "{early}");
+    }
+
+    #[test]
+    fn all_keys_of_a_write_are_counted_and_sampled() {
+        let sampler = Sampler::default();
+        let group: Vec<[u8; 1]> = (0..100).map(|key| [key]).collect();
+        for _ in 0..STRIDE {
+            sampler.count_writes(group.iter().map(|key| &key[..]));
+        }
+        let Sample { operations, mut keys } = sampler.take();
+        keys.sort();
+        assert_eq!(operations, 1300);
+        assert!(keys.iter().map(|(key, _)| key[0]).eq(0..100), "{keys:?}");
     }
 }

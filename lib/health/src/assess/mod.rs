@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::cluster::{Cluster, Region, Store, StoreState};
 use crate::servers::{has_damage, mixed_versions, reported};
 use crate::words::{any, count, list, plural, stores};
-use crate::{gateways, schedulers, zones};
+use crate::{gateways, schedulers, scheduling, zones};
 
 /// The warning of a full disk comes when less than `1 / DISK_PARTS` of it is free, before the store rejects data.
 const DISK_PARTS: u64 = 20;
@@ -31,6 +31,8 @@ pub struct Assessment {
     pub text: String,
     /// What to do. Empty if there is nothing to do.
     pub advice: String,
+    /// The progress of a repair or a rebalancing, and the region that limits the throughput. Empty if there is neither.
+    pub scheduling: String,
     /// Whether every region is known to stay available if any one store fails now.
     pub survives_store_loss: bool,
     /// All problems, the most urgent first. Empty if the cluster is healthy.
@@ -120,6 +122,9 @@ pub fn assess(cluster: &Cluster) -> Assessment {
     }
     if let Some(versions) = mixed_versions(cluster) {
         found.text = format!("{} {versions}", found.text);
+    }
+    if cluster.has_scheduler {
+        found.scheduling = scheduling::describe(cluster.scheduling);
     }
     let survives_store_loss = cluster.is_complete && spare(cluster) > 0;
     Assessment { survives_store_loss, problems, ..found }
@@ -402,6 +407,7 @@ pub(crate) fn assessment(
         title: title.into(),
         text: text.into(),
         advice: advice.into(),
+        scheduling: String::new(),
         survives_store_loss: false,
         problems: Vec::new(),
     }

@@ -2,7 +2,8 @@
 
 use proto::tinykvext::{
     ChangeStoreRequest, Comparison, ListStoresRequest, ListStoresResponse, MergeRegionRequest,
-    MovePeerRequest, PutComparisonRequest, ReportFailureRequest, StoreChange, StoreStatus,
+    MovePeerRequest, PutComparisonRequest, ReportFailureRequest, SchedulingStatus, StoreChange,
+    StoreStatus,
 };
 use proto::{RegionId, StoreId};
 
@@ -13,6 +14,12 @@ impl SchedulerClient {
     /// Returns what the scheduler knows of all stores, including removed ones.
     pub async fn store_statuses(&self) -> Result<Vec<StoreStatus>> {
         Ok(self.list_stores(StoreId::INVALID).await?.stores)
+    }
+
+    /// Like [`store_statuses`](Self::store_statuses), and also returns what the scheduler is doing for the stores.
+    pub async fn stores_and_scheduling(&self) -> Result<(Vec<StoreStatus>, SchedulingStatus)> {
+        let listed = self.list_stores(StoreId::INVALID).await?;
+        Ok((listed.stores, listed.scheduling.unwrap_or_default()))
     }
 
     /// Returns the status of a store, including what blocks removing or stopping it.

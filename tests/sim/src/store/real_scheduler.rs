@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{self, Peer, Region};
-use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
+use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, RegionRates};
 use proto::tinykvext::StoreChange;
 use proto::{RegionId, StoreId};
 use raftstore::{Admin, Header, RegionHeartbeat, state};
@@ -201,6 +201,7 @@ impl RealScheduler {
                     approximate_size,
                     split_size: heartbeat.split_size,
                     is_asleep: heartbeat.is_hibernated,
+                    rates: Some(RegionRates::default()),
                     ..RegionHeartbeatRequest::default()
                 };
                 // The scheduler rejects a stale heartbeat.

@@ -1,0 +1,266 @@
+//! Moves load away from hot stores that have more than their share. The other two balancers try this first.
+//!
+//! The scheduler relieves the store with the highest [level](super::workload) in the cheapest way that helps:
+//!
+//! 1. It transfers a leadership, which moves all reads and half of the leader's work for the writes.
+//! 2. It moves a replica, with its leadership if it has that.
+//! 3. It splits a region, if one of the above would help with a part of the region.
+//!
+//! A move helps only if its target ends up clearly below the present level of its source. So a region with one hot key stays
+//! where it is, and the other regions leave its store:
+//!
+//! ```text
+//! store 1        store 2             store 1   store 2
+//! 9000 + 2000    1000         -->    9000      1000 + 2000
+//! ```
+
+use std::cmp::Reverse;
+
+use proto::tinykvext::Bottleneck;
+use proto::{RegionId, StoreId};
+
+use super::balance_leader::healthy_followers;
+use super::filter::StoreRole;
+use super::operator::{Kind, Operator, Step};
+use super::workload::Workload;
+use super::{Context, builder};
+use crate::cluster::region::RegionInfo;
+use crate::cluster::stores::Store;
+
+/// The numbers of regions and of targets for each, among which the scheduler chooses a move.
+const REGION_CHOICES: usize = 64;
+const TARGET_CHOICES: usize = 8;
+
+/// A region is split only if it causes at least `1 / SPLIT_PARTS` of a store's work. More regions make batches smaller.
+const SPLIT_PARTS: u64 = 8;
+
+/// A region with half of a store's work is split before light regions move, of which it would take very many.
+const SPLIT_FIRST_PARTS: u64 = 2;
+
+/// If one region causes this percentage of a store's work, moving the other regions would gain too little.
+const DOMINANT_PERCENT: u64 = 90;
+
+/// A store that should give load away.
+struct Source<'a> {
+    store: &'a Store,
+    workload: Workload,
+    /// Its regions that have work and may be changed now, with that work. The most work comes first.
+    regions: Vec<(&'a RegionInfo, u64)>,
+}
+
+/// A transfer or a move that would help.
+struct Relief<'a> {
+    region: &'a RegionInfo,
+    to: StoreId,
+    /// The higher of the two stores' levels afterwards, and the level of the target.
+    cost: (u64, u64),
+}
+
+impl<'a> Context<'a> {
+    /// Returns an operator that transfers a leader away from an overloaded store.
+    pub fn transfer_for_load(&self) -> Option<Operator> {
+        self.sources().find_map(|source| {
+            let Relief { region, to, .. } = self.best_transfer(&source)?;
+            builder::transfer_leader("transfer-hot-leader", region, to, Kind::BALANCE)
+        })
+    }
+
+    /// Returns an operator that moves a replica away from an overloaded store, or splits one of its regions.
+    pub fn move_for_load(&mut self) -> Option<Operator> {
+        let (from, region, to) = self.sources().find_map(|source| {
+            let (region, to) = self.move_or_split(&source)?;
+            Some((source.store.id(), region, to))
+        })?;
+        let Some(to) = to else {
+            let split = Step::Split { version: region.epoch().version };
+            return Some(Operator::new("split-hot-region", region, Kind::BALANCE, vec![split]));
+        };
+        let new = (to, self.ids.take_peer_id()?);
+        Some(builder::move_with_role("move-hot-peer", region, from, new, Kind::BALANCE))
+    }
+
+    /// Returns the region that keeps the busiest store overloaded, if no split can divide that region's load.
+    pub(super) fn bottleneck(&self) -> Option<Bottleneck> {
+        let source = self.sources().next()?;
+        let &(region, work) = source.regions.first()?;
+        let is_dominant = work >= source.workload.work * 3 / 4;
+        let is_stuck = !is_divisible(region) && !region.has_new_leader(self.view.now);
+        (is_dominant && is_stuck)
+            .then_some(Bottleneck { store_id: source.store.meta.id, region_id: region.meta.id })
+    }
+
+    /// Returns the overloaded stores, the one with the highest level first.
+    fn sources(&self) -> impl Iterator<Item = Source<'a>> {
+        let mut stores = Vec::new();
+        // Between the two heartbeats of a split, the work of one half is missing from its stores.
+        if self.view.cluster.regions.covers_all_keys() {
+            stores.extend(self.workloads().iter().filter(|(_, it)| self.is_overloaded(*it)));
+        }
+        stores.sort_by_key(|(_, workload)| Reverse(workload.level()));
+        stores.into_iter().filter_map(|(id, workload)| self.source(id, workload))
+    }
+
+    fn source(&self, id: StoreId, workload: Workload) -> Option<Source<'a>> {
+        let cluster = self.view.cluster;
+        let store = cluster.stores.get(id).filter(|it| self.allows(StoreRole::LeaderSource, it))?;
+        let merging: Vec<RegionId> =
+            self.operators.iter().filter_map(Operator::merge_target).collect();
+        let mut regions = Vec::new();
+        for region in cluster.regions.on_store(id) {
+            let work = region.work_on(id, region.leader_store());
+            if work == 0 || merging.contains(&region.id()) || cluster.differs(&region.meta) {
+                continue;
+            }
+            if self.operators.get(region.id()).is_none() {
+                regions.push((region, work));
+            }
+        }
+        regions.sort_by_key(|(_, work)| Reverse(*work));
+        if regions.first().is_some_and(|(_, work)| work * 100 >= workload.work * DOMINANT_PERCENT) {
+            regions.truncate(1);
+        }
+        Some(Source { store, workload, regions })
+    }
+
+    fn best_transfer(&self, source: &Source<'a>) -> Option<Relief<'a>> {
+        let transfers =
+            source.regions.iter().flat_map(|(region, _)| self.helpful_transfers(source, region, 1));
+        transfers.min_by_key(|relief| relief.cost)
+    }
+
+    /// Returns a region with the store to which its replica should move, or without a store if it should be split.
+    fn move_or_split(&self, source: &Source<'a>) -> Option<(&'a RegionInfo, Option<StoreId>)> {
+        let targets = self.targets_of_moves(source);
+        if let Some(region) = self.region_to_split(source, &targets, SPLIT_FIRST_PARTS) {
+            return Some((region, None));
+        }
+        if self.config.leader_schedule_limit > 0 && self.best_transfer(source).is_some() {
+            return None;
+        }
+        let fits_somewhere = |work: u64| {
+            targets.iter().any(|(_, target)| source.workload.is_relieved_by(*target, work))
+        };
+        let candidates = source.regions.iter().filter(|(_, work)| fits_somewhere(*work));
+        let mut moves: Vec<Relief<'a>> = candidates
+            .take(REGION_CHOICES)
+            .flat_map(|(region, _)| self.helpful_moves(source, region, 1, &targets))
+            .collect();
+        if moves.is_empty() {
+            return self
+                .region_to_split(source, &targets, SPLIT_PARTS)
+                .map(|region| (region, None));
+        }
+        // If no move has the budget now, one will have it later. That is no reason to split.
+        moves.retain(|it| {
+            self.may_copy(it.region, None, Kind::BALANCE) && self.may_receive(it.to, Kind::BALANCE)
+        });
+        let best = moves.into_iter().min_by_key(|relief| relief.cost)?;
+        Some((best.region, Some(best.to)))
+    }
+
+    /// Returns a region with at least `1 / parts` of the store's work, of which only a part could be given away. Two splits may be needed for that.
+    fn region_to_split(
+        &self,
+        source: &Source<'a>,
+        targets: &[(&'a Store, Workload)],
+        parts: u64,
+    ) -> Option<&'a RegionInfo> {
+        let is_large = |work: u64| work * parts >= source.workload.work;
+        // A large region with an operator may soon be able to move, which would make the split needless.
+        let id = source.store.id();
+        let mut changing =
+            self.operators.iter().filter_map(|it| self.view.cluster.regions.get(it.region));
+        if changing
+            .any(|it| it.peer_on(id).is_some() && is_large(it.work_on(id, it.leader_store())))
+        {
+            return None;
+        }
+        let large = source.regions.iter().take_while(|(_, work)| is_large(*work));
+        large.map(|(region, _)| *region).find(|region| {
+            let helps = |parts: u64| {
+                !self.helpful_transfers(source, region, parts).is_empty()
+                    || !self.helpful_moves(source, region, parts, targets).is_empty()
+            };
+            is_divisible(region) && !region.has_new_leader(self.view.now) && !helps(1) && helps(4)
+        })
+    }
+
+    /// Returns the helpful transfers of a region, or of one of its `parts`.
+    fn helpful_transfers(
+        &self,
+        source: &Source<'a>,
+        region: &'a RegionInfo,
+        parts: u64,
+    ) -> Vec<Relief<'a>> {
+        if region.leader_store() != Some(source.store.id()) {
+            return Vec::new();
+        }
+        let work = (region.leader_work() - region.follower_work()) / parts;
+        let followers = healthy_followers(region).into_iter();
+        let targets = followers.filter_map(|id| self.target(source, id));
+        targets.filter_map(|target| source.relief(region, work, target)).collect()
+    }
+
+    /// Returns some helpful moves of a region, or of one of its `parts`.
+    fn helpful_moves(
+        &self,
+        source: &Source<'a>,
+        region: &'a RegionInfo,
+        parts: u64,
+        targets: &[(&'a Store, Workload)],
+    ) -> Vec<Relief<'a>> {
+        if !self.view.is_movable(region) {
+            return Vec::new();
+        }
+        let from = source.store.id();
+        let work = region.work_on(from, region.leader_store()) / parts;
+        let placement = self.view.placement(region.stores(), Some(from));
+        let allowed = targets.iter().filter(|(store, _)| {
+            placement.allows(store) && store.has_room_for(region.size_mib / parts)
+        });
+        let helpful = allowed.filter_map(|target| source.relief(region, work, *target));
+        helpful.take(TARGET_CHOICES).collect()
+    }
+
+    /// Returns a store with its workload, if it may take load from `source`.
+    fn target(&self, source: &Source<'a>, id: StoreId) -> Option<(&'a Store, Workload)> {
+        let store = self.view.cluster.stores.get(id)?;
+        let workload = self.workloads().get(id)?;
+        // A store can be busy with something that no region reports, such as long scans.
+        let is_less_busy = workload.measured_percent() < source.workload.measured_percent();
+        (is_less_busy && self.allows(StoreRole::LeaderTarget, store)).then_some((store, workload))
+    }
+
+    /// Returns the stores that may take replicas from `source`, the one with the lowest level first.
+    fn targets_of_moves(&self, source: &Source<'a>) -> Vec<(&'a Store, Workload)> {
+        if !self.allows(StoreRole::PeerSource, source.store) {
+            return Vec::new();
+        }
+        let stores = self.fullness().into_iter().filter(|it| !it.is_short_of_space());
+        let mut targets: Vec<_> =
+            stores.filter_map(|it| self.target(source, it.store.id())).collect();
+        // A store that other stores cannot reach stays idle, so it would be the best target each time.
+        targets.retain(|(store, _)| !store.has_recent_learner_failure(self.view.now));
+        targets.sort_by_key(|(_, workload)| workload.level());
+        targets
+    }
+}
+
+impl<'a> Source<'a> {
+    /// Returns what it would do to give `work` to a target, if that helps.
+    fn relief(
+        &self,
+        region: &'a RegionInfo,
+        work: u64,
+        (store, target): (&Store, Workload),
+    ) -> Option<Relief<'a>> {
+        let target_level = target.plus(work).level();
+        let peak = target_level.max(self.workload.minus(work).level());
+        let relief = Relief { region, to: store.id(), cost: (peak, target_level) };
+        self.workload.is_relieved_by(target, work).then_some(relief)
+    }
+}
+
+fn is_divisible(region: &RegionInfo) -> bool {
+    region.rates.is_some_and(|rates| rates.is_divisible)
+}
