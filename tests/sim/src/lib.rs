@@ -7,12 +7,14 @@
 //!
 //! [`raft`] simulates the Raft core alone, [`store`] simulates whole stores, and [`bank`] runs
 //! transactions on simulated stores. [`check_raft`] is a model checker: it tries all runs of the
-//! core within bounds. [`growth`] runs the scheduler with a very large cluster.
+//! core within bounds. [`growth`] runs the scheduler with a very large cluster, and [`load`] with a busy one.
 
 pub mod bank;
 pub mod check_raft;
 pub mod growth;
+pub mod load;
 pub mod marks;
+mod model_cluster;
 pub mod outcome;
 pub mod raft;
 pub mod store;

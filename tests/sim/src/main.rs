@@ -16,7 +16,7 @@ use sim::marks::{self, Reached};
 use sim::outcome::{Failure, Run};
 use sim::store::{Scenario, SchedulerCounts};
 use sim::swarm::{Seeds, new_seed};
-use sim::{bank, growth, raft, store};
+use sim::{bank, growth, load, raft, store};
 use util::clock::{Clock, SystemClock};
 use util::mark;
 
@@ -47,6 +47,8 @@ enum Command {
     Etcd(Stores),
     /// Try all runs of three or four Raft nodes within bounds.
     CheckRaft(Bounds),
+    /// Let the real scheduler spread a load over 3 to 200 stores.
+    Load(Runs),
     /// Let a large cluster with the real scheduler lose one of five zones, and grow to twice its size.
     Growth {
         /// Number of stores in each zone.
@@ -139,6 +141,7 @@ fn main() -> ExitCode {
         }
         Command::Etcd(stores) => stores.run_banks(Workload::Etcd, bank::Counts::missing_etcd),
         Command::CheckRaft(bounds) => bounds.search(),
+        Command::Load(runs) => runs.spread_loads(),
         Command::Growth { zone_stores, regions } => {
             drop(std::panic::take_hook());
             let [repair, growth] = growth::run(5 * zone_stores, regions);
@@ -200,6 +203,26 @@ impl Runs {
             println!("{missing}");
         }
         Some(counts)
+    }
+
+    /// Prints a line for each seed, and returns whether all have passed.
+    fn spread_loads(&self) -> bool {
+        drop(std::panic::take_hook());
+        let failures = Mutex::new(0);
+        self.seeds().each(|seed| {
+            match load::play(seed, 200) {
+                Ok(outcome) => println!("seed {seed}: {outcome}"),
+                Err(violation) => {
+                    println!("seed {seed} has failed, because {violation}");
+                    *failures.lock() += 1;
+                    if !self.keep_going {
+                        return ControlFlow::Break(());
+                    }
+                }
+            }
+            ControlFlow::Continue(())
+        });
+        failures.into_inner() == 0
     }
 
     fn seeds(&self) -> Seeds {

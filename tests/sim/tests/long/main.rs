@@ -4,6 +4,7 @@ mod bank;
 mod check_raft;
 mod growth;
 mod hard;
+mod load;
 mod raft;
 mod real_scheduler;
 mod stores;

@@ -3,5 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 
 mod growth;
+mod load;
 mod locks;
 mod seeds;
