@@ -68,10 +68,14 @@ pub(crate) enum Fault {
     FlippedMetadataBit,
     /// The clock of the leading scheduler and of a store is off by 30 days.
     WrongClock,
+    /// A store joins, and leaves again.
+    Resize,
+    /// A few keys get so much load that the scheduler splits their region.
+    HotRange,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 30] = [
+    pub(crate) const ALL: [Fault; 32] = [
         Fault::Challenge,
         Fault::Kill,
         Fault::Outage,
@@ -102,6 +106,8 @@ impl Fault {
         Fault::FlippedBit,
         Fault::FlippedMetadataBit,
         Fault::WrongClock,
+        Fault::Resize,
+        Fault::HotRange,
     ];
 
     pub(crate) fn is_possible_in(self, testbed: &Testbed) -> bool {
@@ -168,6 +174,8 @@ impl Run {
             Fault::FlippedBit => self.flip_data_bit(victim).await,
             Fault::FlippedMetadataBit => self.flip_metadata_bit().await,
             Fault::WrongClock => self.shift_clock(victim).await,
+            Fault::Resize => self.grow_and_shrink(victim).await,
+            Fault::HotRange => self.heat_range().await,
         }
     }
 

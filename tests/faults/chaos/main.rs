@@ -20,6 +20,7 @@
 mod abandoned;
 mod atomic;
 mod checks;
+mod elastic;
 mod etcd;
 mod faults;
 mod load;
