@@ -131,7 +131,7 @@ EARLIER="$$(scripts/last-release --if-built)" $(TEST_IN_PROFILE) --test matrix -
 endef
 define suite.long
 $(TEST) --release --test long
-for simulation in raft stores "stores --hard" "stores --real-scheduler" bank serializable etcd; do \
+for simulation in raft stores "stores --hard" "stores --real-scheduler" bank serializable etcd load; do \
 	$(SIMULATE) $$simulation --seconds $(or $(SECONDS),60) || exit 1; done
 endef
 suite.docs = $(TEST) --test docs
@@ -188,7 +188,7 @@ bin/tinykv-scenarios $(1) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS
 	$(call option,baseline,BASELINE) $(OPTIONS)
 endef
 define benchmark.cluster
-$(call scenarios,sharded)
+$(call scenarios,sharded scale-out)
 $(LOAD) --batched --peer etcd,bare --workload put,get --clients 1,256 --json $(TARGET_DIR)/bench-raw.json --html $(TARGET_DIR)/bench-raw.html
 $(LOAD) --peer etcd --workload scan --scan-rows 100 --clients 8
 $(LOAD) --peer etcd --workload scan --scan-rows 1000 --clients 8

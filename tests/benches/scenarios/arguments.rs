@@ -11,6 +11,8 @@ use clap::{Parser, ValueEnum};
 pub(super) enum Scenario {
     /// Many busy regions, more data than the block cache holds, transactions across regions, and the refill of a store.
     Sharded,
+    /// Hot keys on more and more stores, new stores under load, and too many clients. Needs permission to create cgroups.
+    ScaleOut,
     /// Memory of a store after a million puts.
     Memory,
     /// Number of disk syncs for each put.
@@ -48,6 +50,17 @@ pub(super) enum ShardedPart {
     Bank,
     /// The speed at which a new store gets the replicas of a lost one.
     Refill,
+}
+
+/// A part of the scenario `scale-out`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum ScaleOutPart {
+    /// Puts into few keys on several numbers of stores, with and without splits by hand.
+    Stores,
+    /// Puts while three saturated stores get three more.
+    Growth,
+    /// Puts of up to sixteen times as many clients.
+    Overload,
 }
 
 /// A row of the scenario `growth`.
@@ -143,6 +156,24 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "MIB", default_value_t = 2304,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(super) refill_mib: u64,
+
+    /// Scenario `scale-out`: parts to run, separated by commas.
+    #[arg(
+        long,
+        value_name = "PART",
+        value_delimiter = ',',
+        default_value = "stores,growth,overload"
+    )]
+    pub(super) scale_out: Vec<ScaleOutPart>,
+
+    /// Scenario `scale-out`: the numbers of stores to compare.
+    #[arg(long, value_name = "NUMBER", value_delimiter = ',', default_value = "3,6,9",
+          value_parser = clap::value_parser!(u32).range(3..=100))]
+    pub(super) stores: Vec<u32>,
+
+    /// Scenario `scale-out`: the time that a cluster gets to adapt to its load or to new stores, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "300", value_parser = some_seconds)]
+    pub(super) adapt: Duration,
 
     /// Scenarios `memory`, `aging` and `watches`: number of keys to write. Scenario `bytes`: their maximum.
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000,

@@ -3,6 +3,7 @@
 //! | scenario | load and event | figure |
 //! |---|---|---|
 //! | [`sharded`] | many busy regions, uncached gets, a bank beside PostgreSQL, the refill of a store | operations/s, CPU time, MiB/s |
+//! | [`scale_out`] | hot keys on 3 to 9 slow stores, new stores under load, too many clients | puts/s, p99 |
 //! | [`memory`] | a million puts | memory of each store |
 //! | [`syncs`] | puts of many clients | synced writes to the disk for each put |
 //! | [`bytes`] | puts of large values | bytes written to the disk for each byte |
@@ -35,6 +36,7 @@ mod memory;
 mod progress;
 mod read_index;
 mod report;
+mod scale_out;
 mod sharded;
 mod snapshot;
 mod syncs;
@@ -111,6 +113,7 @@ fn selected(names: &[Scenario]) -> Vec<Scenario> {
 async fn run_one(scenario: Scenario, context: &Context<'_>) -> Result<Report> {
     match scenario {
         Scenario::Sharded => Box::pin(sharded::run(context)).await,
+        Scenario::ScaleOut => Box::pin(scale_out::run(context)).await,
         Scenario::Memory => memory::run(context).await,
         Scenario::Syncs => syncs::run(context).await,
         Scenario::Bytes => Box::pin(bytes::run(context)).await,

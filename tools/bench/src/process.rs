@@ -101,6 +101,11 @@ impl Started {
         Ok(())
     }
 
+    /// Returns the ids of the processes.
+    pub fn process_ids(&self) -> Vec<u32> {
+        self.processes.iter().map(Process::id).collect()
+    }
+
     /// Returns the CPU time that all processes have used so far, or `None` if somebody else has started them.
     pub fn cpu(&self) -> Option<Duration> {
         if self.processes.is_empty() {

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use util::Rng;
 
-use self::host::{Ceiling, Disk, execute};
+use self::host::{Cgroup, Disk, execute};
 use self::regions::{divide, idle_start, place_leaders, split, starts, terms};
 use super::arguments::{Arguments, Row};
 use super::cluster::Cluster;
@@ -222,7 +222,7 @@ impl Growth<'_> {
     async fn ceiling(&mut self) -> Result<()> {
         let context = self.context;
         let arguments = self.arguments;
-        let ceilings = (0..3).map(|number| Ceiling::new(number, arguments.ceiling_mib));
+        let ceilings = (0..3).map(|_| Cgroup::with_memory(arguments.ceiling_mib));
         let ceilings = match ceilings.collect::<std::io::Result<Vec<_>>>() {
             Ok(ceilings) => ceilings,
             Err(error) => {
@@ -233,7 +233,7 @@ impl Growth<'_> {
         // A leader that the scheduler moves would count as an election.
         let settings =
             Settings { scheduler: &[NO_MERGES, "schedule.leader-schedule-limit=0"], ..QUICK };
-        let cluster = self.start(settings, ceilings.iter().map(Ceiling::wrapper).collect()).await?;
+        let cluster = self.start(settings, ceilings.iter().map(Cgroup::wrapper).collect()).await?;
         let keys = (arguments.data_mib << 20) / LARGE_VALUE as u64;
         let starts = starts(keys, arguments.data_mib.div_ceil(256));
         divide(context, &cluster, &starts).await?;

@@ -37,20 +37,20 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// The keys of a cluster.
 #[derive(Clone, Copy)]
-pub(super) struct Data {
-    pub(super) keys: u64,
-    pub(super) value_bytes: usize,
+pub(crate) struct Data {
+    pub(crate) keys: u64,
+    pub(crate) value_bytes: usize,
     /// Whether the keys are written in random order, so that each file has keys of all regions.
-    pub(super) is_shuffled: bool,
+    pub(crate) is_shuffled: bool,
 }
 
 impl Data {
-    pub(super) fn of_size(mib: u64, value_bytes: usize, is_shuffled: bool) -> Self {
+    pub(crate) fn of_size(mib: u64, value_bytes: usize, is_shuffled: bool) -> Self {
         let keys = (mib << 20) / (KEY_BYTES + value_bytes) as u64;
         Data { keys, value_bytes, is_shuffled }
     }
 
-    pub(super) fn mib(self) -> f64 {
+    pub(crate) fn mib(self) -> f64 {
         float(self.keys * (KEY_BYTES + self.value_bytes) as u64) / float(1 << 20)
     }
 
@@ -65,16 +65,16 @@ impl Data {
 }
 
 /// A cluster with its data.
-pub(super) struct Filled<'a> {
-    pub(super) cluster: Cluster<'a>,
-    pub(super) data: Data,
+pub(crate) struct Filled<'a> {
+    pub(crate) cluster: Cluster<'a>,
+    pub(crate) data: Data,
     /// Sends batched, transactional requests.
-    pub(super) client: TinyKv,
+    pub(crate) client: TinyKv,
 }
 
 impl<'a> Filled<'a> {
     /// Starts a cluster whose keys are divided into equal regions. Their number stays as it is.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         context: &Context<'_>,
         binaries: Option<&'a Path>,
         stores: &'a [&'a str],
@@ -83,6 +83,16 @@ impl<'a> Filled<'a> {
     ) -> Result<Self> {
         let settings = Settings { scheduler: &[NO_MERGES], stores, binaries, tls: false };
         let cluster = Box::pin(context.start_cluster(settings)).await?;
+        Filled::new(context, cluster, data, regions).await
+    }
+
+    /// Divides the keys of a new cluster into equal regions, and writes them.
+    pub(crate) async fn new(
+        context: &Context<'_>,
+        cluster: Cluster<'a>,
+        data: Data,
+        regions: u64,
+    ) -> Result<Self> {
         let values = Arc::new(Values::new(data.value_bytes));
         let client =
             TinyKv::connect(&cluster.address, &Security::default(), &values, true, true).await?;
@@ -94,7 +104,7 @@ impl<'a> Filled<'a> {
     }
 
     /// Splits the keys that `name` returns for the numbers of the data.
-    pub(super) async fn divide(
+    pub(crate) async fn divide(
         &self,
         context: &Context<'_>,
         name: fn(u64) -> Bytes,
@@ -123,7 +133,7 @@ impl<'a> Filled<'a> {
     }
 
     /// Kills the oldest store, and makes the scheduler forget it.
-    pub(super) async fn lose_store(&mut self, context: &Context<'_>) -> Result<()> {
+    pub(crate) async fn lose_store(&mut self, context: &Context<'_>) -> Result<()> {
         let id = StoreId::new(self.cluster.0.delete_store(0)?);
         let scheduler = self.cluster.client.scheduler();
         let forget = async || scheduler.change_store(id, StoreChange::Forget).await.ok();
@@ -131,7 +141,7 @@ impl<'a> Filled<'a> {
     }
 
     /// Returns when each region has a voter on this store. A learner becomes a voter once it has the data.
-    pub(super) async fn await_replicas(&self, store: u64) -> Result<()> {
+    pub(crate) async fn await_replicas(&self, store: u64) -> Result<()> {
         loop {
             let regions = self.cluster.client.scheduler().scan_regions(b"", b"", 0).await?;
             if regions.iter().all(|it| it.region.voters().any(|peer| peer.store_id == store)) {
@@ -142,14 +152,14 @@ impl<'a> Filled<'a> {
     }
 
     /// Reads all data files, so that they are in the page cache.
-    pub(super) fn warm_files(&self) {
+    pub(crate) fn warm_files(&self) {
         for_each_data_file(self.cluster.home(), &|mut file| {
             drop(std::io::copy(&mut file, &mut std::io::sink()));
         });
     }
 
     /// Keeps the data files out of the page cache, until the future is dropped.
-    pub(super) async fn evict_files(&self) {
+    pub(crate) async fn evict_files(&self) {
         loop {
             for_each_data_file(self.cluster.home(), &|file| evict(&file));
             sleep(POLL_PAUSE).await;

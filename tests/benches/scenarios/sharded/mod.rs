@@ -4,7 +4,7 @@
 //! With `--baseline`, each row also runs on a cluster of another build. The clusters take turns in each round, because the
 //! speed of a machine drifts.
 
-mod data;
+pub(crate) mod data;
 mod postgres;
 
 use std::path::Path;
