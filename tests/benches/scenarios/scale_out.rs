@@ -178,8 +178,7 @@ impl<'a> ScaleOut<'a> {
         let arguments = self.context.arguments;
         let data = Data::of_size(GROWTH_MIB, VALUE_BYTES, false);
         let mut limited = self.start(binaries, 3, data, GROWTH_REGIONS).await?;
-        // The first seconds are a warm-up.
-        let before = Duration::from_secs(WINDOW as u64 + 10);
+        let before = Duration::from_secs(3 * WINDOW as u64);
         let load = self.put(&limited, arguments.clients, before + arguments.adapt);
         let grow = async {
             sleep(before).await;
@@ -190,11 +189,13 @@ impl<'a> ScaleOut<'a> {
         };
         let (measured, ()) = tokio::try_join!(load, grow)?;
 
-        let (first, later) = measured.slices[10..].split_at(WINDOW);
+        let (earlier, later) = measured.slices.split_at(3 * WINDOW);
+        // A compaction halves the rate for a while, and would flatter all that follows.
+        let first = spread(earlier.windows(WINDOW).map(mean_rate)).max;
         let rates: Vec<f64> = later.windows(WINDOW.min(later.len())).map(mean_rate).collect();
         let course: Vec<String> = later.chunks(10).map(|it| shown(mean_rate(it))).collect();
         output::report(&format!("puts/s in each 10 s of the growth: {}", course.join(" ")));
-        let first = self.add(&format!("puts/s before the growth{label}"), &[mean_rate(first)]);
+        self.add(&format!("puts/s in the best 30 s before the growth{label}"), &[first]);
         self.add(&format!("puts/s in each 30 s of the growth{label}"), &rates);
         let last = self.add(&format!("puts/s at its end{label}"), &rates[rates.len() - 1..]);
         let p99: Vec<f64> = later.iter().map(|slice| slice.p99_us / 1e6).collect();
