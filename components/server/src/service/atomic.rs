@@ -1,5 +1,6 @@
 //! The handlers of our own transactional RPCs: atomic operations, validations and counts.
 
+use prost::Message as _;
 use proto::Timestamp;
 use proto::tinykvext::atomic_write::Change;
 use proto::tinykvext::{
@@ -19,11 +20,12 @@ impl Handler for AtomicRequest {
         service: &Service,
         permit: &Permit,
     ) -> Result<AtomicResponse, RequestError> {
+        let bytes = self.encoded_len();
         let context = context(self.context);
         let operation = self.operation.unwrap_or_default();
         let has_data =
             operation.writes.iter().any(|write| !matches!(write.change, Some(Change::Delete(_))));
-        let _admitted = if has_data { Some(service.admit_data(&context)?) } else { None };
+        let _admitted = if has_data { Some(service.admit_data(&context, bytes)?) } else { None };
         let budget = ResponseMemory::new(permit);
         let atomic = Atomic { id: self.id.into(), operation };
         let mut response = AtomicResponse::default();

@@ -182,10 +182,10 @@ impl Service {
     }
 
     /// Checks that the cluster has the space for a request with new data, and this store the time.
-    fn admit_data(&self, context: &Context) -> Result<Admitted<'_>, RequestError> {
+    fn admit_data(&self, context: &Context, bytes: usize) -> Result<Admitted<'_>, RequestError> {
         self.check_space(context)?;
         let region = RegionId::new(context.region_id);
-        self.write_queue.admit(region, SystemClock.now()).ok_or(RequestError::Overloaded)
+        self.write_queue.admit(region, bytes, SystemClock.now()).ok_or(RequestError::Overloaded)
     }
 
     /// Checks that a majority of a request's region has space for new data.

@@ -1,6 +1,7 @@
 //! The handlers of raw RPCs.
 
 use bytes::Bytes;
+use prost::Message as _;
 use proto::kvrpcpb::{
     self, KvPair, RawDeleteRequest, RawDeleteResponse, RawGetRequest, RawGetResponse,
     RawPutRequest, RawPutResponse,
@@ -59,8 +60,9 @@ impl Handler for RawBatchGetRequest {
 
 impl Handler for RawPutRequest {
     async fn handle(self, service: &Service, _: &Permit) -> Result<RawPutResponse, RequestError> {
+        let bytes = self.encoded_len();
         let context = context(self.context);
-        let _admitted = service.admit_data(&context)?;
+        let _admitted = service.admit_data(&context, bytes)?;
         let put = RawPut { key: self.key, value: self.value, ttl_secs: self.ttl };
         service.kv.raw().put(&context, &self.cf, put).await?;
         Ok(RawPutResponse::default())
@@ -73,8 +75,9 @@ impl Handler for RawBatchPutRequest {
         service: &Service,
         _: &Permit,
     ) -> Result<RawBatchPutResponse, RequestError> {
+        let bytes = self.encoded_len();
         let context = context(self.context);
-        let _admitted = service.admit_data(&context)?;
+        let _admitted = service.admit_data(&context, bytes)?;
         let ttls = if self.ttls.is_empty() { vec![self.ttl] } else { self.ttls };
         if ttls.len() != 1 && ttls.len() != self.pairs.len() {
             let why = "a batch needs one time to live, or one for each pair";
@@ -138,8 +141,9 @@ impl Handler for RawCasRequest {
         service: &Service,
         permit: &Permit,
     ) -> Result<RawCasResponse, RequestError> {
+        let bytes = self.encoded_len();
         let context = context(self.context);
-        let _admitted = service.admit_data(&context)?;
+        let _admitted = service.admit_data(&context, bytes)?;
         let put = RawPut { key: self.key, value: self.value, ttl_secs: self.ttl };
         let expected = (!self.previous_not_exist).then_some(self.previous_value);
         let swap = service.kv.raw().compare_and_swap(&context, &self.cf, put, expected.clone());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use prost::Message as _;
 use proto::Timestamp;
 use proto::calls::Effect;
 use proto::kvrpcpb::{Action, CommitResponse, LockInfo};
@@ -46,6 +47,7 @@ impl Handler for tikvpb::PrewriteRequest {
         service: &Service,
         permit: &Permit,
     ) -> Result<PrewriteResponse, RequestError> {
+        let bytes = self.encoded_len();
         let context = context(self.context.take());
         let try_one_pc = self.try_one_pc;
         let is_async = self.use_async_commit;
@@ -53,7 +55,7 @@ impl Handler for tikvpb::PrewriteRequest {
         let _admitted = if !has_data {
             None
         } else if self.for_update_ts == 0 {
-            Some(service.admit_data(&context)?)
+            Some(service.admit_data(&context, bytes)?)
         } else {
             // A pessimistic transaction has its locks already, and the writes in the queue may be waiting for them.
             service.check_space(&context)?;

@@ -3,6 +3,7 @@
 
 use std::num::NonZeroU32;
 
+use prost::Message as _;
 use proto::Timestamp;
 use proto::kvrpcpb;
 use proto::kvrpcpb::{
@@ -101,11 +102,12 @@ impl Handler for kvrpcpb::PrewriteRequest {
         service: &Service,
         permit: &Permit,
     ) -> Result<PrewriteResponse, RequestError> {
+        let bytes = self.encoded_len();
         let context = context(self.context);
         let mutations =
             mutations(self.mutations).map_err(|error| RequestError::Rejected(error.to_string()))?;
         let has_data = mutations.iter().any(|mutation| matches!(mutation, Mutation::Put(..)));
-        let _admitted = if has_data { Some(service.admit_data(&context)?) } else { None };
+        let _admitted = if has_data { Some(service.admit_data(&context, bytes)?) } else { None };
         let prewrite = Prewrite {
             mutations,
             primary: self.primary_lock,

@@ -5,10 +5,12 @@
 //! limit follows the speed of the store: by Little's law, a write waits for about a second if the queue is as long as the
 //! number of writes that the store finishes in a second.
 //!
+//! A large write takes several places in the queue, because it costs as much as several small ones.
+//!
 //! Commits, rollbacks and deletes are not limited, because they finish work that has begun, or make room.
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -18,7 +20,10 @@ use util::clock::Instant;
 /// The queue may always be this long. Otherwise an idle store would reject a burst.
 const LENGTH_MIN: u64 = 256;
 
-/// Each region may always have this many writes in progress. Otherwise one region that is stuck would fill the queue, and stop
+/// A write takes one more place for each so many bytes.
+const BYTES_PER_PLACE: u64 = 32 << 10;
+
+/// Each region may always have this many places. Otherwise one region that is stuck would fill the queue, and stop
 /// the others.
 const REGION_LENGTH_MIN: u64 = 8;
 
@@ -28,24 +33,31 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct WriteQueue(Mutex<Counts>);
 
+/// All of these count places.
 #[derive(Default)]
 struct Counts {
     in_progress: u64,
-    in_regions: HashMap<RegionId, u64>,
+    in_regions: BTreeMap<RegionId, u64>,
     second_began: Instant,
     finished_this_second: u64,
     finished_last_second: u64,
 }
 
-/// The place of a write in the queue. Dropping it ends the write.
+/// The places of a write in the queue. Dropping it ends the write.
 pub(super) struct Admitted<'a> {
     queue: &'a WriteQueue,
     region: RegionId,
+    places: u64,
 }
 
 impl WriteQueue {
     /// Returns `None` if the queue is full.
-    pub(super) fn admit(&self, region: RegionId, now: Instant) -> Option<Admitted<'_>> {
+    pub(super) fn admit(
+        &self,
+        region: RegionId,
+        bytes: usize,
+        now: Instant,
+    ) -> Option<Admitted<'_>> {
         let counts = &mut *self.0.lock();
         let elapsed = now.since(counts.second_began);
         if elapsed >= SECOND {
@@ -59,19 +71,20 @@ impl WriteQueue {
         if counts.in_progress >= LENGTH_MIN.max(per_second) && *in_region >= REGION_LENGTH_MIN {
             return None;
         }
-        *in_region += 1;
-        counts.in_progress += 1;
-        Some(Admitted { queue: self, region })
+        let places = 1 + bytes as u64 / BYTES_PER_PLACE;
+        *in_region += places;
+        counts.in_progress += places;
+        Some(Admitted { queue: self, region, places })
     }
 }
 
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         let mut counts = self.queue.0.lock();
-        counts.in_progress -= 1;
-        counts.finished_this_second += 1;
+        counts.in_progress -= self.places;
+        counts.finished_this_second += self.places;
         if let Entry::Occupied(mut in_region) = counts.in_regions.entry(self.region) {
-            *in_region.get_mut() -= 1;
+            *in_region.get_mut() -= self.places;
             if *in_region.get() == 0 {
                 in_region.remove();
             }
@@ -86,7 +99,7 @@ mod tests {
     const REGION: RegionId = RegionId::new(1);
 
     fn burst(queue: &WriteQueue, region: RegionId, now: Instant) -> Vec<Admitted<'_>> {
-        std::iter::from_fn(|| queue.admit(region, now)).collect()
+        std::iter::from_fn(|| queue.admit(region, 100, now)).collect()
     }
 
     #[test]
@@ -96,11 +109,19 @@ mod tests {
         assert_eq!(burst(&queue, REGION, now).len(), 256, "an idle store");
 
         now = now + SECOND;
-        (0..5000).for_each(|_| drop(queue.admit(REGION, now).unwrap()));
+        (0..5000).for_each(|_| drop(queue.admit(REGION, 100, now).unwrap()));
         now = now + SECOND;
         assert_eq!(burst(&queue, REGION, now).len(), 5000, "a fast store");
         let later = now + 10 * SECOND;
         assert_eq!(burst(&queue, REGION, later).len(), 500, "these have taken ten seconds");
+    }
+
+    #[test]
+    fn fewer_large_writes_fill_the_queue() {
+        let queue = WriteQueue::default();
+        let large = std::iter::from_fn(|| queue.admit(REGION, 1 << 20, Instant::default()));
+        let admitted: Vec<_> = large.collect();
+        assert_eq!(admitted.len(), 8);
     }
 
     #[test]
