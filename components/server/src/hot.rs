@@ -113,7 +113,8 @@ impl Heat {
         let may_split = threshold > 0 && u64::from(reads) + u64::from(writes) >= threshold;
         let is_refused = self.refused.lock().get(&region.id) == Some(&region.epoch().version);
         let is_divisible = may_split && !is_refused && split_key(region, &periods).is_some();
-        Some(RegionRates { reads, writes, is_divisible })
+        let is_indivisible = matches!(division(region, &periods), Division::Impossible);
+        Some(RegionRates { reads, writes, is_divisible, is_indivisible })
     }
 
     /// Takes the scheduler's command to split a region.
@@ -192,29 +193,48 @@ fn imbalance(keys: &[SampledKey], cut: &[u8]) -> usize {
     keys.len().abs_diff(2 * count_below(keys, cut))
 }
 
-/// Returns a boundary with at least a tenth of the operations of both periods on each side, or else a fence for such a
-/// boundary (see [`split_check`]).
-fn split_key(region: &Region, periods: &[Period; 2]) -> Option<Vec<u8>> {
+/// What the samples say about the load of a region.
+enum Division<'a> {
+    /// There are too few operations to tell.
+    Unknown,
+    /// The load is on one key, or on ascending keys.
+    Impossible,
+    /// This key divides the load best.
+    At(&'a [u8]),
+}
+
+fn division<'a>(region: &Region, periods: &'a [Period; 2]) -> Division<'a> {
     let [earlier, latest] = periods.each_ref().map(|period| period.keys_of(region));
     if earlier.len().min(latest.len()) < KEYS_MIN {
-        return None;
+        return Division::Unknown;
     }
-    let divides = |cut: &[u8]| {
-        [earlier, latest].iter().all(|keys| imbalance(keys, cut) <= keys.len() * 4 / 5)
-    };
+    match latest.iter().min_by_key(|(key, _)| imbalance(latest, key)) {
+        Some((middle, _)) if divides(region, periods, middle) => Division::At(middle),
+        Some(_) | None => Division::Impossible,
+    }
+}
+
+/// Returns whether a cut has at least a tenth of the operations of both periods on each side.
+fn divides(region: &Region, periods: &[Period; 2], cut: &[u8]) -> bool {
+    let mut samples = periods.iter().map(|period| period.keys_of(region));
+    samples.all(|keys| imbalance(keys, cut) <= keys.len() * 4 / 5)
+}
+
+/// Returns a boundary that divides the load, or else a fence for such a boundary (see [`split_check`]).
+fn split_key(region: &Region, periods: &[Period; 2]) -> Option<Vec<u8>> {
+    let Division::At(middle) = division(region, periods) else { return None };
     let fits = |cut: &[u8]| {
         region.contains_inside(cut) && cut.len() <= BOUNDARY_BYTES_MAX && cut != boundary::at(b"")
     };
-    let (middle, _) = latest.iter().min_by_key(|(key, _)| imbalance(latest, key))?;
-    if !divides(middle) || !fits(middle) {
+    if !fits(middle) {
         return None;
     }
     if boundary::user_key(middle).is_some() {
-        return Some(middle.clone());
+        return Some(middle.to_vec());
     }
     let fences = split_check::fences(middle, b"").into_iter().filter(|fence| fits(fence));
-    let fence = fences.min_by_key(|fence| !divides(fence));
-    Some(fence.unwrap_or_else(|| middle.clone()))
+    let fence = fences.min_by_key(|fence| !divides(region, periods, fence));
+    Some(fence.unwrap_or_else(|| middle.to_vec()))
 }
 
 fn has_transactional_data(region: &Region, kv: &dyn Engine) -> engine::Result<bool> {
@@ -248,7 +268,9 @@ mod tests {
         let left = Region::new(RegionId::new(1), "", boundary::at(&[20]));
         let right = Region::new(RegionId::new(2), boundary::at(&[20]), "");
         assert_eq!(heat.rates(&left), None, "the load is unknown, and not zero");
-        let rates = |reads, writes, is_divisible| Some(RegionRates { reads, writes, is_divisible });
+        let rates = |reads, writes, is_divisible| {
+            Some(RegionRates { reads, writes, is_divisible, is_indivisible: false })
+        };
 
         heat.add_period(period(|number| boundary::at(&[number])));
         assert_eq!(heat.rates(&left), rates(50, 150, false));
@@ -256,6 +278,12 @@ mod tests {
         assert_eq!(heat.rates(&right), rates(200, 600, true));
         heat.add_period(Period::new(Sample::default(), Duration::from_secs(10)));
         assert_eq!(heat.rates(&right), rates(0, 0, false));
+
+        let is_indivisible = [(); 2].map(|()| {
+            heat.add_period(period(|_| boundary::at(&[50])));
+            heat.rates(&right).unwrap().is_indivisible
+        });
+        assert_eq!(is_indivisible, [false, true], "one period is too little to know");
     }
 
     #[test]

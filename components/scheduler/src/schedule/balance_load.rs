@@ -84,7 +84,7 @@ impl<'a> Context<'a> {
         let source = self.sources().next()?;
         let &(region, work) = source.regions.first()?;
         let is_dominant = work >= source.workload.work * 3 / 4;
-        let is_stuck = !is_divisible(region) && !region.has_new_leader(self.view.now);
+        let is_stuck = region.rates.is_some_and(|rates| rates.is_indivisible);
         (is_dominant && is_stuck)
             .then_some(Bottleneck { store_id: source.store.meta.id, region_id: region.meta.id })
     }

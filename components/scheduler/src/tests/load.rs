@@ -11,11 +11,11 @@ use crate::schedule::operator::{Kind, Operator, Step};
 use crate::time::id::Ids;
 
 const fn reads(reads: u32) -> RegionRates {
-    RegionRates { reads, writes: 0, is_divisible: false }
+    RegionRates { reads, writes: 0, is_divisible: false, is_indivisible: false }
 }
 
 const fn writes(writes: u32) -> RegionRates {
-    RegionRates { reads: 0, writes, is_divisible: false }
+    RegionRates { reads: 0, writes, is_divisible: false, is_indivisible: false }
 }
 
 /// Returns stores that are this busy, and regions that cover all keys. Both are numbered from 1.
