@@ -1,6 +1,6 @@
 //! Moves load away from hot stores that have more than their share. The other two balancers try this first.
 //!
-//! The scheduler relieves the store with the highest [level](super::workload) in the cheapest way that helps:
+//! The scheduler relieves the store with the highest level (`workload.rs`) in the cheapest way that helps:
 //!
 //! 1. It transfers a leadership, which moves all reads and half of the leader's work for the writes.
 //! 2. It moves a replica, with its leadership if it has that.

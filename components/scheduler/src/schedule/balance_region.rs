@@ -3,7 +3,7 @@
 //! The scheduler moves a peer from the fullest store to the emptiest one, if the two differ by at least twice the size
 //! of the region. With a smaller difference, the move would only reverse the imbalance. `fullness.rs` compares the
 //! stores, and `placement.rs` decides which of them may take the peer. Beyond the course, a move must stay within the
-//! [budgets](super::budget) of its stores, and must not undo a move for [load](super::workload).
+//! budgets of its stores (`budget.rs`), and must not undo a move for load (`workload.rs`).
 //!
 //! Of the peers on the full store, the scheduler prefers
 //!

@@ -3,7 +3,7 @@
 //! The patrol checks the next regions in each interval, and repairs or merges them. Each balancer creates a few
 //! operators per tick. Its pause grows as long as it finds no operator, and is short again after it has found
 //! one. The scheduler that drains stores has no pause. The numbers of transfers and merges in progress are limited for the
-//! cluster, and those of snapshots [for each store](super::budget).
+//! cluster, and those of snapshots for each store (`budget.rs`).
 //!
 //! No scheduler runs before enough regions have sent heartbeats (see [`Cluster::is_prepared`]).
 
