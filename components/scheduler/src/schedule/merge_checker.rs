@@ -96,7 +96,15 @@ impl Context<'_> {
         if !is_allowed {
             return None;
         }
-        let [_, missing] = self.view.differences(source, target);
+        // The stores and the leader of the target get the load of the source, which may be too much for small machines.
+        let [surplus, missing] = self.view.differences(source, target);
+        let mut moves = surplus.iter().zip(&missing);
+        let new_leader = target.leader_store().filter(|it| Some(*it) != source.leader_store());
+        if !moves.all(|(&from, &to)| self.load_allows_move(source, from, to))
+            || new_leader.is_some_and(|to| !self.load_allows_transfer(source, to))
+        {
+            return None;
+        }
         if let Some(&to) = missing.first()
             && !(self.may_copy(source, None, Kind::MERGE) && self.may_receive(to, Kind::MERGE))
         {

@@ -171,3 +171,33 @@ fn a_region_is_merged_only_long_after_its_load_has_gone() {
     assert!(!merges_after(9, 20));
     assert!(merges_after(1, 20));
 }
+
+#[test]
+fn a_merge_does_not_move_load_to_a_store_that_is_too_small_for_it() {
+    for (millicores, merges) in [(1000, true), (50, false)] {
+        let mut fixture = cluster(&[0, 20], &[(&[1], writes(0)), (&[2], writes(500))]);
+        fixture.pass(Duration::from_hours(1));
+        report_cpu(&mut fixture, 2, Some(20));
+        let cpu = Some(CpuUsage { millicores, percent: 0 });
+        let stats = StoreStats { store_id: 1, cpu, ..StoreStats::default() };
+        fixture.core.store_heartbeat(stats, fixture.now).unwrap();
+        for id in [1, 2] {
+            report(&mut fixture, id, |region| region.split_size = 100);
+        }
+        let source = fixture.known(2);
+        let operator = fixture.core.context(fixture.now).merge_if_small(&source);
+        assert_eq!(operator.is_some(), merges, "{millicores} millicores");
+    }
+}
+
+#[test]
+fn a_hibernated_region_keeps_its_load_as_long_as_reads_wake_it() {
+    let mut fixture = cluster(&[90], &[(&[1], reads(500))]);
+    for (seconds, work) in [(2, 1000), (19, 1000), (19, 1000), (20, 0)] {
+        report(&mut fixture, 1, |region| region.is_hibernated = true);
+        fixture.pass(Duration::from_secs(seconds));
+        fixture.core.tick(fixture.now);
+        let store = fixture.core.cluster.stores.get(StoreId::new(1)).unwrap();
+        assert_eq!(store.load.work, work, "after {seconds} s");
+    }
+}
