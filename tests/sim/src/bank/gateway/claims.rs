@@ -171,7 +171,8 @@ pub(in crate::bank) fn verify(claims: &[Claim], changes: BTreeSet<(Bytes, u64, b
                 let before = truth.mod_revision(key, at - u64::from(*succeeded));
                 let is_put = truth.mod_revision(key, *at) == revision((*at).into());
                 let holds = expected.is_none_or(|expected| expected == before);
-                (&SERIAL, holds == *succeeded && is_put == *succeeded)
+                // As in etcd, a Txn that has lost a race may have the revision of the winner's put.
+                (&SERIAL, holds == *succeeded && (is_put || !*succeeded))
             }
             Claim::Attached { .. } => continue,
             Claim::NotWritten { keys } => {
