@@ -433,6 +433,15 @@ impl Simulation {
             if left <= region.peers.len() / 2 {
                 return Ok(false);
             }
+            // A peer that has not heard of the last change still needs a majority of the earlier members.
+            for peer in region.voters().filter(stays) {
+                let Some(known) = self.delegate(peer.store_id, region.region_id()) else {
+                    continue;
+                };
+                if known.region.voters().filter(stays).count() <= known.region.peers.len() / 2 {
+                    return Ok(false);
+                }
+            }
         }
         Ok(true)
     }
