@@ -80,7 +80,7 @@ pub(crate) struct Heat {
     wanted_split: Mutex<Option<Header>>,
     has_wanted_split: Notify,
     /// The regions that have turned out not to allow their split key, each with its version at that time.
-    refused: Mutex<BTreeMap<u64, u64>>,
+    rejected: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Heat {
@@ -90,7 +90,7 @@ impl Heat {
             periods: Mutex::default(),
             wanted_split: Mutex::default(),
             has_wanted_split: Notify::new(),
-            refused: Mutex::default(),
+            rejected: Mutex::default(),
         }
     }
 
@@ -111,8 +111,8 @@ impl Heat {
         let writes = latest.rate(region, Access::Write);
         let threshold = self.config.qps_threshold;
         let may_split = threshold > 0 && u64::from(reads) + u64::from(writes) >= threshold;
-        let is_refused = self.refused.lock().get(&region.id) == Some(&region.epoch().version);
-        let is_divisible = may_split && !is_refused && split_key(region, &periods).is_some();
+        let is_rejected = self.rejected.lock().get(&region.id) == Some(&region.epoch().version);
+        let is_divisible = may_split && !is_rejected && split_key(region, &periods).is_some();
         let is_indivisible = matches!(division(region, &periods), Division::Impossible);
         Some(RegionRates { reads, writes, is_divisible, is_indivisible })
     }
@@ -174,7 +174,7 @@ impl HeatWorker {
         // Transactional clients cannot decode a raw boundary.
         let is_raw = boundary::user_key(&key).is_none();
         if is_raw && has_transactional_data(region, &*self.kv).unwrap_or(true) {
-            heat.refused.lock().insert(region.id, region.epoch().version);
+            heat.rejected.lock().insert(region.id, region.epoch().version);
             return;
         }
         let Ok((new_region, new_peers)) = scheduler.ask_split(region).await else { return };
