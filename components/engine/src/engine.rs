@@ -73,8 +73,9 @@ pub trait Engine: Send + Sync {
     fn approximate_size(&self, cf: Cf, range: KeyRange<'_>) -> Result<u64>;
 
     /// Frees the disk space of deleted keys, where that is worth a compaction. The content does not change. The owner
-    /// of the engine calls this periodically; a call may take seconds. A deleted range may have to wait for a later call.
-    fn reclaim(&self) -> Result<()> {
+    /// of the engine calls this periodically; a call may take seconds. While there is enough `space`, the engine may put
+    /// the work off to a later call.
+    fn reclaim(&self, _space: DiskSpace) -> Result<()> {
         Ok(())
     }
 

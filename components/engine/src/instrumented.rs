@@ -96,8 +96,8 @@ impl Engine for Instrumented {
         self.engine.approximate_size(cf, range)
     }
 
-    fn reclaim(&self) -> Result<()> {
-        self.engine.reclaim()
+    fn reclaim(&self, space: DiskSpace) -> Result<()> {
+        self.engine.reclaim(space)
     }
 
     fn adjust_blob_gc(&self, space: DiskSpace) -> Result<()> {

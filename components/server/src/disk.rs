@@ -223,7 +223,7 @@ impl Disk {
             let engine = Arc::clone(&engine);
             let work = move || {
                 engine.adjust_blob_gc(space)?;
-                if is_due { engine.reclaim() } else { Ok(()) }
+                if is_due { engine.reclaim(space) } else { Ok(()) }
             };
             if let Ok(Err(error)) = spawn_blocking(work).await {
                 warn!(log, "the space of deleted keys cannot be freed"; "error" => %error);

@@ -320,13 +320,13 @@ impl Engine for Rocks {
         Ok(self.db().get_approximate_sizes_cf(self.opened.handle(cf), &[bounds]).iter().sum())
     }
 
-    fn reclaim(&self) -> Result<()> {
+    fn reclaim(&self, space: DiskSpace) -> Result<()> {
         self.poison.check()?;
         if self.is_damaged {
             return Ok(());
         }
         self.blob_gc.note_load(self);
-        self.compact_deleted()
+        self.compact_deleted(space)
     }
 
     fn adjust_blob_gc(&self, space: DiskSpace) -> Result<()> {

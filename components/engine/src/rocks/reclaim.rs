@@ -22,7 +22,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, properties};
 
 use super::failure::on_read;
 use super::{Rocks, explicit_end, physical_name};
-use crate::{Cf, Engine as _, KeyRange, Layout, Op, Result, WriteBatch};
+use crate::{Cf, DiskSpace, Engine as _, KeyRange, Op, Result, WriteBatch};
 
 /// Maximum size of a column family that is compacted as a whole. A store that stops waits for the compaction.
 const SMALL_CF_BYTES: u64 = 1 << 30;
@@ -92,9 +92,8 @@ impl Rocks {
         }
     }
 
-    pub(super) fn compact_deleted(&self) -> Result<()> {
-        // The raft engine deletes ranges all the time.
-        if self.layout() == Layout::Kv && self.deleted().is_worth_waiting() {
+    pub(super) fn compact_deleted(&self, space: DiskSpace) -> Result<()> {
+        if space == DiskSpace::Enough && self.deleted().is_worth_waiting() {
             return Ok(());
         }
         let deleted = std::mem::take(&mut *self.deleted());

@@ -7,7 +7,7 @@ use rocksdb::WaitForCompactOptions;
 
 use super::model::forward;
 use crate::{
-    Cf, Compression, Config, DiskSpace, Durability, Engine as _, KeyRange, Layout, Op, OpenMode,
+    Cf, Compression, Config, DiskSpace, Durability, Engine as _, KeyRange, Layout, OpenMode,
     Recovery, Rocks, Statistics, WriteBatch, cache_only,
 };
 
@@ -35,7 +35,7 @@ fn blob_files(dir: &Path) -> Vec<PathBuf> {
 /// Lets the engine work until it has nothing to do, and returns its statistics.
 fn settle(engine: &Rocks, space: DiskSpace) -> Statistics {
     engine.flush().unwrap();
-    engine.reclaim().unwrap();
+    engine.reclaim(DiskSpace::Low).unwrap();
     let mut briefly = WaitForCompactOptions::default();
     briefly.set_timeout(10_000);
     for _ in 0..10_000 {
@@ -86,10 +86,6 @@ fn the_space_of_large_values_is_reclaimed() {
         let mut batch = WriteBatch::new();
         delete(&mut batch);
         engine.write(&batch, Durability::Unsynced).unwrap();
-        if matches!(batch.ops(), [Op::DeleteRange { .. }]) {
-            // This call only waits for further ranges.
-            engine.reclaim().unwrap();
-        }
         assert_eq!(
             settle(&engine, DiskSpace::Enough).blob_bytes / VALUE_BYTES as u64,
             left,

@@ -8,7 +8,7 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::subject::Subject;
-use crate::{Cf, Cursor, Durability, Engine, KeyRange, Layout, Snapshot, WriteBatch};
+use crate::{Cf, Cursor, DiskSpace, Durability, Engine, KeyRange, Layout, Snapshot, WriteBatch};
 
 type Key = Vec<u8>;
 type Value = Vec<u8>;
@@ -238,7 +238,7 @@ impl Run<'_> {
             }
             Step::Sync => self.engine.sync().unwrap(),
             Step::Flush => self.engine.flush().unwrap(),
-            Step::Reclaim => self.engine.reclaim().unwrap(),
+            Step::Reclaim => self.engine.reclaim(DiskSpace::Low).unwrap(),
             Step::TakeSnapshot => self.take_snapshot(),
             Step::DropSnapshot(index) => {
                 if !self.snapshots.is_empty() {

@@ -8,7 +8,8 @@ use rocksdb::WaitForCompactOptions;
 use rocksdb::properties::NUM_ENTRIES_ACTIVE_MEM_TABLE;
 
 use crate::{
-    Cf, Compression, Config, Durability, Engine as _, Layout, OpenMode, Recovery, Rocks, WriteBatch,
+    Cf, Compression, Config, DiskSpace, Durability, Engine as _, Layout, OpenMode, Recovery, Rocks,
+    WriteBatch,
 };
 
 const CF: Cf = Cf::Local;
@@ -41,7 +42,7 @@ fn delete(engine: &Rocks, numbers: Range<u32>, is_range: bool) {
 
 /// Returns the number of keys and tombstones that remain in files.
 fn reclaim(engine: &Rocks) -> u64 {
-    engine.reclaim().unwrap();
+    engine.reclaim(DiskSpace::Low).unwrap();
     engine.db().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
     engine.db().live_files().unwrap().iter().map(|file| file.num_entries).sum()
 }
@@ -65,19 +66,33 @@ fn reclaim_compacts_only_large_deletions() {
 }
 
 #[test]
-fn ranges_that_follow_each_other_are_compacted_together_but_not_never() {
-    let dir = tempfile::tempdir().unwrap();
-    let mode = OpenMode::CreateIfMissing;
-    let engine =
-        Rocks::open(dir.path(), Layout::Kv, &Config::default(), mode, Recovery::PointInTime)
-            .unwrap();
-    put(&engine, 0..20, 10_000);
-    engine.flush().unwrap();
-    for count in 1..=16 {
-        delete(&engine, count - 1..count, true);
-        engine.reclaim().unwrap();
-        let entries: u64 = engine.db().live_files().unwrap().iter().map(|it| it.num_entries).sum();
-        assert_eq!(entries, if count < 16 { 20 } else { 4 }, "after {count} ranges");
+fn ranges_that_follow_each_other_are_compacted_together_unless_space_is_low() {
+    // Each step deletes the next so many keys as a range, and then reclaims. Only the last step compacts.
+    for (steps, space) in [
+        (&[1; 16][..], DiskSpace::Enough),
+        (&[8, 8, 0], DiskSpace::Enough),
+        (&[16], DiskSpace::Low),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mode = OpenMode::CreateIfMissing;
+        let engine =
+            Rocks::open(dir.path(), Layout::Kv, &Config::default(), mode, Recovery::PointInTime)
+                .unwrap();
+        let entries = || -> u64 {
+            engine.db().live_files().unwrap().iter().map(|file| file.num_entries).sum()
+        };
+        put(&engine, 0..20, 10_000);
+        engine.flush().unwrap();
+        let mut deleted = 0;
+        for &keys in steps {
+            assert_eq!(entries(), 20, "{steps:?}");
+            if keys > 0 {
+                delete(&engine, deleted..deleted + keys, true);
+                deleted += keys;
+            }
+            engine.reclaim(space).unwrap();
+        }
+        assert_eq!(entries(), 4, "{steps:?}");
     }
 }
 

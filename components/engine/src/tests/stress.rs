@@ -10,7 +10,8 @@ use rocksdb::FlushOptions;
 use util::worker::{Alarm, Thread};
 
 use crate::{
-    Cf, Config, Durability, Engine, KeyRange, Layout, OpenMode, Recovery, Rocks, WriteBatch,
+    Cf, Config, DiskSpace, Durability, Engine, KeyRange, Layout, OpenMode, Recovery, Rocks,
+    WriteBatch,
 };
 
 /// A thread ends after this number of ingestions.
@@ -29,7 +30,7 @@ const BACKGROUND: [(&str, Operation); 5] = [
     ("write", write),
     ("read", read),
     ("flush", |engine, _, _| engine.flush().unwrap()),
-    ("reclaim", |engine, _, _| engine.reclaim().unwrap()),
+    ("reclaim", |engine, _, _| engine.reclaim(DiskSpace::Low).unwrap()),
     ("checkpoint", checkpoint),
 ];
 
