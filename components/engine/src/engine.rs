@@ -118,6 +118,16 @@ pub trait Snapshot: Send + Sync {
     fn uncached_cursor<'a>(&'a self, cf: Cf, range: KeyRange<'_>) -> Result<Box<dyn Cursor + 'a>> {
         self.cursor(cf, range)
     }
+
+    /// Returns whether any of these column families has a key in `range`.
+    fn has_keys(&self, cfs: &[Cf], range: KeyRange<'_>) -> Result<bool> {
+        for &cf in cfs {
+            if self.uncached_cursor(cf, range)?.seek_to_first()? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 /// Iterates over the keys of one column family in both directions, within a range.

@@ -99,11 +99,6 @@ pub fn clear_prepare_bootstrap(engines: &Engines, region: RegionId) -> Result<()
 }
 
 fn is_empty(engine: &dyn Engine) -> Result<bool> {
-    let snapshot = engine.snapshot()?;
-    for &cf in engine.layout().cfs() {
-        if snapshot.cursor(cf, KeyRange::ALL)?.seek_to_first()? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+    let has_keys = engine.snapshot()?.has_keys(engine.layout().cfs(), KeyRange::ALL)?;
+    Ok(!has_keys)
 }

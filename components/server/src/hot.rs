@@ -112,8 +112,14 @@ impl Heat {
         let threshold = self.config.qps_threshold;
         let may_split = threshold > 0 && u64::from(reads) + u64::from(writes) >= threshold;
         let is_rejected = self.rejected.lock().get(&region.id) == Some(&region.epoch().version);
-        let is_divisible = may_split && !is_rejected && split_key(region, &periods).is_some();
-        let is_indivisible = matches!(division(region, &periods), Division::Impossible);
+        let division = division(region, &periods);
+        let is_divisible = match division {
+            Division::At(middle) if may_split && !is_rejected => {
+                boundary_for(region, &periods, middle).is_some()
+            }
+            Division::At(_) | Division::Unknown | Division::Impossible => false,
+        };
+        let is_indivisible = matches!(division, Division::Impossible);
         Some(RegionRates { reads, writes, is_divisible, is_indivisible })
     }
 
@@ -220,9 +226,14 @@ fn divides(region: &Region, periods: &[Period; 2], cut: &[u8]) -> bool {
     samples.all(|keys| imbalance(keys, cut) <= keys.len() * 4 / 5)
 }
 
-/// Returns a boundary that divides the load, or else a fence for such a boundary (see [`split_check`]).
+/// Returns the key at which a region is split for its load.
 fn split_key(region: &Region, periods: &[Period; 2]) -> Option<Vec<u8>> {
     let Division::At(middle) = division(region, periods) else { return None };
+    boundary_for(region, periods, middle)
+}
+
+/// Returns `middle` if it may be a boundary, or else a fence that such a boundary needs first (see [`split_check`]).
+fn boundary_for(region: &Region, periods: &[Period; 2], middle: &[u8]) -> Option<Vec<u8>> {
     let fits = |cut: &[u8]| {
         region.contains_inside(cut) && cut.len() <= BOUNDARY_BYTES_MAX && cut != boundary::at(b"")
     };
@@ -238,14 +249,7 @@ fn split_key(region: &Region, periods: &[Period; 2]) -> Option<Vec<u8>> {
 }
 
 fn has_transactional_data(region: &Region, kv: &dyn Engine) -> engine::Result<bool> {
-    let snapshot = kv.snapshot()?;
-    let range = KeyRange::new(&region.start_key, &region.end_key);
-    for cf in Cf::TXN {
-        if snapshot.cursor(cf, range)?.seek_to_first()? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    kv.snapshot()?.has_keys(&Cf::TXN, KeyRange::new(&region.start_key, &region.end_key))
 }
 
 #[cfg(test)]

@@ -81,8 +81,6 @@ fn is_range_empty(kv: &dyn Engine, part: &Part) -> engine::Result<bool> {
     let (first, _) = &part.pairs[0];
     let (last, _) = &part.pairs[part.pairs.len() - 1];
     let end = [&last[..], &[0]].concat();
-    let snapshot = kv.snapshot()?;
-    let has_keys =
-        snapshot.uncached_cursor(part.cf, KeyRange::new(first, &end))?.seek_to_first()?;
+    let has_keys = kv.snapshot()?.has_keys(&[part.cf], KeyRange::new(first, &end))?;
     Ok(!has_keys)
 }

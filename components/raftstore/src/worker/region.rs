@@ -230,7 +230,10 @@ impl RegionWorker {
         snapshot::verify(&self.snapshots, key, &data)?;
         // Most snapshots are for new replicas. Clearing their empty range would make the engine flush its memtables, put
         // the files above the tombstone, and then compact them all the way down.
-        if self.may_have_data(KeyRange::new(&applying.clear_start, &applying.clear_end)) {
+        let range = KeyRange::new(&applying.clear_start, &applying.clear_end);
+        // A range that cannot be read is cleared too, because the snapshot may be its repair.
+        let may_have_data = self.engines.kv.snapshot()?.has_keys(&Cf::DATA, range).unwrap_or(true);
+        if may_have_data {
             let mut batch = WriteBatch::new();
             state::clear_data(&mut batch, &applying.clear_start, &applying.clear_end);
             self.engines.kv.write(&batch, Durability::Unsynced)?;
@@ -242,14 +245,6 @@ impl RegionWorker {
         self.engines.kv.write(&batch, Durability::Synced)?;
         self.retire(key);
         Ok(())
-    }
-
-    /// Returns whether a range has keys, or cannot be read.
-    fn may_have_data(&self, range: KeyRange<'_>) -> bool {
-        let has_keys = |cf: Cf| -> engine::Result<bool> {
-            self.engines.kv.snapshot()?.uncached_cursor(cf, range)?.seek_to_first()
-        };
-        Cf::DATA.into_iter().any(|cf| has_keys(cf).unwrap_or(true))
     }
 
     /// Deletes the files of a snapshot that is no longer needed. If this fails, the next start deletes them.
