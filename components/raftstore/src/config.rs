@@ -23,7 +23,7 @@ pub struct Config {
     /// random time of one to two times this value. A lower value replaces a failed leader sooner, and a slow leader
     /// more often.
     pub election_ticks: u32,
-    /// Time without a command after which a region hibernates: it sends no heartbeats until it is needed again. The first
+    /// Time without a request after which a region hibernates: it sends no heartbeats until it is needed again. The first
     /// read after that waits for a majority. Zero means that regions never hibernate.
     pub hibernate_after: Period,
 

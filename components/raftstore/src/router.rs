@@ -341,6 +341,11 @@ impl Router {
         self.0.has_lost_reports.swap(false, Ordering::Relaxed)
     }
 
+    /// Returns how many reads a region has had on this store. The peer does not see those that its lease has served.
+    pub(crate) fn reads(&self, region: RegionId) -> u64 {
+        self.slot(region).map_or(0, |slot| slot.traffic.reads())
+    }
+
     /// Returns the traffic of the regions with the most requests since the last call, the hottest first. The second
     /// value is the number of other regions that have had requests.
     pub fn hottest(&self, regions_max: usize) -> (Vec<RegionTraffic>, usize) {

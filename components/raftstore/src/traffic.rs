@@ -52,6 +52,11 @@ impl Traffic {
         self.snapshots.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Returns the number of reads so far.
+    pub(crate) fn reads(&self) -> u64 {
+        self.snapshots.load(Ordering::Relaxed)
+    }
+
     /// Counts a command. Only reads and writes of clients count.
     pub(crate) fn count(&self, header: &Header, command: &Command) {
         match command {

@@ -2,7 +2,7 @@
 //! know of hibernation. `docs/internals/hibernation.md` explains the protocol.
 //!
 //! ```text
-//!   leader    no commands ── heartbeat, sleep_index 7 ──┐        ┌──► all have agreed: hibernates
+//!   leader    no requests ── heartbeat, sleep_index 7 ──┐        ┌──► all have agreed: hibernates
 //!   follower                       has applied entry 7 ─┴─ response, sleep_index 7; hibernates
 //! ```
 
@@ -27,8 +27,10 @@ pub(crate) struct HibernationState {
     index: Option<u64>,
     /// The followers that have agreed.
     agreed: BTreeSet<NodeId>,
-    /// The time of the last command.
+    /// The time of the last request.
     used_at: u64,
+    /// The router's count of the region's reads at the last tick.
+    reads: u64,
     /// The time of the last tick or message. The peer has missed all later ticks.
     active_at: u64,
     /// The time of the last message from a leader, or of the last attempt to wake one.
@@ -135,6 +137,12 @@ impl Peer {
         if !self.is_leader() {
             self.wake_leader(context, out);
             return Ok(());
+        }
+        // Reads under the lease bypass the peer. If it hibernated despite them, its lease would end, and they would wait.
+        let reads = context.router.reads(self.region_id());
+        if reads != self.hibernation.reads {
+            self.hibernation.reads = reads;
+            self.hibernation.used_at = now;
         }
         let index =
             self.idle_index(context).filter(|_| now - self.hibernation.used_at >= hibernate_after);

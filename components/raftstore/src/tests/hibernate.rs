@@ -67,6 +67,19 @@ fn hibernated_leader_never_uses_its_old_lease() {
 }
 
 #[test]
+fn reads_under_the_lease_keep_a_region_awake() {
+    let mut cluster = hibernated(hibernating());
+    let header = cluster.header(1, FIRST);
+    cluster.ask(1, header, Command::Read).unwrap().unwrap();
+    for _ in 0..50 {
+        cluster.tick(1);
+        let read = cluster.process(1).unwrap().router.read(&header);
+        assert!(matches!(read, LocalRead::Served(Ok(_))));
+    }
+    wait_for_hibernation(&mut cluster, &[1, 2, 3]);
+}
+
+#[test]
 fn woken_follower_respects_the_lease() {
     let mut cluster = hibernated(hibernating());
     let before = term(&cluster, 2);

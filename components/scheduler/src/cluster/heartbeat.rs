@@ -26,7 +26,6 @@
 use std::sync::Arc;
 
 use proto::StoreId;
-use proto::schedulerpb::RegionRates;
 
 use super::Cluster;
 use super::region::RegionInfo;
@@ -89,13 +88,6 @@ impl Cluster {
             }
         }
         Ok(())
-    }
-
-    /// Records that a region has no load.
-    pub fn clear_rates(&mut self, region: &RegionInfo) {
-        let rates = Some(RegionRates::default());
-        self.regions.put(Arc::new(RegionInfo { rates, ..region.clone() }));
-        region.stores().for_each(|store| self.update_load(store));
     }
 
     /// Updates the load of a store, if the store is registered.

@@ -76,7 +76,8 @@ impl RegionInfo {
             size: heartbeat.approximate_size,
             split_size: heartbeat.split_size,
             is_hibernated: heartbeat.is_asleep,
-            rates: heartbeat.rates,
+            // Any request would wake the region, and the rates from before it fell asleep would stay for minutes.
+            rates: if heartbeat.is_asleep { Some(RegionRates::default()) } else { heartbeat.rates },
             last_used: None,
             leader_moved: None,
             stable_since: None,
@@ -90,7 +91,7 @@ impl RegionInfo {
         let has_moved = known.leader_store().is_some_and(|it| Some(it) != self.leader_store());
         self.leader_moved = if has_moved { Some(now) } else { known.leader_moved };
         self.last_used = if self.leader_work() > 0 { Some(now) } else { known.last_used };
-        if !self.epoch().is_same_range_as(&known.epoch()) {
+        if self.is_hibernated || !self.epoch().is_same_range_as(&known.epoch()) {
             return;
         }
         if self.has_new_leader(now) {

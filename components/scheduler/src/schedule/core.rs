@@ -2,9 +2,7 @@
 //!
 //! The process and the simulation use the same core. The caller passes in the time and a random generator.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use proto::metapb::{self, Peer, Region};
 use proto::schedulerpb::StoreStats;
@@ -25,10 +23,6 @@ use crate::schedule::operator::{Kind, Operator};
 use crate::schedule::{Context, merge_checker};
 use crate::time::id::Ids;
 
-/// A region that is only read hibernates too, but its reads wake it every few seconds, and each time it sends a heartbeat.
-/// So a hibernated region that is silent for this long has no load, whatever it has last reported.
-const UNUSED_AFTER: Duration = Duration::from_secs(20);
-
 /// The cluster state, the operators, and the schedulers in PD's sense, such as balance-region.
 #[derive(Debug)]
 pub struct Core {
@@ -42,8 +36,6 @@ pub struct Core {
     pub ids: Ids,
     /// The wait-for graph of transactions, for deadlock detection.
     pub waits: WaitForGraph,
-    /// The regions that have hibernated with some load or an unknown one, each with the time of its heartbeat.
-    fell_asleep: VecDeque<(Instant, RegionId)>,
     config: Config,
     rng: Rng,
 }
@@ -59,7 +51,6 @@ impl Core {
             coordinator: Coordinator::new(&config, now),
             ids: Ids::after(0),
             waits: WaitForGraph::default(),
-            fell_asleep: VecDeque::new(),
             config,
             rng,
         }
@@ -115,10 +106,6 @@ impl Core {
         if reported.is_meta_changed {
             note_ids(&mut self.ids, &reported.region.meta);
         }
-        let region = &reported.region;
-        if region.is_hibernated && (region.rates.is_none() || region.leader_work() > 0) {
-            self.fell_asleep.push_back((now, region.id()));
-        }
         self.cluster.note_unresponsive_learners(&reported.region, now);
         let command = self.controller.dispatch(self.cluster.view(now), &reported.region);
         Ok((reported, command))
@@ -153,7 +140,6 @@ impl Core {
 
     /// Runs the schedulers that are due, and returns the commands for the leaders.
     pub fn tick(&mut self, now: Instant) -> Vec<Command> {
-        self.clear_rates_of_unused_regions(now);
         if self.cluster.meta.is_none() || !self.cluster.is_prepared(now) {
             return Vec::new();
         }
@@ -165,16 +151,6 @@ impl Core {
             config: &self.config,
         };
         self.coordinator.tick(tick, now)
-    }
-
-    fn clear_rates_of_unused_regions(&mut self, now: Instant) {
-        let is_due = |(at, _): &mut (Instant, RegionId)| now.since(*at) >= UNUSED_AFTER;
-        while let Some((at, id)) = self.fell_asleep.pop_front_if(is_due) {
-            let silent = self.cluster.regions.get(id).filter(|it| it.reported == Some(at));
-            if let Some(region) = silent.map(Arc::clone) {
-                self.cluster.clear_rates(&region);
-            }
-        }
     }
 
     /// Starts an operator that moves the peers of a region to the stores with the fewest regions. The caller

@@ -189,15 +189,3 @@ fn a_merge_does_not_move_load_to_a_store_that_is_too_small_for_it() {
         assert_eq!(operator.is_some(), merges, "{millicores} millicores");
     }
 }
-
-#[test]
-fn a_hibernated_region_keeps_its_load_as_long_as_reads_wake_it() {
-    let mut fixture = cluster(&[90], &[(&[1], reads(500))]);
-    for (seconds, work) in [(2, 1000), (19, 1000), (19, 1000), (20, 0)] {
-        report(&mut fixture, 1, |region| region.is_hibernated = true);
-        fixture.pass(Duration::from_secs(seconds));
-        fixture.core.tick(fixture.now);
-        let store = fixture.core.cluster.stores.get(StoreId::new(1)).unwrap();
-        assert_eq!(store.load.work, work, "after {seconds} s");
-    }
-}
