@@ -5,6 +5,9 @@
 //! limit follows the speed of the store: by Little's law, a write waits for about a second if the queue is as long as the
 //! number of writes that the store finishes in a second.
 //!
+//! A full queue still admits the writes of a region that has less than an equal share of it. Otherwise one region that is
+//! stuck would fill the queue, and stop the others.
+//!
 //! A large write takes several places in the queue, because it costs as much as several small ones.
 //!
 //! Commits, rollbacks and deletes are not limited, because they finish work that has begun, or make room.
@@ -22,10 +25,6 @@ const LENGTH_MIN: u64 = 256;
 
 /// A write takes one more place for each so many bytes.
 const BYTES_PER_PLACE: u64 = 32 << 10;
-
-/// Each region may always have this many places. Otherwise one region that is stuck would fill the queue, and stop
-/// the others.
-const REGION_LENGTH_MIN: u64 = 8;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -67,12 +66,14 @@ impl WriteQueue {
             counts.second_began = now;
         }
         let per_second = counts.finished_last_second.max(counts.finished_this_second);
-        let in_region = counts.in_regions.entry(region).or_default();
-        if counts.in_progress >= LENGTH_MIN.max(per_second) && *in_region >= REGION_LENGTH_MIN {
+        let length_max = LENGTH_MIN.max(per_second);
+        let in_region = counts.in_regions.get(&region).copied().unwrap_or(0);
+        let share = length_max.div_ceil(counts.in_regions.len().max(1) as u64);
+        if counts.in_progress >= length_max && in_region >= share {
             return None;
         }
         let places = 1 + bytes as u64 / BYTES_PER_PLACE;
-        *in_region += places;
+        *counts.in_regions.entry(region).or_default() += places;
         counts.in_progress += places;
         Some(Admitted { queue: self, region, places })
     }
@@ -128,8 +129,17 @@ mod tests {
     fn a_stuck_region_does_not_stop_the_others() {
         let queue = WriteQueue::default();
         let stuck = burst(&queue, REGION, Instant::default());
-        assert_eq!(burst(&queue, RegionId::new(2), Instant::default()).len(), 8);
+        assert_eq!(burst(&queue, RegionId::new(2), Instant::default()).len(), 128);
         drop(stuck);
         assert!(queue.0.lock().in_regions.is_empty());
+    }
+
+    #[test]
+    fn hundreds_of_busy_regions_share_the_queue() {
+        let queue = WriteQueue::default();
+        let regions = (1..=300).map(RegionId::new).cycle().take(10_000);
+        let admitted: Vec<_> =
+            regions.filter_map(|region| queue.admit(region, 100, Instant::default())).collect();
+        assert_eq!(admitted.len(), 300);
     }
 }
