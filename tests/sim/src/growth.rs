@@ -8,13 +8,14 @@ use proto::StoreId;
 use scheduler::cluster::region::RegionInfo;
 use scheduler::cluster::regions::Load;
 use scheduler::schedule::config::Config;
+use scheduler::schedule::coordinator::PATROL_REGIONS;
 use util::Rng;
 use util::units::Period;
 
 use crate::model_cluster::{ModelCluster, TICKS_PER_SECOND, ZONES};
 
-/// A phase ends after this time without an operator.
-const QUIET_TICKS: u64 = 40 * TICKS_PER_SECOND;
+/// A phase ends after at least this time without an operator.
+const QUIET_SECONDS: u64 = 40;
 
 /// What the scheduler did until the cluster was quiet.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,14 +54,17 @@ pub fn run(stores: u64, regions: u64) -> [Phase; 2] {
     (1..=stores).for_each(|id| cluster.add_store(id));
     (0..regions).for_each(|number| add_region(&mut cluster, number, regions, stores));
     lose_zone(&mut cluster);
-    let repair = settle(&mut cluster);
+    // A repair that finds no budget waits until the patrol comes round again.
+    let patrols = u32::try_from(regions.div_ceil(PATROL_REGIONS as u64)).unwrap_or(u32::MAX);
+    let round = config.patrol_region_interval.get() * patrols;
+    let repair = settle(&mut cluster, QUIET_SECONDS + round.as_secs());
 
     // The patrol has nothing more to find, and would take most of the CPU time.
     config.patrol_region_interval = Period::secs(60);
     cluster.core.set_config(config, cluster.now());
     let replacements = (2 * stores + 1..=3 * stores).filter(|id| id.is_multiple_of(ZONES));
     (stores + 1..=2 * stores).chain(replacements).for_each(|id| cluster.add_store(id));
-    [repair, settle(&mut cluster)]
+    [repair, settle(&mut cluster, QUIET_SECONDS)]
 }
 
 fn add_region(cluster: &mut ModelCluster, number: u64, regions: u64, stores: u64) {
@@ -92,13 +96,13 @@ fn loads(cluster: &ModelCluster) -> Vec<Load> {
 }
 
 /// Runs until the scheduler is idle, or has clearly failed to converge.
-fn settle(cluster: &mut ModelCluster) -> Phase {
+fn settle(cluster: &mut ModelCluster, quiet_seconds: u64) -> Phase {
     let before = loads(cluster);
     let began = cluster.tick;
     let mut busy = cluster.tick;
     let mut fewest_leaders = 0;
     let ticks_max = (100 + 3 * cluster.core.cluster.regions.len() as u64) * TICKS_PER_SECOND;
-    while cluster.tick < (busy + QUIET_TICKS).min(began + ticks_max) {
+    while cluster.tick < (busy + quiet_seconds * TICKS_PER_SECOND).min(began + ticks_max) {
         let was_copying = cluster.is_copying();
         cluster.step();
         if was_copying && !cluster.is_copying() {

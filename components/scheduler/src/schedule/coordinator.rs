@@ -22,7 +22,7 @@ use crate::time::id::Ids;
 use util::Rng;
 
 /// Number of regions that the patrol checks at a time. A million regions take about a quarter of an hour.
-const PATROL_REGIONS: usize = 128;
+pub const PATROL_REGIONS: usize = 128;
 
 /// Maximum number of concurrent leader transfers for drained stores.
 const DRAIN_TRANSFERS_MAX: u64 = 16;
