@@ -18,7 +18,7 @@ fn moves(activity: &str, MoveProgress { done, left, seconds_left }: MoveProgress
         0 => String::new(),
         1..60 => ", less than a minute left".to_owned(),
         60..7200 => format!(", about {} min left", seconds_left.div_ceil(60)),
-        _ => format!(", about {} hours left", seconds_left.div_ceil(3600)),
+        7200.. => format!(", about {} hours left", seconds_left.div_ceil(3600)),
     };
     format!("{activity}: {done} of about {all} replicas copied{time}.")
 }

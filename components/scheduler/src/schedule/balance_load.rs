@@ -16,8 +16,8 @@
 
 use std::cmp::Reverse;
 
+use proto::StoreId;
 use proto::tinykvext::Bottleneck;
-use proto::{RegionId, StoreId};
 
 use super::balance_leader::healthy_followers;
 use super::filter::StoreRole;
@@ -31,11 +31,15 @@ use crate::cluster::stores::Store;
 const REGION_CHOICES: usize = 64;
 const TARGET_CHOICES: usize = 8;
 
-/// A region is split only if it causes at least `1 / SPLIT_PARTS` of a store's work. More regions make batches smaller.
-const SPLIT_PARTS: u64 = 8;
+/// A region is split only if it causes this percentage of a store's work, because more regions make batches smaller.
+const SPLIT_PERCENT: u64 = 12;
 
-/// A region with half of a store's work is split before light regions move, of which it would take very many.
-const SPLIT_FIRST_PARTS: u64 = 2;
+/// A region with this percentage of a store's work is split before light regions move, of which it would take very many.
+const SPLIT_FIRST_PERCENT: u64 = 50;
+
+/// A split is worth it if one of this many equal pieces could be given away. Halves are not enough: if two stores differ by
+/// less than half of a region, only a second split makes a piece that fits.
+const SPLIT_PIECES: u64 = 4;
 
 /// If one region causes this percentage of a store's work, moving the other regions would gain too little.
 const DOMINANT_PERCENT: u64 = 90;
@@ -103,8 +107,7 @@ impl<'a> Context<'a> {
     fn source(&self, id: StoreId, workload: Workload) -> Option<Source<'a>> {
         let cluster = self.view.cluster;
         let store = cluster.stores.get(id).filter(|it| self.allows(StoreRole::LeaderSource, it))?;
-        let merging: Vec<RegionId> =
-            self.operators.iter().filter_map(Operator::merge_target).collect();
+        let merging = self.operators.merge_targets();
         let mut regions = Vec::new();
         for region in cluster.regions.on_store(id) {
             let work = region.work_on(id, region.leader_store());
@@ -131,7 +134,7 @@ impl<'a> Context<'a> {
     /// Returns a region with the store to which its replica should move, or without a store if it should be split.
     fn move_or_split(&self, source: &Source<'a>) -> Option<(&'a RegionInfo, Option<StoreId>)> {
         let targets = self.targets_of_moves(source);
-        if let Some(region) = self.region_to_split(source, &targets, SPLIT_FIRST_PARTS) {
+        if let Some(region) = self.region_to_split(source, &targets, SPLIT_FIRST_PERCENT) {
             return Some((region, None));
         }
         if self.config.leader_schedule_limit > 0 && self.best_transfer(source).is_some() {
@@ -147,7 +150,7 @@ impl<'a> Context<'a> {
             .collect();
         if moves.is_empty() {
             return self
-                .region_to_split(source, &targets, SPLIT_PARTS)
+                .region_to_split(source, &targets, SPLIT_PERCENT)
                 .map(|region| (region, None));
         }
         // If no move has the budget now, one will have it later. That is no reason to split.
@@ -158,14 +161,14 @@ impl<'a> Context<'a> {
         Some((best.region, Some(best.to)))
     }
 
-    /// Returns a region with at least `1 / parts` of the store's work, of which only a part could be given away. Two splits may be needed for that.
+    /// Returns a region with at least `percent` of the store's work, of which only a piece could be given away.
     fn region_to_split(
         &self,
         source: &Source<'a>,
         targets: &[(&'a Store, Workload)],
-        parts: u64,
+        percent: u64,
     ) -> Option<&'a RegionInfo> {
-        let is_large = |work: u64| work * parts >= source.workload.work;
+        let is_large = |work: u64| work * 100 >= source.workload.work * percent;
         // A large region with an operator may soon be able to move, which would make the split needless.
         let id = source.store.id();
         let mut changing =
@@ -177,46 +180,47 @@ impl<'a> Context<'a> {
         }
         let large = source.regions.iter().take_while(|(_, work)| is_large(*work));
         large.map(|(region, _)| *region).find(|region| {
-            let helps = |parts: u64| {
-                !self.helpful_transfers(source, region, parts).is_empty()
-                    || !self.helpful_moves(source, region, parts, targets).is_empty()
+            let helps = |pieces: u64| {
+                !self.helpful_transfers(source, region, pieces).is_empty()
+                    || !self.helpful_moves(source, region, pieces, targets).is_empty()
             };
-            is_divisible(region) && !region.has_new_leader(self.view.now) && !helps(1) && helps(4)
+            let can_split = is_divisible(region) && !region.has_new_leader(self.view.now);
+            can_split && !helps(1) && helps(SPLIT_PIECES)
         })
     }
 
-    /// Returns the helpful transfers of a region, or of one of its `parts`.
+    /// Returns the helpful transfers of a region, or of one of its `pieces`.
     fn helpful_transfers(
         &self,
         source: &Source<'a>,
         region: &'a RegionInfo,
-        parts: u64,
+        pieces: u64,
     ) -> Vec<Relief<'a>> {
         if region.leader_store() != Some(source.store.id()) {
             return Vec::new();
         }
-        let work = (region.leader_work() - region.follower_work()) / parts;
+        let work = (region.leader_work() - region.follower_work()) / pieces;
         let followers = healthy_followers(region).into_iter();
         let targets = followers.filter_map(|id| self.target(source, id));
         targets.filter_map(|target| source.relief(region, work, target)).collect()
     }
 
-    /// Returns some helpful moves of a region, or of one of its `parts`.
+    /// Returns some helpful moves of a region, or of one of its `pieces`.
     fn helpful_moves(
         &self,
         source: &Source<'a>,
         region: &'a RegionInfo,
-        parts: u64,
+        pieces: u64,
         targets: &[(&'a Store, Workload)],
     ) -> Vec<Relief<'a>> {
         if !self.view.is_movable(region) {
             return Vec::new();
         }
         let from = source.store.id();
-        let work = region.work_on(from, region.leader_store()) / parts;
+        let work = region.work_on(from, region.leader_store()) / pieces;
         let placement = self.view.placement(region.stores(), Some(from));
         let allowed = targets.iter().filter(|(store, _)| {
-            placement.allows(store) && store.has_room_for(region.size_mib / parts)
+            placement.allows(store) && store.has_room_for(region.size_mib / pieces)
         });
         let helpful = allowed.filter_map(|target| source.relief(region, work, *target));
         helpful.take(TARGET_CHOICES).collect()

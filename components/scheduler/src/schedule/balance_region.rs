@@ -14,7 +14,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use proto::{RegionId, StoreId};
+use proto::StoreId;
 
 use super::Context;
 use super::filter::StoreRole;
@@ -86,8 +86,7 @@ impl<'a> Context<'a> {
     ) -> impl Iterator<Item = &'a Arc<RegionInfo>> + use<'a> {
         let view = self.view;
         let operators = self.operators;
-        // The target of a merge stays where it is, or its source would follow it forever.
-        let merging: Vec<RegionId> = operators.iter().filter_map(Operator::merge_target).collect();
+        let merging = operators.merge_targets();
         view.cluster.regions.sample(store, role, self.rng).filter(move |region| {
             let has_all_peers = region.meta.peers.len() == view.cluster.replicas();
             (view.is_movable(region) || role == PeerRole::Pending && has_all_peers)

@@ -101,6 +101,12 @@ impl Controller {
         self.running.values().map(|running| &running.operator)
     }
 
+    /// Returns the regions into which operators merge. They must stay where they are, or their sources would follow them
+    /// for ever.
+    pub fn merge_targets(&self) -> Vec<RegionId> {
+        self.iter().filter_map(Operator::merge_target).collect()
+    }
+
     /// Returns the number of operators with at least one of these flags.
     pub fn count(&self, kind: Kind) -> u64 {
         self.count_if(|of| of.intersects(kind))
