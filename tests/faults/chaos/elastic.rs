@@ -8,6 +8,7 @@ use proto::tinykvext::{StoreChange, StoreStatus};
 use rpc::Cluster as _;
 use tinykv_client::Client;
 use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
 
 use crate::Run;
 use crate::load::Phase;
@@ -97,7 +98,11 @@ impl Run {
 /// Increments counters, and checks that none of them goes back.
 async fn use_hot_keys(client: Client) {
     let mut highest = [0; HOT_KEYS];
+    // At a fixed rate, so that the other clients of the run keep their share of the machine.
+    let mut rounds = tokio::time::interval(Duration::from_millis(20));
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        rounds.tick().await;
         let sums = join_all((0..HOT_KEYS).map(|key| client.add(format!("hot/{key:02}"), 1))).await;
         for (sum, highest) in sums.into_iter().zip(&mut highest) {
             if let Ok(sum) = sum {
@@ -105,6 +110,5 @@ async fn use_hot_keys(client: Client) {
                 *highest = sum;
             }
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
