@@ -144,7 +144,7 @@ fn config(rng: &mut Rng, millis: u64) -> Config {
         .pick(&[(300, 200), (300, 200), (1000, 600), (1 << 30, 1 << 29)])
         .expect("the list is not empty");
     let entry = 8 << 10;
-    let config = Config {
+    let mut config = Config {
         tick: period(1),
         heartbeat_ticks: small(rng.range(1..1 + u64::from(election_ticks - 1) / 2)),
         election_ticks,
@@ -175,6 +175,10 @@ fn config(rng: &mut Rng, millis: u64) -> Config {
         defer_commit: rng.fork("commits").chance(3, 4),
         ..Config::default()
     };
+    // If no region hibernates, the heartbeats alone keep a small inbox overflowing. That would be a fault that never ends.
+    if config.hibernate_after.get().is_zero() {
+        config.inbox_size = Config::default().inbox_size;
+    }
     assert_eq!(config.validate(), Vec::<String>::new(), "{config:?}");
     config
 }
