@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   the region has                          the next pass begins
-//!   a new leader or epoch                   immediately
+//!   a new leader or range                   immediately
 //!   no new records, and no garbage is due   never
 //!   many of them, or few records in all     with the next safe point, or after a minute
 //!   few of them among many records          after ten minutes
@@ -60,13 +60,22 @@ pub struct GcWorker {
 /// The latest pass over a region.
 struct Progress {
     pass: Pass,
-    /// The term and the epoch for which the pass is valid.
+    /// The term and the epoch in which the pass began.
     term_epoch: TermEpoch,
     began: Instant,
     /// [`Router::records_written`] when the pass began.
     written: u64,
     /// The counts of the last finished pass.
     counts: Counts,
+}
+
+impl Progress {
+    /// Returns whether the region still has the term and the range of the pass. A move changes the peers four times, and
+    /// must not make the leader read the whole region each time.
+    fn is_valid_for(&self, delegate: &ReadDelegate) -> bool {
+        let TermEpoch { term, epoch } = &self.term_epoch;
+        *term == delegate.term && epoch.is_same_range_as(&delegate.region.epoch())
+    }
 }
 
 impl GcWorker {
@@ -101,12 +110,11 @@ impl GcWorker {
         let Some(delegate) = router.delegate(id).filter(is_led) else {
             return Ok(Some(Duration::ZERO));
         };
-        let term_epoch = term_epoch_of(&delegate);
         let progress = match self.regions.remove(&id) {
-            Some(known) if known.term_epoch == term_epoch && !known.pass.is_finished => known,
+            Some(known) if known.is_valid_for(&delegate) && !known.pass.is_finished => known,
             known => Progress {
                 pass: Pass::new(safe_point),
-                term_epoch,
+                term_epoch: TermEpoch { term: delegate.term, epoch: delegate.region.epoch() },
                 began: now,
                 written: router.records_written(id),
                 counts: known.map(|known| known.counts).unwrap_or_default(),
@@ -169,7 +177,7 @@ impl GcWorker {
     fn is_due(&self, delegate: &ReadDelegate, safe_point: Timestamp, now: Instant) -> bool {
         let id = delegate.region.region_id();
         let Some(known) = self.regions.get(&id) else { return true };
-        if known.term_epoch != term_epoch_of(delegate) || !known.pass.is_finished {
+        if !known.is_valid_for(delegate) || !known.pass.is_finished {
             return true;
         }
         let mut garbage = self.storage.router().records_written(id).saturating_sub(known.written);
@@ -189,8 +197,4 @@ impl GcWorker {
 
 fn is_led(delegate: &ReadDelegate) -> bool {
     delegate.leader == Some(delegate.peer)
-}
-
-fn term_epoch_of(delegate: &ReadDelegate) -> TermEpoch {
-    TermEpoch { term: delegate.term, epoch: delegate.region.epoch() }
 }

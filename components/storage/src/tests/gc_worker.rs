@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use engine::{Cf, Engine, WriteBatch};
 use parking_lot::Mutex;
-use raftstore::{Command, CommandResult, Header, Router};
+use proto::eraftpb::ConfChangeType;
+use proto::metapb::Peer;
+use raftstore::{Admin, Command, CommandResult, Header, Router};
 use util::clock::Instant;
 use util::reply::Reply;
 
@@ -151,4 +153,20 @@ fn rejected_gc_page_is_retried() {
     (fixture.subject.run_pending)();
     assert_eq!((fixture.pages(40), fixture.gc_stats()), (2, (0, 0, 3)));
     assert!(!fixture.has_first_key());
+}
+
+#[test]
+fn a_new_peer_is_no_reason_to_read_a_region_again() {
+    let mut fixture = Fixture::new(100);
+    fixture.commit(3, Put, 10);
+    assert_eq!(fixture.pages(20), 1);
+
+    let region = fixture.router.delegates().remove(0).region;
+    let header = Header { region: region.region_id(), peer: None, epoch: region.epoch(), term: 0 };
+    let peer = Peer { id: 99, store_id: 9 };
+    let add = Admin::ChangePeer { change: ConfChangeType::AddLearnerNode, peer };
+    fixture.router.command(header, Command::Admin(add), Reply::from_fn(|_: CommandResult| ()));
+    (fixture.subject.run_pending)();
+    assert_ne!(fixture.router.delegates()[0].region.epoch(), region.epoch());
+    assert_eq!(fixture.pages(20), 0);
 }
