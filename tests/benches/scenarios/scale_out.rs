@@ -179,7 +179,9 @@ impl<'a> ScaleOut<'a> {
         let data = Data::of_size(GROWTH_MIB, VALUE_BYTES, false);
         let mut limited = self.start(binaries, 3, data, GROWTH_REGIONS).await?;
         let before = Duration::from_secs(3 * WINDOW as u64);
-        let load = self.put(&limited, arguments.clients, before + arguments.adapt);
+        // As many clients as six stores get in the table, or they would be busy with smaller batches instead of more puts.
+        let clients = 2 * arguments.clients;
+        let load = self.put(&limited, clients, before + arguments.adapt);
         let grow = async {
             sleep(before).await;
             for _ in 0..3 {
