@@ -194,6 +194,18 @@ impl Context<'_> {
         problem: Problem,
     ) -> Option<Operator> {
         if region.meta.peers.len() > self.view.cluster.replicas() {
+            // The peer of an offline store still works. If it went before one that does not, the next failure could
+            // cost the region its majority.
+            if problem == Problem::Offline
+                && let Some(silent) = self.disconnected_store(region)
+            {
+                return self.view.remove_peer(
+                    "remove-extra-replica",
+                    region,
+                    silent,
+                    Kind::REPLICA,
+                );
+            }
             let desc = match problem {
                 Problem::Lost | Problem::Unresponsive => "remove-extra-down-replica",
                 Problem::Offline => "remove-extra-offline-replica",
@@ -216,6 +228,11 @@ impl Context<'_> {
             Problem::Offline => "replace-offline-replica",
         };
         self.view.move_peer(desc, region, from, (to, peer), Kind::REPLICA)
+    }
+
+    fn disconnected_store(&self, region: &RegionInfo) -> Option<StoreId> {
+        let mut stores = region.stores().filter_map(|id| self.view.cluster.stores.get(id));
+        stores.find(|store| store.is_disconnected(self.view.now)).map(Store::id)
     }
 
     /// Returns the store whose peer the region needs least, or `None` if that store is busy.

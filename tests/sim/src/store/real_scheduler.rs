@@ -429,6 +429,11 @@ impl Simulation {
             for peer in region.voters().filter(stays) {
                 left += usize::from(self.has_data(region.id, peer)?);
             }
+            // The scheduler may remove surplus peers before it knows of the failure, so they add no tolerance.
+            let surplus = region.voters().count().saturating_sub(REPLICAS);
+            if left.saturating_sub(surplus) <= region.voters().count().min(REPLICAS) / 2 {
+                return Ok(false);
+            }
             // The promotion of a learner may already be in the log.
             if left <= region.peers.len() / 2 {
                 return Ok(false);
