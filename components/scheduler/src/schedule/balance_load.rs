@@ -37,9 +37,9 @@ const SPLIT_PERCENT: u64 = 12;
 /// A region with this percentage of a store's work is split before light regions move, of which it would take very many.
 const SPLIT_FIRST_PERCENT: u64 = 50;
 
-/// A split is worth it if one of this many equal pieces could be given away. Halves are not enough: if two stores differ by
-/// less than half of a region, only a second split makes a piece that fits.
-const SPLIT_PIECES: u64 = 4;
+/// A split is worth it if one of this many equal pieces could be given away. It may take three splits to get a piece that
+/// fits, for example if the other stores are nearly as busy, and have half the cores.
+const SPLIT_PIECES: u64 = 8;
 
 /// If one region causes this percentage of a store's work, moving the other regions would gain too little.
 const DOMINANT_PERCENT: u64 = 90;
