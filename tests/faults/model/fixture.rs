@@ -184,10 +184,9 @@ impl<'a> Fixture<'a> {
         self.forget_lost_stores().await;
         self.safe_point = *self.timestamps.last().unwrap();
         let line = format!("gc --safe-point {}", self.safe_point);
-        self.ctl(&line)
-            .finish()
-            .await
-            .expect("gc needs only majorities, and works at any boundary");
+        let has_succeeded = self.ctl(&line).finish().await.is_some();
+        let why = "gc needs only majorities, and works at any boundary";
+        assert!(has_succeeded, "{why}\n{}", self.history.text());
         self.history.count("gc", true);
         self.history.count("gc: a store is stopped", !self.stores_in(State::Stopped).is_empty());
         self.compare().await;
