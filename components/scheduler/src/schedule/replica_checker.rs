@@ -7,7 +7,7 @@
 //! | the leader completes a replacement, or its learner is catching up and still necessary | none |
 //! | a [learner](super::learners) has failed, or is surplus | remove the learner |
 //! | a peer or its store has been down for long | replace the peer, or remove it if there are too many |
-//! | a store is offline | replace the peer, or remove it if there are too many |
+//! | a store is offline | replace the peer, or remove it if there are too many, but a disconnected peer first |
 //! | too few peers | add a peer on the emptiest of the stores that are farthest from the others |
 //! | too many peers | remove an unhealthy peer, or one that is close to another, or the one on the fullest store |
 //! | two peers share a zone or a host | move one of them, if a store is farther away |
