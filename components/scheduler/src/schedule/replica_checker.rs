@@ -6,15 +6,16 @@
 //! |---|---|
 //! | the leader completes a replacement, or its learner is catching up and still necessary | none |
 //! | a [learner](super::learners) has failed, or is surplus | remove the learner |
-//! | a peer or its store has been down for long | replace the peer, or remove it if there are too many |
-//! | a store is offline | replace the peer, or remove it if there are too many, but a disconnected peer first |
+//! | too many peers | remove the peer that is [least useful](Usefulness), or close to another, or on the fullest store |
+//! | a peer or its store has been down for long, or a store is offline | replace the peer |
 //! | too few peers | add a peer on the emptiest of the stores that are farthest from the others |
-//! | too many peers | remove an unhealthy peer, or one that is close to another, or the one on the fullest store |
 //! | two peers share a zone or a host | move one of them, if a store is farther away |
 //!
 //! The old peer remains a voter until its replacement has the data, because a store that is down may return. If it
 //! returns before that, the replacement is canceled. Only the peer of a removed store, which never returns, is removed
 //! without a replacement if no store can take one.
+
+use std::cmp::Reverse;
 
 use proto::replacement::Stage;
 use proto::schedulerpb::OperatorStatus;
@@ -38,6 +39,21 @@ enum Problem {
     Offline,
 }
 
+/// What a region gets from a peer. If the region has too many peers, the least useful one goes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Usefulness {
+    /// The peer has been gone for so long that it would be replaced.
+    Lost,
+    /// The peer does not respond at the moment.
+    Silent,
+    /// The store is offline. Its peer still votes, so the region would be closer to losing its majority if this peer went before
+    /// a silent one.
+    Leaving,
+    /// The peer is catching up.
+    Lagging,
+    Healthy,
+}
+
 impl Context<'_> {
     /// Returns an operator that repairs the region, or `None` if the region is healthy.
     pub fn repair(&mut self, region: &RegionInfo) -> Option<Operator> {
@@ -54,10 +70,17 @@ impl Context<'_> {
             let operator = self.view.remove_peer("remove-learner", region, store, Kind::REPLICA);
             return operator.map(Operator::with_high_priority);
         }
-        if let Some((store, problem)) = self.bad_peer(region) {
+        let bad_peer = self.bad_peer(region);
+        let peers = region.meta.peers.len();
+        if peers > replicas {
+            let store = self.surplus_peer(region)?;
+            let operator =
+                self.view.remove_peer("remove-extra-replica", region, store, Kind::REPLICA)?;
+            return Some(if bad_peer.is_some() { operator.with_high_priority() } else { operator });
+        }
+        if let Some((store, problem)) = bad_peer {
             return self.replace(region, store, problem).map(Operator::with_high_priority);
         }
-        let peers = region.meta.peers.len();
         if peers < replicas {
             if !self.view.may_add_peer(region) {
                 return None;
@@ -65,10 +88,6 @@ impl Context<'_> {
             let store = self.target_for_new_peer(region, None)?;
             let peer = self.id_for_repair(region, None, store)?;
             return Some(builder::add_peer("make-up-replica", region, store, peer, Kind::REPLICA));
-        }
-        if peers > replicas {
-            let store = self.surplus_peer(region)?;
-            return self.view.remove_peer("remove-extra-replica", region, store, Kind::REPLICA);
         }
         self.separate(region)
     }
@@ -193,25 +212,6 @@ impl Context<'_> {
         from: StoreId,
         problem: Problem,
     ) -> Option<Operator> {
-        if region.meta.peers.len() > self.view.cluster.replicas() {
-            // The peer of an offline store still works. If it went before one that does not, the next failure could
-            // cost the region its majority.
-            if problem == Problem::Offline
-                && let Some(silent) = self.disconnected_store(region)
-            {
-                return self.view.remove_peer(
-                    "remove-extra-replica",
-                    region,
-                    silent,
-                    Kind::REPLICA,
-                );
-            }
-            let desc = match problem {
-                Problem::Lost | Problem::Unresponsive => "remove-extra-down-replica",
-                Problem::Offline => "remove-extra-offline-replica",
-            };
-            return self.view.remove_peer(desc, region, from, Kind::REPLICA);
-        }
         // An operator that has to wait would occupy the slot of a repair that can proceed.
         if !self.view.may_replace_peer(region, from) {
             return None;
@@ -230,27 +230,38 @@ impl Context<'_> {
         self.view.move_peer(desc, region, from, (to, peer), Kind::REPLICA)
     }
 
-    fn disconnected_store(&self, region: &RegionInfo) -> Option<StoreId> {
-        let mut stores = region.stores().filter_map(|id| self.view.cluster.stores.get(id));
-        stores.find(|store| store.is_disconnected(self.view.now)).map(Store::id)
+    fn usefulness(&self, region: &RegionInfo, peer: PeerId, store: &Store) -> Usefulness {
+        let problem = self.problem(region, store);
+        if matches!(problem, Some(Problem::Lost | Problem::Unresponsive)) {
+            Usefulness::Lost
+        } else if store.is_disconnected(self.view.now) || region.peer_down_time(peer).is_some() {
+            Usefulness::Silent
+        } else if problem == Some(Problem::Offline) {
+            Usefulness::Leaving
+        } else if region.is_pending(peer) {
+            Usefulness::Lagging
+        } else {
+            Usefulness::Healthy
+        }
     }
 
-    /// Returns the store whose peer the region needs least, or `None` if that store is busy.
+    /// Returns the store whose peer the region needs least, or `None` if that peer is healthy and its store is busy.
     fn surplus_peer(&self, region: &RegionInfo) -> Option<StoreId> {
         let fullness = self.fullness();
-        let rank = |id: StoreId| {
+        let burden = |id: StoreId| {
             let closeness = self.view.placement(region.stores(), Some(id)).present;
             (closeness, fullness.iter().find(|it| it.store.id() == id).map(Fullness::rank))
         };
-        let stores = region.meta.peers.iter().filter_map(|peer| {
+        let candidates = region.meta.peers.iter().filter_map(|peer| {
             let store = self.view.cluster.stores.get(peer.on_store())?;
-            let is_weak =
-                !region.is_peer_healthy(peer.peer_id()) || store.is_disconnected(self.view.now);
-            Some((store, is_weak))
+            Some((store, self.usefulness(region, peer.peer_id(), store)))
         });
-        // Of several equal peers the first one, which is the oldest.
-        let (store, is_weak) =
-            stores.rev().max_by_key(|(store, is_weak)| (*is_weak, rank(store.id())))?;
-        (is_weak || !store.is_busy()).then(|| store.id())
+        // Of several equal peers, this is the first one, which is the oldest.
+        let (store, usefulness) = candidates
+            .min_by_key(|(store, usefulness)| (*usefulness, Reverse(burden(store.id()))))?;
+        if usefulness == Usefulness::Healthy && store.is_busy() {
+            return None;
+        }
+        Some(store.id())
     }
 }
