@@ -75,7 +75,8 @@ pub struct Config {
     pub snapshot_period_max: Period,
 
     /// Maximum number of messages and commands that wait for the Raft thread. Further Raft messages are dropped, and
-    /// Raft sends them again. Further commands are rejected as busy.
+    /// Raft sends them again. Further commands are rejected as busy. Keep it above twice the number of the store's regions
+    /// that do not hibernate, because leaders step down if the responses to their heartbeats are dropped again and again.
     pub inbox_size: u32,
     /// Maximum size of the committed entries that a region applies at a time. Further entries wait in the log.
     pub applying_size_max: ByteSize,
