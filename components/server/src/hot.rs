@@ -35,9 +35,6 @@ use crate::config::HotRegions;
 /// Minimum number of sampled keys in each period, among which a split key is chosen.
 const KEYS_MIN: usize = 16;
 
-/// Maximum length of a split key, because each heartbeat of the region carries its boundaries.
-const BOUNDARY_BYTES_MAX: usize = 1024;
-
 type SampledKey = (Vec<u8>, Access);
 
 /// The sample of one period, sorted by key.
@@ -235,7 +232,9 @@ fn split_key(region: &Region, periods: &[Period; 2]) -> Option<Vec<u8>> {
 /// Returns `middle` if it may be a boundary, or else a fence that such a boundary needs first (see [`split_check`]).
 fn boundary_for(region: &Region, periods: &[Period; 2], middle: &[u8]) -> Option<Vec<u8>> {
     let fits = |cut: &[u8]| {
-        region.contains_inside(cut) && cut.len() <= BOUNDARY_BYTES_MAX && cut != boundary::at(b"")
+        // A key of the maximum length may be incomplete. It would also be too long for each heartbeat of the region to carry.
+        let is_short = cut.len() < Sample::KEY_BYTES_MAX;
+        is_short && region.contains_inside(cut) && cut != boundary::at(b"")
     };
     if !fits(middle) {
         return None;

@@ -18,12 +18,8 @@ const RATE_MAX: u32 = 1 << 22;
 /// has led the region for twice as long.
 const MEASURING_TIME: Duration = Duration::from_secs(20);
 
-/// A store samples about a thousand operations in each period, so it can miss a region with a light load for minutes.
+/// A store samples only some of its operations, so it can miss a region with a light load for minutes.
 const IDLE_AFTER: Duration = Duration::from_mins(5);
-
-/// A rate that changes by at most `1 / NOISE_PARTS` may not have changed at all. It is averaged over about this many heartbeats.
-const NOISE_PARTS: u32 = 2;
-const NOISE_HEARTBEATS: u32 = 8;
 
 /// A region, its leader and the state of its peers. It is never changed, only replaced.
 #[derive(Clone, Debug, PartialEq)]
@@ -102,8 +98,9 @@ impl RegionInfo {
             // Its store has seen only a part of the load.
             self.rates = known.rates;
         } else if let (Some(rates), Some(earlier)) = (&mut self.rates, known.rates) {
-            rates.reads = smooth(earlier.reads, rates.reads);
-            rates.writes = smooth(earlier.writes, rates.writes);
+            // A short burst should not move anything.
+            rates.reads = earlier.reads.midpoint(rates.reads);
+            rates.writes = earlier.writes.midpoint(rates.writes);
         }
     }
 
@@ -196,15 +193,4 @@ fn copy_keys(mut meta: Region) -> Region {
     meta.start_key = Bytes::copy_from_slice(&meta.start_key);
     meta.end_key = Bytes::copy_from_slice(&meta.end_key);
     meta
-}
-
-/// Returns the new estimate of a rate, which follows a large change quickly, and a small one slowly. The samples differ from
-/// one period to the next, and among a hundred stores, the balancers would always find one that seems to be out of balance.
-fn smooth(known: u32, reported: u32) -> u32 {
-    let change = known.abs_diff(reported);
-    if change > known.max(reported) / NOISE_PARTS {
-        return known.midpoint(reported);
-    }
-    let step = change.div_ceil(NOISE_HEARTBEATS);
-    if reported > known { known + step } else { known - step }
 }

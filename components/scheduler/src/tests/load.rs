@@ -189,12 +189,3 @@ fn a_merge_does_not_move_load_to_a_store_that_is_too_small_for_it() {
         assert_eq!(operator.is_some(), merges, "{millicores} millicores");
     }
 }
-
-#[test]
-fn a_small_change_of_a_rate_counts_less_than_a_large_one() {
-    let mut fixture = cluster(&[90], &[(&[1], writes(1000))]);
-    for (reported, expected) in [(1080, 1010), (930, 1000), (3000, 2000), (0, 1000)] {
-        report(&mut fixture, 1, |region| region.rates = Some(writes(reported)));
-        assert_eq!(fixture.known(1).follower_work(), expected, "after {reported}");
-    }
-}

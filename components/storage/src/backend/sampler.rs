@@ -12,8 +12,9 @@ use util::Rng;
 /// One operation in this many may get into the sample. It is a prime, because clients repeat short series of requests.
 const STRIDE: usize = 13;
 
-/// Maximum number of keys in a sample. Further keys replace random ones.
-const KEYS_MAX: usize = 1024;
+/// Maximum number of keys in a sample. Further keys replace random ones. With much fewer keys, the scheduler would take the
+/// random errors for an imbalance, and a large cluster would never come to rest.
+const KEYS_MAX: usize = 8192;
 
 /// What an operation does with its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +32,11 @@ pub struct Sample {
     pub operations: u64,
     /// The keys of some operations, encoded like region boundaries.
     pub keys: Vec<(Vec<u8>, Access)>,
+}
+
+impl Sample {
+    /// Longer keys are cut to this length, which bounds the memory of a sample.
+    pub const KEY_BYTES_MAX: usize = 1024;
 }
 
 /// Collects a [`Sample`].
@@ -69,7 +75,8 @@ impl Sampler {
 
     /// Reservoir sampling: all keys of a period have the same chance to be in the sample at its end.
     fn record(&self, key: &[u8], access: Access) {
-        let entry = || (codec::boundary::shorten(key).to_vec(), access);
+        let key = codec::boundary::shorten(key);
+        let entry = || (key[..key.len().min(Sample::KEY_BYTES_MAX)].to_vec(), access);
         let (sample, rng) = &mut *self.sample.lock();
         sample.operations += STRIDE as u64;
         let offered = sample.operations / STRIDE as u64;
@@ -111,7 +118,7 @@ mod tests {
         let Sample { operations, keys } = sampler.take();
         assert_eq!((operations, keys.len(), sampler.take().operations), (130_000, KEYS_MAX, 0));
         let early = keys.iter().filter(|(key, _)| key == b"early").count();
-        assert!((450..574).contains(&early), "{early}");
+        assert!((4000..4192).contains(&early), "{early}");
     }
 
     #[test]

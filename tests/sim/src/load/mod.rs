@@ -32,8 +32,11 @@ use crate::model_cluster::{ModelCluster, TICKS_PER_SECOND, ZONES};
 /// The period of the heartbeats and of the samples, in seconds.
 const PERIOD: u64 = 10;
 
-/// The size of a store's sample, and the work that one core can do.
-const SAMPLED_KEYS: f64 = 1024.0;
+/// A store samples one operation in this many, up to a maximum.
+const SAMPLE_STRIDE: f64 = 13.0;
+const SAMPLED_KEYS_MAX: f64 = 8192.0;
+
+/// The work that one core can do.
 const WORK_PER_CORE: f64 = 30_000.0;
 
 /// The cluster is at rest after this time without an operator, and must be so within the limit.
@@ -311,11 +314,13 @@ impl Simulation {
         let is_measured = led > 0.0 && !region.has_new_leader(self.cluster.now());
         let mut rates = RegionRates::default();
         if is_measured {
-            let expected = self.load.share(&keys) / led * SAMPLED_KEYS;
+            let operations = self.rate * led * float(PERIOD);
+            let sampled = (operations / SAMPLE_STRIDE).clamp(1.0, SAMPLED_KEYS_MAX);
+            let expected = self.load.share(&keys) / led * sampled;
             let rng = &mut self.cluster.rng;
             let reads = poisson(rng, expected * (1.0 - self.writes));
             let writes = poisson(rng, expected * self.writes);
-            let rate_of_key = self.rate * led / SAMPLED_KEYS;
+            let rate_of_key = self.rate * led / sampled;
             rates.reads = whole(reads * rate_of_key);
             rates.writes = whole(writes * rate_of_key);
             rates.is_divisible = reads + writes >= 16.0 && self.load.split_key(&keys).is_some();
