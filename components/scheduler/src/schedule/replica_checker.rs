@@ -6,7 +6,7 @@
 //! |---|---|
 //! | the leader completes a replacement, or its learner is catching up and still necessary | none |
 //! | a [learner](super::learners) has failed, or is surplus | remove the learner |
-//! | too many peers | remove the peer that is [least useful](Usefulness), or close to another, or on the fullest store |
+//! | too many peers | remove the peer that is least useful, or close to another, or on the fullest store |
 //! | a peer or its store has been down for long, or a store is offline | replace the peer |
 //! | too few peers | add a peer on the emptiest of the stores that are farthest from the others |
 //! | two peers share a zone or a host | move one of them, if a store is farther away |
