@@ -38,6 +38,8 @@ pub struct Cluster {
     pub garbage: Option<String>,
     /// Why garbage collection is stuck. Empty if it is not.
     pub gc_stall: String,
+    /// A sentence about what has held garbage collection back for long, if anything has.
+    pub gc_hold: Option<String>,
     /// The long work of the scheduler.
     pub scheduling: SchedulingStatus,
     /// Whether the scheduler has failed to issue a timestamp.

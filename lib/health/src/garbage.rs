@@ -3,6 +3,9 @@
 use proto::tinykvext::GcStatusResponse;
 use util::units::Period;
 
+/// The safe point is usually a little older than `gc.life-time`. From this multiple on, `status` warns.
+const LONG_HOLD_LIFE_TIMES: u64 = 3;
+
 /// Describes the live data and the garbage of transactions, the age of the safe point, and what blocks it.
 pub fn describe_garbage(gc: &GcStatusResponse) -> String {
     let live = size(gc.live_bytes);
@@ -26,6 +29,20 @@ pub fn describe_garbage(gc: &GcStatusResponse) -> String {
         sentences.push("Automatic garbage collection is off.".to_owned());
     }
     sentences.join(" ")
+}
+
+/// Names what keeps the safe point at a multiple of the age that `gc.life-time` asks for, if anything does.
+pub(crate) fn describe_long_hold(gc: &GcStatusResponse) -> Option<String> {
+    let is_long = gc.age_seconds * 1000 >= LONG_HOLD_LIFE_TIMES * gc.life_time_ms;
+    if !gc.is_enabled || gc.held_by.is_empty() || !is_long {
+        return None;
+    }
+    let minutes = gc.age_seconds / 60;
+    let age = Period::secs(if minutes > 0 { minutes * 60 } else { gc.age_seconds });
+    Some(format!(
+        "The old versions of the last {age} stay on the disks, because garbage collection waits for {}.",
+        gc.held_by
+    ))
 }
 
 /// Returns a size in the largest unit that leaves two digits.
@@ -55,5 +72,21 @@ mod tests {
         assert_eq!(describe_garbage(&held), expected);
         let off = describe_garbage(&GcStatusResponse::default());
         assert!(off.ends_with("no safe point yet. Automatic garbage collection is off."), "{off}");
+    }
+
+    #[test]
+    fn only_a_long_hold_causes_a_warning() {
+        let warning = |age_seconds, held_by: &str| {
+            describe_long_hold(&GcStatusResponse {
+                is_enabled: true,
+                life_time_ms: 600_000,
+                age_seconds,
+                held_by: held_by.to_owned(),
+                ..GcStatusResponse::default()
+            })
+        };
+        assert_eq!((warning(1799, "a backup"), warning(7200, "")), (None, None));
+        let text = warning(7200, "a backup").unwrap();
+        assert!(text.contains("the last 2h") && text.ends_with("waits for a backup."), "{text}");
     }
 }

@@ -17,7 +17,7 @@ use util::clock::{Clock as _, Instant, SystemClock};
 
 use crate::assess::{Assessment, assess};
 use crate::cluster::{Cluster, Region, Store, StoreState};
-use crate::garbage::describe_garbage;
+use crate::garbage::{describe_garbage, describe_long_hold};
 use crate::progress;
 use crate::servers::Servers;
 
@@ -155,6 +155,7 @@ impl Monitor {
         cluster.replicas = usize::try_from(replicas).unwrap_or_default();
         let gc = with_timeout(scheduler.gc_status()).await?;
         cluster.garbage = Some(describe_garbage(&gc));
+        cluster.gc_hold = describe_long_hold(&gc);
         cluster.gc_stall = gc.stuck;
         Some(cluster)
     }

@@ -120,6 +120,10 @@ pub fn assess(cluster: &Cluster) -> Assessment {
     if let Some(ahead) = reported(cluster, ProblemKind::TimestampsAhead) {
         found.text = format!("{} Warning: {} {}", found.text, ahead.title, ahead.text);
     }
+    // This is no problem either, because a chain of incremental backups holds the safe point for days on purpose.
+    if let Some(hold) = &cluster.gc_hold {
+        found.text = format!("{} Warning: {hold}", found.text);
+    }
     if let Some(versions) = mixed_versions(cluster) {
         found.text = format!("{} {versions}", found.text);
     }
