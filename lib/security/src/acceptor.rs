@@ -109,6 +109,11 @@ impl Acceptor {
         Acceptor { handshake_timeout, ..self }
     }
 
+    /// Returns the log of the port.
+    pub fn log(&self) -> &Logger {
+        &self.log
+    }
+
     /// Accepts a connection. Returns immediately; the handshake begins with the first read or write.
     pub fn accept(&self, stream: TcpStream, address: SocketAddr) -> Accepted {
         let peer = Peer { address, presented: Arc::default() };

@@ -41,7 +41,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 use rustix::process::Resource::Nofile;
 use rustix::process::{Rlimit, getrlimit, setrlimit};
-use tokio::sync::{SemaphorePermit, watch};
+use slog::Logger;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use util::memory::{MemoryQuota, ParentLimit};
 
 use connection::ConnectionPool;
@@ -81,7 +82,8 @@ const GUARANTEED_BYTES: usize = 16 << 10;
 const DIVIDED_MIN: usize = 64;
 const DIVIDED_BYTES_MIN: usize = 1 << 20;
 
-/// Messages that are read but not yet decoded may exceed the memory limit by `1 / RESERVE`.
+/// Messages that are read but not yet decoded may exceed the memory limit by `1 / RESERVE`. So may the copies of responses
+/// that are being encoded.
 const RESERVE: usize = 4;
 
 /// A limited resource.
@@ -105,6 +107,8 @@ pub struct Limiter {
     connections: ConnectionPool,
     /// In the order of [`Resource`].
     pools: [Pool; RESOURCES],
+    /// The room for the copies of large responses that are being encoded, in KiB.
+    copies: Arc<Semaphore>,
     closed: watch::Sender<bool>,
 }
 
@@ -116,6 +120,10 @@ fn number(max: usize, part: Option<usize>) -> Pool {
 
 fn memory(max: usize) -> Pool {
     Pool::new(max, (max >= DIVIDED_BYTES_MIN).then_some(max / GUARANTEED_BYTES))
+}
+
+fn copies_kib(bytes_max: usize) -> u32 {
+    u32::try_from((bytes_max / RESERVE) >> 10).unwrap_or(u32::MAX)
 }
 
 /// Raises the limit on descriptors as far as the system allows, and returns half of it.
@@ -154,7 +162,13 @@ impl Limiter {
             number(bytes_max / BYTES_PER_WAIT, None),
         ];
         let (closed, _) = watch::channel(false);
-        Arc::new(Limiter { connections: ConnectionPool::new(connections_max()), pools, closed })
+        let copies = Arc::new(Semaphore::new(copies_kib(bytes_max) as usize));
+        Arc::new(Limiter {
+            connections: ConnectionPool::new(connections_max()),
+            pools,
+            copies,
+            closed,
+        })
     }
 
     /// Returns a limiter for a server whose requests take no permits. It only limits the number of connections, and
@@ -174,6 +188,11 @@ impl Limiter {
         ConnectionPermit::acquire(self, address)
     }
 
+    /// Sets the log for the connections that are rejected. Their clients only see that they are closed.
+    pub(crate) fn log_rejections(&self, log: Logger) {
+        self.connections.log.get_or_init(|| log);
+    }
+
     /// Returns the number of connections that must close, and still have their descriptors.
     pub(crate) fn closing_connections(&self) -> usize {
         self.connections.closing()
@@ -184,6 +203,13 @@ impl Limiter {
     pub(crate) fn with_connections(max: usize) -> Arc<Limiter> {
         let limiter = Arc::into_inner(Self::new(1, 1)).expect("it is new");
         Arc::new(Limiter { connections: ConnectionPool::new(max), ..limiter })
+    }
+
+    /// Waits until a response of this size may be copied. One that exceeds the whole room waits for all of it.
+    async fn room_for_copy(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).min(copies_kib(self.bytes_max()));
+        let room = Arc::clone(&self.copies).acquire_many_owned(kib).await;
+        room.expect("the semaphore is never closed")
     }
 
     fn pool(&self, resource: Resource) -> &Pool {
@@ -213,7 +239,12 @@ impl Limiter {
     /// Returns a quota for the events of the watches of one share. They get half of the memory, so that other requests go on.
     pub fn watch_quota(self: &Arc<Self>, share: Option<Arc<ConnectionQuota>>) -> Arc<MemoryQuota> {
         let max = self.pool(Resource::Memory).max() / 2;
-        MemoryQuota::new(max, Some(Box::new(self.permit(None, share))))
+        MemoryQuota::new(max, Some(Box::new(self.memory_permit(share))))
+    }
+
+    /// Returns a permit that can acquire only memory.
+    pub fn memory_permit(self: &Arc<Self>, share: Option<Arc<ConnectionQuota>>) -> Permit {
+        self.permit(None, share)
     }
 
     /// Asks the clients of all `BatchCommands` streams to end them, because the server stops.

@@ -53,6 +53,7 @@ enum Source {
 impl Listener {
     /// Accepts connections while `limiter` has room for them.
     pub fn new(socket: TcpListener, acceptor: Acceptor, limiter: Arc<Limiter>) -> Self {
+        limiter.log_rejections(acceptor.log().clone());
         Listener(Source::Socket(Box::new(Socket { inner: socket, acceptor, limiter, pause: None })))
     }
 

@@ -17,13 +17,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use security::Peer;
+use slog::{Logger, warn};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Sleep, sleep};
 use tonic::body::Body;
@@ -168,6 +169,7 @@ pub(super) struct ConnectionPool {
     addresses: Mutex<BTreeMap<IpAddr, AtomicUsize>>,
     /// Whether idle connections are kept even if the port is almost full.
     keeps_idle: bool,
+    pub(super) log: OnceLock<Logger>,
 }
 
 impl ConnectionPool {
@@ -179,6 +181,7 @@ impl ConnectionPool {
             unauthenticated: Mutex::default(),
             addresses: Mutex::default(),
             keeps_idle: false,
+            log: OnceLock::new(),
         }
     }
 
@@ -198,7 +201,16 @@ impl ConnectionPool {
         if *own.get_mut() == 0 {
             addresses.remove(&address);
         }
+        if !fits {
+            self.log_rejection(address, "its address has two thirds of the free connections");
+        }
         fits
+    }
+
+    fn log_rejection(&self, address: IpAddr, reason: &str) {
+        let Some(log) = self.log.get() else { return };
+        warn!(log, "connection rejected"; "from" => %address, "reason" => reason,
+            "open" => self.pool.taken(), "limit" => self.pool.max());
     }
 
     fn release(&self, address: IpAddr) {
@@ -242,6 +254,7 @@ impl ConnectionPermit {
         if pool.taken() + unauthenticated.len() >= pool.max() {
             if !unauthenticated.evict_for(address) {
                 pool.count_rejection();
+                limiter.connections.log_rejection(address, "the port has too many connections");
                 return None;
             }
             borrowed.count_rejection();

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use http_body::{Body as _, Frame};
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::{JoinError, spawn_blocking};
 use tonic::Status;
 use tonic::body::Body;
 
@@ -30,11 +30,13 @@ const LARGE_BYTES: usize = 1 << 20;
 /// The result of polling a body.
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
+type Encoding = Pin<Box<dyn Future<Output = Result<(Body, Polled), JoinError>> + Send>>;
+
 /// The body of a response. It holds the permit until the client has received it.
 pub(super) struct Sending {
     body: Body,
     /// The body while another thread encodes the message.
-    encoding: Option<JoinHandle<(Body, Polled)>>,
+    encoding: Option<Encoding>,
     /// The permit of the RPC. That of a unary RPC is also charged for the chunks, that of a stream only for requests.
     _permit: Arc<Permit>,
     chunk_permit: Arc<Permit>,
@@ -70,15 +72,11 @@ impl Sending {
     fn poll_message(&mut self, context: &mut Context<'_>) -> Polled {
         // Until it is encoded, the permit is charged for the response's fields.
         if self.has_request && self.encoding.is_none() && self.chunk_permit.bytes() > LARGE_BYTES {
-            let mut body = std::mem::take(&mut self.body);
-            self.encoding = Some(spawn_blocking(|| {
-                let polled =
-                    Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop()));
-                (body, polled)
-            }));
+            let body = std::mem::take(&mut self.body);
+            self.encoding = Some(Box::pin(encode_large(body, Arc::clone(&self.chunk_permit))));
         }
         if let Some(encoding) = &mut self.encoding {
-            let encoded = ready!(Pin::new(encoding).poll(context));
+            let encoded = ready!(encoding.as_mut().poll(context));
             self.encoding = None;
             let (body, polled) = encoded.map_err(|error| Status::internal(error.to_string()))?;
             self.body = body;
@@ -103,6 +101,19 @@ impl Sending {
         let queued_in = permit.quota.as_ref().map(|quota| quota.on_chunk_queued());
         Bytes::from_owner(Chunk { bytes, charged, permit, queued_in, _taken: taken })
     }
+}
+
+/// Encodes the message of a unary RPC on a blocking thread.
+///
+/// Until that is done, the response is in memory twice, but charged once. So the second copies have a limit of their own.
+async fn encode_large(mut body: Body, permit: Arc<Permit>) -> Result<(Body, Polled), JoinError> {
+    let room = permit.limiter.room_for_copy(permit.bytes()).await;
+    let encode = move || {
+        let polled = Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop()));
+        drop((room, permit));
+        (body, polled)
+    };
+    spawn_blocking(encode).await
 }
 
 impl http_body::Body for Sending {
