@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use security::{CredentialsError, Security};
+use security::{CredentialsError, Security, TokenSource};
 use slog::{Discard, Logger, o};
 use util_core::clock::SystemClock;
 
@@ -64,17 +64,26 @@ impl Config {
         Ok(Config { security, ..self })
     }
 
-    /// Enables TLS and authenticates with a token. Both paths are files: the trusted CAs, and the token that
-    /// `tinykv-ctl token create` printed. The client reloads changed files.
-    pub fn with_token(
+    /// Enables TLS and authenticates with a token, which is the text that `tinykv-ctl token create` printed. `ca` is the
+    /// PEM file with the trusted CAs.
+    pub fn with_token(self, ca: impl AsRef<Path>, token: &str) -> Result<Self, CredentialsError> {
+        self.with_token_source(ca.as_ref(), TokenSource::Text(token.to_owned()))
+    }
+
+    /// Like [`with_token`](Self::with_token), for a token in a file. The client reloads the file when it changes.
+    pub fn with_token_file(
         self,
         ca: impl AsRef<Path>,
         token: impl AsRef<Path>,
     ) -> Result<Self, CredentialsError> {
+        self.with_token_source(ca.as_ref(), TokenSource::File(token.as_ref().to_owned()))
+    }
+
+    fn with_token_source(self, ca: &Path, token: TokenSource) -> Result<Self, CredentialsError> {
         let log = Logger::root(Discard, o!());
         let clock = Arc::new(SystemClock);
-        let files = security::Config { ca: ca.as_ref().to_owned(), ..security::Config::default() };
-        let security = Security::of_token(files, token.as_ref(), clock, log)?;
+        let files = security::Config { ca: ca.to_owned(), ..security::Config::default() };
+        let security = Security::of_token(files, token, clock, log)?;
         Ok(Config { security, ..self })
     }
 }

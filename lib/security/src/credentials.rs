@@ -32,7 +32,6 @@ use crate::config::{Config, MinTls};
 use crate::explain::{OURSELVES, explain};
 use crate::identity::Role;
 use crate::rules::Rules;
-use crate::token::PREFIX;
 use crate::verifier::{ClientVerifier, ServerVerifier, SteadyTime};
 
 /// The ALPN protocol names.
@@ -216,21 +215,15 @@ impl Credentials {
     /// Reads the CAs, and the token that the process presents instead of a certificate.
     pub(crate) fn of_token(
         config: &Config,
-        token: &Path,
+        token: &str,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, CredentialsError> {
         if !config.is_on() {
             let reason = "a token needs security.ca, too: the file with the trusted CAs";
             return Err(CredentialsError(reason.to_owned()));
         }
-        let unusable =
-            |reason: &str| CredentialsError(format!("cannot use {}: {reason}", token.display()));
-        let text = std::fs::read_to_string(token).map_err(|error| unusable(&error.to_string()))?;
-        let value = HeaderValue::try_from(format!("Bearer {}", text.trim()));
-        let mut value = value.map_err(|_| unusable("it contains no token"))?;
-        if !text.trim().starts_with(PREFIX) {
-            return Err(unusable("it contains no token; `tinykv-ctl token create` prints one"));
-        }
+        let value = HeaderValue::try_from(format!("Bearer {token}"));
+        let mut value = value.expect("a token has only printable characters");
         value.set_sensitive(true);
         let provider = &Arc::new(provider());
         let (roots, _) = trusted(&config.ca)?;

@@ -22,6 +22,7 @@ use crate::config::Config;
 use crate::credentials::{Credentials, CredentialsError, Usage};
 use crate::expiry::{Expiry, WARNING_PERIOD};
 use crate::identity::Identity;
+use crate::token::PREFIX;
 use crate::tokens::Tokens;
 
 /// How often the files are checked for changes.
@@ -42,10 +43,34 @@ fn version(path: &Path) -> Version {
     ])
 }
 
+/// Where a process gets the token that it presents instead of a certificate.
+pub enum TokenSource {
+    /// This is the token.
+    Text(String),
+    /// A file has the token, and may be replaced while the process runs.
+    File(PathBuf),
+}
+
+impl TokenSource {
+    fn read(&self) -> Result<String, CredentialsError> {
+        let (text, name) = match self {
+            TokenSource::Text(text) => (Ok(text.clone()), "the given text".to_owned()),
+            TokenSource::File(path) => (fs::read_to_string(path), path.display().to_string()),
+        };
+        let unusable = |reason: &str| CredentialsError(format!("cannot use {name}: {reason}"));
+        let text = text.map_err(|error| unusable(&error.to_string()))?;
+        let token = text.trim();
+        if !token.starts_with(PREFIX) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(unusable("it contains no token; `tinykv-ctl token create` prints one"));
+        }
+        Ok(token.to_owned())
+    }
+}
+
 pub(crate) struct Keyring {
     pub(crate) config: Config,
-    /// The file with the token that the process presents instead of a certificate. Empty if it has a certificate.
-    token: PathBuf,
+    /// `None` if the process has a certificate.
+    token: Option<TokenSource>,
     usage: Usage,
     /// The tokens that clients may present.
     pub(crate) tokens: Tokens,
@@ -67,13 +92,13 @@ struct State {
 impl Keyring {
     pub(crate) fn open(
         config: Config,
-        token: PathBuf,
+        token: Option<TokenSource>,
         usage: Usage,
         clock: Arc<dyn Clock>,
         log: Logger,
     ) -> Result<Self, CredentialsError> {
-        let versions = versions(&config, &token);
-        let credentials = Arc::new(load(&config, &token, usage, &clock)?);
+        let versions = versions(&config, token.as_ref());
+        let credentials = Arc::new(load(&config, token.as_ref(), usage, &clock)?);
         let checked = clock.now();
         let state = State { credentials, versions, checked, warning: None, warned: None };
         let state = Mutex::new(state);
@@ -85,7 +110,7 @@ impl Keyring {
 
     /// Whether the process has a token instead of a certificate.
     pub(crate) fn has_token(&self) -> bool {
-        !self.token.as_os_str().is_empty()
+        self.token.is_some()
     }
 
     /// Returns the owner of the valid token with this hash.
@@ -117,11 +142,11 @@ impl Keyring {
 
     fn renew(&self, state: &mut State) {
         // Taken before the files are read, so that a file that changes meanwhile is read again.
-        let versions = versions(&self.config, &self.token);
+        let versions = versions(&self.config, self.token.as_ref());
         if versions == state.versions {
             return;
         }
-        match load(&self.config, &self.token, self.usage, &self.clock) {
+        match load(&self.config, self.token.as_ref(), self.usage, &self.clock) {
             Ok(credentials) => {
                 state.credentials = Arc::new(credentials);
                 state.versions = versions;
@@ -156,18 +181,21 @@ impl Keyring {
 
 fn load(
     config: &Config,
-    token: &Path,
+    token: Option<&TokenSource>,
     usage: Usage,
     clock: &Arc<dyn Clock>,
 ) -> Result<Credentials, CredentialsError> {
-    if token.as_os_str().is_empty() {
-        Credentials::load(config, usage, clock)
-    } else {
-        Credentials::of_token(config, token, clock)
+    match token {
+        Some(token) => Credentials::of_token(config, &token.read()?, clock),
+        None => Credentials::load(config, usage, clock),
     }
 }
 
-fn versions(config: &Config, token: &Path) -> [Version; 5] {
+fn versions(config: &Config, token: Option<&TokenSource>) -> [Version; 5] {
     let Config { ca, certificate, key, revoked, .. } = config;
-    [ca, certificate, key, revoked, token].map(version)
+    let token = match token {
+        Some(TokenSource::File(path)) => path,
+        Some(TokenSource::Text(_)) | None => Path::new(""),
+    };
+    [ca.as_path(), certificate, key, revoked, token].map(version)
 }

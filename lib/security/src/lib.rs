@@ -44,7 +44,6 @@ mod tokens;
 mod verifier;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::HeaderValue;
@@ -59,6 +58,7 @@ pub use credentials::CredentialsError;
 pub use expiry::Expiry;
 pub use guard::{Guard, Guarded};
 pub use identity::{Class, Identity, Role};
+pub use keyring::TokenSource;
 pub use rules::{Roles, Rule, RuleError};
 pub use stream::Stream;
 pub use tokens::{Token, bearer_token};
@@ -119,19 +119,19 @@ impl Security {
         if !config.is_on() {
             return Ok(Security(None));
         }
-        let keyring = Keyring::open(config.clone(), PathBuf::new(), usage, clock, log)?;
+        let keyring = Keyring::open(config.clone(), None, usage, clock, log)?;
         Ok(Security(Some(Arc::new(keyring))))
     }
 
-    /// For a process that only makes connections, and presents a token instead of a certificate. `token` is a file. Of
-    /// the settings, only `ca` and `revoked` apply.
+    /// For a process that only makes connections, and presents a token instead of a certificate. Of the settings,
+    /// only `ca` and `revoked` apply.
     pub fn of_token(
         config: Config,
-        token: &Path,
+        token: TokenSource,
         clock: Arc<dyn Clock>,
         log: Logger,
     ) -> Result<Self, CredentialsError> {
-        let keyring = Keyring::open(config, token.to_owned(), Usage::Client, clock, log)?;
+        let keyring = Keyring::open(config, Some(token), Usage::Client, clock, log)?;
         Ok(Security(Some(Arc::new(keyring))))
     }
 

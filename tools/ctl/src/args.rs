@@ -145,7 +145,7 @@ impl Files {
             security::Config { ca, certificate, key, revoked, ..security::Config::default() };
         let clock = Arc::new(SystemClock);
         if let Some(token) = token {
-            return Security::of_token(config, &token, clock, log);
+            return Security::of_token(config, security::TokenSource::File(token), clock, log);
         }
         Security::of_client(&config, clock, log)
     }

@@ -31,7 +31,7 @@ fn open(fixture: &Fixture, text: &str) -> Result<Security, String> {
     std::fs::write(&token, text).unwrap();
     let clock = std::sync::Arc::new(fixture.clock.clone());
     let config = Config { ca, ..Config::default() };
-    Security::of_token(config, &token, clock, fixture.log.clone())
+    Security::of_token(config, crate::TokenSource::File(token), clock, fixture.log.clone())
         .map_err(|error| error.to_string())
 }
 
@@ -93,4 +93,19 @@ fn a_file_without_a_token_is_rejected() {
         let error = open(&fixture, text).unwrap_err();
         assert!(error.contains("token: it contains no token"), "{error}");
     }
+}
+
+#[test]
+fn a_token_may_be_given_as_text() {
+    let fixture = Fixture::new();
+    let open = |text: &str| {
+        let config = Config { ca: fixture.home.path().join("ca.pem"), ..Config::default() };
+        let token = crate::TokenSource::Text(text.to_owned());
+        let clock = std::sync::Arc::new(fixture.clock.clone());
+        Security::of_token(config, token, clock, fixture.log.clone())
+    };
+    let security = open("tinykv_123\n").unwrap();
+    assert_eq!(security.credentials().unwrap().token.as_ref().unwrap(), "Bearer tinykv_123");
+    let error = open("reports.token").err().unwrap().to_string();
+    assert!(error.contains("contains no token"), "{error}");
 }
