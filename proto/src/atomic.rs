@@ -75,6 +75,14 @@ impl AtomicOperation {
         compared.chain(&self.reads).chain(updated.map(|write| &write.key))
     }
 
+    /// Returns those of the [keys that are read](Self::read_keys) of which the version alone says too little. A key may repeat.
+    pub fn keys_whose_values_matter(&self) -> impl Iterator<Item = &Bytes> {
+        let compared = self.conditions.iter().filter(|condition| condition.compares_value());
+        let updated = self.writes.iter().filter(|write| write.reads_its_key());
+        let compared = compared.map(|condition| &condition.key);
+        compared.chain(&self.reads).chain(updated.map(|write| &write.key))
+    }
+
     /// Returns the keys that are written if the conditions hold. The first one is the primary key.
     pub fn written_keys(&self) -> impl Iterator<Item = &Bytes> + Clone {
         self.writes.iter().map(|write| &write.key)
@@ -136,6 +144,13 @@ impl AtomicWrite {
 }
 
 impl Condition {
+    fn compares_value(&self) -> bool {
+        match self.expected {
+            Some(Expected::Value(_) | Expected::Part(_)) => true,
+            Some(Expected::Exists(_) | Expected::Version(_)) | None => false,
+        }
+    }
+
     fn holds(&self, found: Option<&Versioned>) -> bool {
         match &self.expected {
             Some(Expected::Exists(exists)) => found.is_some() == *exists,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use etcd_layer::{Budget, Error, Layer, Member, Warning};
+use etcd_layer::{Error, Layer, Member, Warning};
 use futures_util::future::join_all;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
@@ -24,8 +24,6 @@ use tokio::sync::{Notify, SetOnce};
 use tokio::time::timeout;
 use util::Rng;
 use util::clock::SystemClock;
-
-const UNLIMITED: Budget<'static> = &|_| true;
 
 /// Returns a layer, and a client that can write its keys.
 async fn connect(cluster: &Cluster) -> (Layer, Client) {
@@ -60,12 +58,12 @@ async fn block(client: &Client, key: Vec<u8>) -> Transaction {
 async fn grant_with_key(layer: &Layer, id: i64, ttl: i64) {
     layer.lease_grant(LeaseGrantRequest { ttl, id }).await.unwrap();
     let put = PutRequest { key: id.to_string().into(), lease: id, ..PutRequest::default() };
-    layer.put(put, UNLIMITED).await.unwrap();
+    layer.put(put).await.unwrap();
 }
 
 async fn exists(layer: &Layer<impl Environment>, key: &'static str) -> bool {
     let read = RangeRequest { key: key.into(), ..RangeRequest::default() };
-    layer.range(read, UNLIMITED).await.unwrap().count == 1
+    layer.range(read).await.unwrap().count == 1
 }
 
 /// Does the background work until a key has expired.
@@ -211,14 +209,14 @@ async fn blocked_revokes_do_not_stop_the_expiry_of_a_large_lease() {
     grant_with_key(&layer, 1, 4).await;
     for number in 0..320 {
         let key = format!("large/{number}").into();
-        layer.put(PutRequest { key, lease: 1, ..PutRequest::default() }, UNLIMITED).await.unwrap();
+        layer.put(PutRequest { key, lease: 1, ..PutRequest::default() }).await.unwrap();
     }
 
     // No timeout of the client frees a revoker, and the reads of the large lease take more than a second.
     let hour = Duration::from_hours(1);
     let config = Config { operation_total: hour, transact_total: hour, ..Config::default() };
     let expiring = faulty_layer(&client, config, Fault::Latency(Duration::from_millis(100)));
-    let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
+    let leases = async || layer.lease_leases().await.unwrap().leases.len();
     let check = async {
         until("the expiry", async || !exists(&layer, "1").await).await;
         assert_eq!(leases().await, 50);
@@ -241,7 +239,7 @@ async fn a_put_is_executed_again_whoever_finishes_the_revoke_of_its_lease() {
 
     // Before the revoke, these succeed. After it, the key is gone, which is checked before its lease.
     let put = PutRequest { key: "1".into(), ignore_lease: true, ..PutRequest::default() };
-    for result in join_all((0..10).map(|_| layer.put(put.clone(), UNLIMITED))).await {
+    for result in join_all((0..10).map(|_| layer.put(put.clone()))).await {
         assert!(matches!(result, Err(Error::KeyNotFound)), "{result:?}");
     }
 }
@@ -263,7 +261,7 @@ async fn leases_in_an_unavailable_region_only_delay_the_others() {
 
     let has_warned = Cell::new(false);
     let on_warning = |warning| has_warned.set(matches!(warning, Warning::RevokeFailed(_)));
-    let leases = async || layer.lease_leases(UNLIMITED).await.unwrap().leases.len();
+    let leases = async || layer.lease_leases().await.unwrap().leases.len();
     let check = async {
         until("the expiry", async || !exists(&layer, "1").await).await;
         until("the warning", async || has_warned.get()).await;
@@ -364,8 +362,7 @@ fn unanswered_lock(layer: &Layer, lease: i64) -> (impl Future + use<'_>, Arc<Wak
 
 /// Waits until this many calls have written the key of lease 2.
 async fn await_calls(layer: &Layer, calls: i64) {
-    let read =
-        || layer.range(RangeRequest { key: "mutex/2".into(), ..Default::default() }, UNLIMITED);
+    let read = || layer.range(RangeRequest { key: "mutex/2".into(), ..Default::default() });
     until("the write", async || read().await.unwrap().kvs.iter().any(|it| it.version == calls))
         .await;
 }

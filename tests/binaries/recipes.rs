@@ -1,9 +1,8 @@
 //! The recipes of docs/use/recipes.md, with concurrent callers on a real cluster.
 
-use bytes::Bytes;
 use futures_util::future::try_join_all;
 use test_support::cluster::{Cluster, Settings};
-use tinykv_client::{Atomic, Client, Entry, Result};
+use tinykv_client::{Atomic, Bytes, Client, Entry, Result};
 
 async fn next_order_number(client: &Client) -> Result<i64> {
     client.add("orders/last", 1).await

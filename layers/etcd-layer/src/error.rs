@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tinykv_client::Timestamp;
 use tinykv_client::error::Cause;
+use tinykv_client::{OutOfMemory, Timestamp};
 
 /// The result of a request.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -65,6 +65,11 @@ pub enum Error {
         "tinykv: the keys of this request change too often; nothing was written, try a smaller range: {0}"
     )]
     Contended(tinykv_client::Error),
+    /// The budget of the request has no room for what it reads or writes.
+    #[error(
+        "tinykv: the request exceeds the free memory of the gateway; try again, ask for less at a time, or raise limits.bytes"
+    )]
+    Busy,
     /// The request exceeds a limit that etcd does not have.
     #[error("tinykv: {0}")]
     Limit(String),
@@ -81,6 +86,9 @@ impl From<tinykv_client::Error> for Error {
         if matches!(error.cause(), Cause::Conflict(_)) {
             return Error::Contended(error);
         }
+        if matches!(error.cause(), Cause::Busy) {
+            return Error::Busy;
+        }
         if matches!(error.cause(), Cause::Unavailable(_)) {
             return Error::CutOff(error);
         }
@@ -88,6 +96,12 @@ impl From<tinykv_client::Error> for Error {
             return Error::Cluster(error).with_unknown_outcome();
         }
         Error::Cluster(error)
+    }
+}
+
+impl From<OutOfMemory> for Error {
+    fn from(_: OutOfMemory) -> Self {
+        Error::Busy
     }
 }
 
@@ -99,7 +113,8 @@ impl Error {
 
     /// Returns the error for a later step of a request that has written.
     pub(crate) fn after_a_write(self) -> Self {
-        if matches!(self, Error::CutOff(_)) { self.with_unknown_outcome() } else { self }
+        let claims_no_effect = matches!(self, Error::CutOff(_) | Error::Busy);
+        if claims_no_effect { self.with_unknown_outcome() } else { self }
     }
 
     /// Returns the reason behind an error whose text is dictated by etcd's clients.

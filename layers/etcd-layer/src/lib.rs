@@ -28,12 +28,11 @@ use std::time::Duration;
 
 use futures_util::future::join4;
 use proto::etcdserverpb::ResponseHeader;
-use tinykv_client::{Client, Environment, KeyRange, Network, Timestamp, Watch};
+use tinykv_client::{Budget, Client, Environment, KeyRange, Network, Timestamp, Watch};
 use tokio::sync::{Mutex, RwLock};
 
 pub use crate::error::{Error, Result};
 use crate::kv::{Counts, Intents};
-pub use crate::memory::Budget;
 pub use crate::scope::{Access, Scope};
 
 /// Maximum size of a request, as in etcd by default.
@@ -126,6 +125,12 @@ impl<E: Environment> Layer<E> {
     #[must_use]
     pub fn for_application(&self, client: Client<E>, scope: Scope) -> Self {
         Layer { client: client.with_reserved_keys(), scope, ..self.clone() }
+    }
+
+    /// Returns this layer for one request, which fails with [`Error::Busy`] if its data exceeds a budget.
+    #[must_use]
+    pub fn with_budget(self, budget: Budget) -> Self {
+        Layer { client: self.client.with_budget(budget), ..self }
     }
 
     /// Returns this layer with the permit of a request. A candidate for a lock keeps it until it has withdrawn, so that

@@ -20,13 +20,12 @@ use proto::v3electionpb::{
 };
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tinykv_client::error::Cause;
-use tinykv_client::{Environment, KeyRange, Timestamp, Watch};
+use tinykv_client::{Budget, Environment, KeyRange, Timestamp, Watch};
 use tokio::sync::oneshot;
 use util_core::memory::MemoryQuota;
 
 use crate::keys::{self, Span};
 use crate::kv::{IsCanceled, NEVER};
-use crate::memory::{Budget, UNLIMITED};
 use crate::revision::{exact, timestamp};
 use crate::{Access, Error, Layer, REQUEST_BYTES_MAX, Result};
 
@@ -54,11 +53,13 @@ impl<E: Environment> Layer<E> {
     /// Releases a lock.
     pub async fn unlock(&self, UnlockRequest { key }: UnlockRequest) -> Result<UnlockResponse> {
         let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        Ok(UnlockResponse { header: self.delete_range(delete, UNLIMITED).await?.header })
+        Ok(UnlockResponse { header: self.delete_range(delete).await?.header })
     }
 
     /// Responds when the lease leads. If the caller drops the future before, the candidate withdraws.
-    pub async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse> {
+    pub async fn campaign(&self, mut request: CampaignRequest) -> Result<CampaignResponse> {
+        // This request counts as a stream, whose messages are charged only until they have arrived.
+        request.value = self.client.budget().hold(request.value)?;
         let (mut sender, receiver) = oneshot::channel();
         // A response may be sent, and then dropped with the receiver.
         let (acknowledgement, acknowledged) = oneshot::channel();
@@ -121,7 +122,7 @@ impl<E: Environment> Layer<E> {
         let reads = [own, first].map(|range| RangeRequest { keys_only: true, ..range });
         let reads = reads.map(|range| RequestOp { request: Some(Request::RequestRange(range)) });
         request.failure = [&reads, &request.success[..]].concat();
-        let response = self.txn_unless(request, UNLIMITED, is_canceled).await?;
+        let response = self.txn_unless(request, is_canceled).await?;
         let written = response.header.unwrap_or_default().revision;
         let mut found = response.responses.iter().map_while(|it| match &it.response {
             Some(Response::ResponseRange(range)) => range.kvs.first(),
@@ -137,9 +138,11 @@ impl<E: Environment> Layer<E> {
         let key = &candidate.leader.key;
         let unchanged = (CompareTarget::Mod, TargetUnion::ModRevision(candidate.written));
         let withdrawal = guarded(key, unchanged, delete(key));
+        // A withdrawal is a rollback, which must not fail for lack of memory.
+        let layer = self.clone().with_budget(Budget::default());
         // The client may keep its lease alive through another gateway, so the key would block the lock for ever.
         while let Err(Error::Unavailable(_) | Error::CutOff(_)) =
-            self.commit(&withdrawal, UNLIMITED, NEVER).await
+            layer.commit(&withdrawal, NEVER).await
         {
             self.client.sleep(WITHDRAWAL_RETRY).await;
         }
@@ -160,7 +163,7 @@ impl<E: Environment> Layer<E> {
                 keys_only: true,
                 ..candidates(&leader.name)
             };
-            let response = self.range(request, UNLIMITED).await?;
+            let response = self.range(request).await?;
             // A key that was deleted and put again is a later candidate, which this read does not return.
             let own = response.kvs.iter().find(|pair| pair.key == leader.key);
             let is_last_writer =
@@ -210,27 +213,18 @@ impl<E: Environment> Layer<E> {
 
     async fn as_candidate(&self, candidate: &LeaderKey, request: Request) -> Result<TxnResponse> {
         let is_same = (CompareTarget::Create, TargetUnion::CreateRevision(candidate.rev));
-        self.txn(guarded(&candidate.key, is_same, request), UNLIMITED).await
+        self.txn(guarded(&candidate.key, is_same, request)).await
     }
 
     /// Returns the leader of an election.
-    pub async fn leader(
-        &self,
-        LeaderRequest { name }: LeaderRequest,
-        budget: Budget<'_>,
-    ) -> Result<LeaderResponse> {
-        let response = self.leader_at(&name, 0, budget).await?;
+    pub async fn leader(&self, LeaderRequest { name }: LeaderRequest) -> Result<LeaderResponse> {
+        let response = self.leader_at(&name, 0).await?;
         if response.kv.is_some() { Ok(response) } else { Err(Error::NoLeader) }
     }
 
-    async fn leader_at(
-        &self,
-        name: &[u8],
-        revision: i64,
-        budget: Budget<'_>,
-    ) -> Result<LeaderResponse> {
+    async fn leader_at(&self, name: &[u8], revision: i64) -> Result<LeaderResponse> {
         let request = RangeRequest { limit: 1, revision, ..candidates(name) };
-        let mut response = self.range(request, budget).await?;
+        let mut response = self.range(request).await?;
         Ok(LeaderResponse { header: response.header, kv: response.kvs.pop() })
     }
 
@@ -303,7 +297,7 @@ impl<E: Environment> Observer<E> {
     /// Reads the leader. All observers of an election do so at the same moment, so each first waits for room for any value.
     async fn read(&self, revision: i64) -> Result<LeaderResponse> {
         let _memory = self.layer.reserve(&self.memory, REQUEST_BYTES_MAX).await?;
-        self.layer.leader_at(&self.name, revision, UNLIMITED).await
+        self.layer.leader_at(&self.name, revision).await
     }
 }
 

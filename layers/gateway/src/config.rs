@@ -1,11 +1,13 @@
 //! The settings of a gateway. [`server_common::arguments`] reads them from flags, files and environment variables.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
+use server_common::limiter::Limiter;
 use server_common::listen_address;
-use util::units::ByteSize;
+use util::units::{ByteSize, Period};
 
 /// The settings of a gateway. Every field is a setting of the same name in kebab case.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,20 +32,29 @@ pub struct Config {
     pub log: util::log::Config,
 }
 
-/// Limits on connections and requests in progress, over all clients.
+/// Limits over all clients. The HTTP port and etcd's port share them, except for `connections`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
-    /// Maximum number of connections. At the limit, a new connection evicts an unauthenticated one, or is closed.
+    /// Maximum number of connections to the HTTP port, of which one IP address gets two thirds. Each watch needs one. At the
+    /// limit, a new connection evicts an unauthenticated one, or is closed.
     pub connections: u32,
-    /// Maximum number of requests in progress. Further ones are rejected.
+    /// Maximum number of requests in progress. Further ones are rejected. `0` means one for each 32 KiB of `limits.bytes`,
+    /// which is about what each takes in addition to that limit.
     pub requests: u32,
-    /// Maximum memory for request bodies, and for responses that clients have not received yet. Further requests are
+    /// Maximum number of watches, streams, open transactions, and requests that wait for a lock. `0` means one for each 16 KiB
+    /// of `limits.bytes`, which is about what each takes in addition to that limit.
+    pub streams: u32,
+    /// Maximum memory for the keys and values of requests, responses, open transactions and watches. Further requests are
     /// rejected.
     pub bytes: ByteSize,
+    /// An open transaction is rolled back after this time without a request.
+    pub transaction_idle: Period,
+    /// An open transaction is rolled back at this age, because it holds garbage collection back for the whole cluster.
+    pub transaction_age: Period,
 }
 
-/// The port of etcd's API. It may take `limits.bytes` once more.
+/// The port of etcd's API.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Etcd {
@@ -52,19 +63,35 @@ pub struct Etcd {
     /// URLs for the member list, separated by commas. Set them only if clients reach this gateway at another port, or through a
     /// proxy. The other gateways are listed anyway.
     pub advertise_urls: String,
-    /// Maximum number of requests in progress. Further ones are rejected. `0` means one for each 32 KiB of `limits.bytes`.
-    pub requests: u32,
-    /// Maximum number of streams, watchers, and requests that wait for a lock. `0` means one for each 16 KiB of
-    /// `limits.bytes`, which is about what each takes in addition to that limit.
-    pub streams: u32,
 }
 
 /// Lower bound of `limits.bytes`: the largest request and its response, with some headroom.
 const BYTES_MIN: ByteSize = ByteSize::mib(64);
 
+/// The approximate memory of a small request in progress, and of an idle stream or watcher.
+const REQUEST_BYTES: usize = 32 << 10;
+const STREAM_BYTES: usize = 16 << 10;
+
 impl Default for Limits {
     fn default() -> Self {
-        Limits { connections: 1024, requests: 256, bytes: ByteSize::mib(256) }
+        Limits {
+            connections: 1024,
+            requests: 0,
+            streams: 0,
+            bytes: ByteSize::mib(256),
+            transaction_idle: Period::secs(60),
+            transaction_age: Period::secs(600),
+        }
+    }
+}
+
+impl Limits {
+    /// Returns the limiter for both ports.
+    pub(crate) fn limiter(&self) -> Arc<Limiter> {
+        let bytes = self.bytes.as_usize();
+        let limit = |setting: u32, each| if setting == 0 { bytes / each } else { setting as usize };
+        let requests = limit(self.requests, REQUEST_BYTES);
+        Limiter::with_streams(requests, bytes, limit(self.streams, STREAM_BYTES))
     }
 }
 
@@ -116,8 +143,13 @@ impl server_common::arguments::Config for Config {
         if self.scheduler.trim().is_empty() {
             problems.push("scheduler must name an address, such as 127.0.0.1:2379".to_owned());
         }
-        if self.limits.connections == 0 || self.limits.requests == 0 {
-            problems.push("limits.connections and limits.requests must not be zero".to_owned());
+        if self.limits.connections == 0 {
+            problems.push("limits.connections must not be zero".to_owned());
+        }
+        if self.limits.transaction_idle.get().min(self.limits.transaction_age.get()).is_zero() {
+            problems.push(
+                "limits.transaction-idle and limits.transaction-age must not be zero".to_owned(),
+            );
         }
         if self.limits.bytes < BYTES_MIN {
             problems.push("limits.bytes must be at least 64MiB".to_owned());
@@ -213,8 +245,14 @@ mod tests {
 
     #[test]
     fn invalid_settings_are_rejected_with_every_reason() {
-        let arguments =
-            ["-addr=x", "-scheduler=", "--set", "limits.bytes=1MiB", "--set", "limits.requests=0"];
+        let arguments = [
+            "-addr=x",
+            "-scheduler=",
+            "--set",
+            "limits.bytes=1MiB",
+            "--set",
+            "limits.connections=0",
+        ];
         let error = action(&arguments).unwrap_err().to_string();
         for name in ["addr", "scheduler", "limits.bytes", "limits.connections", "security.key"] {
             let is_wrong = name != "security.key";

@@ -16,20 +16,15 @@ mod etcd_port;
 mod guard;
 mod heartbeat;
 mod login;
+mod memory;
 mod problem;
 mod server;
 mod tokens;
-
-use axum::Router;
-use tinykv_client::Client;
+mod unread;
 
 pub use config::Config;
 pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
 pub use console::serve_playground;
+pub use data::caller::Shares;
 pub use etcd_port::{EtcdPort, serve_etcd};
 pub use server::{GatewayError, run, serve_console};
-
-/// Returns all routes of a cluster's gateway.
-pub fn routes(client: Client, config: &Config) -> Router {
-    data::routes(client.clone(), config).merge(console::routes(client, None))
-}

@@ -60,11 +60,24 @@ impl Problem {
 
     /// Returns the error for a reached request or memory limit.
     pub(crate) fn busy() -> Self {
-        let detail = "the gateway has too many requests in progress; try again, or raise \
-                      limits.bytes and limits.requests of the gateway";
+        let detail = format!("the gateway has too many requests in progress; {BUSY_ADVICE}");
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail)
     }
+
+    /// Returns this error with a short text, so that it can be kept. The middle of a long text has keys, and its end has advice.
+    pub(crate) fn shortened(mut self) -> Self {
+        const END_BYTES: usize = 200;
+        let len = self.detail.len();
+        if len > 3 * END_BYTES {
+            let head = &self.detail[..self.detail.floor_char_boundary(END_BYTES)];
+            let tail = &self.detail[self.detail.ceil_char_boundary(len - END_BYTES)..];
+            self.detail = format!("{head}...{tail}");
+        }
+        self
+    }
 }
+
+const BUSY_ADVICE: &str = "try again, ask for less at a time, or raise limits.bytes of the gateway";
 
 /// Returns the status, the code, and what to do.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the causes are not exhaustive")]
@@ -80,6 +93,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
             "unavailable",
             "try again; if this continues, check the stores and the scheduler",
         ),
+        Cause::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy", BUSY_ADVICE),
         Cause::NotBootstrapped => {
             (StatusCode::SERVICE_UNAVAILABLE, "unavailable", "start a store, and try again")
         }
@@ -162,6 +176,7 @@ mod tests {
         let cases = [
             (Cause::Undetermined, 504),
             (Cause::Exhausted, 503),
+            (Cause::Busy, 503),
             (Cause::NotBootstrapped, 503),
             (Cause::RolledBack(text()), 409),
             (Cause::Invalid(text()), 400),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use futures_util::future::{OptionFuture, try_join};
 use rpc::Cluster as _;
 use security::{CredentialsError, Security};
@@ -22,14 +22,19 @@ use util::clock::SystemClock;
 use util::shutdown::{Stop, Stopping};
 
 use crate::config::Config;
+use crate::data::caller::Shares;
 use crate::etcd_port::{EtcdPort, serve_etcd};
 use crate::guard::{Guard, guard};
 use crate::login;
 use crate::tokens::Tokens;
+use crate::unread::discard_unread_body;
 use crate::{console, data, heartbeat};
 
 /// The delay between two attempts to connect to the scheduler.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The number of large requests that a gateway sends to one store at a time. No budget counts their copies in the transport.
+const UNARY_MAX: usize = 8;
 
 /// How long the requests in progress may take after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,8 +74,6 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
     }
     // For stores the gateway is a client, so its certificate must not be that of a store.
     let security = Security::of_client(&config.security, Arc::new(SystemClock), logger.clone())?;
-    #[cfg(target_env = "gnu")]
-    return_large_blocks();
     let stop = Stop::new();
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));
@@ -87,12 +90,14 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
             info!(logger, "etcd port open"; "addr" => %addr);
         }
         info!(logger, "serving"; "addr" => %addr);
-        let routes = crate::routes(client.clone(), config);
+        let shares = Shares::new(config);
+        let routes = data::routes(client.clone(), config, Arc::clone(&shares))
+            .merge(console::routes(client.clone(), None));
         let http = serve(listener, routes, config, &security, stopping.clone(), logger);
         let peers = Arc::default();
         let etcd = async {
             let Some(listener) = etcd else { return Ok(()) };
-            let port = EtcdPort { listener, peers: Arc::clone(&peers) };
+            let port = EtcdPort { listener, shares, peers: Arc::clone(&peers) };
             // Only this port fails fast, because its clients try another gateway by themselves.
             serve_etcd(port, client.fork(), config, &security, &stopping, logger).await
         };
@@ -110,19 +115,6 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
     served?;
     info!(logger, "stopped");
     Ok(())
-}
-
-/// Lets glibc return each large block to the system when it is freed. It would otherwise keep such blocks in the heap of each
-/// thread, and the process would grow to several times `limits.bytes`.
-#[cfg(target_env = "gnu")]
-#[expect(unsafe_code, reason = "the standard library has no access to the allocator's settings")]
-fn return_large_blocks() {
-    // The first setting also ends the automatic choice of the second, whose default would shrink the heap all the time.
-    for (setting, bytes) in [(libc::M_MMAP_THRESHOLD, 512 << 10), (libc::M_TRIM_THRESHOLD, 4 << 20)]
-    {
-        // SAFETY: The call takes two numbers, and locks the allocator.
-        unsafe { libc::mallopt(setting, bytes) };
-    }
 }
 
 /// Serves the console of a cluster, without its data, until the process is asked to stop. `scheduler` is the address of
@@ -154,6 +146,7 @@ async fn connect(
         loop {
             let settings = tinykv_client::Config {
                 security: security.clone(),
+                unary_max: UNARY_MAX,
                 ..tinykv_client::Config::default()
             };
             match Client::connect_with(&config.scheduler, settings).await {
@@ -187,7 +180,10 @@ pub(crate) async fn serve(
     let address = listener.local_addr()?;
     let tokens = Tokens::new(security.clone());
     let guarding = Guard::new(address, config, tokens.clone(), stopping.clone(), logger.clone());
-    let routes = routes.merge(login::routes(tokens)).layer(from_fn_with_state(guarding, guard));
+    let routes = routes
+        .merge(login::routes(tokens))
+        .layer(from_fn_with_state(guarding, guard))
+        .layer(from_fn(discard_unread_body));
     let limiter = Limiter::of_connections(config.limits.connections as usize);
     let listener = Listener::new(listener, security.http_acceptor(logger.clone()), limiter);
     let late = async {

@@ -1,8 +1,12 @@
 //! Batch gets, with one request for up to [`KEYS_MAX`] keys of a region.
+//!
+//! The response to such a request may have 64 MiB, which are in memory before a [budget](crate::Budget) can reject them. So a
+//! client with a budget sends a get for each key instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use proto::tikvpb::{BatchGetRequest, RawBatchGetRequest};
 use rpc::keys::{check_key, encode};
 
@@ -16,7 +20,23 @@ use rpc::request::Operation;
 /// Maximum number of keys in a request. If their values do not fit into a response, the client asks for fewer.
 const KEYS_MAX: usize = 256;
 
+/// The number of concurrent gets that take the place of a batch get.
+pub(crate) const GETS_MAX: usize = 16;
+
 const NAME: &str = "batch get";
+
+/// Reads each key with a request of its own, and returns those that exist in their order.
+pub(crate) async fn get_each<F: Future<Output = Result<Option<Entry>>>>(
+    keys: Vec<Bytes>,
+    get: impl Fn(Bytes) -> F,
+) -> Result<Vec<Entry>> {
+    let mut gets = stream::iter(keys).map(get).buffered(GETS_MAX);
+    let mut found = Vec::new();
+    while let Some(entry) = gets.try_next().await? {
+        found.extend(entry);
+    }
+    Ok(found)
+}
 
 /// Validates, sorts and deduplicates keys.
 fn sorted(keys: impl IntoIterator<Item = impl IntoBytes>) -> Result<Vec<Bytes>> {
@@ -42,6 +62,10 @@ impl Raw {
         keys: impl IntoIterator<Item = impl IntoBytes>,
     ) -> Result<BTreeMap<Bytes, Bytes>> {
         let keys = sorted(keys)?;
+        if self.requests.budget.is_limited() {
+            let found = get_each(keys, |key| self.entry(key)).await?;
+            return Ok(found.into_iter().map(Into::into).collect());
+        }
         let get = async |operation: &mut Operation| {
             let mut rest = keys.as_slice();
             let mut most = KEYS_MAX;
@@ -98,6 +122,9 @@ impl<E: Environment> Snapshot<E> {
         versions: Versions,
     ) -> Result<Vec<Entry>> {
         let keys = sorted(keys)?;
+        if versions == Versions::Only || self.requests.budget.is_limited() {
+            return get_each(keys, |key| self.entry(key, versions)).await;
+        }
         let version = self.version().get();
         let need_commit_ts = versions == Versions::With;
         let get = async |operation: &mut Operation| {

@@ -49,4 +49,6 @@ impl From<Entry> for Versioned {
 pub(crate) enum Versions {
     Without,
     With,
+    /// The caller needs no values, so the stores send none.
+    Only,
 }

@@ -99,7 +99,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use bytes::Bytes;
 pub use proto::Timestamp;
+pub use rpc::budget::{Budget, OutOfMemory};
 pub use rpc::keys::check_pair;
 use rpc::keys::{encode, encode_end};
 use rpc::request::Requests;
@@ -179,11 +181,10 @@ impl Client {
     /// Returns a client with the same settings, but with connections and caches of its own.
     #[must_use]
     pub fn fork(&self) -> Self {
-        let Requests { config, clock, .. } = &*self.requests;
         Client::new(
             self.scheduler().clone(),
-            config.clone(),
-            Arc::clone(clock),
+            self.requests.config.clone(),
+            Arc::clone(&self.requests.clock),
             self.requests.new_rng(),
         )
     }
@@ -213,6 +214,23 @@ impl<E: Environment> Client<E> {
         let requests = Arc::new(Requests::new(environment, config, clock, rng));
         let watches = Watches::new(MemoryQuota::new(usize::MAX, None));
         Client { requests, watches, ids: Arc::default(), access: Access::Ordinary }
+    }
+
+    /// Returns a client with the same connections, whose operations stay within a budget of memory. This is for a proxy,
+    /// which gives each of its requests a budget.
+    ///
+    /// What a read returns counts until it is dropped, and a write counts until it is committed. An operation that finds no
+    /// room fails with [`Cause::Busy`](error::Cause::Busy), and has written nothing. The client learns the size of a value only
+    /// when the value has arrived, so it asks for few at a time, which makes batch gets and raw scans slower. Watches do not
+    /// count here, but have [a quota of their own](Self::with_watch_memory).
+    #[must_use]
+    pub fn with_budget(self, budget: Budget) -> Self {
+        Client { requests: Arc::new(self.requests.with_budget(budget)), ..self }
+    }
+
+    /// Returns the budget, to which a layer on top of the client can charge data that it has not read.
+    pub fn budget(&self) -> &Budget {
+        &self.requests.budget
     }
 
     /// Returns the time on the monotonic clock of the client. With this and the next two methods, a layer on top of the

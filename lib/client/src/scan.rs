@@ -150,7 +150,7 @@ impl<'a, T: From<Entry> + Send + 'a> Scan<'a, T> {
         if self.position.keys_only {
             // Locked keys and a transaction's own writes come with their values.
             for entry in &mut pairs {
-                entry.value.clear();
+                entry.value = Bytes::new();
             }
         }
         self.limit = self.limit.map(|limit| limit.saturating_sub(pairs.len()));

@@ -38,6 +38,9 @@ pub struct Config {
     /// Whether concurrent requests to one store share messages on a stream, if the store supports it. `false`
     /// sends each request as a unary RPC, which costs more on both sides. The guarantees are the same.
     pub batched: bool,
+    /// Maximum number of unary RPCs in flight to one store; further ones wait. A request of more than 64 KiB is always unary.
+    /// Each unary RPC has buffers of its own for the whole request and the whole response, so this bounds their memory.
+    pub unary_max: usize,
     /// Whether long transactions register a service safe point. It outlives the application by up to 30 seconds.
     pub holds_safe_point: bool,
     /// The certificates, if the cluster requires encryption.
@@ -101,6 +104,7 @@ impl Default for Config {
             watch_progress: Duration::from_secs(10),
             attempts_max: 1000,
             batched: true,
+            unary_max: 1024,
             holds_safe_point: true,
             security: Security::default(),
         }

@@ -40,6 +40,10 @@ pub enum Cause {
     #[error("{0}")]
     Unavailable(String),
 
+    /// The client's [budget](crate::budget) has no room for the data. Nothing was written.
+    #[error("there is not enough free memory")]
+    Busy,
+
     /// The client sent a write, and does not know its outcome.
     #[error("its outcome is unknown")]
     Undetermined,
@@ -162,6 +166,7 @@ impl Error {
         match self.cause {
             Cause::Exhausted
             | Cause::Unavailable(_)
+            | Cause::Busy
             | Cause::Conflict(_)
             | Cause::Locked { .. }
             | Cause::Deadlock { .. }

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use tonic::{Response, Status};
 
 use crate::batch::{BatchError, REQUEST_BYTES_MAX};
+use crate::budget::Payload;
 use crate::failure::Failure;
 use crate::stores::Stub;
 
@@ -28,7 +29,7 @@ const BYTES_PER_TIMEOUT: usize = 3 << 19;
 /// A request to a region.
 pub trait Rpc: Clone + Send + Sync + 'static {
     /// The response to the request.
-    type Response: Send;
+    type Response: Payload + Send;
     /// Whether the client may retry the request.
     const EFFECT: Effect;
 
@@ -171,6 +172,9 @@ pub(crate) async fn exchange<R: Rpc>(
             Err(BatchError::Unsupported) => {}
         }
     }
+    // The semaphore is closed if the client has given this connection up.
+    let is_gone = |_| Failure::Busy("the connection has failed".to_owned());
+    let _slot = stub.unary_slots.acquire().await.map_err(is_gone)?;
     // Boxing the unary RPC keeps the future of every request small.
     let response = Box::pin(with_context().send(stub)).await;
     response.map(Response::into_inner).map_err(|status| Failure::from_status(&status))

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::environment::Environment;
-use crate::request::Requests;
+use crate::request::{Requests, Shared};
 use proto::Timestamp;
 
 /// The name prefix of the service safe points for open transactions.
@@ -60,7 +60,8 @@ impl<E: Environment> Lease<E> {
         *leases.open.entry(start).or_default() += 1;
         if requests.config.holds_safe_point && !std::mem::replace(&mut leases.has_task, true) {
             let environment = &requests.environment;
-            environment.spawn(maintain(Arc::downgrade(requests), Arc::clone(environment), start));
+            let client = Arc::downgrade(&requests.shared);
+            environment.spawn(maintain(client, Arc::clone(environment), start));
         }
         Lease { requests: Arc::clone(requests), start }
     }
@@ -76,7 +77,7 @@ impl<E> Drop for Lease<E> {
 }
 
 /// Advances, renews and removes the service safe point until the client is dropped. `id` is a unique timestamp.
-async fn maintain<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, id: u64) {
+async fn maintain<E: Environment>(client: Weak<Shared<E>>, environment: Arc<E>, id: u64) {
     let name = format!("{LEASE_PREFIX}{id}");
     let mut registered = None;
     let mut safe_point = 0;
@@ -84,9 +85,8 @@ async fn maintain<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<
     let mut is_used = true;
     while is_used {
         environment.sleep(TICK).await;
-        is_used = requests.strong_count() > 0;
-        let wanted =
-            requests.upgrade().and_then(|requests| requests.leases.lock().tick(safe_point));
+        is_used = client.strong_count() > 0;
+        let wanted = client.upgrade().and_then(|client| client.leases.lock().tick(safe_point));
         age += 1;
         if wanted == registered && (registered.is_none() || age < RENEWAL) {
             continue;

@@ -22,6 +22,7 @@ mod addresses;
 pub mod admin;
 pub mod backoff;
 mod batch;
+pub mod budget;
 mod config;
 pub mod diagnostics;
 pub mod dial;

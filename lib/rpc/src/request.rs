@@ -21,6 +21,7 @@
 //! | atomic operation | only with a new id, after a status check | **the operation is undetermined** |
 //! | split, change of peers | no: if the first request succeeded, the second one is rejected | **the operation is undetermined** |
 
+use std::ops::Deref;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,7 @@ use util_core::Rng;
 use util_core::clock::{Clock, Instant};
 
 use crate::backoff::{Backoff, Reason};
+use crate::budget::Budget;
 use crate::config::Config;
 use crate::environment::{Environment, Network};
 use crate::error::{Attempts, Cause, Error, Result};
@@ -133,8 +135,23 @@ impl Operation {
     }
 }
 
-/// The state that all operations of a client share.
+/// Sends the requests of a client, and charges their responses to a budget.
 pub struct Requests<E = Network> {
+    pub(crate) shared: Arc<Shared<E>>,
+    /// The memory that the operations may hold.
+    pub budget: Budget,
+}
+
+impl<E> Deref for Requests<E> {
+    type Target = Shared<E>;
+
+    fn deref(&self) -> &Shared<E> {
+        &self.shared
+    }
+}
+
+/// The state that all operations of a client share, whichever budget they have.
+pub struct Shared<E> {
     /// Timers, tasks and connections.
     pub environment: Arc<E>,
     /// The settings.
@@ -151,7 +168,7 @@ pub struct Requests<E = Network> {
 impl<E: Environment> Requests<E> {
     /// Creates the state, with empty caches.
     pub fn new(environment: E, config: Config, clock: Arc<dyn Clock>, rng: Rng) -> Self {
-        Requests {
+        let shared = Shared {
             environment: Arc::new(environment),
             config,
             clock,
@@ -160,7 +177,14 @@ impl<E: Environment> Requests<E> {
             regions: RegionCache::default(),
             outages: Outages::default(),
             rng: Mutex::new(rng),
-        }
+        };
+        Requests { shared: Arc::new(shared), budget: Budget::default() }
+    }
+
+    /// Returns the same connections and caches with another budget.
+    #[must_use]
+    pub fn with_budget(&self, budget: Budget) -> Self {
+        Requests { shared: Arc::clone(&self.shared), budget }
     }
 
     /// Returns a new random generator for one operation.
@@ -258,11 +282,16 @@ impl<E: Environment> Requests<E> {
         operation.set_in_flight(R::EFFECT.decides_outcome());
         let attempt = self.attempt(route, request, &operation.pushed).await;
         operation.set_in_flight(false);
-        if let Err(failure) = &attempt {
-            let reason = self.handle_failure::<R>(operation, route, failure)?;
-            self.pause(operation, reason).await?;
-        }
-        Ok(attempt.ok())
+        let failure = match attempt {
+            Ok(mut response) => {
+                self.budget.hold_response(&mut response)?;
+                return Ok(Some(response));
+            }
+            Err(failure) => failure,
+        };
+        let reason = self.handle_failure::<R>(operation, route, &failure)?;
+        self.pause(operation, reason).await?;
+        Ok(None)
     }
 
     /// Records a failed attempt, updates the caches, and returns the backoff reason. Fails if the request must not be

@@ -31,6 +31,8 @@ pub struct Stub {
     pub(crate) ext: TinyKvExtClient<Connection>,
     /// The requests that a connection for watches may have in flight.
     pub(crate) slots: Arc<Semaphore>,
+    /// See [`Config::unary_max`].
+    pub(crate) unary_slots: Arc<Semaphore>,
     /// The batch stream, which starts with the first request. `None` if the settings disable batches.
     batches: Option<OnceLock<Batches>>,
 }
@@ -59,10 +61,8 @@ impl Stores {
 
     /// Returns a cache of connections for unary RPCs, each with this many [`Stub::slots`].
     pub(crate) fn for_watches(scheduler: &SchedulerClient, config: &Config, slots: usize) -> Self {
-        Stores {
-            slots,
-            ..Stores::new(scheduler.clone(), Config { batched: false, ..config.clone() })
-        }
+        let config = Config { batched: false, unary_max: slots, ..config.clone() };
+        Stores { slots, ..Stores::new(scheduler.clone(), config) }
     }
 
     /// Returns the stubs of a store, and connects if necessary. Concurrent callers share one attempt to
@@ -78,6 +78,7 @@ impl Stores {
         if let Some(stub) = cell.as_deref().and_then(OnceCell::get) {
             // Otherwise each queued request would run into its own timeout.
             stub.slots.close();
+            stub.unary_slots.close();
         }
     }
 
@@ -88,6 +89,7 @@ impl Stores {
         let ext = TinyKvExtClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let batches = self.config.batched.then(OnceLock::new);
         let slots = Arc::new(Semaphore::new(self.slots));
-        Ok(Arc::new(Stub { tikv, ext, slots, batches }))
+        let unary_slots = Arc::new(Semaphore::new(self.config.unary_max));
+        Ok(Arc::new(Stub { tikv, ext, slots, unary_slots, batches }))
     }
 }

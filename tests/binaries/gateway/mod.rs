@@ -11,6 +11,8 @@ mod session;
 mod txn;
 mod watch;
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::process::Command;
 
 use test_support::cluster::Process;
@@ -87,4 +89,32 @@ fn every_endpoint_rejects_unknown_options_by_name() {
             }
         }
     }
+}
+
+#[test]
+fn a_client_that_sends_a_large_body_learns_why_it_is_rejected() {
+    let fixture = Fixture::start(&[]);
+    // This client reads only after it has sent everything, which is more than the sockets buffer.
+    let body = vec![0; 16 << 20];
+    for (target, headers, status, code) in [
+        ("/v1/keys/a", &["Origin: http://example.org"][..], 403, "wrong-origin"),
+        ("/v1/keys/a?ttl=1", &[], 400, "invalid"),
+        ("/v1/txns/1/keys/a", &[], 404, "no-transaction"),
+        ("/v1/key/a", &[], 404, "wrong-path"),
+        ("/v1/keys/a", &[], 413, "too-large"),
+    ] {
+        fixture.send("PUT", target, headers, &body).expect_problem(status, code);
+    }
+}
+
+#[test]
+fn a_connection_beyond_the_limit_is_logged() {
+    let mut fixture = Fixture::start(&["--set=limits.connections=64"]);
+    let watch = |_| {
+        let mut stream = TcpStream::connect(&fixture.address).unwrap();
+        stream.write_all(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        stream
+    };
+    let _watches: Vec<TcpStream> = (0..50).map(watch).collect();
+    fixture.gateway.wait_for("connection rejected");
 }

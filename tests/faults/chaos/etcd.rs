@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use etcd_layer::{Budget, Layer, Member, Result};
+use etcd_layer::{Layer, Member, Result};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
@@ -12,14 +12,16 @@ use proto::etcdserverpb::{
     TxnRequest,
 };
 use proto::v3lockpb::{LockRequest, UnlockRequest};
+use tinykv_client::{Budget, MemoryQuota};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::load::Task;
 
-const UNLIMITED: Budget<'static> = &|_| true;
-
 /// The key that the holders of the lock write.
 const GUARDED: &str = "guarded";
+
+/// About the memory that a turn needs.
+const SCARCE_BYTES: u64 = 4000;
 
 /// Takes a lock again and again. No holder may see a write of another one, and none may lose its lease early. Every fourth
 /// one leaves the lock to expire, so the others go on only if leases do expire.
@@ -28,6 +30,10 @@ pub(crate) async fn lock(mut task: Task) {
     let turns = async {
         while task.pace(100).await {
             let unlocks = task.rng.chance(3, 4);
+            // Some turns run out of memory, at any of their steps.
+            let bytes = if task.rng.chance(1, 8) { task.rng.below(SCARCE_BYTES) } else { u64::MAX };
+            let quota = MemoryQuota::new(usize::try_from(bytes).unwrap_or(usize::MAX), None);
+            let layer = layer.clone().with_budget(Budget::new(quota));
             if let Ok(Ok(true)) = timeout(Duration::from_secs(15), hold(&layer, unlocks)).await {
                 task.count_success();
             }
@@ -58,7 +64,7 @@ async fn hold(layer: &Layer, unlocks: bool) -> Result<bool> {
     let renewed = Instant::now();
     let ttl = layer.lease_keep_alive(LeaseKeepAliveRequest { id }).await?.ttl;
     let read = RangeRequest { key: GUARDED.into(), ..RangeRequest::default() };
-    let read = layer.range(read, UNLIMITED).await?.kvs.pop();
+    let read = layer.range(read).await?.kvs.pop();
 
     let is_held = Compare {
         key: key.clone(),
@@ -70,7 +76,7 @@ async fn hold(layer: &Layer, unlocks: bool) -> Result<bool> {
     let put = PutRequest { key: GUARDED.into(), prev_kv: true, ..PutRequest::default() };
     let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
     let write = TxnRequest { compare: vec![is_held], success, failure: Vec::new() };
-    let written = layer.txn(write, UNLIMITED).await?.responses.pop().and_then(|it| it.response);
+    let written = layer.txn(write).await?.responses.pop().and_then(|it| it.response);
     let Some(Response::ResponsePut(written)) = written else {
         let lasted = renewed.elapsed();
         assert!(lasted.as_secs() >= ttl.cast_unsigned(), "a TTL of {ttl} s has lasted {lasted:?}");

@@ -33,7 +33,7 @@ pub(crate) async fn run(site: &Site, client: &Client, rule: Rule) -> String {
     let elsewhere = Layer::new(client.clone(), Member::default());
     let put = async || {
         let request = PutRequest { key: KEY.into(), ..PutRequest::default() };
-        elsewhere.put(request, &|_| true).await.unwrap().header.unwrap().revision
+        elsewhere.put(request).await.unwrap().header.unwrap().revision
     };
     let first = put().await;
     let mut responses = until("the gateway serves", async || watch(first).await).await;

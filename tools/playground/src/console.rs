@@ -31,6 +31,7 @@ pub(crate) async fn serve(
     console: Option<Port>,
     session: &Session,
     cluster: &Arc<Mutex<Cluster>>,
+    shares: Arc<gateway::Shares>,
     line: &CommandLine,
 ) -> Error {
     let Some(Port { listener, .. }) = console else { return std::future::pending().await };
@@ -45,7 +46,9 @@ pub(crate) async fn serve(
         slowing: Mutex::default(),
     });
     let config = line.gateway();
-    match gateway::serve_playground(listener, session.client().clone(), &config, buttons).await {
+    match gateway::serve_playground(listener, session.client().clone(), &config, shares, buttons)
+        .await
+    {
         Ok(()) => Error::other("the console ended"),
         Err(error) => Error::other(error),
     }

@@ -1,6 +1,7 @@
 //! The ports that the playground serves itself: the console and etcd's API.
 
 use std::io::{Error, ErrorKind};
+use std::sync::Arc;
 
 use ctl::Session;
 use security::Security;
@@ -54,14 +55,19 @@ fn describe(port: u16, error: &Error) -> String {
 }
 
 /// Serves etcd's API until the future is dropped or an error occurs. Without a port, waits forever.
-pub(crate) async fn serve_etcd(port: Option<Port>, session: &Session, line: &CommandLine) -> Error {
+pub(crate) async fn serve_etcd(
+    port: Option<Port>,
+    session: &Session,
+    shares: Arc<gateway::Shares>,
+    line: &CommandLine,
+) -> Error {
     let Some(Port { listener, .. }) = port else { return std::future::pending().await };
     let client = session.client().clone();
     let config = line.gateway();
     let security = Security::default();
     let stop = Stop::new();
     let logger = Logger::root(Discard, o!());
-    let port = gateway::EtcdPort::alone(listener);
+    let port = gateway::EtcdPort::alone(listener, shares);
     match gateway::serve_etcd(port, client, &config, &security, &stop.stopping(), &logger).await {
         Ok(()) => Error::other("etcd's API ended"),
         Err(error) => Error::other(error),

@@ -13,17 +13,12 @@ use proto::mvccpb::KeyValue;
 use tinykv_client::error::Cause;
 use tinykv_client::{Atomic, Environment, Timestamp};
 
-use crate::memory::{Budget, Memory, size};
 use crate::revision::{revision, timestamp};
 use crate::{Layer, Result, keys};
 
 impl<E: Environment> Layer<E> {
     /// Returns `None` if nothing is written, and a valid Txn has to run as a transaction.
-    pub(super) async fn put_directly(
-        &self,
-        request: &TxnRequest,
-        budget: Budget<'_>,
-    ) -> Result<Option<TxnResponse>> {
+    pub(super) async fn put_directly(&self, request: &TxnRequest) -> Result<Option<TxnResponse>> {
         let Some(put) = plain_put(request) else { return Ok(None) };
         let stored = keys::record(&put.key);
         let atomic = match &request.compare[..] {
@@ -34,7 +29,6 @@ impl<E: Environment> Layer<E> {
             _ => return Ok(None),
         };
         let pair = KeyValue { value: put.value.clone(), version: 1, ..KeyValue::default() };
-        Memory::new(budget).hold(size(&pair))?;
         // A key with a lease would also lose its attachment.
         let atomic = atomic.if_missing_or_part(&stored, keys::LEASE_OFFSET, &[0; 8][..]);
         let executed =

@@ -16,7 +16,6 @@ use tinykv_client::{Environment, Timestamp};
 use super::view::View;
 use crate::keys::{self, Span};
 use crate::lease::{CLOSED, attachments_max};
-use crate::memory::{Memory, size, write_size};
 use crate::revision::{revision, timestamp};
 use crate::{Error, Layer, Result};
 
@@ -32,9 +31,6 @@ pub(super) struct Execution<'a, E> {
     pub(super) view: View<E>,
     /// The commit timestamp, if the request is committed already.
     commit: Option<Timestamp>,
-    memory: &'a Memory<'a>,
-    /// The memory of the responses and writes so far.
-    bytes: usize,
     deleted: usize,
     deleted_bytes: usize,
     /// The number of attachments of each lease that gets more.
@@ -46,13 +42,11 @@ pub(super) struct Execution<'a, E> {
 }
 
 impl<'a, E: Environment> Execution<'a, E> {
-    pub(super) fn new(layer: &'a Layer<E>, at: Timestamp, memory: &'a Memory<'a>) -> Self {
+    pub(super) fn new(layer: &'a Layer<E>, at: Timestamp) -> Self {
         Execution {
             layer,
-            view: View::new(layer.client.snapshot(at)),
+            view: View::new(&layer.client, at),
             commit: None,
-            memory,
-            bytes: 0,
             deleted: 0,
             deleted_bytes: 0,
             attached: BTreeMap::new(),
@@ -62,8 +56,8 @@ impl<'a, E: Environment> Execution<'a, E> {
     }
 
     /// Returns an execution that repeats a committed request, on the state before its commit.
-    pub(super) fn at_commit(layer: &'a Layer<E>, at: Timestamp, memory: &'a Memory<'a>) -> Self {
-        Execution { commit: Some(at), ..Execution::new(layer, at.prev(), memory) }
+    pub(super) fn at_commit(layer: &'a Layer<E>, at: Timestamp) -> Self {
+        Execution { commit: Some(at), ..Execution::new(layer, at.prev()) }
     }
 
     pub(super) fn version(&self) -> Timestamp {
@@ -112,31 +106,18 @@ impl<'a, E: Environment> Execution<'a, E> {
 
     pub(super) async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse> {
         self.has_range = true;
-        let memory = self.memory;
-        let before = self.bytes;
-        let hold = move |bytes| memory.hold(before + bytes);
-        let response = if request.revision > 0 {
-            Box::pin(self.old_range(request, &hold)).await?
-        } else {
-            self.view.range(request, &self.layer.counts, &hold).await?
-        };
-        self.hold(response.kvs.iter().map(size).sum())?;
-        Ok(response)
+        if request.revision > 0 {
+            return Box::pin(self.old_range(request)).await;
+        }
+        self.view.range(request, &self.layer.counts).await
     }
 
-    async fn old_range(
-        &self,
-        request: &RangeRequest,
-        hold: &(dyn Fn(usize) -> Result<()> + Sync),
-    ) -> Result<RangeResponse> {
+    async fn old_range(&self, request: &RangeRequest) -> Result<RangeResponse> {
         if self.commit.is_none() {
             self.layer.check_revision(request.revision, self.version()).await?;
         }
         let at = timestamp(request.revision);
-        match View::new(self.layer.client.snapshot(at))
-            .range(request, &self.layer.counts, hold)
-            .await
-        {
+        match View::new(&self.layer.client, at).range(request, &self.layer.counts).await {
             Err(error) => Err(self.layer.explain(error, at).await),
             response => response,
         }
@@ -149,11 +130,6 @@ impl<'a, E: Environment> Execution<'a, E> {
         let old_lease = previous.as_ref().map_or(0, |old| old.lease);
         let pair = self.successor(request, previous.clone().unwrap_or_default());
         let prev_kv = previous.filter(|_| request.prev_kv);
-        // The record has a copy of the value. The request is charged already, but an old value is not.
-        let copies = if request.ignore_value { 2 } else { 1 };
-        self.hold(
-            write_size(&pair) + copies * pair.value.len() + prev_kv.as_ref().map_or(0, size),
-        )?;
         if pair.lease != 0 && self.commit.is_none() {
             Box::pin(self.check_lease(&pair, pair.lease != old_lease)).await?;
         }
@@ -215,14 +191,15 @@ impl<'a, E: Environment> Execution<'a, E> {
         let mut response = DeleteRangeResponse::default();
         if span.is_single {
             if let Some(pair) = self.view.get(&span.range.start, request.prev_kv).await? {
-                self.delete(pair, request, &mut response)?;
+                self.delete(span.range.start, pair, request, &mut response)?;
             }
             return Ok(response);
         }
         let mut entries = self.view.scan(&span).into_stream();
         while let Some(entry) = entries.try_next().await? {
             if !self.view.written.contains_key(&entry.key) {
-                self.delete(keys::decode_entry(&entry)?, request, &mut response)?;
+                let pair = keys::decode_entry(&entry)?;
+                self.delete(entry.key, pair, request, &mut response)?;
             }
         }
         Ok(response)
@@ -230,6 +207,7 @@ impl<'a, E: Environment> Execution<'a, E> {
 
     fn delete(
         &mut self,
+        stored: Bytes,
         pair: KeyValue,
         request: &DeleteRangeRequest,
         response: &mut DeleteRangeResponse,
@@ -242,17 +220,10 @@ impl<'a, E: Environment> Execution<'a, E> {
                  their values; delete the range in parts"
             )));
         }
-        self.view.delete(&pair);
+        self.view.delete(stored, &pair);
         response.deleted += 1;
-        let pair = if request.prev_kv { pair } else { KeyValue { value: Bytes::new(), ..pair } };
-        self.hold(write_size(&pair) + size(&pair))?;
         response.prev_kvs.extend(request.prev_kv.then_some(pair));
         Ok(())
-    }
-
-    fn hold(&mut self, bytes: usize) -> Result<()> {
-        self.bytes += bytes;
-        self.memory.hold(self.bytes)
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use parking_lot::Mutex;
-use tinykv_client::{Atomic, Environment, KeyRange};
+use tinykv_client::{Atomic, Budget, Environment, KeyRange};
 use tokio::sync::Notify;
 use util_core::clock::Instant;
 
@@ -156,7 +156,8 @@ impl<'a, E: Environment> Attempts<'a, E> {
     /// The Txn may hold locks, so it does not wait. An error only delays it, or the other writers.
     fn publish(&self, intent: &Intent) {
         let put = Atomic::new().put(keys::intent(), intent.encode());
-        let client = self.layer.client.clone();
+        // The end of an intent must get through even if the Txn has failed for lack of memory.
+        let client = self.layer.client.clone().with_budget(Budget::default());
         self.layer.client.spawn(async move { drop(client.atomic(put).await) });
     }
 }

@@ -32,7 +32,6 @@ pub(crate) use self::counts::Counts;
 use self::execute::Execution;
 use self::intent::Attempts;
 pub(crate) use self::intent::Intents;
-use crate::memory::{Budget, Memory};
 use crate::{Access, Error, Layer, Result, revision};
 
 /// Returns whether the client of a request has gone. Most requests need none, because they are dropped at that moment.
@@ -42,20 +41,18 @@ pub(crate) const NEVER: IsCanceled<'static> = &|| false;
 
 impl<E: Environment> Layer<E> {
     /// Reads a range. A serializable read is linearizable, too.
-    pub async fn range(&self, request: RangeRequest, budget: Budget<'_>) -> Result<RangeResponse> {
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         check::range(&request)?;
         self.scope.check(Access::Read, &request.key, &request.range_end)?;
-        let memory = Memory::new(budget);
         let now = self.client.timestamp().await?;
-        let mut response = Execution::new(self, now, &memory).range(&request).await?;
+        let mut response = Execution::new(self, now).range(&request).await?;
         response.header = Some(self.header(now)?);
         Ok(response)
     }
 
     /// Writes a key.
-    pub async fn put(&self, request: PutRequest, budget: Budget<'_>) -> Result<PutResponse> {
-        let Response::ResponsePut(response) =
-            self.single(Request::RequestPut(request), budget).await?
+    pub async fn put(&self, request: PutRequest) -> Result<PutResponse> {
+        let Response::ResponsePut(response) = self.single(Request::RequestPut(request)).await?
         else {
             unreachable!("a response has the kind of its request");
         };
@@ -63,58 +60,50 @@ impl<E: Environment> Layer<E> {
     }
 
     /// Deletes the keys of a range, at one revision.
-    pub async fn delete_range(
-        &self,
-        request: DeleteRangeRequest,
-        budget: Budget<'_>,
-    ) -> Result<DeleteRangeResponse> {
+    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse> {
         let request = Request::RequestDeleteRange(request);
-        let Response::ResponseDeleteRange(response) = self.single(request, budget).await? else {
+        let Response::ResponseDeleteRange(response) = self.single(request).await? else {
             unreachable!("a response has the kind of its request");
         };
         Ok(response)
     }
 
-    async fn single(&self, request: Request, budget: Budget<'_>) -> Result<Response> {
+    async fn single(&self, request: Request) -> Result<Response> {
         let success = vec![RequestOp { request: Some(request) }];
-        let mut response =
-            self.txn(TxnRequest { success, ..TxnRequest::default() }, budget).await?;
+        let mut response = self.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
         Ok(response.responses.pop().and_then(|it| it.response).expect("it has one operation"))
     }
 
     /// Executes the operations that the compares choose, at one revision.
-    pub async fn txn(&self, request: TxnRequest, budget: Budget<'_>) -> Result<TxnResponse> {
-        self.txn_unless(request, budget, NEVER).await
+    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
+        self.txn_unless(request, NEVER).await
     }
 
     /// The same, but it begins no commit after the request is canceled.
     pub(crate) async fn txn_unless(
         &self,
         request: TxnRequest,
-        budget: Budget<'_>,
         is_canceled: IsCanceled<'_>,
     ) -> Result<TxnResponse> {
         let writes = check::txn(&request)?;
         self.scope.check_txn(&request)?;
         self.yield_to_intents(&writes).await;
-        if let Some(response) = self.put_directly(&request, budget).await? {
+        if let Some(response) = self.put_directly(&request).await? {
             return Ok(response);
         }
-        Box::pin(self.commit(&request, budget, is_canceled)).await
+        Box::pin(self.commit(&request, is_canceled)).await
     }
 
     /// Executes a valid Txn, regardless of the intents of others.
     pub(crate) async fn commit(
         &self,
         request: &TxnRequest,
-        budget: Budget<'_>,
         is_canceled: IsCanceled<'_>,
     ) -> Result<TxnResponse> {
-        let memory = &Memory::new(budget);
         let attempts = &Attempts::new(self);
         let options = Options { serializable: true, ..Options::default() };
         let attempt = async move |txn: &mut Transaction<E>| {
-            let mut execution = Execution::new(self, txn.version(), memory);
+            let mut execution = Execution::new(self, txn.version());
             let result = execution.txn(request).await;
             if is_canceled() {
                 return Err(Error::SessionExpired);
@@ -139,7 +128,7 @@ impl<E: Environment> Layer<E> {
             let at = committed.at().unwrap_or(execution.version());
             if committed.at().is_some() && execution.has_range {
                 drop((response, execution));
-                let again = Box::pin(self.execute_at_commit(request, at, memory)).await;
+                let again = Box::pin(self.execute_at_commit(request, at)).await;
                 response = again.map_err(Error::with_unknown_outcome)?;
             }
             let last = revision::exact(at)?;
@@ -154,9 +143,8 @@ impl<E: Environment> Layer<E> {
         &self,
         request: &TxnRequest,
         commit: Timestamp,
-        memory: &Memory<'_>,
     ) -> Result<TxnResponse> {
-        Execution::at_commit(self, commit, memory).txn(request).await
+        Execution::at_commit(self, commit).txn(request).await
     }
 
     /// As in etcd, the responses before the first write have the revision before it. `current` follows the operations.

@@ -13,23 +13,20 @@ use super::Counts;
 use super::view::View;
 use crate::Result;
 use crate::keys::{self, Span};
-use crate::memory::size;
-
-/// Fails unless the response may have this many bytes.
-type Hold<'a> = &'a (dyn Fn(usize) -> Result<()> + Sync);
 
 impl<E: Environment> View<E> {
     pub(super) async fn range(
         &mut self,
         request: &RangeRequest,
         counts: &Counts,
-        hold: Hold<'_>,
     ) -> Result<RangeResponse> {
         let span = Span::new(&request.key, &request.range_end);
-        let mut selection = Selection::new(request, hold);
+        let mut selection = Selection::new(request);
         if span.is_single {
             let pair = self.get(&span.range.start, !request.keys_only).await?;
-            pair.map_or(Ok(()), |pair| selection.add(pair))?;
+            if let Some(pair) = pair {
+                selection.add(pair);
+            }
         } else if selection.is_in_key_order() && self.written.range(span.bounds()).next().is_none()
         {
             Box::pin(self.select_first(&span, counts, &mut selection)).await?;
@@ -51,7 +48,7 @@ impl<E: Environment> View<E> {
         let mut entries =
             self.scan(span).direction(direction).limit(selection.wanted).into_stream();
         while let Some(entry) = entries.try_next().await? {
-            selection.add(keys::decode_entry(&entry)?)?;
+            selection.add(keys::decode_entry(&entry)?);
         }
         if selection.count < selection.wanted as u64 {
             return Ok(());
@@ -74,11 +71,13 @@ impl<E: Environment> View<E> {
         let mut entries = self.scan(span).into_stream();
         while let Some(entry) = entries.try_next().await? {
             if !self.written.contains_key(&entry.key) {
-                selection.add(keys::decode_entry(&entry)?)?;
+                selection.add(keys::decode_entry(&entry)?);
             }
         }
-        let own = self.written.range(span.bounds()).filter_map(|(_, pair)| pair.clone());
-        own.into_iter().try_for_each(|pair| selection.add(pair))
+        for pair in self.written.range(span.bounds()).filter_map(|(_, pair)| pair.as_ref()) {
+            selection.add(self.copy_of_written(pair)?);
+        }
+        Ok(())
     }
 }
 
@@ -95,22 +94,20 @@ fn rest(span: &Span, direction: Direction, last: Option<&KeyValue>) -> KeyRange 
 /// The pairs that may be in a response. With a limit, it holds at most twice as many, however large the range is.
 struct Selection<'a> {
     request: &'a RangeRequest,
-    hold: Hold<'a>,
     /// The number of pairs that decide the response: one more than the limit shows whether there are more.
     wanted: usize,
     pairs: Vec<KeyValue>,
-    bytes: usize,
     count: u64,
 }
 
 impl<'a> Selection<'a> {
-    fn new(request: &'a RangeRequest, hold: Hold<'a>) -> Self {
+    fn new(request: &'a RangeRequest) -> Self {
         let wanted = match usize::try_from(request.limit) {
             _ if request.count_only => 0,
             Ok(0) | Err(_) => usize::MAX,
             Ok(limit) => limit.saturating_add(1),
         };
-        Selection { request, hold, wanted, pairs: Vec::new(), bytes: 0, count: 0 }
+        Selection { request, wanted, pairs: Vec::new(), count: 0 }
     }
 
     /// Returns whether the response has the first or the last keys of the range.
@@ -125,7 +122,7 @@ impl<'a> Selection<'a> {
         request.count_only || (request.sort_target() == SortTarget::Key && bounds == [0; 4])
     }
 
-    fn add(&mut self, mut pair: KeyValue) -> Result<()> {
+    fn add(&mut self, mut pair: KeyValue) {
         let request = self.request;
         self.count += 1;
         if !is_within(pair.mod_revision, request.min_mod_revision, request.max_mod_revision)
@@ -135,23 +132,20 @@ impl<'a> Selection<'a> {
                 request.max_create_revision,
             )
         {
-            return Ok(());
+            return;
         }
         if request.keys_only && request.sort_target() != SortTarget::Value {
             pair.value = Bytes::new();
         }
-        self.bytes += size(&pair);
         self.pairs.push(pair);
         if self.pairs.len() > self.wanted.saturating_mul(2) {
             self.keep_first();
         }
-        (self.hold)(self.bytes)
     }
 
     fn keep_first(&mut self) {
         self.pairs.sort_by(|one, other| order(self.request, one, other));
         self.pairs.truncate(self.wanted);
-        self.bytes = self.pairs.iter().map(size).sum();
     }
 
     fn finish(mut self) -> RangeResponse {

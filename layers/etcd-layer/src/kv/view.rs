@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::mvccpb::KeyValue;
-use tinykv_client::{Entry, Environment, KeyRange, Scan, Snapshot, Transaction};
+use tinykv_client::{
+    Budget, Client, Entry, Environment, KeyRange, Scan, Snapshot, Timestamp, Transaction,
+};
 
 use crate::Result;
 use crate::keys::{self, Span};
@@ -14,22 +16,30 @@ pub(super) struct View<E> {
     pub(super) snapshot: Snapshot<E>,
     /// The new pair of each written record, or `None` if it is deleted.
     pub(super) written: BTreeMap<Bytes, Option<KeyValue>>,
-    /// The attachments to write, or with `false` to delete.
-    attachments: BTreeMap<Bytes, bool>,
+    /// The keys that join or leave a lease, in the order of the writes.
+    attachments: Vec<Attachment>,
     dependencies: Vec<KeyRange>,
     /// The last record that was read from the snapshot, because most Txns compare the key that they write. It lacks its
-    /// value, whose memory nobody would count.
+    /// value, which few Txns need again.
     last_read: Option<(Bytes, Option<KeyValue>)>,
+    budget: Budget,
+}
+
+struct Attachment {
+    lease: i64,
+    key: Bytes,
+    is_attached: bool,
 }
 
 impl<E: Environment> View<E> {
-    pub(super) fn new(snapshot: Snapshot<E>) -> Self {
+    pub(super) fn new(client: &Client<E>, at: Timestamp) -> Self {
         View {
-            snapshot,
+            snapshot: client.snapshot(at),
             written: BTreeMap::new(),
-            attachments: BTreeMap::new(),
+            attachments: Vec::new(),
             dependencies: Vec::new(),
             last_read: None,
+            budget: client.budget().clone(),
         }
     }
 
@@ -39,9 +49,11 @@ impl<E: Environment> View<E> {
         stored: &Bytes,
         needs_value: bool,
     ) -> Result<Option<KeyValue>> {
+        if let Some(written) = self.written.get(stored) {
+            return written.as_ref().map(|pair| self.copy_of_written(pair)).transpose();
+        }
         let last = self.last_read.as_ref().filter(|(key, _)| key == stored).map(|(_, pair)| pair);
-        let last = last.filter(|pair| pair.is_none() || !needs_value);
-        if let Some(known) = self.written.get(stored).or(last) {
+        if let Some(known) = last.filter(|pair| pair.is_none() || !needs_value) {
             return Ok(known.clone());
         }
         let entry = self.snapshot.get_versioned(stored.clone()).await?;
@@ -49,6 +61,14 @@ impl<E: Environment> View<E> {
         let without_value = pair.clone().map(|pair| KeyValue { value: Bytes::new(), ..pair });
         self.last_read = Some((stored.clone(), without_value));
         Ok(pair)
+    }
+
+    /// Returns a pair that the Txn has put, for a response. It has not come from a store, so the client has not charged it,
+    /// and a Txn may ask for it a hundred times.
+    pub(super) fn copy_of_written(&self, pair: &KeyValue) -> Result<KeyValue> {
+        let key = self.budget.hold(pair.key.clone())?;
+        let value = self.budget.hold(pair.value.clone())?;
+        Ok(KeyValue { key, value, ..*pair })
     }
 
     /// Returns a scan of the snapshot, without the writes.
@@ -62,11 +82,7 @@ impl<E: Environment> View<E> {
 
     /// Returns the smallest range that covers the dependencies on several keys, if there are writes.
     pub(super) fn contested_range(&self) -> Option<KeyRange> {
-        let is_single = |it: &&KeyRange| it.end.strip_suffix(b"\0") == Some(&it.start);
-        let ranges = self.dependencies.iter().filter(|range| !is_single(range));
-        let start = ranges.clone().map(|range| &range.start).min()?;
-        let end = ranges.map(|range| &range.end).max()?;
-        (!self.written.is_empty()).then(|| KeyRange::new(start.clone(), end.clone()))
+        if self.written.is_empty() { None } else { cover(&self.dependencies) }
     }
 
     /// Writes a pair in place of one with the lease `old_lease`.
@@ -78,14 +94,15 @@ impl<E: Environment> View<E> {
         self.written.insert(keys::record(&pair.key), Some(pair));
     }
 
-    pub(super) fn delete(&mut self, pair: &KeyValue) {
+    /// Deletes a record. The view keeps its key as it was read, so that the key stays charged.
+    pub(super) fn delete(&mut self, stored: Bytes, pair: &KeyValue) {
         self.set_attached(pair.lease, &pair.key, false);
-        self.written.insert(keys::record(&pair.key), None);
+        self.written.insert(stored, None);
     }
 
-    fn set_attached(&mut self, lease: i64, key: &[u8], is_attached: bool) {
+    fn set_attached(&mut self, lease: i64, key: &Bytes, is_attached: bool) {
         if lease != 0 {
-            self.attachments.insert(keys::attachment(lease, key), is_attached);
+            self.attachments.push(Attachment { lease, key: key.clone(), is_attached });
         }
     }
 
@@ -97,16 +114,49 @@ impl<E: Environment> View<E> {
                 None => txn.delete(stored.clone())?,
             }
         }
-        for (stored, is_attached) in &self.attachments {
+        for Attachment { lease, key, is_attached } in &self.attachments {
+            let stored = keys::attachment(*lease, key);
             if *is_attached {
-                txn.put(stored.clone(), Bytes::new())?;
+                txn.put(stored, Bytes::new())?;
             } else {
-                txn.delete(stored.clone())?;
+                txn.delete(stored)?;
             }
         }
         for range in &self.dependencies {
-            txn.depend_on(range.clone());
+            txn.depend_on(range.clone())?;
         }
         Ok(())
+    }
+}
+
+/// Returns the smallest range that covers those of the ranges that can have several keys.
+fn cover(ranges: &[KeyRange]) -> Option<KeyRange> {
+    let is_single = |it: &KeyRange| it.end.strip_suffix(b"\0") == Some(&it.start);
+    // The check of the scope lets an empty range pass wherever it lies, and it would stretch the result to that place.
+    let is_empty = |it: &KeyRange| it.start == it.end;
+    let ranges = ranges.iter().filter(|it| !is_single(it) && !is_empty(it));
+    let start = ranges.clone().map(|range| &range.start).min()?;
+    let end = ranges.map(|range| &range.end).max()?;
+    Some(KeyRange::new(start.clone(), end.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Access, Scope};
+
+    #[test]
+    fn an_intent_lies_in_the_scope_of_its_txn() {
+        let scope = Scope::new("a/".into(), Access::Write);
+        let own = KeyRange::prefix(keys::record(b"a/"));
+        let boundaries: [&[u8]; 9] =
+            [b"", b"\0", b"a", b"a/", b"a/\0", b"a/m", b"a0", b"b", b"\xff"];
+        let spans = boundaries.iter().flat_map(|key| boundaries.map(|end| (*key, end)));
+        let permitted: Vec<KeyRange> = spans
+            .filter(|(key, end)| scope.check(Access::Read, key, end).is_ok())
+            .map(|(key, end)| Span::new(key, end).range)
+            .collect();
+        assert!(permitted.iter().any(|range| range.start > own.end), "an empty range passes");
+        assert_eq!(cover(&permitted), Some(own));
     }
 }

@@ -17,7 +17,6 @@ use tinykv_client::{Atomic, Environment, Executed, KeyRange, Timestamp};
 use util_core::clock::Instant;
 
 pub(crate) use self::revoke::CLOSED;
-use crate::memory::{Budget, Memory};
 use crate::revision::revision;
 use crate::{Error, Layer, Result, keys};
 
@@ -136,7 +135,6 @@ impl<E: Environment> Layer<E> {
     pub async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
-        budget: Budget<'_>,
     ) -> Result<LeaseTimeToLiveResponse> {
         let id = request.id;
         let now = self.client.timestamp().await?;
@@ -156,12 +154,8 @@ impl<E: Environment> Layer<E> {
         response.ttl = response.granted_ttl.saturating_sub_unsigned(spent).max(0);
         if request.keys {
             self.check_attachments(id, now).await?;
-            let memory = Memory::new(budget);
-            let mut bytes = 0;
             let mut attachments = snapshot.scan(keys::attachments(id)).into_stream();
             while let Some((stored, _)) = attachments.try_next().await? {
-                bytes += stored.len();
-                memory.hold(bytes)?;
                 response.keys.push(keys::key_of_attachment(&stored));
             }
         }
@@ -169,18 +163,19 @@ impl<E: Environment> Layer<E> {
     }
 
     /// Lists the leases of the scope. A closed lease no longer has an owner.
-    pub async fn lease_leases(&self, budget: Budget<'_>) -> Result<LeaseLeasesResponse> {
-        let memory = Memory::new(budget);
+    pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse> {
         let now = self.client.timestamp().await?;
         let mut stored = self.client.snapshot(now).scan(keys::leases()).into_stream();
         let mut leases = Vec::new();
+        // The list keeps none of the keys that the client has charged.
+        let mut _memory = None;
         while let Some((key, value)) = stored.try_next().await? {
             let lease = match &self.scope.prefix()[..] {
                 [] => keys::lease_of_renewal(&key),
                 owner => keys::lease_of_open(&key).filter(|_| value == owner),
             };
             leases.extend(lease.map(|id| LeaseStatus { id }));
-            memory.hold(size_of_val(leases.as_slice()))?;
+            _memory = self.client.budget().charge(size_of_val(leases.as_slice()))?;
         }
         Ok(LeaseLeasesResponse { header: Some(self.header(now)?), leases })
     }

@@ -200,7 +200,7 @@ impl<E: Environment> WatchStream<E> {
         let needed = 1 + (request.key.len() + request.range_end.len()) / KEY_BYTES_PER_SLOT;
         let Some(slots) = (0..needed).map(|_| (self.acquire_slot)()).collect() else {
             return Err(
-                "tinykv: too many watchers; use more gateways, or raise etcd.streams".to_owned()
+                "tinykv: too many watchers; use more gateways, or raise limits.streams".to_owned()
             );
         };
         let id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };

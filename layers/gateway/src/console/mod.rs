@@ -55,7 +55,7 @@ use self::observer::Observer;
 use self::recorder::SharedHeat;
 use self::view::View;
 use crate::config::Config;
-use crate::data;
+use crate::data::{self, caller::Shares};
 use crate::server::{GatewayError, serve};
 
 /// The time from one sample of the cluster to the next.
@@ -101,10 +101,11 @@ pub async fn serve_playground(
     listener: TcpListener,
     client: Client,
     config: &Config,
+    shares: Arc<Shares>,
     actions: Arc<dyn Actions>,
 ) -> Result<(), GatewayError> {
     let console = routes(client.clone(), Some(actions));
-    let routes = data::routes(client, config).merge(console).layer(from_fn(guard::guard));
+    let routes = data::routes(client, config, shares).merge(console).layer(from_fn(guard::guard));
     let stop = Stop::new();
     let logger = Logger::root(Discard, o!());
     // The port is open to this machine only, and needs no tokens.

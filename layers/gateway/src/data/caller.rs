@@ -1,4 +1,4 @@
-//! The identity of a client, the keys that it may use, and its quota.
+//! The identity of a client, the keys that it may use, and its share of the limits.
 //!
 //! A store gives each connection a quota. That would not suffice here, because an application can open more connections.
 //! Without TLS, clients have no identity, and so the limits are not divided.
@@ -12,31 +12,51 @@ use etcd_layer::{Access, Scope};
 use parking_lot::Mutex;
 use security::Identity;
 use server_common::limiter::{ConnectionQuota, Limiter, Permit};
-use tinykv_client::Client;
+use tinykv_client::{Client, MemoryQuota};
 
+use crate::config::Config;
 use crate::problem::Problem;
 
-/// The callers of one port. They are never removed, because only an administrator can create an identity.
-pub(crate) struct Callers {
-    limiter: Arc<Limiter>,
-    client: Client,
-    known: Mutex<Known>,
+/// The limits of a gateway, and the share that each identity has of them on both ports together. Identities are never removed,
+/// because only an administrator can create one.
+pub struct Shares {
+    pub(crate) limiter: Arc<Limiter>,
+    known: ByIdentity<Caller>,
 }
 
-type Known = BTreeMap<Option<Arc<Identity>>, (Caller, Client)>;
+type ByIdentity<T> = Mutex<BTreeMap<Option<Arc<Identity>>, T>>;
 
-impl Callers {
-    pub(crate) fn new(limiter: Arc<Limiter>, client: Client) -> Arc<Self> {
-        Arc::new(Callers { limiter, client, known: Mutex::default() })
+impl Shares {
+    /// Returns the limits of these settings, of which nothing is in use.
+    pub fn new(config: &Config) -> Arc<Self> {
+        Arc::new(Shares { limiter: config.limits.limiter(), known: Mutex::default() })
     }
 
-    /// Returns a caller, and a client whose watches count against the caller's quota.
+    fn caller(&self, identity: Option<Arc<Identity>>) -> Caller {
+        let new = |identity: &Option<_>| Caller::new(Arc::clone(&self.limiter), identity.clone());
+        self.known.lock().entry(identity).or_insert_with_key(new).clone()
+    }
+}
+
+/// The callers of one port, each with a client whose watches share their feeds.
+pub(crate) struct Callers {
+    shares: Arc<Shares>,
+    client: Client,
+    known: ByIdentity<(Caller, Client)>,
+}
+
+impl Callers {
+    pub(crate) fn new(shares: Arc<Shares>, client: Client) -> Arc<Self> {
+        Arc::new(Callers { shares, client, known: Mutex::default() })
+    }
+
+    /// Returns a caller, and a client whose watches count against the caller's share.
     pub(crate) fn of(&self, identity: Option<Arc<Identity>>) -> (Caller, Client) {
         let mut known = self.known.lock();
         let entry = known.entry(identity).or_insert_with_key(|identity| {
-            let caller = Caller::new(Arc::clone(&self.limiter), identity.clone());
-            let memory = self.limiter.watch_quota(caller.quota.clone());
-            (caller, self.client.clone().with_watch_memory(memory))
+            let caller = self.shares.caller(identity.clone());
+            let client = self.client.clone().with_watch_memory(Arc::clone(&caller.watch_memory));
+            (caller, client)
         });
         entry.clone()
     }
@@ -48,6 +68,7 @@ pub(crate) struct Caller {
     pub(crate) identity: Option<Arc<Identity>>,
     pub(crate) scope: Scope,
     pub(crate) quota: Option<Arc<ConnectionQuota>>,
+    watch_memory: Arc<MemoryQuota>,
     limiter: Arc<Limiter>,
 }
 
@@ -58,7 +79,9 @@ impl Caller {
             let access = if prefix.may_write { Access::Write } else { Access::Read };
             Scope::new(prefix.text.clone().into(), access)
         });
-        Caller { quota: identity.is_some().then(Arc::default), identity, scope, limiter }
+        let quota = identity.is_some().then(Arc::default);
+        let watch_memory = limiter.watch_quota(quota.clone());
+        Caller { identity, scope, quota, watch_memory, limiter }
     }
 
     /// Returns a key if the caller may use it.
@@ -91,8 +114,17 @@ impl Caller {
         self.limiter.admit_rpc(self.quota.as_ref()).ok_or_else(Problem::busy)
     }
 
-    /// Returns the permit of an open transaction, which the limiter counts as a stream of requests.
-    pub(crate) fn acquire_transaction(&self) -> Option<Permit> {
-        self.limiter.acquire_stream(self.quota.as_ref())
+    /// Returns a permit that takes only memory.
+    pub(crate) fn memory_permit(&self) -> Permit {
+        self.limiter.memory_permit(self.quota.clone())
+    }
+
+    /// Returns the permit of a watch or of an open transaction, which lasts as long as its client wants.
+    pub(crate) fn admit_stream(&self) -> Result<Permit, Problem> {
+        self.limiter.acquire_stream(self.quota.as_ref()).ok_or_else(|| {
+            let detail = "the gateway has too many watches and open transactions; end some of \
+                          yours, or raise limits.streams of the gateway";
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail)
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::http::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
-use tinykv_client::{Atomic, Client, Entry, Timestamp, Transaction};
+use tinykv_client::{Atomic, Client, Timestamp, Transaction};
 
 use crate::problem::Problem;
 
@@ -56,9 +56,9 @@ impl Condition {
         if *self == Condition::None {
             return Ok(());
         }
-        let entry = txn.get_versioned(key).await?;
-        let tag = |it: Entry| Some(it.version).filter(|it| !it.is_zero()).map(version_tag);
-        if self.holds(entry.map(tag).map(Option::unwrap_or_default)) {
+        let version = txn.version_of(key).await?;
+        let tag = |it: Timestamp| if it.is_zero() { String::new() } else { version_tag(it) };
+        if self.holds(version.map(tag)) {
             return Ok(());
         }
         Err(condition_failed())
@@ -77,7 +77,10 @@ impl Condition {
             [] => None,
             [version] => Some(version),
             // A key never returns to a version, so only the current one can match.
-            _ => client.get(key).await?.map(|it| it.version).filter(|it| versions.contains(it)),
+            _ => {
+                let current = client.snapshot(client.timestamp().await?).version_of(key).await?;
+                current.filter(|it| versions.contains(it))
+            }
         };
         Ok(atomic.if_version(key, version.ok_or_else(condition_failed)?))
     }

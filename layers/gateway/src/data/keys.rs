@@ -113,7 +113,7 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
             (value, version_tag(version), None)
         }
     };
-    let value = request.charge(value)?;
+    let value = request.respond_with(value);
     let tags = AppendHeaders(header.into_iter().chain([(ETAG, tag.clone())]));
     if is_cached(&headers, &tag) {
         return Ok((StatusCode::NOT_MODIFIED, tags).into_response());

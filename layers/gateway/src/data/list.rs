@@ -10,10 +10,12 @@ use axum::body::Bytes;
 use axum::response::Response;
 use codec::text::encode_base64;
 use etcd_layer::Access;
-use proto::region::ends_within;
+use futures_util::TryStreamExt as _;
+use proto::region::{ends_within, is_before_end};
+use rpc::keys::after;
 use serde::Serialize;
 use tinykv_client::KeyRange;
-use tinykv_client::{Client, Direction, Entry, Raw, Timestamp, Transaction};
+use tinykv_client::{Client, Direction, Entry, Raw, Scan, Timestamp, Transaction};
 use utoipa::ToSchema;
 
 use super::caller::Caller;
@@ -30,12 +32,6 @@ const LIMIT_MAX: usize = 1000;
 
 /// A page ends after the pair with which it reaches this size.
 const PAGE_BYTES: usize = 8 << 20;
-
-/// The size of the first read, before the size of the values is known.
-const FIRST_STEP: usize = 2;
-
-/// Maximum number of pairs in one read. Large values may follow small ones.
-const STEP_MAX: usize = 128;
 
 /// Number of named keys in one read. Each may have a value of the maximum size.
 const KEYS_STEP: usize = 16;
@@ -118,12 +114,7 @@ impl Source<'_> {
         api.timestamp(at).await.map(Some)
     }
 
-    async fn page(
-        &self,
-        rest: &Rest,
-        limit: usize,
-        keys_only: bool,
-    ) -> tinykv_client::Result<tinykv_client::Page<Entry>> {
+    fn scan(&self, rest: &Rest, keys_only: bool) -> Scan<'_, Entry> {
         let Rest { at, start, end, direction } = rest;
         let scan = match self {
             Source::Raw(raw) => raw.scan(start..end),
@@ -131,7 +122,7 @@ impl Source<'_> {
             Source::Transaction(txn) => txn.scan(start..end),
         };
         let scan = if keys_only { scan.keys_only() } else { scan };
-        scan.versioned().direction(*direction).limit(limit).page().await
+        scan.versioned().direction(*direction)
     }
 
     async fn count(&self, at: Timestamp, range: KeyRange) -> Result<u64, Problem> {
@@ -176,7 +167,7 @@ pub(crate) async fn get(
     if !keys.is_empty() {
         let at = source.timestamp(api, parameters).await?;
         let keys: Vec<Bytes> = keys.into_iter().collect();
-        let pairs = read_keys(&request, &source, at.unwrap_or_default(), &keys).await?;
+        let pairs = read_keys(&source, at.unwrap_or_default(), &keys).await?;
         return json(request, &Page { at: at.map(|at| at.to_string()), pairs, ..Page::default() });
     }
     if parameters.take_flag("count")? {
@@ -212,7 +203,7 @@ pub(crate) async fn get(
         Rest { at, start, end, direction }
     };
     let at = has_timestamp.then(|| rest.at.to_string());
-    let (pairs, next) = read(&request, &source, rest, limit, keys_only).await?;
+    let (pairs, next) = read(&source, rest, limit, keys_only).await?;
     json(request, &Page { at, pairs, next: next.map(|rest| rest.to_cursor()), count: None })
 }
 
@@ -237,7 +228,6 @@ pub(super) struct Page {
 
 /// Reads those of the keys that exist.
 async fn read_keys(
-    request: &ActiveRequest,
     source: &Source<'_>,
     at: Timestamp,
     keys: &[Bytes],
@@ -250,7 +240,6 @@ async fn read_keys(
             if bytes > PAGE_BYTES {
                 return Err(Problem::too_large("the response", PAGE_BYTES));
             }
-            request.count(entry.key.len() + entry.value.len())?;
             pairs.push(entry.into());
         }
     }
@@ -259,7 +248,6 @@ async fn read_keys(
 
 /// Reads a page, and returns it with the remaining range.
 async fn read(
-    request: &ActiveRequest,
     source: &Source<'_>,
     mut rest: Rest,
     limit: usize,
@@ -267,26 +255,19 @@ async fn read(
 ) -> Result<(Vec<Listed>, Option<Rest>), Problem> {
     let mut pairs = Vec::new();
     let mut bytes = 0;
-    let mut step = FIRST_STEP;
+    let mut entries = source.scan(&rest, keys_only).limit(limit).into_stream();
     while pairs.len() < limit && bytes < PAGE_BYTES {
-        let wanted = step.min(limit - pairs.len());
-        let page = source.page(&rest, wanted, keys_only).await?;
-        let size = |entry: &Entry| entry.key.len() + entry.value.len();
-        let added = page.pairs.iter().map(size).sum::<usize>();
-        request.count(added)?;
-        bytes += added;
-        let found = page.pairs.into_iter();
-        pairs.extend(found.map(|entry| Listed { entry, is_key_only: keys_only }));
-        let Some(next) = page.next else { return Ok((pairs, None)) };
-        match rest.direction {
-            Direction::Forward => rest.start = next,
-            Direction::Reverse => rest.end = next,
-        }
-        // As many as fit, if the next values are as large as these.
-        let fitting = PAGE_BYTES.saturating_sub(bytes) / (bytes / pairs.len().max(1)).max(1);
-        step = (4 * step).min(STEP_MAX).min(fitting.max(1));
+        let Some(entry) = entries.try_next().await? else { return Ok((pairs, None)) };
+        bytes += entry.key.len() + entry.value.len();
+        pairs.push(Listed { entry, is_key_only: keys_only });
     }
-    Ok((pairs, Some(rest)))
+    let last = &pairs[pairs.len() - 1].entry.key;
+    match rest.direction {
+        Direction::Forward => rest.start = after(last),
+        Direction::Reverse => rest.end = last.clone(),
+    }
+    let has_more = is_before_end(&rest.start, &rest.end);
+    Ok((pairs, has_more.then_some(rest)))
 }
 
 #[cfg(test)]

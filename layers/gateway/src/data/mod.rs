@@ -39,48 +39,61 @@ use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use serde::Serialize;
-use server_common::limiter::Limiter;
 use tinykv_client::{Client, Timestamp};
 
-use self::caller::{Caller, Callers};
+use self::caller::{Caller, Callers, Shares};
 use self::openapi::{Doc, Input};
 use self::request::ActiveRequest;
 use self::session::Sessions;
 use crate::config::Config;
+use crate::memory::RequestMemory;
 use crate::problem::Problem;
 
 const JSON: &str = "application/json";
 
 /// The shared state of the handlers.
 #[derive(Clone)]
-pub(crate) struct Api {
-    client: Client,
-    caller: Caller,
+pub(crate) struct Port {
     callers: Arc<Callers>,
     sessions: Arc<Sessions>,
     encoder: Arc<watch::Encoder>,
 }
 
-impl FromRequestParts<Api> for Api {
+/// What the handler of one request works with.
+pub(crate) struct Api {
+    /// Whatever it reads or writes counts against the memory of the request.
+    client: Client,
+    caller: Caller,
+    sessions: Arc<Sessions>,
+    encoder: Arc<watch::Encoder>,
+    _memory: RequestMemory,
+}
+
+impl FromRequestParts<Port> for Api {
     type Rejection = Infallible;
 
-    /// Adds the identity that the guard has permitted.
-    async fn from_request_parts(parts: &mut Parts, shared: &Api) -> Result<Self, Infallible> {
-        let (caller, client) = shared.callers.of(parts.extensions.get().cloned());
-        Ok(Api { client, caller, ..shared.clone() })
+    /// Takes the identity that the guard has permitted.
+    async fn from_request_parts(parts: &mut Parts, port: &Port) -> Result<Self, Infallible> {
+        let (caller, client) = port.callers.of(parts.extensions.get().cloned());
+        let (memory, budget) = RequestMemory::new(caller.memory_permit());
+        Ok(Api {
+            client: client.with_budget(budget),
+            caller,
+            sessions: Arc::clone(&port.sessions),
+            encoder: Arc::clone(&port.encoder),
+            _memory: memory,
+        })
     }
 }
 
 impl Api {
     /// Starts a request without a body.
     fn start(&self) -> Result<ActiveRequest, Problem> {
-        self.sessions.expire();
         ActiveRequest::start(&self.caller)
     }
 
     /// Starts a request, and receives its body of at most `max` bytes.
     async fn receive(&self, body: Body, max: usize) -> Result<(ActiveRequest, Bytes), Problem> {
-        self.sessions.expire();
         ActiveRequest::receive(&self.caller, body, max).await
     }
 
@@ -98,7 +111,7 @@ impl Api {
 }
 
 /// A path, the handler of a method, and its documentation.
-type Route = (&'static str, MethodRouter<Api>, Doc);
+type Route = (&'static str, MethodRouter<Port>, Doc);
 
 /// Returns the table of all routes.
 fn table() -> Vec<Route> {
@@ -171,7 +184,7 @@ fn transaction_routes() -> Vec<Route> {
 
 fn route<H, T>(path: &'static str, handler: H, doc: Doc) -> Route
 where
-    H: Handler<T, Api>,
+    H: Handler<T, Port>,
     T: 'static,
 {
     let filter = MethodFilter::try_from(doc.method.clone()).expect("it is a standard method");
@@ -180,25 +193,19 @@ where
 }
 
 /// Returns the routes below `/v1`.
-pub(crate) fn routes(client: Client, config: &Config) -> Router {
-    let requests = config.limits.requests as usize;
-    let bytes = config.limits.bytes.as_usize();
-    let limiter = Limiter::with_streams(requests, bytes, session::OPEN_MAX);
-    let callers = Callers::new(limiter, client);
-    let (caller, client) = callers.of(None);
-    let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);
+pub(crate) fn routes(client: Client, config: &Config, shares: Arc<Shares>) -> Router {
+    let port = Port {
+        callers: Callers::new(shares, client),
+        sessions: Sessions::start(&config.limits),
+        encoder: Arc::default(),
+    };
+    let add = |router: Router<Port>, (path, handler, _): Route| router.route(path, handler);
     table()
         .into_iter()
         .fold(Router::new(), add)
         .method_not_allowed_fallback(reject_method)
         .route("/v1/{*path}", any(reject_path))
-        .with_state(Api {
-            client,
-            caller,
-            callers,
-            sessions: Arc::default(),
-            encoder: Arc::default(),
-        })
+        .with_state(port)
 }
 
 /// Returns the routes of a port that serves no data.
@@ -212,7 +219,7 @@ pub(crate) fn no_routes() -> Router {
 
 /// Returns a response in JSON, whose bytes count as memory in use.
 fn json(request: ActiveRequest, content: &impl Serialize) -> Result<Response, Problem> {
-    Ok(([(CONTENT_TYPE, JSON)], request.charge(to_json(content))?).into_response())
+    Ok(([(CONTENT_TYPE, JSON)], request.respond_with_json(content)?).into_response())
 }
 
 /// Returns a short JSON response to a write. It bypasses the memory limit: an error would claim that the write failed.

@@ -1,32 +1,24 @@
-//! A request in progress, and its share of the gateway's memory.
+//! A request in progress, with the memory of its body and of its response.
 //!
 //! A request counts the bytes of its body as they arrive, and those of its response until the client has received
 //! them. If the limit is reached, the request is rejected, and nothing is written.
-//!
-//! The size of a value is known only when it has arrived from the store. So each request may need one value more than
-//! the limit allows, and the limit on the number of requests also bounds the memory.
 
-use std::future::poll_fn;
-use std::pin::Pin;
+use std::io::Write as _;
 use std::time::Duration;
 
-use axum::body::{Body, Bytes, HttpBody as _};
+use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
+use futures_util::StreamExt as _;
+use serde::Serialize;
 use server_common::limiter::Permit;
 use tokio::time::timeout;
 
 use super::caller::Caller;
+use crate::memory::Buffer;
 use crate::problem::Problem;
 
 /// How long the gateway waits for the next part of a body.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How much of an oversized body the gateway reads and discards. Most clients read the response only after they
-/// have sent the whole body.
-const SKIPPED_MAX: usize = 64 << 20;
-
-/// The memory overhead of a buffered key or value.
-const KEPT_BYTES: usize = 128;
 
 /// A request in progress.
 pub(crate) struct ActiveRequest(Permit);
@@ -41,67 +33,52 @@ impl ActiveRequest {
     /// Starts a request, and receives its body of at most `max` bytes.
     pub(crate) async fn receive(
         caller: &Caller,
-        mut body: Body,
+        body: Body,
         max: usize,
     ) -> Result<(Self, Bytes), Problem> {
         let permit = caller.admit_request()?;
-        let mut received = Vec::new();
-        let mut skipped = 0;
+        let mut received = Buffer::new(&permit);
+        let mut parts = body.into_data_stream();
         loop {
-            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
-            let frame = match timeout(STALL_TIMEOUT, frame).await {
+            let part = match timeout(STALL_TIMEOUT, parts.next()).await {
                 Ok(None) => break,
-                Ok(Some(Ok(frame))) => frame,
+                Ok(Some(Ok(part))) => part,
                 Ok(Some(Err(_))) | Err(_) => {
                     let detail = "the body has stopped arriving; send the request again";
                     return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "incomplete", detail));
                 }
             };
-            let Ok(part) = frame.into_data() else { continue };
-            if skipped == 0 && received.len() + part.len() <= max {
-                acquire(&permit, part.len())?;
-                received.extend_from_slice(&part);
-                continue;
+            if received.len() + part.len() > max {
+                return Err(Problem::too_large("the body", max));
             }
-            received = Vec::new();
-            permit.release_bytes();
-            skipped += part.len();
-            if skipped > SKIPPED_MAX {
-                break;
-            }
+            received.write_all(&part).map_err(|_| Problem::busy())?;
         }
-        if skipped > 0 {
-            return Err(Problem::too_large("the body", max));
-        }
+        let received = received.into_bytes();
+        // A client that sends slowly must not take a slot from the others, so this comes last.
         if !permit.acquire_slot() {
             return Err(Problem::busy());
         }
-        Ok((ActiveRequest(permit), received.into()))
+        Ok((ActiveRequest(permit), received))
     }
 
-    /// Charges bytes that the gateway needs for the response, until the end of the request.
-    pub(crate) fn count(&self, bytes: usize) -> Result<(), Problem> {
-        acquire(&self.0, bytes)
+    /// Charges bytes until the end of the request.
+    pub(crate) fn charge(&self, bytes: usize) -> Result<(), Problem> {
+        if self.0.acquire_bytes(bytes) { Ok(()) } else { Err(Problem::busy()) }
     }
 
-    /// Charges the bytes of the response. The request ends when the client has received them.
-    pub(crate) fn charge(self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
-        let bytes = bytes.into();
-        self.count(bytes.len())?;
-        Ok(self.0.attach_to(bytes))
+    /// Returns the body of the response for a value, which the client has charged already. The request ends when the
+    /// application has received it.
+    pub(crate) fn respond_with(self, value: Bytes) -> Bytes {
+        self.0.attach_to(value)
     }
-}
 
-/// Charges bytes until they are dropped, even after the end of their request.
-pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
-    let permit = caller.admit_request()?.for_memory();
-    acquire(&permit, bytes.len() + KEPT_BYTES)?;
-    Ok(permit.attach_to(bytes))
-}
-
-/// Charges bytes to a permit. Fails at the memory limit.
-fn acquire(permit: &Permit, bytes: usize) -> Result<(), Problem> {
-    if permit.acquire_bytes(bytes) { Ok(()) } else { Err(Problem::busy()) }
+    /// The same for a response in JSON.
+    pub(crate) fn respond_with_json(self, content: &impl Serialize) -> Result<Bytes, Problem> {
+        let mut text = Buffer::new(&self.0);
+        serde_json::to_writer(&mut text, content).map_err(|_| Problem::busy())?;
+        let text = text.into_bytes();
+        Ok(self.respond_with(text))
+    }
 }
 
 #[cfg(test)]
@@ -111,28 +88,29 @@ mod tests {
     use server_common::limiter::Limiter;
 
     use super::*;
+    use crate::memory::SMALL_BYTES;
 
     #[tokio::test]
     async fn bodies_and_responses_count_until_they_are_dropped() {
-        let limiter = Limiter::new(1, 10);
+        let limiter = Limiter::new(1, 2000);
         let caller = Caller::new(Arc::clone(&limiter), None);
-        let (request, body) =
-            ActiveRequest::receive(&caller, Body::from("12345"), 5).await.unwrap();
-        assert_eq!((body.as_ref(), limiter.bytes(), limiter.requests()), (&b"12345"[..], 5, 1));
-        assert_eq!(
-            ActiveRequest::start(&caller).err(),
-            Some(Problem::busy()),
-            "there is only one slot"
-        );
-        assert_eq!(request.count(6), Err(Problem::busy()));
-        let response = request.charge("abcde").unwrap();
-        assert_eq!((response.as_ref(), limiter.bytes()), (&b"abcde"[..], 10));
+        let receive = async |bytes: usize, max| {
+            ActiveRequest::receive(&caller, Body::from(vec![0; SMALL_BYTES + bytes]), max).await
+        };
+        let (request, _) = receive(500, 5000).await.unwrap();
+        assert_eq!((limiter.bytes(), limiter.requests()), (500, 1));
+        let second = ActiveRequest::start(&caller);
+        assert_eq!(second.err(), Some(Problem::busy()), "there is only one slot");
+
+        let response = request.respond_with_json(&"a".repeat(1000)).unwrap();
+        assert!(limiter.bytes() >= 500 + response.len() - SMALL_BYTES);
         drop(response);
         assert_eq!((limiter.bytes(), limiter.requests()), (0, 0));
-        let too_large =
-            ActiveRequest::receive(&caller, Body::from("123456"), 5).await.err().unwrap();
+
+        let escaped = ActiveRequest::start(&caller).unwrap().respond_with_json(&"\0".repeat(1000));
+        assert_eq!(escaped, Err(Problem::busy()));
+        let too_large = receive(1, SMALL_BYTES).await.err().unwrap();
         assert_eq!(too_large.status, StatusCode::PAYLOAD_TOO_LARGE);
-        let busy = ActiveRequest::receive(&caller, Body::from("12345678901"), 20).await.err();
-        assert_eq!((busy, limiter.bytes()), (Some(Problem::busy()), 0));
+        assert_eq!((receive(2001, 5000).await.err(), limiter.bytes()), (Some(Problem::busy()), 0));
     }
 }

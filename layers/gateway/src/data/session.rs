@@ -7,14 +7,16 @@
 //!
 //! The id is random, and valid only for the identity that began the transaction. For others, the id is unknown.
 //!
-//! The gateway keeps a transaction until a minute after its last request. The writes count as memory in use until the
-//! transaction ends. Other requests never wait for an open transaction, because it takes its locks only at the commit.
+//! An open transaction holds garbage collection back for the whole cluster, and its writes count as memory in use. So a timer
+//! rolls it back when it has been idle or open for too long. Other requests never wait for an open transaction, because it
+//! takes its locks only at the commit.
 //!
 //! Each transaction ends once, in a task that continues if the client closes the connection. The gateway remembers how
 //! the last transactions ended, so a commit can be retried, and then returns the same response. After that, or on
 //! another gateway, the outcome is unknown.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,29 +24,27 @@ use axum::body::{Body, Bytes};
 use axum::http::header::{CONTENT_TYPE, ETAG};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{AppendHeaders, IntoResponse, Response};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use security::Identity;
 use security::token::secret;
 use serde::Serialize;
 use server_common::limiter::Permit;
 use tinykv_client::error::Cause;
 use tinykv_client::{Entry, Error, Options, Timestamp, Transaction};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
 
 use super::condition::{Condition, version_tag};
 use super::keys::{OCTETS, VALUE_BYTES_MAX, key, missing, written};
 use super::list::{self, Source};
-use super::request::keep;
 use super::text::Parameters;
 use super::{Api, json, written_json};
+use crate::config::Limits;
+use crate::memory::lasting_budget;
 use crate::problem::{Outcome, Problem};
 
-/// A transaction is rolled back after this time without a request.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
-
-/// Maximum number of open transactions.
-pub(super) const OPEN_MAX: usize = 1000;
+/// How often the gateway looks for transactions that have expired.
+const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// Number of finished transactions whose outcome the gateway remembers.
 const ENDED_MAX: usize = 10_000;
@@ -63,8 +63,11 @@ struct Id {
 type Slot = Arc<tokio::sync::Mutex<Option<Transaction>>>;
 
 /// The transactions of a gateway.
-#[derive(Default)]
-pub(crate) struct Sessions(Mutex<Table>);
+pub(crate) struct Sessions {
+    table: Mutex<Table>,
+    idle_max: Duration,
+    age_max: Duration,
+}
 
 #[derive(Default)]
 struct Table {
@@ -74,10 +77,12 @@ struct Table {
 }
 
 struct Session {
+    began: Instant,
     used: Instant,
+    /// Whether its rollback has begun, which may have to wait for a request in progress.
+    has_expired: bool,
     slot: Slot,
-    /// It also has the memory of the read set.
-    permit: Permit,
+    _permit: Permit,
 }
 
 /// How a transaction ended.
@@ -85,7 +90,7 @@ struct Session {
 enum End {
     /// The transaction committed at this timestamp. A transaction without writes has none.
     Committed(Option<Timestamp>),
-    /// Nothing is written: the client asked for it, or sent no request for too long.
+    /// Nothing is written: the client asked for it, or the transaction has expired.
     RolledBack,
     /// The commit failed, or its outcome is unknown.
     Failed(Problem),
@@ -102,50 +107,63 @@ impl Table {
 }
 
 impl Sessions {
-    /// Returns the transactions, after expiring the idle ones.
-    fn current(&self) -> MutexGuard<'_, Table> {
-        let mut table = self.0.lock();
-        let now = Instant::now();
-        let is_idle = |session: &Session| {
-            let is_in_use = Arc::strong_count(&session.slot) > 1;
-            !is_in_use && now.duration_since(session.used) >= IDLE_TIMEOUT
-        };
-        let idle: Vec<_> = table.open.extract_if(.., |_, session| is_idle(session)).collect();
-        for (id, _) in idle {
-            table.end(id, End::RolledBack);
-        }
-        table
+    /// Returns an empty table, whose transactions expire for as long as it exists.
+    pub(crate) fn start(limits: &Limits) -> Arc<Self> {
+        let sessions = Arc::new(Sessions {
+            table: Mutex::default(),
+            idle_max: limits.transaction_idle.get(),
+            age_max: limits.transaction_age.get(),
+        });
+        let weak = Arc::downgrade(&sessions);
+        tokio::spawn(async move {
+            loop {
+                sleep(EXPIRY_PERIOD).await;
+                let Some(sessions) = weak.upgrade() else { return };
+                sessions.expire(Instant::now());
+            }
+        });
+        sessions
     }
 
-    /// Rolls back the idle transactions, which releases the memory for their writes.
-    pub(crate) fn expire(&self) {
-        drop(self.current());
+    /// Rolls back the transactions that have been idle or open for too long.
+    fn expire(self: &Arc<Self>, now: Instant) {
+        for (id, session) in &mut self.table.lock().open {
+            if Arc::strong_count(&session.slot) > 1 {
+                // A request is in progress, and the idle time begins when it ends.
+                session.used = now;
+            }
+            let is_idle = now.duration_since(session.used) >= self.idle_max;
+            let is_old = now.duration_since(session.began) >= self.age_max;
+            if (is_idle || is_old) && !session.has_expired {
+                session.has_expired = true;
+                // The rollback queues like one that the client asks for. So it cannot interfere with a commit, and a
+                // stream of requests cannot keep it waiting.
+                let sessions = Arc::clone(self);
+                let id = id.clone();
+                tokio::spawn(async move { sessions.end(id, roll_back).await });
+            }
+        }
     }
 
     fn add(&self, id: Id, txn: Transaction, permit: Permit) {
+        let now = Instant::now();
         let slot = Arc::new(tokio::sync::Mutex::new(Some(txn)));
-        self.current().open.insert(id, Session { used: Instant::now(), slot, permit });
+        let session = Session { began: now, used: now, has_expired: false, slot, _permit: permit };
+        self.table.lock().open.insert(id, session);
     }
 
     /// Returns an open transaction, and restarts its idle timeout.
     fn touch(&self, id: &Id) -> Option<Slot> {
-        let mut table = self.current();
+        let mut table = self.table.lock();
         let session = table.open.get_mut(id)?;
         session.used = Instant::now();
         Some(Arc::clone(&session.slot))
     }
 
-    /// Charges the memory in which a serializable transaction remembers its reads so far.
-    fn charge_reads(&self, id: &Id, txn: &Transaction) -> Result<(), Problem> {
-        let table = self.0.lock();
-        let Some(Session { permit, .. }) = table.open.get(id) else { return Ok(()) };
-        let more = txn.read_set_bytes().saturating_sub(permit.bytes());
-        if permit.acquire_bytes(more) { Ok(()) } else { Err(Problem::busy()) }
-    }
-
     /// Returns how a transaction ended, or `None` if the gateway does not know it.
     fn ended(&self, id: &Id) -> Option<End> {
-        self.current().ended.iter().rev().find(|(ended, _)| ended == id).map(|(_, end)| end.clone())
+        let table = self.table.lock();
+        table.ended.iter().rev().find(|(ended, _)| ended == id).map(|(_, end)| end.clone())
     }
 
     /// Ends a transaction, unless it has ended before. Returns how it ended.
@@ -161,7 +179,7 @@ impl Sessions {
         // Other requests for this transaction wait for the slot until the outcome is recorded.
         let ended = tokio::spawn(async move {
             let end = ending.await;
-            sessions.current().end(id, end.clone());
+            sessions.table.lock().end(id, end.clone());
             drop(slot);
             end
         });
@@ -185,8 +203,13 @@ impl Sessions {
 async fn commit_now(txn: Transaction) -> End {
     match txn.commit().await {
         Ok(committed) => End::Committed(committed.at()),
-        Err(error) => End::Failed(failed_commit(error)),
+        Err(error) => End::Failed(failed_commit(error).shortened()),
     }
+}
+
+fn roll_back(txn: Transaction) -> Ready<End> {
+    drop(txn);
+    ready(End::RolledBack)
 }
 
 /// Returns the error of a commit. The transaction has ended, so a retry of the same request would not help.
@@ -221,8 +244,8 @@ fn split<'a>(api: &Api, uri: &'a Uri) -> Result<(Id, &'a str), Problem> {
 }
 
 fn rolled_back() -> Problem {
-    let detail = "the transaction is rolled back, because of a request or because it waited for \
-                  more than a minute; begin another transaction";
+    let detail = "the transaction is rolled back, because of a request, or because it was idle or \
+                  open for too long; begin another transaction";
     Problem::new(StatusCode::CONFLICT, "rolled-back", detail)
 }
 
@@ -265,13 +288,11 @@ pub(crate) async fn begin(api: Api, uri: Uri) -> Result<Response, Problem> {
     let serializable = parameters.take_flag("serializable")?;
     parameters.finish()?;
     let request = api.start()?;
-    let Some(permit) = api.caller.acquire_transaction() else {
-        let detail = "the gateway has too many open transactions; commit or roll back yours, and \
-                      try again";
-        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail));
-    };
+    let permit = api.caller.admit_stream()?;
     let digits = secret().ok_or_else(Problem::no_randomness)?;
-    let txn = api.client.begin_with(Options { serializable, ..Options::default() }).await?;
+    // The transaction outlives this request, so it has a budget of its own.
+    let client = api.client.clone().with_budget(lasting_budget(&permit));
+    let txn = client.begin_with(Options { serializable, ..Options::default() }).await?;
     let begun = json(request, &Begun { id: digits.clone(), at: txn.start().to_string() })?;
     api.sessions.add(Id { owner: api.caller.identity.clone(), digits }, txn, permit);
     Ok((StatusCode::CREATED, begun).into_response())
@@ -301,14 +322,13 @@ pub(crate) async fn get(api: Api, uri: Uri) -> Result<Response, Problem> {
     let request = api.start()?;
     let slot = slot.lock().await;
     let txn = slot.as_ref().ok_or_else(|| api.sessions.reject(&id))?;
-    api.sessions.charge_reads(&id, txn)?;
     let Some(key) = key else {
         return list::get(&api, request, Source::Transaction(txn), parameters).await;
     };
     parameters.finish()?;
     let Entry { value, version, .. } = txn.get_versioned(key).await?.ok_or_else(missing)?;
     let tag = AppendHeaders((!version.is_zero()).then(|| (ETAG, version_tag(version))));
-    Ok((tag, [(CONTENT_TYPE, OCTETS)], request.charge(value)?).into_response())
+    Ok((tag, [(CONTENT_TYPE, OCTETS)], request.respond_with(value)).into_response())
 }
 
 /// Writes a key at the commit.
@@ -322,10 +342,6 @@ pub(crate) async fn put(
     let key = written(&api, key, parameters)?;
     let condition = Condition::of_write(&headers)?;
     let (_request, value) = api.receive(body, VALUE_BYTES_MAX).await?;
-    // Receiving the body may have used up the idle timeout.
-    api.sessions.touch(&id);
-    let key = keep(&api.caller, key)?;
-    let value = keep(&api.caller, value)?;
     let mut slot = slot.lock().await;
     let txn = slot.as_mut().ok_or_else(|| api.sessions.reject(&id))?;
     condition.require(txn, &key).await?;
@@ -336,7 +352,8 @@ pub(crate) async fn put(
 /// Deletes a key at the commit.
 pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<StatusCode, Problem> {
     let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
-    let key = keep(&api.caller, written(&api, key, parameters)?)?;
+    let key = written(&api, key, parameters)?;
+    let _request = api.start()?;
     let condition = Condition::of_write(&headers)?;
     let mut slot = slot.lock().await;
     let txn = slot.as_mut().ok_or_else(|| api.sessions.reject(&id))?;
@@ -359,7 +376,7 @@ pub(crate) async fn commit(api: Api, uri: Uri) -> Result<Response, Problem> {
 
 /// Ends a transaction without writing anything.
 pub(crate) async fn rollback(api: Api, uri: Uri) -> Result<StatusCode, Problem> {
-    match api.sessions.end(split(&api, &uri)?.0, async |_| End::RolledBack).await {
+    match api.sessions.end(split(&api, &uri)?.0, roll_back).await {
         Some(End::Committed(_)) => Err(committed_before()),
         Some(End::Failed(problem)) if problem.outcome == Outcome::Unknown => Err(problem),
         // A failed commit wrote nothing, too.

@@ -49,7 +49,7 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
         since =
             Some(id.ok_or_else(|| Problem::invalid("Last-Event-ID must be the id of an event"))?);
     }
-    let permit = api.caller.admit_request()?;
+    let permit = api.caller.admit_stream()?;
     let since = api.timestamp(since).await?;
     let watch = api.client.watch(start..end, since).with_stall_timeout(STALL_TIMEOUT);
     let mut watch = if with_previous { watch.with_previous() } else { watch };

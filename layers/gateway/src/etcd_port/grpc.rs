@@ -31,6 +31,7 @@ use super::rpcs::{KEEP_ALIVE, LONG, NO_DEFRAGMENT, NO_MEMBERS};
 use super::status::{of_candidate, of_error, stalled, timed_out, too_many_requests, too_much};
 use super::{VERSION, member_id};
 use crate::heartbeat::Peers;
+use crate::memory::{RequestMemory, lasting_budget};
 use crate::tokens::{Credential, Tokens};
 
 /// The transport accepts a little more than the layer, which has etcd's error for it.
@@ -128,6 +129,21 @@ impl Service {
         result.map(Response::new).map_err(of_error)
     }
 
+    /// Executes a request that ends soon, within a budget of its own.
+    async fn execute<Q, T, F: Future<Output = etcd_layer::Result<T>>>(
+        &self,
+        rpc: &'static str,
+        request: Request<Q>,
+        work: impl FnOnce(Layer, Q) -> F,
+    ) -> Reply<T> {
+        let permit = permit(&request);
+        let (memory, budget) = RequestMemory::new(permit.for_memory());
+        let layer = layer(&request).with_budget(budget);
+        let reply = self.respond(rpc, work(layer, request.into_inner())).await?;
+        memory.hand_over(&permit);
+        Ok(reply)
+    }
+
     /// Waits for a lock or a leadership. If the gateway stops or the token ends before, the candidate withdraws.
     async fn await_turn<T>(
         &self,
@@ -150,51 +166,46 @@ fn permit<T>(request: &Request<T>) -> Arc<Permit> {
     Arc::clone(request.extensions().get().expect("each service has limits"))
 }
 
-/// Returns the layer of the application that has sent a request.
+/// Returns the layer of the application that has sent a request. It has no budget, because streams bound their own memory.
 fn layer<T>(request: &Request<T>) -> Layer {
     request.extensions().get().cloned().expect("each request is identified")
 }
 
-/// Returns the budget for the response to a request.
-fn budget<T>(request: &Request<T>) -> impl Fn(usize) -> bool + Sync + use<T> {
+/// Returns the layer for a candidate, which waits for a lock or a leadership.
+fn layer_for_candidate<T>(request: &Request<T>) -> Layer {
     let permit = permit(request);
-    move |bytes| permit.acquire_bytes(bytes)
+    layer(request).with_budget(lasting_budget(&permit)).holding(permit)
 }
 
 #[tonic::async_trait]
 impl Kv for Service {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Reply<pb::RangeResponse> {
-        let budget = budget(&request);
         let permit = permit(&request);
         let is_scan = !request.get_ref().range_end.is_empty();
         let _scan = if is_scan { permit.begin_scan().await } else { None };
-        self.respond("Range", layer(&request).range(request.into_inner(), &budget)).await
+        self.execute("Range", request, async |layer, it| layer.range(it).await).await
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
-        let budget = budget(&request);
-        self.respond("Put", layer(&request).put(request.into_inner(), &budget)).await
+        self.execute("Put", request, async |layer, it| layer.put(it).await).await
     }
 
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Reply<pb::DeleteRangeResponse> {
-        let budget = budget(&request);
-        self.respond("DeleteRange", layer(&request).delete_range(request.into_inner(), &budget))
-            .await
+        self.execute("DeleteRange", request, async |layer, it| layer.delete_range(it).await).await
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
-        let budget = budget(&request);
-        self.respond("Txn", layer(&request).txn(request.into_inner(), &budget)).await
+        self.execute("Txn", request, async |layer, it| layer.txn(it).await).await
     }
 
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Reply<pb::CompactionResponse> {
-        self.respond("Compact", layer(&request).compact(request.into_inner())).await
+        self.execute("Compact", request, async |layer, it| layer.compact(it).await).await
     }
 }
 
@@ -229,14 +240,14 @@ impl Lease for Service {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Reply<pb::LeaseGrantResponse> {
-        self.respond("LeaseGrant", layer(&request).lease_grant(request.into_inner())).await
+        self.execute("LeaseGrant", request, async |layer, it| layer.lease_grant(it).await).await
     }
 
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Reply<pb::LeaseRevokeResponse> {
-        self.respond("LeaseRevoke", layer(&request).lease_revoke(request.into_inner())).await
+        self.execute("LeaseRevoke", request, async |layer, it| layer.lease_revoke(it).await).await
     }
 
     async fn lease_keep_alive(
@@ -272,17 +283,17 @@ impl Lease for Service {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
-        let budget = budget(&request);
-        let layer = layer(&request);
-        let described = layer.lease_time_to_live(request.into_inner(), &budget);
-        self.respond("LeaseTimeToLive", described).await
+        self.execute("LeaseTimeToLive", request, async |layer, it| {
+            layer.lease_time_to_live(it).await
+        })
+        .await
     }
 
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Reply<pb::LeaseLeasesResponse> {
-        self.respond("LeaseLeases", layer(&request).lease_leases(&budget(&request))).await
+        self.execute("LeaseLeases", request, async |layer, _| layer.lease_leases().await).await
     }
 }
 
@@ -290,12 +301,12 @@ impl Lease for Service {
 impl Lock for Service {
     async fn lock(&self, request: Request<lock::LockRequest>) -> Reply<lock::LockResponse> {
         let token = Credential::read(request.metadata().as_ref());
-        let layer = layer(&request).holding(permit(&request));
+        let layer = layer_for_candidate(&request);
         self.await_turn("Lock", token, layer.lock(request.into_inner())).await
     }
 
     async fn unlock(&self, request: Request<lock::UnlockRequest>) -> Reply<lock::UnlockResponse> {
-        self.respond("Unlock", layer(&request).unlock(request.into_inner())).await
+        self.execute("Unlock", request, async |layer, it| layer.unlock(it).await).await
     }
 }
 
@@ -307,23 +318,16 @@ impl Election for Service {
         &self,
         request: Request<election::CampaignRequest>,
     ) -> Reply<election::CampaignResponse> {
-        // The permit of a stream is no longer charged for its request, but the value stays until it is written.
-        let memory = permit(&request).for_memory();
-        let layer = layer(&request).holding(permit(&request));
         let token = Credential::read(request.metadata().as_ref());
-        let mut request = request.into_inner();
-        if !memory.acquire_bytes(request.value.len()) {
-            return Err(too_much());
-        }
-        request.value = memory.attach_to(request.value);
-        self.await_turn("Campaign", token, layer.campaign(request)).await
+        let layer = layer_for_candidate(&request);
+        self.await_turn("Campaign", token, layer.campaign(request.into_inner())).await
     }
 
     async fn proclaim(
         &self,
         request: Request<election::ProclaimRequest>,
     ) -> Reply<election::ProclaimResponse> {
-        self.respond("Proclaim", layer(&request).proclaim(request.into_inner()))
+        self.execute("Proclaim", request, async |layer, it| layer.proclaim(it).await)
             .await
             .map_err(of_candidate)
     }
@@ -332,8 +336,7 @@ impl Election for Service {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Reply<election::LeaderResponse> {
-        let budget = budget(&request);
-        self.respond("Leader", layer(&request).leader(request.into_inner(), &budget)).await
+        self.execute("Leader", request, async |layer, it| layer.leader(it).await).await
     }
 
     async fn observe(
@@ -349,7 +352,7 @@ impl Election for Service {
         &self,
         request: Request<election::ResignRequest>,
     ) -> Reply<election::ResignResponse> {
-        self.respond("Resign", layer(&request).resign(request.into_inner())).await
+        self.execute("Resign", request, async |layer, it| layer.resign(it).await).await
     }
 }
 

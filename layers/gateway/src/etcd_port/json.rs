@@ -1,6 +1,7 @@
 //! The JSON form of etcd's API. It is derived from the descriptors of the messages, and calls the gRPC services in this process.
 
 use std::convert::Infallible;
+use std::io::Write as _;
 
 use axum::Router;
 use axum::body::Body;
@@ -14,13 +15,15 @@ use bytes::{Bytes, BytesMut};
 use etcd_layer::{Error, REQUEST_BYTES_MAX};
 use futures_util::stream::{self, StreamExt as _};
 use http_body_util::BodyExt as _;
+use prost_reflect::prost::encoding::{DecodeContext, decode_key, skip_field};
+use prost_reflect::prost::{DecodeError, decode_length_delimiter};
 use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
+    DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
     SerializeOptions,
 };
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
-use server_common::limiter::{PREFIX_BYTES, encode_message};
+use server_common::limiter::{PREFIX_BYTES, Permit, encode_message};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
@@ -29,7 +32,8 @@ use super::applications::Applications;
 use super::rpcs::{AUTHENTICATE, KEEP_ALIVE, SERVED, rejection};
 use super::status::{of_error, too_much};
 use crate::data::caller::Caller;
-use crate::data::request::{ActiveRequest, keep};
+use crate::data::request::ActiveRequest;
+use crate::memory::{Buffer, SMALL_BYTES};
 
 /// Maximum size of a body. Base64 makes keys and values a third larger.
 const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
@@ -43,8 +47,11 @@ const VALUES_MAX: usize = 64 << 10;
 /// The memory of a value while its body is parsed.
 const VALUE_BYTES: usize = 512;
 
-/// A response is in memory as received, as decoded, and as text.
-const COPIES: usize = 3;
+/// A response is in memory as received and as decoded.
+const COPIES: usize = 2;
+
+/// The memory of each message in a decoded response, such as a pair, without its keys and values.
+const MESSAGE_BYTES: usize = 1 << 10;
 
 /// Maximum number of messages in the body of a streaming RPC.
 const MESSAGES_MAX: usize = 128;
@@ -115,7 +122,7 @@ impl Rpc {
         if values > VALUES_MAX {
             return Err(of_error(Error::TooManyOperations));
         }
-        request.count(values * VALUE_BYTES).map_err(|_| too_much())?;
+        request.charge(values * VALUE_BYTES).map_err(|_| too_much())?;
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
         let max = if self.method.is_client_streaming() { MESSAGES_MAX } else { 1 };
@@ -151,7 +158,8 @@ impl Rpc {
             return Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)));
         }
         let response = responses.message().await?;
-        let response = response.ok_or_else(|| Status::internal("the RPC has no response"))?;
+        let (response, _memory) =
+            response.ok_or_else(|| Status::internal("the RPC has no response"))?;
         Ok(responses.encode(b"", &response, b"")?.into())
     }
 }
@@ -199,7 +207,7 @@ impl Responses {
     /// Returns the next line of a stream, and the state unless that line is the last.
     async fn next_line(state: Option<Self>) -> Option<(Bytes, Option<Self>)> {
         let mut responses = state?;
-        let line = responses.message().await.transpose()?.and_then(|response| {
+        let line = responses.message().await.transpose()?.and_then(|(response, _memory)| {
             // Patroni ignores that its watcher is canceled, and would never see a new leader.
             let canceled = response.get_field_by_name("canceled").and_then(|it| it.as_bool());
             Ok((responses.encode(b"{\"result\":", &response, b"}\n")?, canceled == Some(true)))
@@ -216,36 +224,76 @@ impl Responses {
         message: &DynamicMessage,
         after: &[u8],
     ) -> Result<Bytes, Status> {
-        let mut text = before.to_vec();
+        let permit = self.caller.memory_permit();
+        let mut text = Buffer::new(&permit);
         let options = SerializeOptions::new().use_proto_field_name(true);
-        let written =
-            message.serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options);
-        written.map_err(|error| Status::internal(error.to_string()))?;
-        text.extend(after);
-        keep(&self.caller, text.into()).map_err(|_| no_memory())
+        let mut write = || {
+            text.write_all(before)?;
+            message
+                .serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options)?;
+            text.write_all(after)
+        };
+        write().map_err(|_| no_memory())?;
+        let text = text.into_bytes();
+        Ok(permit.attach_to(text))
     }
 
-    async fn message(&mut self) -> Result<Option<DynamicMessage>, Status> {
-        let memory = self.caller.admit_request().map_err(|_| no_memory())?.for_memory();
+    /// Returns the next message, with the permit that is charged for it.
+    async fn message(&mut self) -> Result<Option<(DynamicMessage, Permit)>, Status> {
+        let memory = self.caller.memory_permit();
         loop {
             if let Some(([_, length @ ..], rest)) =
                 self.received.split_first_chunk::<PREFIX_BYTES>()
                 && let Some((message, rest)) =
                     rest.split_at_checked(u32::from_be_bytes(*length) as usize)
             {
-                let message = DynamicMessage::decode(self.kind.clone(), message);
+                let message = decode(&self.kind, message, &memory)?;
                 self.received = rest.into();
-                return message.map(Some).map_err(|error| Status::internal(error.to_string()));
+                return Ok(Some((message, memory)));
             }
             let Some(frame) = self.body.frame().await.transpose()? else { return Ok(None) };
             frame.trailers_ref().map_or(Ok(()), check_status)?;
             let chunk = frame.into_data().unwrap_or_default();
-            if !memory.acquire_bytes(COPIES * chunk.len()) {
+            let is_small = self.received.len() + chunk.len() <= SMALL_BYTES;
+            if !is_small && !memory.acquire_bytes(COPIES * chunk.len()) {
                 return Err(no_memory());
             }
             self.received.extend_from_slice(&chunk);
         }
     }
+}
+
+/// Decodes a response. A list of short keys takes thirty times its encoded size, so this is charged beforehand.
+fn decode(
+    kind: &MessageDescriptor,
+    bytes: &[u8],
+    memory: &Permit,
+) -> Result<DynamicMessage, Status> {
+    let malformed = |error: DecodeError| Status::internal(error.to_string());
+    if bytes.len() > SMALL_BYTES {
+        let messages = count_messages(kind, bytes).map_err(malformed)?;
+        if !memory.acquire_bytes(messages * MESSAGE_BYTES) {
+            return Err(no_memory());
+        }
+    }
+    DynamicMessage::decode(kind.clone(), bytes).map_err(malformed)
+}
+
+/// Returns the number of messages in an encoded message of this process, with the message itself.
+fn count_messages(kind: &MessageDescriptor, mut bytes: &[u8]) -> Result<usize, DecodeError> {
+    let mut count = 1;
+    while !bytes.is_empty() {
+        let (number, wire_type) = decode_key(&mut bytes)?;
+        let Some(Kind::Message(nested_kind)) = kind.get_field(number).map(|it| it.kind()) else {
+            skip_field(wire_type, number, &mut bytes, DecodeContext::default())?;
+            continue;
+        };
+        let length = decode_length_delimiter(&mut bytes)?;
+        let (nested, rest) = bytes.split_at(length);
+        count += count_messages(&nested_kind, nested)?;
+        bytes = rest;
+    }
+    Ok(count)
 }
 
 /// The request has been executed, so this is no rejection.

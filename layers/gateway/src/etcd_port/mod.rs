@@ -17,14 +17,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Request;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use etcd_layer::{Layer, Member, Warning};
 use rpc::Cluster as _;
 use rpc::dial::with_sources;
 use security::{Security, Watched};
 use server_common::http::{self, Mode};
 use server_common::incoming::Incoming;
-use server_common::limiter::{Limiter, peer_layer};
+use server_common::limiter::peer_layer;
 use server_common::{Listener, Transport};
 use slog::{Logger, warn};
 use tinykv_client::Client;
@@ -37,12 +37,13 @@ use util::shutdown::Stopping;
 
 use self::applications::Applications;
 use self::grpc::Service;
-use crate::config::{Config, Etcd};
-use crate::data::caller::Callers;
+use crate::config::Config;
+use crate::data::caller::{Callers, Shares};
 use crate::guard::{Guard, guard};
 use crate::heartbeat::{Peers, etcd_urls};
 use crate::server::GatewayError;
 use crate::tokens::Tokens;
+use crate::unread::discard_unread_body;
 
 /// The version of etcd that the port reports. Kubernetes sends progress requests only to recent ones.
 const VERSION: &str = "3.6.0";
@@ -51,32 +52,29 @@ const VERSION: &str = "3.6.0";
 const TRANSPORT: Transport =
     Transport { streams: 4096, stream_window: 128 << 10, small_frames: 16 << 10 };
 
-/// The approximate memory of a small request in progress, and of an idle stream or watcher. No other limit counts it.
-const REQUEST_BYTES: usize = 32 << 10;
-const STREAM_BYTES: usize = 16 << 10;
-
 /// How long the requests in progress may take after a signal. Watches and keep-alives do not end by themselves.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the candidates for locks may take to withdraw after that. Their keys otherwise end with their leases.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The open port, and the other gateways for its member list.
+/// The open port, the limits that it shares with the HTTP port, and the other gateways for its member list.
 pub struct EtcdPort {
     pub(crate) listener: TcpListener,
+    pub(crate) shares: Arc<Shares>,
     pub(crate) peers: Arc<Peers>,
 }
 
 impl EtcdPort {
     /// Returns the port of a process that does not register as a gateway, such as the playground.
-    pub fn alone(listener: TcpListener) -> Self {
-        EtcdPort { listener, peers: Arc::default() }
+    pub fn alone(listener: TcpListener, shares: Arc<Shares>) -> Self {
+        EtcdPort { listener, shares, peers: Arc::default() }
     }
 }
 
 /// Serves etcd's API, and expires leases, until the process is asked to stop.
 pub async fn serve_etcd(
-    EtcdPort { listener, ref peers }: EtcdPort,
+    EtcdPort { listener, shares, ref peers }: EtcdPort,
     client: Client,
     config: &Config,
     security: &Security,
@@ -84,11 +82,7 @@ pub async fn serve_etcd(
     logger: &Logger,
 ) -> Result<(), GatewayError> {
     let address = listener.local_addr()?;
-    let Etcd { requests, streams, .. } = config.etcd;
-    let bytes = config.limits.bytes.as_usize();
-    let limit = |setting: u32, each| if setting == 0 { bytes / each } else { setting as usize };
-    let limiter =
-        Limiter::with_streams(limit(requests, REQUEST_BYTES), bytes, limit(streams, STREAM_BYTES));
+    let limiter = Arc::clone(&shares.limiter);
     let urls = etcd_urls(config, address);
     let member =
         Member { cluster_id: client.scheduler().cluster_id(), member_id: member_id(&urls[0]) };
@@ -96,7 +90,7 @@ pub async fn serve_etcd(
     let applications = Applications {
         layer: layer.clone(),
         for_keep_alives: client.fork(),
-        callers: Callers::new(Arc::clone(&limiter), client),
+        callers: Callers::new(shares, client),
     };
     let tokens = Tokens::new(security.clone());
     let registry = Registry::new("tinygateway");
@@ -107,7 +101,8 @@ pub async fn serve_etcd(
     let guarding = Guard::new(address, config, tokens, stopping.clone(), logger.clone());
     let routes = json::routes(&services, &applications)
         .merge(pages::routes(layer.clone(), registry, Arc::clone(&limiter)))
-        .layer(from_fn_with_state(guarding, guard));
+        .layer(from_fn_with_state(guarding, guard))
+        .layer(from_fn(discard_unread_body));
     let listener = Listener::new(listener, security.mixed_acceptor(logger.clone()), limiter);
     let (for_grpc, for_http, accepting) = listener.split();
     let grpc = TRANSPORT

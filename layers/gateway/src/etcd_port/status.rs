@@ -37,7 +37,7 @@ fn code(error: &Error) -> Code {
             Code::Unavailable
         }
         Error::Contended(_) => Code::Aborted,
-        Error::Limit(_) => Code::ResourceExhausted,
+        Error::Busy | Error::Limit(_) => Code::ResourceExhausted,
         Error::Malformed(_) => Code::DataLoss,
         Error::Cluster(error) if *error.cause() == Cause::Corrupt => Code::DataLoss,
         Error::LeaseExists | Error::Cluster(_) => Code::FailedPrecondition,

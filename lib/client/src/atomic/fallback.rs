@@ -1,6 +1,6 @@
 //! Runs an atomic operation as a serializable transaction.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use rpc::error::{Cause, Error, Result};
 use util_core::clock::Instant;
 
 use super::NAME;
+use crate::entry::Versions;
 use crate::{Client, Entry, Options, Transaction};
 
 /// The number of keys in one read. Each may have a value of the maximum size.
@@ -38,8 +39,15 @@ async fn evaluate<E: Environment>(
     txn: &mut Transaction<E>,
     atomic: &AtomicOperation,
 ) -> Result<AtomicResult> {
-    let state = read_state(atomic, |keys| txn.batch_get_versioned(keys)).await?;
-    let Evaluation { result, changes } = atomic.evaluate(&state).map_err(rejected)?;
+    let state = read_state(atomic, |keys, versions| txn.entries(keys, versions)).await?;
+    let Evaluation { mut result, changes } = atomic.evaluate(&state).map_err(rejected)?;
+    if let Some(failed) = &mut result.failed
+        && failed.version != 0
+        && failed.value.is_empty()
+    {
+        // The caller gets the value of this key, although its condition may have needed only the version.
+        failed.value = txn.get(failed.key.clone()).await?.unwrap_or_default();
+    }
     for (key, value) in changes {
         match value {
             Some(value) => txn.put(key, value)?,
@@ -49,18 +57,22 @@ async fn evaluate<E: Environment>(
     Ok(result)
 }
 
-/// Reads the keys on which an operation depends.
-pub(super) async fn read_state<F: Future<Output = Result<BTreeMap<Bytes, Entry>>>>(
+/// Reads the keys on which an operation depends. A key has its value only if the operation needs that.
+pub(super) async fn read_state<F: Future<Output = Result<Vec<Entry>>>>(
     atomic: &AtomicOperation,
-    batch_get: impl Fn(Vec<Bytes>) -> F,
+    batch_get: impl Fn(Vec<Bytes>, Versions) -> F,
 ) -> Result<State> {
-    let keys = Vec::from_iter(atomic.read_keys().cloned().collect::<BTreeSet<_>>());
+    let with_values: BTreeSet<Bytes> = atomic.keys_whose_values_matter().cloned().collect();
+    let others = atomic.read_keys().filter(|key| !with_values.contains(*key)).cloned().collect();
     let mut state = State::new();
+    for entry in batch_get(others, Versions::Only).await? {
+        state.insert(entry.key.clone(), entry.into());
+    }
     let mut bytes = 0;
-    for step in keys.chunks(KEYS_STEP) {
-        for (key, entry) in batch_get(step.to_vec()).await? {
+    for step in Vec::from_iter(with_values).chunks(KEYS_STEP) {
+        for entry in batch_get(step.to_vec(), Versions::With).await? {
             bytes += entry.value.len();
-            state.insert(key, entry.into());
+            state.insert(entry.key.clone(), entry.into());
         }
         if bytes > STATE_BYTES_MAX {
             let why =

@@ -233,6 +233,7 @@ impl<E: Environment> Client<E> {
 
     async fn execute(&self, name: &'static str, atomic: Atomic) -> Result<Executed> {
         atomic.check(self.access).map_err(|cause| Error::without_attempts(name, cause))?;
+        let _memory = self.budget().charge(atomic.0.size())?;
         let deadline = self.now() + self.requests.config.operation_total;
         let result = match self.execute_in_store(name, &atomic.0, deadline).await? {
             Some(result) => result,

@@ -122,8 +122,14 @@ impl<E: Environment> Client<E> {
         operation.set_in_flight(true);
         let attempt = self.requests.attempt(route, request, &[]).await;
         operation.set_in_flight(false);
-        let Err(failure) = &attempt else { return Ok(attempt.ok()) };
-        match self.requests.handle_failure::<AtomicRequest>(operation, route, failure) {
+        let failure = match attempt {
+            Ok(mut response) => {
+                self.budget().hold_response(&mut response)?;
+                return Ok(Some(response));
+            }
+            Err(failure) => failure,
+        };
+        match self.requests.handle_failure::<AtomicRequest>(operation, route, &failure) {
             // A new id would not help.
             Err(_) if matches!(failure, Failure::Corrupt(_)) => Err(Cause::Corrupt),
             reason => self.requests.pause(operation, reason?).await.map(|()| None),
@@ -155,7 +161,8 @@ impl<E: Environment> Client<E> {
         commit_ts: Timestamp,
     ) -> Option<AtomicResult> {
         let before = self.snapshot(commit_ts.prev());
-        let state = read_state(atomic, |keys| before.batch_get_versioned(keys)).await.ok()?;
+        let state =
+            read_state(atomic, |keys, versions| before.entries(keys, versions)).await.ok()?;
         let keys = atomic.read_keys().cloned().collect();
         check_history(&self.requests, keys, before.version()).await.ok()?;
         let result = atomic.evaluate(&state).ok()?.result;

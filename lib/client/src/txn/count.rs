@@ -59,10 +59,10 @@ impl<E: Environment> Transaction<E> {
         let mut count = self.noting_failure(self.snapshot.count(range.clone()).await)?;
         let own: Vec<_> = self.buffer.range(&range.start, &range.end).collect();
         let keys = own.iter().map(|(key, _)| (*key).clone());
-        let existing = self.noting_failure(self.snapshot.entries(keys, Versions::Without).await)?;
+        let existing = self.noting_failure(self.snapshot.entries(keys, Versions::Only).await)?;
         count += own.iter().filter(|(_, write)| matches!(write, Write::Put(_))).count() as u64;
         count = count.saturating_sub(existing.len() as u64);
-        self.depend_on(range);
+        self.depend_on(range)?;
         Ok(count)
     }
 }

@@ -55,7 +55,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use rpc::keys::{check_key, check_value};
+use rpc::keys::{after, check_key, check_value};
 use tokio::sync::oneshot;
 use util_core::clock::Instant;
 
@@ -77,12 +77,15 @@ use crate::entry::Versions;
 use crate::into_bytes::IntoBytes;
 use crate::reserved::Access;
 use crate::scan::{Pairs, Position, Scan, Source};
-use crate::{Entry, KeyRange};
+use crate::{Budget, Entry, KeyRange};
 use proto::Timestamp;
 use rpc::error::{Cause, Error, Result};
 use rpc::lease::Lease;
 use rpc::request::Requests;
 use rpc::{Environment, Network};
+
+/// The memory of a write in the buffer and in the lists of the commit, without its key and its value.
+const WRITE_BYTES: usize = 256;
 
 /// How a transaction runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -159,6 +162,16 @@ impl<E: Environment> Transaction<E> {
         self.entry(key.into_bytes(), Versions::With).await
     }
 
+    /// Returns the version of a key if it has a value, without loading that value. The transaction's own writes have the
+    /// version zero.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
+    pub async fn version_of(&self, key: impl IntoBytes) -> Result<Option<Timestamp>> {
+        Ok(self.entry(key.into_bytes(), Versions::Only).await?.map(|entry| entry.version))
+    }
+
     async fn entry(&self, key: Bytes, versions: Versions) -> Result<Option<Entry>> {
         let unversioned = |value: &Bytes| Entry::unversioned(key.clone(), value.clone());
         match self.buffer.get(&key) {
@@ -175,7 +188,7 @@ impl<E: Environment> Transaction<E> {
             None => self.snapshot.entry(key.clone(), versions).await,
         };
         let entry = self.noting_failure(entry)?;
-        self.note_read(|reads| reads.add_key(&key));
+        self.note_read(&key, &after(&key))?;
         Ok(entry)
     }
 
@@ -203,7 +216,7 @@ impl<E: Environment> Transaction<E> {
         Ok(by_key(self.entries(keys, Versions::With).await?))
     }
 
-    async fn entries(
+    pub(crate) async fn entries(
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,
         versions: Versions,
@@ -214,7 +227,9 @@ impl<E: Environment> Transaction<E> {
             .partition(|key| self.buffer.get(key).is_some() || self.locks.held.contains_key(key));
         let mut found =
             self.noting_failure(self.snapshot.entries(others.clone(), versions).await)?;
-        self.note_read(|reads| others.iter().for_each(|key| reads.add_key(key)));
+        for key in &others {
+            self.note_read(key, &after(key))?;
+        }
         for key in own {
             found.extend(self.entry(key, versions).await?);
         }
@@ -249,7 +264,7 @@ impl<E: Environment> Transaction<E> {
             pairs.truncate(wanted as usize);
             scan.resume_after(&pairs[pairs.len() - 1].key);
         }
-        self.depend_on(scan.passed_since(&before));
+        self.depend_on(scan.passed_since(&before))?;
         Ok(pairs)
     }
 
@@ -263,6 +278,7 @@ impl<E: Environment> Transaction<E> {
         let key = key.into_bytes();
         let value = value.into_bytes();
         check_value(&value).map_err(|cause| Error::without_attempts("put", cause))?;
+        let value = self.budget().hold(value)?;
         self.write("put", key, Write::Put(value))
     }
 
@@ -287,30 +303,38 @@ impl<E: Environment> Transaction<E> {
 
     /// Treats a range as read. With a [snapshot](crate::Client::snapshot) at the [version](Self::version) of a serializable
     /// transaction, the application can so choose which of its reads must hold at the commit.
-    pub fn depend_on(&self, range: impl Into<KeyRange>) {
+    ///
+    /// # Errors
+    ///
+    /// Fails only with [`Cause::Busy`], if the client has a [budget](crate::Client::with_budget).
+    pub fn depend_on(&self, range: impl Into<KeyRange>) -> Result<()> {
         let KeyRange { start, end } = range.into();
-        self.note_read(|reads| reads.add(&start, &end));
+        self.note_read(&start, &end)
     }
 
     fn noting_failure<T>(&self, result: Result<T>) -> Result<T> {
         result.inspect_err(|error| *self.last_failure.lock() = Some(error.clone()))
     }
 
-    fn note_read(&self, add: impl FnOnce(&mut ReadSet)) {
+    fn note_read(&self, start: &[u8], end: &[u8]) -> Result<()> {
         self.has_read.store(true, Ordering::Relaxed);
         if self.options.serializable {
-            add(&mut self.reads.lock());
+            // These are copies, because a slice would keep its whole buffer in memory.
+            let start = self.budget().hold(Bytes::copy_from_slice(start))?;
+            let end = self.budget().hold(Bytes::copy_from_slice(end))?;
+            self.reads.lock().add(start, end);
         }
+        Ok(())
     }
 
-    /// Returns the approximate memory in which a serializable transaction remembers its reads.
-    pub fn read_set_bytes(&self) -> usize {
-        self.reads.lock().memory()
+    fn budget(&self) -> &Budget {
+        &self.snapshot.requests.budget
     }
 
     fn write(&mut self, operation: &'static str, key: Bytes, write: Write) -> Result<()> {
         let checked = check_key(&key).and_then(|()| self.access.check(&key));
         checked.map_err(|cause| Error::without_attempts(operation, cause))?;
+        let key = self.budget().hold_with(key, WRITE_BYTES)?;
         self.buffer.write(key, write);
         Ok(())
     }

@@ -15,9 +15,6 @@ const RANGES_MAX: usize = 10_000;
 /// Maximum size of their boundaries.
 const BYTES_MAX: usize = 1 << 20;
 
-/// The memory of a range in addition to its boundaries.
-const RANGE_BYTES: usize = 128;
-
 /// Ranges that neither overlap nor touch.
 #[derive(Debug, Default)]
 pub(super) struct ReadSet {
@@ -29,16 +26,10 @@ pub(super) struct ReadSet {
 }
 
 impl ReadSet {
-    pub(super) fn add_key(&mut self, key: &[u8]) {
-        self.add(key, &after(key));
-    }
-
-    pub(super) fn add(&mut self, start: &[u8], end: &[u8]) {
-        if self.has_overflowed || !is_before_end(start, end) {
+    pub(super) fn add(&mut self, mut start: Bytes, mut end: Bytes) {
+        if self.has_overflowed || !is_before_end(&start, &end) {
             return;
         }
-        let mut start = Bytes::copy_from_slice(start);
-        let mut end = Bytes::copy_from_slice(end);
         if let Some((before, its_end)) = self.ends.range(..=start.clone()).next_back()
             && (its_end.is_empty() || start <= *its_end)
         {
@@ -56,11 +47,6 @@ impl ReadSet {
         self.bytes += start.len() + end.len();
         self.ends.insert(start, end);
         self.has_overflowed = self.ends.len() > RANGES_MAX || self.bytes > BYTES_MAX;
-    }
-
-    /// Returns the approximate memory.
-    pub(super) fn memory(&self) -> usize {
-        self.bytes + self.ends.len() * RANGE_BYTES
     }
 
     /// Returns the ranges in order, without the single keys that are checked in another way.
@@ -91,7 +77,7 @@ mod tests {
             let boundary = |at: u8| if at == 0 { Vec::new() } else { vec![at] };
             let mut set = ReadSet::default();
             for (start, end) in &reads {
-                set.add(&boundary(*start), &boundary(*end));
+                set.add(boundary(*start).into(), boundary(*end).into());
             }
             let ranges = set.into_ranges(|_| false).unwrap();
             for key in 0..10 {

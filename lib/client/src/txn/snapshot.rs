@@ -18,7 +18,7 @@ use crate::scan::{Pairs, Position, Scan, Source};
 use crate::{Entry, KeyRange};
 use proto::Timestamp;
 use rpc::Route;
-use rpc::error::{Cause, Result};
+use rpc::error::{Cause, Error, Result};
 use rpc::failure::KeyFailure;
 use rpc::request::{Operation, Requests};
 use rpc::{Environment, Network};
@@ -69,7 +69,22 @@ impl<E: Environment> Snapshot<E> {
         self.entry(key.into_bytes(), Versions::With).await
     }
 
-    pub(super) async fn entry(&self, key: Bytes, versions: Versions) -> Result<Option<Entry>> {
+    /// Returns the version of a key if it has a value, without loading that value.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
+    pub async fn version_of(&self, key: impl IntoBytes) -> Result<Option<Timestamp>> {
+        Ok(self.entry(key.into_bytes(), Versions::Only).await?.map(|entry| entry.version))
+    }
+
+    pub(crate) async fn entry(&self, key: Bytes, versions: Versions) -> Result<Option<Entry>> {
+        if versions == Versions::Only {
+            check_key(&key).map_err(|cause| Error::without_attempts("get", cause))?;
+            // A get always returns the value, but a scan can leave it out.
+            let scan = self.scan(key.clone()..=key).keys_only().versioned().limit(1);
+            return Ok(scan.await?.pop());
+        }
         let get = async |operation: &mut Operation| self.try_get(operation, key, versions).await;
         self.requests.run("get", get).await
     }

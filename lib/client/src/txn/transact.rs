@@ -18,7 +18,7 @@ use crate::Client;
 use rpc::Environment;
 use rpc::backoff::{Backoff, Reason};
 use rpc::error::{Cause, Error, Result};
-use rpc::request::Requests;
+use rpc::request::Shared;
 use util_core::clock::Instant;
 
 /// Maximum number of keys that a run locks in advance.
@@ -113,7 +113,7 @@ impl<E: Environment> Client<E> {
         work: impl AsyncFnOnce(&mut Transaction<E>) -> Result<T, A> + Clone,
         deadline: Option<Instant>,
     ) -> Result<(T, Committed), A> {
-        let Requests { environment, clock, config, .. } = &*self.requests;
+        let Shared { environment, clock, config, .. } = &**self.requests;
         let end = deadline.unwrap_or(clock.now() + config.transact_total);
         let mut backoff = Backoff::new(self.requests.new_rng());
         let mut contested = BTreeSet::new();
@@ -164,7 +164,8 @@ impl<E: Environment> Client<E> {
 }
 
 fn is_worth_a_retry(error: &Error) -> bool {
-    error.is_retryable() && !matches!(error.cause(), Cause::Unavailable(_))
+    // With these two causes, the caller wants to hear of the failure at once.
+    error.is_retryable() && !matches!(error.cause(), Cause::Unavailable(_) | Cause::Busy)
 }
 
 /// Returns the key on which a transaction conflicted.

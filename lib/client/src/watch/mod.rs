@@ -36,7 +36,7 @@ use util_core::memory::MemoryQuota;
 pub use self::event::{Changes, Event};
 use self::feed::{Cursor, Feeds, Next};
 pub use self::progress::ProgressRequests;
-use crate::{Client, KeyRange};
+use crate::{Budget, Client, KeyRange};
 use proto::Timestamp;
 use rpc::error::{Cause, Error, Result};
 use rpc::{Environment, Network};
@@ -135,7 +135,8 @@ impl<E: Environment> Client<E> {
         let KeyRange { start, end } = range.into();
         let topic = Topic { range: (start, end), with_previous: false };
         Watch {
-            client: self.clone(),
+            // The feed that this watch starts may serve other watches after this one has ended.
+            client: self.clone().with_budget(Budget::default()),
             cursor: self.watches.open(&topic, since.get()),
             topic,
             has_started: false,

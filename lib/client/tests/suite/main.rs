@@ -6,6 +6,7 @@
 //! - [`raw`], [`txn`], [`reads`], [`one_phase`], [`locks`], [`transact`], [`contention`], [`atomic`],
 //!   [`serializable`]: the guarantees of the interfaces.
 //! - [`batch`]: the batch stream. The other tests use it as well, because it is the default.
+//! - [`budget`]: the limit on the memory of a client.
 //! - [`bank`]: many concurrent transactions with random failures.
 //!
 //! All but the first use a [`mock_cluster`] with real sockets ([`services`], [`streams`]), the
@@ -21,6 +22,7 @@ mod streams;
 mod atomic;
 mod bank;
 mod batch;
+mod budget;
 mod contention;
 mod locks;
 mod one_phase;

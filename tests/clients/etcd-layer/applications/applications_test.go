@@ -1,4 +1,4 @@
-// Package applications checks that applications which expect etcd work unchanged, and cannot harm each other.
+// Package applications checks that applications which expect etcd work unchanged, and that a gateway keeps its promises to them.
 package applications
 
 import (

@@ -27,7 +27,7 @@ const limitMiB = 64
 var (
 	memoryLimit = fmt.Sprintf("limits.bytes=%dMiB", limitMiB)
 	streams     = cluster.Size(16_384, 400)
-	streamLimit = fmt.Sprint("etcd.streams=", streams)
+	streamLimit = fmt.Sprint("limits.streams=", streams)
 	large       = strings.Repeat("v", 1_500_000)
 )
 

@@ -305,7 +305,7 @@ func TestWatchersThatDoNotRead(t *testing.T) {
 }
 
 func TestOneConnectionCannotTakeAllWatchers(t *testing.T) {
-	f := start(t, cluster.Options{Gateway: []string{"etcd.streams=1000"}})
+	f := start(t, cluster.Options{Gateway: []string{"limits.streams=1000"}})
 	stream, err := pb.NewWatchClient(cluster.Connect(t, f.cluster.Endpoints...).ActiveConnection()).Watch(t.Context())
 	cluster.Must(t, err)
 	create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("key")}}

@@ -158,7 +158,7 @@ func (s side) cores(duration time.Duration) float64 {
 
 func TestIdle(t *testing.T) {
 	// Only the last step needs these limits.
-	sides := startSides(t, cluster.Options{Gateway: []string{"etcd.streams=65536"}, Store: []string{"limits.bytes=1GiB"}})
+	sides := startSides(t, cluster.Options{Gateway: []string{"limits.streams=65536"}, Store: []string{"limits.bytes=1GiB"}})
 	// An idle watcher has work to do every ten seconds, and some more every thirty.
 	const period = 30 * time.Second
 	t.Logf("ours without clients: %.3f cores", sides[0].cores(period/2))

@@ -41,6 +41,7 @@ counts! {
     etcd_barriers, 0, "progress responses of the etcd layer";
     etcd_locks, 0, "locks of the etcd layer";
     etcd_cut_offs, 0, "requests that a gateway rejects at once";
+    etcd_busy, 0, "requests that run out of memory";
     etcd_expiries, 0, "late keep-alives of the etcd layer";
     async_locks, 200, "prewrites with async commit";
     recovered, 5, "recoveries that find locks";

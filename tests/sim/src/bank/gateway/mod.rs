@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_layer::revision::{EPOCH_MS, revision, timestamp};
-use etcd_layer::{Budget, Error, Layer, Member, Result};
+use etcd_layer::{Error, Layer, Member, Result};
 use futures_util::future::{join, select};
 use futures_util::{StreamExt as _, stream};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -23,7 +23,7 @@ use proto::etcdserverpb::{
 };
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use storage::mvcc::encode_user_key;
-use tinykv_client::RESERVED_PREFIX;
+use tinykv_client::{Budget, RESERVED_PREFIX};
 use util::Rng;
 use util::memory::MemoryQuota;
 
@@ -32,13 +32,14 @@ use super::application::Application;
 use super::environment::Environment;
 use super::link::Link;
 
-const UNLIMITED: Budget<'static> = &|_| true;
-
 /// The keys that all applications write. The last one only ends ranges.
 const KEYS: [&str; 7] = ["k0", "k1", "k2", "k3", "k4", "k5", "k6"];
 
 /// Earlier timestamps have no revision.
 pub(super) const START_MS: u64 = EPOCH_MS + 1;
+
+/// About the memory of the largest request.
+const SCARCE_BYTES: u64 = 6000;
 
 /// The name of the lock.
 const MUTEX: &str = "m";
@@ -129,11 +130,18 @@ impl Gateway {
     /// Ends when all leases have expired.
     pub(super) async fn outlive_leases(self) {
         let gone = async {
-            while !self.layer.lease_leases(UNLIMITED).await.is_ok_and(|it| it.leases.is_empty()) {
+            while !self.layer.lease_leases().await.is_ok_and(|it| it.leases.is_empty()) {
                 self.environment.time.sleep(Duration::from_millis(500)).await;
             }
         };
         select(Box::pin(gone), Box::pin(self.layer.run(drop))).await;
+    }
+
+    /// Returns the layer for one request. Some requests have so little memory that it runs out at any of their steps.
+    fn layer_with_budget(&self, rng: &mut Rng) -> Layer<Link> {
+        let bytes = if rng.chance(1, 5) { rng.below(SCARCE_BYTES) } else { u64::MAX };
+        let quota = MemoryQuota::new(usize::try_from(bytes).unwrap_or(usize::MAX), None);
+        self.layer.clone().with_budget(Budget::new(quota))
     }
 
     fn claim(&self, claim: Claim) {
@@ -145,6 +153,8 @@ impl Gateway {
     fn check(&self, result: Result<()>) {
         let is_cut_off = matches!(result, Err(Error::CutOff(_)));
         self.environment.update_counts(|counts| counts.etcd_cut_offs += u64::from(is_cut_off));
+        let is_busy = matches!(result, Err(Error::Busy));
+        self.environment.update_counts(|counts| counts.etcd_busy += u64::from(is_busy));
         if let Err(
             error @ (Error::Malformed(_)
             | Error::FutureRevision
@@ -186,7 +196,7 @@ impl Gateway {
         };
         let has_compare = !request.compare.is_empty();
         let began = self.environment.last_ts();
-        let mut response = self.layer.txn(request, UNLIMITED).await?;
+        let mut response = self.layer_with_budget(rng).txn(request).await?;
         let at = read_at(response.header);
         self.claim(Claim::During { at, began, ended: self.environment.last_ts() });
         if has_compare {
@@ -212,7 +222,7 @@ impl Gateway {
     async fn update(&self, rng: &mut Rng) -> Result<()> {
         let (key, _) = draw_range(rng);
         let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let found = self.layer.range(read, UNLIMITED).await?.kvs.pop();
+        let found = self.layer.range(read).await?.kvs.pop();
         let expected = rng.chance(1, 2).then(|| found.map_or(0, |pair| pair.mod_revision));
         let unchanged = |revision| Compare {
             key: key.clone(),
@@ -223,8 +233,10 @@ impl Gateway {
         let compare = expected.map(unchanged).into_iter().collect();
         let success = operations([put(key.clone(), 0)]);
         let began = self.environment.last_ts();
-        let response =
-            self.layer.txn(TxnRequest { compare, success, failure: Vec::new() }, UNLIMITED).await?;
+        let response = self
+            .layer_with_budget(rng)
+            .txn(TxnRequest { compare, success, failure: Vec::new() })
+            .await?;
         let at = read_at(response.header);
         self.claim(Claim::During { at, began, ended: self.environment.last_ts() });
         self.claim(Claim::Updated { at, key, expected, succeeded: response.succeeded });
@@ -241,13 +253,13 @@ impl Gateway {
         for step in 0..rng.range(1..5) {
             let keys = [format!("a/{id}/{step}"), format!("z/{id}/{step}")];
             if rng.chance(1, 3) {
-                self.lock(id).await?;
+                self.lock(id, rng).await?;
             } else {
                 self.claim(Claim::Attached { lease: id, keys: keys.clone().map(Bytes::from) });
                 let success = operations(keys.clone().map(|key| put(key, id)));
                 let request = TxnRequest { success, ..TxnRequest::default() };
-                let result = self.layer.txn(request, UNLIMITED).await;
-                if let Err(Error::CutOff(_)) = result {
+                let result = self.layer_with_budget(rng).txn(request).await;
+                if let Err(Error::CutOff(_) | Error::Busy) = result {
                     self.claim(Claim::NotWritten { keys: keys.map(Bytes::from) });
                 }
                 result?;
@@ -268,14 +280,16 @@ impl Gateway {
             }
         }
         if is_revoked {
-            let revoked = self.layer.lease_revoke(LeaseRevokeRequest { id }).await?;
+            let revoked =
+                self.layer_with_budget(rng).lease_revoke(LeaseRevokeRequest { id }).await?;
             self.claim(Claim::Gone { lease: id, at: read_at(revoked.header) });
         }
         Ok(())
     }
 
-    async fn lock(&self, lease: i64) -> Result<()> {
-        let call = || Box::pin(self.layer.lock(LockRequest { name: MUTEX.into(), lease }));
+    async fn lock(&self, lease: i64, rng: &mut Rng) -> Result<()> {
+        let layer = self.layer_with_budget(rng);
+        let call = || Box::pin(layer.lock(LockRequest { name: MUTEX.into(), lease }));
         // The client repeats a slow call, and cancels the other one when either has responded.
         let repeated = Box::pin(async {
             self.environment.time.sleep(self.environment.some_time(2000)).await;
@@ -291,7 +305,7 @@ impl Gateway {
         self.environment.update_counts(|counts| counts.etcd_locks += 1);
         self.environment.think().await;
         let read = RangeRequest { key: locked.key.clone(), ..RangeRequest::default() };
-        if self.layer.range(read, UNLIMITED).await?.count == 0
+        if self.layer.range(read).await?.count == 0
             && self.layer.lease_keep_alive(LeaseKeepAliveRequest { id: lease }).await?.ttl > 0
         {
             self.claim(Claim::Withdrawn { key: locked.key.clone() });
