@@ -59,6 +59,10 @@ const TIMEOUTS: Timeouts = Timeouts {
 /// Maximum size of a header. A cursor with two long keys fits.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
+/// Maximum size of a read. The transport enlarges its buffer whenever a read fills it, and an idle connection keeps that buffer,
+/// which no limit counts.
+const READ_BYTES_MAX: usize = 16 << 10;
+
 /// Maximum size of the header, and maximum duration of the connection, with [`Mode::OneRequest`].
 const ONE_REQUEST_HEADER_MAX: usize = 8 << 10;
 const ONE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -137,7 +141,6 @@ async fn serve_connection(connection: Connection, routes: Router, stopping: Stop
             let _ = timeout(ONE_REQUEST_TIMEOUT, builder.serve_connection(stream, service)).await;
         }
         Mode::KeepAlive => {
-            // A connection keeps its buffer, which no limit counts.
             builder.max_buf_size(2 * HEADER_BYTES_MAX);
             let mut serving = pin!(builder.serve_connection(stream, service));
             tokio::select! {
@@ -222,8 +225,11 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let mut part =
+            ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES_MAX)));
+        let read = Pin::new(&mut self.stream).poll_read(context, &mut part);
+        let bytes = part.filled().len();
+        buffer.advance(bytes);
         self.check_permit(context)?;
         if !self.is_waiting() {
             self.reading.0 = None;
@@ -240,7 +246,7 @@ impl AsyncRead for Connection {
         if self.header_bytes > HEADER_BYTES_MAX {
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
         }
-        self.header_bytes += buffer.filled().len() - before;
+        self.header_bytes += bytes;
         read
     }
 }

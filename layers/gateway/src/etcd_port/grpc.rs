@@ -1,6 +1,5 @@
 //! The gRPC services. Each handler passes its request to the layer.
 
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,13 +19,14 @@ use proto::v3lockpb::lock_server::{Lock, LockServer};
 use proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use security::{Class, Peer};
 use server_common::limiter::{Limiter, Permit, RpcLimits, unbuffered};
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 use util::metrics::{Counter, Labelled, Latency, Registry, Unit};
 use util::shutdown::Stopping;
 
+use super::read_ahead::read_ahead;
 use super::rpcs::{KEEP_ALIVE, LONG, NO_DEFRAGMENT, NO_MEMBERS};
 use super::status::{of_candidate, of_error, stalled, timed_out, too_many_requests, too_much};
 use super::{VERSION, member_id};
@@ -217,14 +217,9 @@ impl Watch for Service {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Reply<Self::WatchStream> {
-        // A request that cannot be read ends the stream. The client would otherwise wait for its response.
-        let (sender, failed) = oneshot::channel();
         let permit = permit(&request);
         let layer = layer(&request);
-        let requests = request.into_inner().scan(Some(sender), |sender, request| {
-            ready(request.map_err(|status| sender.take().map(|it| it.send(status))).ok())
-        });
-        let failure = failed.into_stream().filter_map(|status| ready(status.ok().map(Err)));
+        let (requests, failure) = read_ahead(request.into_inner(), &permit);
         let memory = permit.response_quota();
         let responses =
             layer.watch(requests, move || permit.acquire_stream(), memory).map_err(of_error);
@@ -256,13 +251,14 @@ impl Lease for Service {
     ) -> Reply<Self::LeaseKeepAliveStream> {
         let shared = Arc::new((self.clone(), layer(&request)));
         let permit = permit(&request);
+        let (requests, failure) = read_ahead(request.into_inner(), &permit);
         let turns = Arc::new(Mutex::new(()));
         // Without memory, the renewals of a stream still get through, but one at a time.
         let admit = move |request| {
             let memory = permit.for_memory();
             let turn =
                 (!memory.acquire_bytes(RENEWAL_BYTES)).then(|| Arc::clone(&turns).lock_owned());
-            OptionFuture::from(turn).map(move |turn| Ok((request, (memory, turn))))
+            OptionFuture::from(turn).map(move |turn| (request, (memory, turn)))
         };
         let renew = move |(request, admission)| {
             let shared = Arc::clone(&shared);
@@ -274,9 +270,8 @@ impl Lease for Service {
                 Ok(response.await.map_err(|_| timed_out())??.into_inner())
             }
         };
-        let responses =
-            request.into_inner().and_then(admit).map_ok(renew).try_buffer_unordered(RENEWALS_MAX);
-        Ok(Response::new(responses.boxed()))
+        let responses = requests.then(admit).map(renew).buffer_unordered(RENEWALS_MAX);
+        Ok(Response::new(select(responses, failure).boxed()))
     }
 
     async fn lease_time_to_live(

@@ -15,8 +15,8 @@ use bytes::{Bytes, BytesMut};
 use etcd_layer::{Error, REQUEST_BYTES_MAX};
 use futures_util::stream::{self, StreamExt as _};
 use http_body_util::BodyExt as _;
-use prost_reflect::prost::encoding::{DecodeContext, decode_key, skip_field};
-use prost_reflect::prost::{DecodeError, decode_length_delimiter};
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+use prost::{DecodeError, decode_length_delimiter};
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
     SerializeOptions,

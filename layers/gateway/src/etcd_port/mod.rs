@@ -10,6 +10,7 @@ mod applications;
 mod grpc;
 mod json;
 mod pages;
+mod read_ahead;
 mod rpcs;
 mod status;
 
