@@ -80,7 +80,6 @@ pub struct Layer<E = Network> {
     counts: Arc<Counts>,
     /// The task of each candidate for a lock shares this until it has won or withdrawn.
     candidates: Arc<RwLock<()>>,
-    permit: Option<Arc<dyn Send + Sync>>,
 }
 
 #[derive(Default)]
@@ -100,7 +99,6 @@ impl<E> Clone for Layer<E> {
             intents: Arc::clone(&self.intents),
             counts: Arc::clone(&self.counts),
             candidates: Arc::clone(&self.candidates),
-            permit: self.permit.clone(),
         }
     }
 }
@@ -117,7 +115,6 @@ impl<E: Environment> Layer<E> {
             intents: Arc::default(),
             counts: Arc::default(),
             candidates: Arc::default(),
-            permit: None,
         }
     }
 
@@ -127,17 +124,11 @@ impl<E: Environment> Layer<E> {
         Layer { client: client.with_reserved_keys(), scope, ..self.clone() }
     }
 
-    /// Returns this layer for one request, which fails with [`Error::Busy`] if its data exceeds a budget.
+    /// Returns this layer for one request, which fails with [`Error::Busy`] if its data exceeds a budget. A candidate for a
+    /// lock keeps the budget until it has withdrawn.
     #[must_use]
     pub fn with_budget(self, budget: Budget) -> Self {
         Layer { client: self.client.with_budget(budget), ..self }
-    }
-
-    /// Returns this layer with the permit of a request. A candidate for a lock keeps it until it has withdrawn, so that
-    /// canceled requests cannot pile up during an outage.
-    #[must_use]
-    pub fn holding(self, permit: Arc<impl Send + Sync + 'static>) -> Self {
-        Layer { permit: Some(permit), ..self }
     }
 
     /// Does the background work, until the future is dropped.

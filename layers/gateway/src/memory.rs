@@ -4,9 +4,12 @@
 //!
 //! ```text
 //!   application ──► body ──► handler ──► client ──► stores
-//!               ◄── response ◄──┘          └─ everything that is read or written: RequestMemory
+//!               ◄── response ◄──┘          └─ everything that is read or written: its budget
 //!                     └─ Buffer, or the limiter's gRPC layer
 //! ```
+//!
+//! A budget also keeps the permit of its request. A commit goes on in the background if its application disconnects, and without
+//! that permit, one impatient application could start any number of them.
 
 use std::io;
 use std::sync::Arc;
@@ -20,83 +23,64 @@ use util::memory::ParentLimit;
 /// limit on the number of requests bounds their sum.
 pub(crate) const SMALL_BYTES: usize = 512;
 
-/// The budget of a request that ends soon.
+/// Returns the budget of a request that ends soon.
 ///
 /// The request keeps the most memory that it has used until it ends. So a transaction that has to repeat its reads, after a
 /// conflict or after its commit, does not find that other requests have taken the memory in between.
-pub(crate) struct RequestMemory(Arc<Account>);
+pub(crate) fn request_budget(permit: Arc<Permit>) -> Budget {
+    budget(KeepsPeak { permit, usage: Mutex::default() })
+}
 
-struct Account {
-    permit: Permit,
+/// Returns the budget of an open transaction, or of a wait for a lock. These may last for minutes, so they release each piece
+/// of data as soon as they drop it.
+pub(crate) fn lasting_budget(stream: Arc<Permit>) -> Budget {
+    budget(Lasting { memory: stream.for_memory(), _stream: stream })
+}
+
+fn budget(limit: impl ParentLimit + 'static) -> Budget {
+    Budget::new(MemoryQuota::new(usize::MAX, Some(Box::new(limit))))
+}
+
+struct KeepsPeak {
+    permit: Arc<Permit>,
     usage: Mutex<Usage>,
 }
 
 #[derive(Default)]
 struct Usage {
     bytes: usize,
-    /// Whether the request has ended. Its response, or a commit in the background, may still hold data.
-    has_ended: bool,
+    peak: usize,
 }
 
-impl RequestMemory {
-    /// Returns the memory of a request, and the budget for its client. `permit` must hold nothing else.
-    pub(crate) fn new(permit: Permit) -> (Self, Budget) {
-        let account = Arc::new(Account { permit, usage: Mutex::default() });
-        let parent = Box::new(SharedAccount(Arc::clone(&account)));
-        (RequestMemory(account), Budget::new(MemoryQuota::new(usize::MAX, Some(parent))))
-    }
-
-    /// Ends the request, and lets the permit of its RPC keep the memory until the response is encoded.
-    pub(crate) fn hand_over(self, rpc: &Permit) {
-        let _usage = self.0.usage.lock();
-        rpc.take_over(&self.0.permit);
-    }
-}
-
-impl Drop for RequestMemory {
-    fn drop(&mut self) {
-        let mut usage = self.0.usage.lock();
-        usage.has_ended = true;
-        self.0.release_unused(&usage);
-    }
-}
-
-impl Account {
-    fn release_unused(&self, usage: &Usage) {
-        let unused = self.permit.bytes().saturating_sub(usage.bytes);
-        if unused > 0 {
-            self.permit.release(unused);
-        }
-    }
-}
-
-struct SharedAccount(Arc<Account>);
-
-impl ParentLimit for SharedAccount {
+impl ParentLimit for KeepsPeak {
     fn acquire(&self, bytes: usize) -> bool {
-        let Account { permit, usage } = &*self.0;
-        let mut usage = usage.lock();
-        let missing = (usage.bytes + bytes).saturating_sub(permit.bytes());
-        if !permit.acquire_bytes(missing) {
+        let mut usage = self.usage.lock();
+        let wanted = usage.bytes + bytes;
+        if !self.permit.acquire_bytes(wanted.saturating_sub(usage.peak)) {
             return false;
         }
-        usage.bytes += bytes;
+        *usage = Usage { bytes: wanted, peak: usage.peak.max(wanted) };
         true
     }
 
     fn release(&self, bytes: usize) {
-        let mut usage = self.0.usage.lock();
-        usage.bytes -= bytes;
-        if usage.has_ended {
-            self.0.release_unused(&usage);
-        }
+        self.usage.lock().bytes -= bytes;
     }
 }
 
-/// Returns the budget of an open transaction, or of a wait for a lock. These may last for minutes, so they release each piece
-/// of data as soon as they drop it.
-pub(crate) fn lasting_budget(permit: &Permit) -> Budget {
-    Budget::new(MemoryQuota::new(usize::MAX, Some(Box::new(permit.for_memory()))))
+struct Lasting {
+    memory: Permit,
+    _stream: Arc<Permit>,
+}
+
+impl ParentLimit for Lasting {
+    fn acquire(&self, bytes: usize) -> bool {
+        self.memory.acquire_bytes(bytes)
+    }
+
+    fn release(&self, bytes: usize) {
+        self.memory.release(bytes);
+    }
 }
 
 /// A body or a response that is charged to a permit before it grows. JSON may be six times as large as its data.
@@ -151,33 +135,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_keeps_its_peak_until_it_ends() {
+    fn a_request_keeps_its_peak_and_its_slot_until_its_work_has_ended() {
         let limiter = Limiter::new(1, 100);
-        let rpc = limiter.admit_rpc(None).unwrap();
-        let (memory, budget) = RequestMemory::new(rpc.for_memory());
+        let permit = limiter.admit_rpc(None).filter(Permit::acquire_slot).unwrap();
+        let budget = request_budget(Arc::new(permit));
         drop(budget.charge(80).unwrap());
-        assert!(!rpc.acquire_bytes(21), "others cannot take what the request may need again");
+        assert!(!limiter.memory_permit(None).acquire_bytes(21), "the request may need it again");
         let kept = budget.charge(30).unwrap();
         assert!(budget.charge(71).is_err());
-        assert_eq!(limiter.bytes(), 80);
 
-        drop(memory);
-        assert_eq!(limiter.bytes(), 30);
+        drop(budget);
+        assert_eq!((limiter.bytes(), limiter.requests()), (80, 1));
         drop(kept);
-        assert_eq!(limiter.bytes(), 0);
-    }
-
-    #[test]
-    fn memory_that_is_handed_over_is_released_once() {
-        let limiter = Limiter::new(1, 100);
-        let rpc = limiter.admit_rpc(None).unwrap();
-        let (memory, budget) = RequestMemory::new(rpc.for_memory());
-        let response = budget.charge(80).unwrap();
-        memory.hand_over(&rpc);
-        drop(response);
-        assert_eq!((rpc.bytes(), limiter.bytes()), (80, 80));
-        drop(rpc);
-        assert_eq!(limiter.bytes(), 0);
+        assert_eq!((limiter.bytes(), limiter.requests()), (0, 0));
     }
 
     #[test]

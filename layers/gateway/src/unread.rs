@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::extract::Request;
-use axum::http::header::EXPECT;
 use axum::middleware::Next;
 use axum::response::Response;
-use futures_util::stream::{Stream, StreamExt as _};
+use futures_util::stream::{BoxStream, Stream, StreamExt as _};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -25,12 +24,10 @@ pub(crate) async fn discard_unread_body(request: Request, next: Next) -> Respons
     if request.body().is_end_stream() {
         return next.run(request).await;
     }
-    // A client with `Expect: 100-continue` sends nothing until the first read asks for it.
-    let is_arriving = !request.headers().contains_key(EXPECT);
     let (owner, mut returned) = oneshot::channel();
     let lend = |body: Body| {
         let rest = body.into_data_stream().boxed();
-        Body::from_stream(Lent { rest: Some(rest), is_arriving, owner: Some(owner) })
+        Body::from_stream(Lent { rest: Some(rest), owner: Some(owner) })
     };
     let response = next.run(request.map(lend)).await;
     if let Ok(rest) = returned.try_recv() {
@@ -39,7 +36,7 @@ pub(crate) async fn discard_unread_body(request: Request, next: Next) -> Respons
     response
 }
 
-type Chunks = futures_util::stream::BoxStream<'static, Result<Bytes, axum::Error>>;
+type Chunks = BoxStream<'static, Result<Bytes, axum::Error>>;
 
 async fn discard(mut rest: Chunks) {
     let mut bytes = 0;
@@ -54,7 +51,6 @@ async fn discard(mut rest: Chunks) {
 struct Lent {
     /// `None` after the end.
     rest: Option<Chunks>,
-    is_arriving: bool,
     owner: Option<oneshot::Sender<Chunks>>,
 }
 
@@ -62,7 +58,6 @@ impl Stream for Lent {
     type Item = Result<Bytes, axum::Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.is_arriving = true;
         let Some(rest) = &mut self.rest else { return Poll::Ready(None) };
         let polled = rest.poll_next_unpin(context);
         if matches!(polled, Poll::Ready(None | Some(Err(_)))) {
@@ -74,9 +69,7 @@ impl Stream for Lent {
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        if self.is_arriving
-            && let (Some(rest), Some(owner)) = (self.rest.take(), self.owner.take())
-        {
+        if let (Some(rest), Some(owner)) = (self.rest.take(), self.owner.take()) {
             // The owner is gone if the connection has ended.
             let _ = owner.send(rest);
         }

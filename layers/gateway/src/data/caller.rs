@@ -110,8 +110,8 @@ impl Caller {
     }
 
     /// Returns the permit of a request whose body has not arrived.
-    pub(crate) fn admit_request(&self) -> Result<Permit, Problem> {
-        self.limiter.admit_rpc(self.quota.as_ref()).ok_or_else(Problem::busy)
+    pub(crate) fn admit_request(&self) -> Result<Arc<Permit>, Problem> {
+        self.limiter.admit_rpc(self.quota.as_ref()).map(Arc::new).ok_or_else(Problem::busy)
     }
 
     /// Returns a permit that takes only memory.

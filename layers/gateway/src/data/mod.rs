@@ -39,6 +39,7 @@ use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use serde::Serialize;
+use server_common::limiter::Permit;
 use tinykv_client::{Client, Timestamp};
 
 use self::caller::{Caller, Callers, Shares};
@@ -46,7 +47,7 @@ use self::openapi::{Doc, Input};
 use self::request::ActiveRequest;
 use self::session::Sessions;
 use crate::config::Config;
-use crate::memory::RequestMemory;
+use crate::memory::request_budget;
 use crate::problem::Problem;
 
 const JSON: &str = "application/json";
@@ -66,35 +67,44 @@ pub(crate) struct Api {
     caller: Caller,
     sessions: Arc<Sessions>,
     encoder: Arc<watch::Encoder>,
-    _memory: RequestMemory,
+    permit: Arc<Permit>,
 }
 
 impl FromRequestParts<Port> for Api {
-    type Rejection = Infallible;
+    type Rejection = Problem;
 
-    /// Takes the identity that the guard has permitted.
-    async fn from_request_parts(parts: &mut Parts, port: &Port) -> Result<Self, Infallible> {
+    /// Admits a request of the identity that the guard has permitted.
+    async fn from_request_parts(parts: &mut Parts, port: &Port) -> Result<Self, Problem> {
         let (caller, client) = port.callers.of(parts.extensions.get().cloned());
-        let (memory, budget) = RequestMemory::new(caller.memory_permit());
+        let permit = caller.admit_request()?;
         Ok(Api {
-            client: client.with_budget(budget),
+            client: client.with_budget(request_budget(Arc::clone(&permit))),
             caller,
             sessions: Arc::clone(&port.sessions),
             encoder: Arc::clone(&port.encoder),
-            _memory: memory,
+            permit,
         })
+    }
+}
+
+/// For the requests that no limit may reject.
+impl FromRequestParts<Port> for Caller {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, port: &Port) -> Result<Self, Infallible> {
+        Ok(port.callers.of(parts.extensions.get().cloned()).0)
     }
 }
 
 impl Api {
     /// Starts a request without a body.
     fn start(&self) -> Result<ActiveRequest, Problem> {
-        ActiveRequest::start(&self.caller)
+        ActiveRequest::start(Arc::clone(&self.permit))
     }
 
     /// Starts a request, and receives its body of at most `max` bytes.
     async fn receive(&self, body: Body, max: usize) -> Result<(ActiveRequest, Bytes), Problem> {
-        ActiveRequest::receive(&self.caller, body, max).await
+        ActiveRequest::receive(Arc::clone(&self.permit), body, max).await
     }
 
     /// Returns the timestamp for a read: `at`, or the current one.

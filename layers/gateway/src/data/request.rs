@@ -4,6 +4,7 @@
 //! them. If the limit is reached, the request is rejected, and nothing is written.
 
 use std::io::Write as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -13,7 +14,6 @@ use serde::Serialize;
 use server_common::limiter::Permit;
 use tokio::time::timeout;
 
-use super::caller::Caller;
 use crate::memory::Buffer;
 use crate::problem::Problem;
 
@@ -21,22 +21,32 @@ use crate::problem::Problem;
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request in progress.
-pub(crate) struct ActiveRequest(Permit);
+pub(crate) struct ActiveRequest(Arc<Permit>);
+
+/// A response that the application has not received yet.
+struct Unsent {
+    value: Bytes,
+    _request: ActiveRequest,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.value
+    }
+}
 
 impl ActiveRequest {
     /// Starts a request without a body.
-    pub(crate) fn start(caller: &Caller) -> Result<Self, Problem> {
-        let permit = caller.admit_request().ok().filter(Permit::acquire_slot);
-        Ok(ActiveRequest(permit.ok_or_else(Problem::busy)?))
+    pub(crate) fn start(permit: Arc<Permit>) -> Result<Self, Problem> {
+        if permit.acquire_slot() { Ok(ActiveRequest(permit)) } else { Err(Problem::busy()) }
     }
 
     /// Starts a request, and receives its body of at most `max` bytes.
     pub(crate) async fn receive(
-        caller: &Caller,
+        permit: Arc<Permit>,
         body: Body,
         max: usize,
     ) -> Result<(Self, Bytes), Problem> {
-        let permit = caller.admit_request()?;
         let mut received = Buffer::new(&permit);
         let mut parts = body.into_data_stream();
         loop {
@@ -55,10 +65,7 @@ impl ActiveRequest {
         }
         let received = received.into_bytes();
         // A client that sends slowly must not take a slot from the others, so this comes last.
-        if !permit.acquire_slot() {
-            return Err(Problem::busy());
-        }
-        Ok((ActiveRequest(permit), received))
+        Ok((ActiveRequest::start(permit)?, received))
     }
 
     /// Charges bytes until the end of the request.
@@ -69,7 +76,7 @@ impl ActiveRequest {
     /// Returns the body of the response for a value, which the client has charged already. The request ends when the
     /// application has received it.
     pub(crate) fn respond_with(self, value: Bytes) -> Bytes {
-        self.0.attach_to(value)
+        Bytes::from_owner(Unsent { value, _request: self })
     }
 
     /// The same for a response in JSON.
@@ -83,8 +90,6 @@ impl ActiveRequest {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use server_common::limiter::Limiter;
 
     use super::*;
@@ -93,13 +98,13 @@ mod tests {
     #[tokio::test]
     async fn bodies_and_responses_count_until_they_are_dropped() {
         let limiter = Limiter::new(1, 2000);
-        let caller = Caller::new(Arc::clone(&limiter), None);
+        let admit = || Arc::new(limiter.admit_rpc(None).unwrap());
         let receive = async |bytes: usize, max| {
-            ActiveRequest::receive(&caller, Body::from(vec![0; SMALL_BYTES + bytes]), max).await
+            ActiveRequest::receive(admit(), Body::from(vec![0; SMALL_BYTES + bytes]), max).await
         };
         let (request, _) = receive(500, 5000).await.unwrap();
         assert_eq!((limiter.bytes(), limiter.requests()), (500, 1));
-        let second = ActiveRequest::start(&caller);
+        let second = ActiveRequest::start(admit());
         assert_eq!(second.err(), Some(Problem::busy()), "there is only one slot");
 
         let response = request.respond_with_json(&"a".repeat(1000)).unwrap();
@@ -107,7 +112,7 @@ mod tests {
         drop(response);
         assert_eq!((limiter.bytes(), limiter.requests()), (0, 0));
 
-        let escaped = ActiveRequest::start(&caller).unwrap().respond_with_json(&"\0".repeat(1000));
+        let escaped = ActiveRequest::start(admit()).unwrap().respond_with_json(&"\0".repeat(1000));
         assert_eq!(escaped, Err(Problem::busy()));
         let too_large = receive(1, SMALL_BYTES).await.err().unwrap();
         assert_eq!(too_large.status, StatusCode::PAYLOAD_TOO_LARGE);

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
+use axum::extract::State;
 use axum::http::header::{CONTENT_TYPE, ETAG};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{AppendHeaders, IntoResponse, Response};
@@ -28,17 +29,17 @@ use parking_lot::Mutex;
 use security::Identity;
 use security::token::secret;
 use serde::Serialize;
-use server_common::limiter::Permit;
 use tinykv_client::error::Cause;
 use tinykv_client::{Entry, Error, Options, Timestamp, Transaction};
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
 
+use super::caller::Caller;
 use super::condition::{Condition, version_tag};
 use super::keys::{OCTETS, VALUE_BYTES_MAX, key, missing, written};
 use super::list::{self, Source};
 use super::text::Parameters;
-use super::{Api, json, written_json};
+use super::{Api, Port, json, written_json};
 use crate::config::Limits;
 use crate::memory::lasting_budget;
 use crate::problem::{Outcome, Problem};
@@ -82,7 +83,6 @@ struct Session {
     /// Whether its rollback has begun, which may have to wait for a request in progress.
     has_expired: bool,
     slot: Slot,
-    _permit: Permit,
 }
 
 /// How a transaction ended.
@@ -145,10 +145,10 @@ impl Sessions {
         }
     }
 
-    fn add(&self, id: Id, txn: Transaction, permit: Permit) {
+    fn add(&self, id: Id, txn: Transaction) {
         let now = Instant::now();
         let slot = Arc::new(tokio::sync::Mutex::new(Some(txn)));
-        let session = Session { began: now, used: now, has_expired: false, slot, _permit: permit };
+        let session = Session { began: now, used: now, has_expired: false, slot };
         self.table.lock().open.insert(id, session);
     }
 
@@ -231,7 +231,7 @@ fn committed_before() -> Problem {
 }
 
 /// Reads the id from a path, and returns it with the part of the path after it.
-fn split<'a>(api: &Api, uri: &'a Uri) -> Result<(Id, &'a str), Problem> {
+fn split<'a>(caller: &Caller, uri: &'a Uri) -> Result<(Id, &'a str), Problem> {
     let rest = uri.path().strip_prefix("/v1/txns/").unwrap_or_default();
     let (id, rest) = rest.split_once('/').unwrap_or((rest, ""));
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
@@ -240,7 +240,7 @@ fn split<'a>(api: &Api, uri: &'a Uri) -> Result<(Id, &'a str), Problem> {
             "this is not the id of a transaction; POST /v1/txns returns one",
         ));
     }
-    Ok((Id { owner: api.caller.identity.clone(), digits: id.to_owned() }, rest))
+    Ok((Id { owner: caller.identity.clone(), digits: id.to_owned() }, rest))
 }
 
 fn rolled_back() -> Problem {
@@ -291,10 +291,10 @@ pub(crate) async fn begin(api: Api, uri: Uri) -> Result<Response, Problem> {
     let permit = api.caller.admit_stream()?;
     let digits = secret().ok_or_else(Problem::no_randomness)?;
     // The transaction outlives this request, so it has a budget of its own.
-    let client = api.client.clone().with_budget(lasting_budget(&permit));
+    let client = api.client.clone().with_budget(lasting_budget(Arc::new(permit)));
     let txn = client.begin_with(Options { serializable, ..Options::default() }).await?;
     let begun = json(request, &Begun { id: digits.clone(), at: txn.start().to_string() })?;
-    api.sessions.add(Id { owner: api.caller.identity.clone(), digits }, txn, permit);
+    api.sessions.add(Id { owner: api.caller.identity.clone(), digits }, txn);
     Ok((StatusCode::CREATED, begun).into_response())
 }
 
@@ -308,7 +308,7 @@ struct Target {
 
 impl Target {
     fn read(api: &Api, uri: &Uri) -> Result<Self, Problem> {
-        let (id, rest) = split(api, uri)?;
+        let (id, rest) = split(&api.caller, uri)?;
         let mut parameters = Parameters::read(uri.query())?;
         let key = key(api, rest.strip_prefix("keys").unwrap_or_default(), &mut parameters)?;
         let slot = api.sessions.touch(&id).ok_or_else(|| api.sessions.reject(&id))?;
@@ -363,8 +363,12 @@ pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<Sta
 }
 
 /// Commits a transaction, or returns the response of its commit again.
-pub(crate) async fn commit(api: Api, uri: Uri) -> Result<Response, Problem> {
-    match api.sessions.end(split(&api, &uri)?.0, commit_now).await {
+pub(crate) async fn commit(
+    State(port): State<Port>,
+    caller: Caller,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    match port.sessions.end(split(&caller, &uri)?.0, commit_now).await {
         Some(End::Committed(at)) => {
             Ok(written_json(&Committed { at: at.map(|at| at.to_string()) }))
         }
@@ -375,8 +379,12 @@ pub(crate) async fn commit(api: Api, uri: Uri) -> Result<Response, Problem> {
 }
 
 /// Ends a transaction without writing anything.
-pub(crate) async fn rollback(api: Api, uri: Uri) -> Result<StatusCode, Problem> {
-    match api.sessions.end(split(&api, &uri)?.0, roll_back).await {
+pub(crate) async fn rollback(
+    State(port): State<Port>,
+    caller: Caller,
+    uri: Uri,
+) -> Result<StatusCode, Problem> {
+    match port.sessions.end(split(&caller, &uri)?.0, roll_back).await {
         Some(End::Committed(_)) => Err(committed_before()),
         Some(End::Failed(problem)) if problem.outcome == Outcome::Unknown => Err(problem),
         // A failed commit wrote nothing, too.

@@ -31,7 +31,7 @@ use super::rpcs::{KEEP_ALIVE, LONG, NO_DEFRAGMENT, NO_MEMBERS};
 use super::status::{of_candidate, of_error, stalled, timed_out, too_many_requests, too_much};
 use super::{VERSION, member_id};
 use crate::heartbeat::Peers;
-use crate::memory::{RequestMemory, lasting_budget};
+use crate::memory::{lasting_budget, request_budget};
 use crate::tokens::{Credential, Tokens};
 
 /// The transport accepts a little more than the layer, which has etcd's error for it.
@@ -136,12 +136,8 @@ impl Service {
         request: Request<Q>,
         work: impl FnOnce(Layer, Q) -> F,
     ) -> Reply<T> {
-        let permit = permit(&request);
-        let (memory, budget) = RequestMemory::new(permit.for_memory());
-        let layer = layer(&request).with_budget(budget);
-        let reply = self.respond(rpc, work(layer, request.into_inner())).await?;
-        memory.hand_over(&permit);
-        Ok(reply)
+        let layer = layer(&request).with_budget(request_budget(permit(&request)));
+        self.respond(rpc, work(layer, request.into_inner())).await
     }
 
     /// Waits for a lock or a leadership. If the gateway stops or the token ends before, the candidate withdraws.
@@ -173,8 +169,7 @@ fn layer<T>(request: &Request<T>) -> Layer {
 
 /// Returns the layer for a candidate, which waits for a lock or a leadership.
 fn layer_for_candidate<T>(request: &Request<T>) -> Layer {
-    let permit = permit(request);
-    layer(request).with_budget(lasting_budget(&permit)).holding(permit)
+    layer(request).with_budget(lasting_budget(permit(request)))
 }
 
 #[tonic::async_trait]

@@ -103,7 +103,8 @@ async fn handle(State(rpc): State<Rpc>, mut head: Parts, body: Body) -> Response
         bytes_max = EXEMPT_BYTES_MAX;
         head.extensions.insert(caller.exempt());
     }
-    let requests = match ActiveRequest::receive(&caller, body, bytes_max).await {
+    let received = async { ActiveRequest::receive(caller.admit_request()?, body, bytes_max).await };
+    let requests = match received.await {
         Ok((request, body)) => rpc.parse(&request, &body),
         Err(problem) => return problem.into_response(),
     };

@@ -10,12 +10,14 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -329,4 +331,43 @@ func TestABurstOfKeepAlives(t *testing.T) {
 		_, err := stream.Recv()
 		cluster.Must(t, err)
 	}
+}
+
+// The commits of clients that have given up go on in the background, until the stores respond again.
+func TestAbandonedCommitsKeepTheirSlots(t *testing.T) {
+	t.Parallel()
+	const slots = 20
+	c := cluster.Start(t, cluster.Options{Gateway: []string{fmt.Sprint("limits.requests=", slots)}})
+	c.MustCtl("split", "m")
+	const txn = `{"put": [{"key": "a", "value": "1"}, {"key": "z", "value": "1"}]}`
+	// This also fills the gateway's cache of regions.
+	web{url: c.Sites[0]}.find(t, "POST /v1/txn "+txn, `"held":(true)`)
+	for _, store := range c.Stores {
+		store.Signal(syscall.SIGSTOP)
+		defer store.Signal(syscall.SIGCONT)
+	}
+	impatient := http.Client{Timeout: 50 * time.Millisecond}
+	cluster.WaitUntil(t, "the gateway is busy", func() bool {
+		response, err := impatient.Post(c.Sites[0]+"/v1/txn", "application/json", strings.NewReader(txn))
+		return err == nil && response.Body.Close() == nil && used(t, c.Endpoints[0], "calls") == slots
+	})
+}
+
+func TestRequestsThatWaitInAStreamAreCharged(t *testing.T) {
+	t.Parallel()
+	endpoint := startMeasured(t)
+	// With a fixed window, the client takes only the beginning of a large event until it is asked for the event.
+	client := cluster.ConnectWith(t, clientv3.Config{DialOptions: []grpc.DialOption{grpc.WithInitialWindowSize(1 << 16)}}, endpoint)
+	stream := watch(t, client, "key")
+	put(t, client, "key", large)
+	cluster.WaitUntil(t, "the event waits for the client", func() bool { return used(t, endpoint, "memory") >= len(large) })
+	create := &pb.WatchCreateRequest{Key: []byte(strings.Repeat("k", 15_000))}
+	var err error
+	for sent := 0; err == nil && sent < 1000; sent++ {
+		err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+	}
+	for err = nil; err == nil; {
+		_, err = stream.Recv()
+	}
+	rejects(t, err, "free memory")
 }
