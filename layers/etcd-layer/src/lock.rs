@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use util_core::memory::MemoryQuota;
 
 use crate::keys::{self, Span};
-use crate::kv::{IsCanceled, NEVER};
+use crate::kv::{IsCanceled, NEVER, check};
 use crate::revision::{exact, timestamp};
 use crate::{Access, Error, Layer, REQUEST_BYTES_MAX, Result};
 
@@ -103,6 +103,8 @@ impl<E: Environment> Layer<E> {
         request: CampaignRequest,
         is_canceled: IsCanceled<'_>,
     ) -> Result<Candidate> {
+        // The Txn below has the value in both branches, so it may be twice as large as a request.
+        check::size(&request)?;
         let CampaignRequest { name, mut lease, value } = request;
         let name = checked(&name)?;
         let RangeRequest { key, range_end, .. } = candidates(&name);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use prost::Message as _;
+use prost::Message;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -25,11 +25,12 @@ pub(super) fn range(request: &RangeRequest) -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn size(request: &impl Message) -> Result<()> {
+    if request.encoded_len() > REQUEST_BYTES_MAX { Err(Error::RequestTooLarge) } else { Ok(()) }
+}
+
 /// Returns what a valid Txn may write.
 pub(super) fn txn(request: &TxnRequest) -> Result<Writes> {
-    if request.encoded_len() > REQUEST_BYTES_MAX {
-        return Err(Error::RequestTooLarge);
-    }
     if count(request, LIST_MAX)? > TOTAL_MAX {
         return Err(Error::TooManyOperations);
     }

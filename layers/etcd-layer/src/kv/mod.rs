@@ -11,7 +11,7 @@
 //!   view       a snapshot with the writes so far
 //! ```
 
-mod check;
+pub(crate) mod check;
 mod compare;
 mod counts;
 mod direct;
@@ -76,10 +76,11 @@ impl<E: Environment> Layer<E> {
 
     /// Executes the operations that the compares choose, at one revision.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
+        check::size(&request)?;
         self.txn_unless(request, NEVER).await
     }
 
-    /// The same, but it begins no commit after the request is canceled.
+    /// The same for a Txn of any size, but it begins no commit after the request is canceled.
     pub(crate) async fn txn_unless(
         &self,
         request: TxnRequest,
