@@ -30,6 +30,7 @@ use futures_util::future::select;
 use futures_util::stream::{Stream, try_unfold};
 use parking_lot::Mutex;
 use proto::region::is_before_end;
+use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 use util_core::clock::Instant;
 use util_core::memory::MemoryQuota;
 
@@ -50,6 +51,10 @@ const BUFFER_BYTES: usize = 8 << 20;
 /// The same while more than half of the memory quota is in use.
 const SMALL_BUFFER_BYTES: usize = 256 << 10;
 
+/// Each feed may always have one read in flight. This is the number of further reads that all feeds share. Thousands of feeds can
+/// wake up for the same commit, and each read takes a few KiB before it has a result that could be charged.
+const SHARED_READS_MAX: usize = 1024;
+
 /// The first user key, and the exclusive end, which is empty for no end.
 type Range = (Bytes, Bytes);
 
@@ -65,13 +70,23 @@ pub(crate) struct Watches {
     memory: Arc<MemoryQuota>,
     /// Idle feeds never release their waits, so these must not take memory for which events wait.
     wait_memory: Arc<MemoryQuota>,
+    shared_reads: Semaphore,
     topics: Mutex<BTreeMap<Topic, Feeds>>,
 }
 
 impl Watches {
     pub(crate) fn new(memory: Arc<MemoryQuota>) -> Arc<Self> {
         let wait_memory = MemoryQuota::new(memory.capacity() / 2, None);
-        Arc::new(Watches { memory, wait_memory, topics: Mutex::default() })
+        let shared_reads = Semaphore::new(SHARED_READS_MAX);
+        Arc::new(Watches { memory, wait_memory, shared_reads, topics: Mutex::default() })
+    }
+
+    /// Admits another read of a feed that has some `in_flight` already. The read must keep the result until it ends.
+    fn admit_read(&self, in_flight: usize) -> Result<Option<SemaphorePermit<'_>>, TryAcquireError> {
+        if in_flight == 0 {
+            return Ok(None);
+        }
+        self.shared_reads.try_acquire().map(Some)
     }
 
     fn open(&self, topic: &Topic, since: u64) -> Cursor {

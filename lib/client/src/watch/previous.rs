@@ -45,7 +45,16 @@ pub(super) async fn add_previous<E: Environment>(
     let mut state = BTreeMap::new();
     let mut bytes = 0;
     loop {
-        reads.extend(keys.by_ref().take(READS_MAX - reads.len()).map(|key| read(&before, key)));
+        while reads.len() < READS_MAX
+            && let Ok(admission) = client.watches.admit_read(reads.len())
+            && let Some(key) = keys.next()
+        {
+            let before = &before;
+            reads.push(async move {
+                let _admission = admission;
+                read(before, key).await
+            });
+        }
         let Some(found) = reads.try_next().await? else { break };
         bytes += found.as_ref().map_or(0, size);
         if !memory.grow_to(in_use + bytes) {

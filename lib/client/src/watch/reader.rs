@@ -138,15 +138,14 @@ impl<E: Environment> Reader<E> {
         let mut pages = Vec::new();
         loop {
             while reads.len() < reads_max
+                && let Ok(admission) = self.client.watches.admit_read(reads.len())
                 && let Some(range) = self.backlog.pop()
             {
                 let request = self.request(range.clone(), since);
                 reads.push(async move {
-                    (
-                        retry(requests, || crate::txn::scan_changes(requests, request.clone()))
-                            .await,
-                        range,
-                    )
+                    let _admission = admission;
+                    let scan = || crate::txn::scan_changes(requests, request.clone());
+                    (retry(requests, scan).await, range)
                 });
             }
             let Some((result, (start, end))) = reads.next().await else { break };

@@ -362,12 +362,33 @@ func TestRequestsThatWaitInAStreamAreCharged(t *testing.T) {
 	put(t, client, "key", large)
 	cluster.WaitUntil(t, "the event waits for the client", func() bool { return used(t, endpoint, "memory") >= len(large) })
 	create := &pb.WatchCreateRequest{Key: []byte(strings.Repeat("k", 15_000))}
-	var err error
-	for sent := 0; err == nil && sent < 1000; sent++ {
-		err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+	// This is far more than the window of the stream, so it ends only if the gateway keeps reading.
+	const requests = 300
+	for range requests {
+		cluster.Must(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
 	}
-	for err = nil; err == nil; {
-		_, err = stream.Recv()
+	cluster.WaitUntil(t, "the requests are charged", func() bool { return used(t, endpoint, "memory") > requests*len(create.Key) })
+}
+
+// Each range has a feed of its own, and each feed reads the previous values of all changed keys.
+func TestMemoryOfManyFeeds(t *testing.T) {
+	t.Parallel()
+	client := cluster.Connect(t, startMeasured(t))
+	var watchers []clientv3.WatchChan
+	for i := range cluster.Size(2000, 700) {
+		events := client.Watch(patient(t), "w", clientv3.WithRange(fmt.Sprint("x", i)), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+		<-events
+		watchers = append(watchers, events)
 	}
-	rejects(t, err, "free memory")
+	var puts []clientv3.Op
+	for i := range 64 {
+		puts = append(puts, clientv3.OpPut(fmt.Sprint("w", i), ""))
+	}
+	_, err := client.Txn(patient(t)).Then(puts...).Commit()
+	cluster.Must(t, err)
+	for _, events := range watchers {
+		if response := <-events; len(response.Events) != len(puts) {
+			t.Fatalf("a watcher has %d events: %v", len(response.Events), response.Err())
+		}
+	}
 }
