@@ -21,7 +21,7 @@ use util_core::memory::{Charge, MemoryQuota};
 use crate::error::{Cause, Error};
 
 /// The memory of a key or a value beyond its length: two allocations, and its place in a list.
-const OVERHEAD_BYTES: usize = 160;
+const OVERHEAD_BYTES: usize = 128;
 
 /// The memory that the operations of a client may hold. The default has no limit, and counts nothing.
 #[derive(Clone, Default)]
