@@ -164,6 +164,8 @@ impl Router {
         slot.traffic.count(&header, &command);
         let region = header.region;
         let inbound = Inbound::Peer(region, PeerMsg::Command { header, command, reply });
+        // The caller never waits for room in the queue. A command that does not fit was certainly not executed, so
+        // its client may safely send it again.
         if let Err(rejected) = self.0.inbox.try_send(inbound) {
             let why = if rejected.is_full() {
                 "too many commands wait for the raft thread"
@@ -190,6 +192,8 @@ impl Router {
             let region = header.region.get();
             return LocalRead::Served(Err(RegionError::NotFound { region: RegionId::new(region) }));
         };
+        // A lease is published only after the peer has applied the writes of all earlier leaders, so a snapshot
+        // that is taken after this check contains those writes.
         let before = slot.delegate();
         if !before.has_lease(self.0.clock.now()) {
             return LocalRead::Ask;
@@ -197,6 +201,8 @@ impl Router {
         // The raft thread finds out that the disk has failed. A reader only falls back to it.
         let Ok(snapshot) = self.0.kv.snapshot() else { return LocalRead::Ask };
         meanwhile();
+        // This thread may have been paused for any length of time before it took the snapshot. Another peer may
+        // have become leader meanwhile, so the lease is checked again, with a new reading of the clock.
         let after = slot.delegate();
         let is_unchanged =
             after.term == before.term && after.region.epoch() == before.region.epoch();

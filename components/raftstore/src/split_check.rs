@@ -56,7 +56,9 @@ pub fn check(
     // The engine does not know to which range a blob file belongs, so all of them may be in this one.
     let blobs = kv.statistics().map_or(0, |found| found.blob_bytes);
     // Files may be compressed, so an estimate of half the limit counts as near.
-    if estimate >= limits.max / 8 && estimate + blobs < limits.max / 2 {
+    let may_need_split = estimate + blobs >= limits.max / 2;
+    let may_be_merged = estimate < limits.max / 8;
+    if !may_need_split && !may_be_merged {
         return Ok(SplitCheckResult { size: estimate, split_key: None });
     }
     let snapshot = kv.snapshot()?;
@@ -81,6 +83,7 @@ fn count(
     // The first encoded key after a raw key in the middle. It is the best split key if few bytes are in between.
     let mut preferred: Option<Vec<u8>> = None;
     loop {
+        // The cursor with the smallest key is next, so that all column families are read in one common order.
         let valid = cursors.iter_mut().filter(|(_, cursor)| cursor.is_valid());
         let Some((cf, next)) = valid.min_by(|a, b| a.1.key().cmp(b.1.key())) else { break };
         let (key, value) = next.entry();
@@ -98,10 +101,14 @@ fn count(
             let cut = boundary::shorten(key);
             let mut cuts = vec![cut.to_vec()];
             if cf.has_raw_keys() && boundary::user_key(cut).is_none() {
+                // No encoded key divides the raw keys here. The fences around them are tried first, and the raw
+                // key itself only if the scan has seen no transactional data.
                 let [lower, upper] = fences(key, &last_transactional);
                 preferred = Some(upper.clone());
                 cuts = vec![lower, upper];
-                cuts.extend(last_transactional.is_empty().then(|| key.to_vec()));
+                if last_transactional.is_empty() {
+                    cuts.push(key.to_vec());
+                }
             }
             // If the versions of one key fill the left part, the region is split at the next key. TinySQL would
             // take the empty user key for the end of the key space.
@@ -113,6 +120,7 @@ fn count(
         }
         next.next()?;
     }
+    // The scan has reached the end: the region is below the limit, or has no key at which it can be split.
     found.split_key = None;
     Ok(found)
 }

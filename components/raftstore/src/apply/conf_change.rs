@@ -63,9 +63,14 @@ fn decode(entry: &Entry) -> Option<(ConfChange, Peer, RegionEpoch)> {
     let command = RaftCmdRequest::decode(change.context.clone()).ok()?;
     let request = command.admin_request.as_ref()?.change_peer.as_ref()?;
     let peer = request.peer?;
+    // Raft reads the `ConfChange`, and the region is changed by the request in its context. If the two differed,
+    // Raft and the region would have different members.
     let agrees = peer.id == change.node_id && request.change_type == i32::from(kind);
+    if !agrees || peer.id == 0 || peer.store_id == 0 {
+        return None;
+    }
     let epoch = command.header.unwrap_or_default().region_epoch.unwrap_or_default();
-    (agrees && peer.id != 0 && peer.store_id != 0).then_some((change, peer, epoch))
+    Some((change, peer, epoch))
 }
 
 /// Returns the region after a change of its peers, or the reason to reject the change.
@@ -77,9 +82,8 @@ pub(crate) fn changed(
     replacement::check(region, change, peer)?;
     let mut after = region.clone();
     match change.change_type() {
-        // A demotion.
+        // A demotion or a promotion keeps the list of peers, and only changes a role below.
         ConfChangeType::AddLearnerNode if region.joint().is_some() => {}
-        // A promotion.
         ConfChangeType::AddNode if region.peers.contains(&peer) && region.is_learner(peer.id) => {}
         ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => add_peer(&mut after, peer)?,
         ConfChangeType::RemoveNode => remove_peer(&mut after, peer)?,

@@ -170,8 +170,10 @@ impl Applier {
         context: &mut ApplyContext,
     ) -> Result<Executed> {
         let executed = match entry.data.first() {
+            // A new leader begins its term with an empty entry.
             None => Ok(Executed::Written),
             Some(_) if self.is_barred_by_merge(entry) => Err(MERGING),
+            // A membership change is a protobuf message, so its first byte does not name a kind of command.
             Some(_) if entry.is_conf_change() => self.change_peer(entry, context),
             Some(&entry::WRITE) => self.write(&entry.data, context),
             Some(&entry::ADMIN) => return self.administer(entry.data.slice(1..), kv, context),

@@ -58,6 +58,7 @@ impl Applier {
             );
         } else {
             util::mark!("a split whose right part was removed already");
+            // No peer of this store will ever own these keys, so nothing else would delete them.
             state::clear_data(&mut context.batch, &right.start_key, &right.end_key);
         }
         self.region = left.clone();
@@ -122,8 +123,9 @@ fn check_request(region: &Region, request: &SplitRequest) -> Result<(), RegionEr
     }
     let mut ids = request.new_peer_ids.clone();
     ids.sort_unstable();
-    let is_distinct = ids.is_sorted_by(|a, b| a < b) && ids.first() != Some(&0);
-    if ids.len() != region.peers.len() || !is_distinct {
+    let is_distinct = ids.is_sorted_by(|a, b| a < b);
+    let has_zero = ids.first() == Some(&0);
+    if ids.len() != region.peers.len() || !is_distinct || has_zero {
         return Err(RegionError::Rejected("the right part needs an id for each peer"));
     }
     Ok(())
@@ -135,7 +137,9 @@ fn inherit_roles(right: &mut Region, region: &Region) {
     let pairs = || region.peers.iter().zip(&right.peers);
     let new_id = |id: u64| pairs().find(|(old, _)| old.id == id).map(|(_, new)| new.id);
     right.learners = region.learners.iter().filter_map(|id| new_id(*id)).collect();
-    right.replacement = region.replacement.and_then(|it| {
-        Some(Replacement { outgoing: new_id(it.outgoing)?, incoming: new_id(it.incoming)? })
+    right.replacement = region.replacement.and_then(|replacement| {
+        let outgoing = new_id(replacement.outgoing)?;
+        let incoming = new_id(replacement.incoming)?;
+        Some(Replacement { outgoing, incoming })
     });
 }

@@ -99,8 +99,12 @@ impl<'a> Change<'a> {
             PUT => (Some(varint::decode_compact(&mut rest).ok()?), None),
             DELETE => (None, None),
             DELETE_RANGE => {
-                let end = varint::decode_compact(&mut rest).ok();
-                (None, Some(end.filter(|end| end.len() <= engine::MAX_KEY_BYTES)?))
+                let end = varint::decode_compact(&mut rest).ok()?;
+                // `check_key` later sees only the start of the range, so the length of the end is checked here.
+                if end.len() > engine::MAX_KEY_BYTES {
+                    return None;
+                }
+                (None, Some(end))
             }
             _ => return None,
         };
@@ -133,18 +137,30 @@ impl<'a> Write<'a> {
                 changes.push(change);
                 continue;
             }
-            match range_deletes::parse(change.key, change.value?) {
-                Some(range) => deleted_ranges.push(range),
-                None => safe_point = safe_point::parse(change.key, change.value?)?.max(safe_point),
+            // A change in `Cf::Local` is not written as it is. It must be a put that carries either a deleted range
+            // or a safe point, and anything else makes the whole entry malformed.
+            let value = change.value?;
+            if let Some(range) = range_deletes::parse(change.key, value) {
+                deleted_ranges.push(range);
+            } else {
+                let raised = safe_point::parse(change.key, value)?;
+                safe_point = safe_point.max(raised);
             }
         }
-        rest.is_empty().then_some(Write { data, version, changes, safe_point, deleted_ranges })
+        if !rest.is_empty() {
+            // The loop has stopped at bytes that are not a change.
+            return None;
+        }
+        Some(Write { data, version, changes, safe_point, deleted_ranges })
     }
 }
 
 /// Returns the last key that an entry writes into a column family.
 pub(crate) fn last_written(data: &Bytes, cf: Cf) -> Option<Bytes> {
-    let (_, mut rest) = data.starts_with(&[WRITE]).then(|| entry::split_version(data))??;
+    if !data.starts_with(&[WRITE]) {
+        return None;
+    }
+    let (_, mut rest) = entry::split_version(data)?;
     let mut last = None;
     while let Some(change) = Change::take(&mut rest) {
         if change.cf == cf && change.value.is_some() {
@@ -173,6 +189,8 @@ impl Applier {
         data: &Bytes,
         context: &mut ApplyContext,
     ) -> Result<Executed, RegionError> {
+        // The leader has checked the write before it proposed it, but a split may be earlier in the log. All
+        // checks come before the first change, because other entries share the batch and nothing can be undone.
         let write = Write::decode(data).ok_or_else(malformed)?;
         self.check_version(write.version)?;
         for change in &write.changes {
@@ -195,6 +213,7 @@ impl Applier {
             self.estimate_deleted(cf, value);
             let key = data.slice_ref(key);
             if let Some(end) = end {
+                // All regions of a store share one engine, so a longer range would delete the keys of a neighbour.
                 let is_inside = proto::region::ends_within(end, &self.region.end_key);
                 let end = if is_inside { data.slice_ref(end) } else { self.region.end_key.clone() };
                 batch.delete_range(cf, key, end);

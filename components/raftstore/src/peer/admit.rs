@@ -137,6 +137,8 @@ fn check_batch(region: &Region, batch: &WriteBatch) -> Result<(), RegionError> {
         return Err(RegionError::Rejected("a write without changes"));
     }
     batch.ops().iter().try_for_each(|op| match op {
+        // `Cf::Local` holds the store's own records, which a client must not change. These two puts are allowed
+        // because they are not applied as they are: each replica decodes them and updates its records itself.
         Op::Put { cf: Cf::Local, key, value } if safe_point::parse(key, value).is_some() => Ok(()),
         Op::Put { cf: Cf::Local, key, value }
             if crate::range_deletes::parse(key, value).is_some() =>
@@ -148,6 +150,8 @@ fn check_batch(region: &Region, batch: &WriteBatch) -> Result<(), RegionError> {
         | Op::DeleteRange { cf: Cf::Local, .. } => {
             Err(RegionError::Rejected("a write into the store's own records"))
         }
+        // Only the start of a range is checked, because its end is clipped to the region when the entry is
+        // applied.
         Op::Put { key, .. } | Op::Delete { key, .. } | Op::DeleteRange { start: key, .. } => {
             apply::check_key(region, key)
         }

@@ -49,6 +49,7 @@ impl Peer {
                     info!(self.log, "peers changed";
                         "index" => index, "changed" => peer.id, "peers" => region.peers.len());
                     self.node.storage_mut().set_region(region.clone());
+                    // A snapshot that was built earlier lists the old members, so a new member could not use it.
                     self.node.storage_mut().forget_snapshot();
                     self.node.apply_conf_change(&change).map_err(at(self.region_id()))?;
                     // The lease may depend on a removed member with a longer election timeout than the others.
@@ -56,16 +57,7 @@ impl Peer {
                     store_effects.push(StoreEffect::RegionChanged(region));
                 }
                 Effect::Split { left, right, is_right_here } => {
-                    info!(self.log, "region split"; "right" => right.id);
-                    // A waiting read is for the whole region, but this peer now has only the left part.
-                    // Another store may already lead the right part.
-                    let regions = vec![left.clone(), right.clone()];
-                    self.reject_reads(&RegionError::EpochNotMatch { regions });
-                    self.node.storage_mut().set_region(left.clone());
-                    self.node.storage_mut().forget_snapshot();
-                    self.pending_split = None;
-                    let was_too_large = self.periodic.is_too_large();
-                    self.periodic.was_split();
+                    let was_too_large = self.on_split(&left, &right);
                     store_effects.push(StoreEffect::RegionChanged(left));
                     if is_right_here {
                         let campaigns = is_leader;
@@ -91,6 +83,8 @@ impl Peer {
         }
         self.node.storage_mut().set_applied(applied.index, applied.term);
         self.node.on_applied(applied.index);
+        // A split that was rejected when it was applied has no effect above, but it must stop blocking the lease
+        // too.
         if self.pending_split.is_some_and(|index| index <= applied.index) {
             self.pending_split = None;
         }
@@ -102,10 +96,28 @@ impl Peer {
         self.periodic.written(applied.bytes_written);
         self.periodic.deleted(applied.bytes_deleted);
         if !store_effects.is_empty() {
+            // The range or the members have changed, which the scheduler should learn at once.
             self.send_heartbeat(context, out);
         }
         self.serve_reads(context)?;
         Ok(store_effects)
+    }
+
+    /// Makes this peer the left part of an applied split. Returns whether the whole region was too large.
+    fn on_split(&mut self, left: &Region, right: &Region) -> bool {
+        info!(self.log, "region split"; "right" => right.id);
+        // A waiting read is for the whole region, but this peer now has only the left part.
+        // Another store may already lead the right part.
+        let regions = vec![left.clone(), right.clone()];
+        self.reject_reads(&RegionError::EpochNotMatch { regions });
+        self.node.storage_mut().set_region(left.clone());
+        // A snapshot that was built earlier covers both parts. A store that already has the right part could
+        // never install it.
+        self.node.storage_mut().forget_snapshot();
+        self.pending_split = None;
+        let was_too_large = self.periodic.is_too_large();
+        self.periodic.was_split();
+        was_too_large
     }
 
     /// Sets the number of bytes that were written into the region before this peer's part was split off.

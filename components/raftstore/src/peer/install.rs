@@ -59,6 +59,8 @@ impl Peer {
                 self.log,
                 "the snapshot became corrupt after it arrived; this replica must be replaced"
             );
+            // The log is already replaced and the snapshot may be acknowledged, so the peer cannot return to its
+            // old state.
             self.stage = Stage::Broken;
             return None;
         }

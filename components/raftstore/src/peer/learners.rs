@@ -31,19 +31,28 @@ impl Learners {
         let goals = std::mem::take(&mut self.goals);
         let status = node.status();
         let mut caught_up = Vec::new();
-        // A learner acknowledges nothing before it has accepted a snapshot.
-        for learner in status.followers.iter().filter(|it| it.is_learner && it.match_index > 0) {
+        for learner in status.followers.iter().filter(|follower| follower.is_learner) {
+            if learner.match_index == 0 {
+                // A learner acknowledges nothing before it has accepted a snapshot.
+                continue;
+            }
             let is_open = |goal: &&Goal| {
                 goal.learner == learner.id && goal.term == status.term && goal.ticks_left > 0
             };
-            let goal = goals.iter().find(is_open).copied().unwrap_or(Goal {
-                learner: learner.id,
-                term: status.term,
-                index: status.committed,
-                round: node.round() + 1,
-                ticks_left: election_ticks,
-            });
+            // An open goal stays where it is. A learner could never reach a goal that moved with the commit index.
+            let goal = match goals.iter().find(is_open) {
+                Some(goal) => *goal,
+                None => Goal {
+                    learner: learner.id,
+                    term: status.term,
+                    index: status.committed,
+                    round: node.round() + 1,
+                    ticks_left: election_ticks,
+                },
+            };
             self.goals.push(Goal { ticks_left: goal.ticks_left - 1, ..goal });
+            // A learner acknowledges entries while it still installs its snapshot. Only its response to a
+            // heartbeat that was sent after the goal was set shows whether the install has ended.
             let is_installed = learner.round >= goal.round && !learner.is_installing;
             if is_installed && learner.match_index >= goal.index {
                 caught_up.push(learner.id);

@@ -131,8 +131,10 @@ impl Peer {
         assert_eq!(has_region, storage.is_initialized(), "{stage:?} matches the storage");
         let region = storage.region_id();
         let log = context.log.new(o!("region" => region.get(), "peer" => own.id));
-        let others = storage.region().peers.iter().any(|peer| *peer != own);
-        let needs_vote_guard = is_restarted && (others || !storage.is_initialized());
+        // Only another member can hold a lease that depends on this peer. A peer without data does not know the
+        // members, so it has to assume that there are others.
+        let has_other_members = storage.region().peers.iter().any(|peer| *peer != own);
+        let needs_vote_guard = is_restarted && (has_other_members || !storage.is_initialized());
         let mut config = raft_config(context, own, &storage, needs_vote_guard);
         config.is_installing = matches!(stage, Stage::Installing);
         let lag = Lag::new(storage.applied_index());
@@ -280,6 +282,8 @@ impl Peer {
             sleep_index,
             ..RaftMessage::default()
         };
+        // The receiving store needs the range, because it creates no peer for keys that another of its regions
+        // has.
         if may_create && self.storage().is_initialized() {
             envelope.start_key = region.start_key.clone();
             envelope.end_key = region.end_key.clone();
@@ -328,7 +332,8 @@ impl Peer {
     fn settled_at(&self) -> Option<u64> {
         let last = self.node.raft().log().last_index();
         let is_applied = self.storage().applied_index() == last;
-        (is_applied && self.stage.is_active() && self.region().merge.is_none()).then_some(last)
+        let is_merging = self.region().merge.is_some();
+        if is_applied && self.stage.is_active() && !is_merging { Some(last) } else { None }
     }
 
     /// Returns the status of the peer.
@@ -396,6 +401,10 @@ fn raft_config(
     let config = &context.config;
     let seed =
         context.rng.fork(&format!("peer {} of region {}", own.id, storage.region_id())).seed();
+    // A peer without a log and without a term has never responded to a leader, so no lease depends on it.
+    let has_history = storage.last_index() > 0 || storage.hard_state().term > 0;
+    let restart_wait_ticks =
+        if needs_vote_guard && has_history { context.restart_wait_ticks } else { 0 };
     raft::Config {
         id: own.id,
         election_ticks: config.election_ticks,
@@ -404,13 +413,7 @@ fn raft_config(
         seed,
         pre_vote: true,
         check_quorum: true,
-        restart_wait_ticks: if needs_vote_guard
-            && storage.last_index() + storage.hard_state().term > 0
-        {
-            context.restart_wait_ticks
-        } else {
-            0
-        },
+        restart_wait_ticks,
         lease_duration: u64::try_from(config.lease().as_micros()).unwrap_or(u64::MAX),
         async_persist: true,
         cache_bytes_max: config.entry_cache_size.get(),

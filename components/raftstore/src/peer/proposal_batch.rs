@@ -51,11 +51,13 @@ impl ProposalBatch {
         changes: &WriteBatch,
         entry_bytes_max: u64,
     ) -> bool {
+        if self.header != *header || self.term != term {
+            // An entry is accepted or rejected as a whole, so all of its writes must have passed the same checks.
+            return false;
+        }
         let bytes = HEAD_BYTES_MAX + self.changes.size_bytes() + changes.size_bytes();
-        self.header == *header
-            && self.term == term
-            && bytes <= BYTES_MAX
-            && bytes as u64 <= entry_bytes_max
+        // An entry above `entry_bytes_max` would be rejected, although each of its writes is small enough.
+        bytes <= BYTES_MAX && bytes as u64 <= entry_bytes_max
     }
 
     /// Adds a write that [`takes`](Self::takes) has allowed.

@@ -23,7 +23,9 @@ impl Proposals {
     /// Returns the time of the oldest proposal, if it is one of these entries.
     pub(crate) fn oldest_in(&self, entries: &[proto::eraftpb::Entry]) -> Option<Instant> {
         let (Proposal { index, term, .. }, since) = self.0.front()?;
-        since.filter(|_| entries.iter().any(|entry| (entry.index, entry.term) == (*index, *term)))
+        let since = (*since)?;
+        let is_among = entries.iter().any(|entry| entry.index == *index && entry.term == *term);
+        if is_among { Some(since) } else { None }
     }
 
     /// Returns the clients that wait for these entries. If another leader has replaced an entry, its clients
@@ -36,6 +38,8 @@ impl Proposals {
         let mut entries = entries.iter().peekable();
         while let Some((proposal, _)) = self.0.pop_front_if(|(proposal, _)| proposal.index <= last)
         {
+            // Some entries have no client on this store, for example those of other leaders, and are skipped. The
+            // entry at the proposal's index must also have the proposal's term, or it is another leader's command.
             while entries.next_if(|entry| entry.index < proposal.index).is_some() {}
             let is_there = |entry: &&proto::eraftpb::Entry| {
                 entry.index == proposal.index && entry.term == proposal.term
@@ -43,6 +47,7 @@ impl Proposals {
             if entries.peek().is_some_and(is_there) {
                 taken.push(proposal);
             } else {
+                // Dropping the proposal tells its clients that the outcome is unknown.
                 util::mark!("a proposal that another leader's entry replaced");
             }
         }

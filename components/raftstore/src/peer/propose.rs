@@ -45,6 +45,8 @@ impl Peer {
                 self.propose_batch(context);
                 self.propose(context, apply::encode_read(header.epoch.version, &keys))
             }
+            // Raft rejects proposals during a transfer, so the collected writes are proposed first. The transfer
+            // has no log entry to wait for, and the client only learns that it has started.
             Command::Admin(Admin::TransferLeader { to }) => {
                 self.propose_batch(context);
                 let response = self
@@ -96,6 +98,8 @@ impl Peer {
         {
             return batch.push(changes, reply);
         }
+        // The write cannot join the current batch, if there is one. That batch is proposed first, so that the log
+        // has the writes in the order in which they were admitted.
         self.propose_batch(context);
         let header = *header;
         let replies = vec![reply];
@@ -115,6 +119,8 @@ impl Peer {
             util::mark!("a batch that was admitted in another term");
             Err(RegionError::Busy("leadership has changed since the command was admitted"))
         };
+        // The followers do not need a message of their own about the commit of a write. They can learn of it from
+        // the next append or heartbeat.
         if context.config.defer_commit && proposed.is_ok() {
             self.node.defer_commit();
         }
@@ -195,15 +201,21 @@ impl Peer {
         is_suitable: impl Fn(PeerRecord) -> bool,
     ) -> Option<PeerRecord> {
         let status = self.node.status();
-        let transferees = status.followers.iter().filter(|follower| {
-            !self.lag.is_lagging(self.storage(), follower)
-                && is_responsive(context, follower)
-                && !follower.is_installing
-                && !follower.is_learner
-                && self.find(follower.id).is_some_and(&is_suitable)
-                && matches!(follower.state, ProgressState::Replicate { .. })
-        });
-        self.find(transferees.max_by_key(|follower| follower.match_index)?.id)
+        let could_lead = |follower: &&FollowerStatus| {
+            if self.lag.is_lagging(self.storage(), follower) || !is_responsive(context, follower) {
+                // Raft rejects proposals while it waits for the transferee to catch up.
+                return false;
+            }
+            if follower.is_installing || follower.is_learner {
+                // A leader needs the data of the region, and must be a voter.
+                return false;
+            }
+            let Some(peer) = self.find(follower.id) else { return false };
+            is_suitable(peer) && matches!(follower.state, ProgressState::Replicate { .. })
+        };
+        let transferees = status.followers.iter().filter(could_lead);
+        let best = transferees.max_by_key(|follower| follower.match_index)?;
+        self.find(best.id)
     }
 
     fn transfer(&mut self, context: &Context, to: PeerRecord) -> Result<(), RegionError> {
@@ -213,10 +225,13 @@ impl Peer {
         }
         let status = self.node.status();
         let transferee = status.followers.iter().find(|follower| follower.id == to.id);
+        // The region accepts no writes during a transfer, so a transfer that is likely to fail or to take long
+        // is not started at all.
+        //
         // The Raft progress of a leader that has hibernated is older than the store's liveness information.
-        if !context.liveness.is_live(to.on_store())
-            || transferee.is_some_and(|transferee| !is_responsive(context, transferee))
-        {
+        let is_store_live = context.liveness.is_live(to.on_store());
+        let is_silent = transferee.is_some_and(|transferee| !is_responsive(context, transferee));
+        if !is_store_live || is_silent {
             util::mark!("a transferee that does not respond");
             return Err(RegionError::Busy("the transferee does not respond"));
         }
@@ -268,6 +283,13 @@ pub(super) fn is_responsive(context: &Context, follower: &FollowerStatus) -> boo
 /// Whether this store has, or had, or knows of a region with this id. The scheduler never gives out an id twice,
 /// so a second region with the id is an error.
 fn is_known(context: &Context, id: RegionId) -> bool {
-    context.router.delegate(id).is_some()
-        || !matches!(state::region_state(&*context.engines.kv, id), Ok(None))
+    if context.router.delegate(id).is_some() {
+        return true;
+    }
+    // The disk also has the tombstones of removed regions. If it cannot be read, the id counts as taken, because
+    // rejecting a split is harmless.
+    match state::region_state(&*context.engines.kv, id) {
+        Ok(None) => false,
+        Ok(Some(_)) | Err(_) => true,
+    }
 }

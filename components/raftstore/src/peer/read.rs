@@ -73,12 +73,19 @@ impl Leases {
         if self.term != term {
             *self = Leases { term, ..Leases::default() };
         }
-        if round > 0 && self.rounds.back().is_none_or(|(known, _)| *known < round) {
-            if self.rounds.len() >= ROUNDS_MAX {
-                self.rounds.pop_front();
-            }
-            self.rounds.push_back((round, sent));
+        // A round is reported many times. Only its first time is kept, because a later time would make the lease
+        // longer than the followers have promised.
+        let is_new = match self.rounds.back() {
+            Some((latest, _)) => round > *latest,
+            None => round > 0,
+        };
+        if !is_new {
+            return;
         }
+        if self.rounds.len() >= ROUNDS_MAX {
+            self.rounds.pop_front();
+        }
+        self.rounds.push_back((round, sent));
     }
 
     /// Returns the time at which a round was sent, if it is remembered, and forgets older rounds.
@@ -87,7 +94,7 @@ impl Leases {
             self.rounds.pop_front();
         }
         let (known, sent) = self.rounds.front()?;
-        (*known == round).then_some(*sent)
+        if *known == round { Some(*sent) } else { None }
     }
 }
 
@@ -108,6 +115,7 @@ impl Peer {
         }
         self.reads.number += 1;
         let number = self.reads.number;
+        // Raft returns these bytes with its confirmation, which is how `on_read_states` finds the batch.
         let context = Bytes::copy_from_slice(&number.to_be_bytes());
         if let Err(error) = self.node.read_index(context) {
             let rejection = self.rejection(&error);
@@ -141,8 +149,11 @@ impl Peer {
             return Ok(());
         }
         let term = self.term();
-        let is_leader = self.is_leader();
-        if !is_leader || self.reads.waiting.iter().any(|batch| batch.term != term) {
+        // It is not enough that the peer leads now. If it was elected again since a read arrived, another leader
+        // may have served newer data in between.
+        let has_led_throughout =
+            self.is_leader() && self.reads.waiting.iter().all(|batch| batch.term == term);
+        if !has_led_throughout {
             let region = self.region().id;
             let error =
                 RegionError::NotLeader { region: RegionId::new(region), leader: self.leader() };
@@ -150,7 +161,13 @@ impl Peer {
             return Ok(());
         }
         let applied = self.storage().applied_index();
-        let is_due = |batch: &mut Batch| batch.index.is_some_and(|index| index <= applied);
+        let is_due = |batch: &mut Batch| match batch.index {
+            // The read must see every write that was committed when it arrived.
+            Some(index) => index <= applied,
+            // The followers have not confirmed the leadership yet.
+            None => false,
+        };
+        // All due batches share one snapshot of the engine, which is taken only if there is such a batch.
         let mut snapshot = None;
         while let Some(batch) = self.reads.waiting.pop_front_if(is_due) {
             let snapshot = match &snapshot {
@@ -183,7 +200,11 @@ impl Peer {
 
     /// Returns the end of the lease, as far as it is confirmed.
     pub(crate) fn lease_until(&mut self, context: &Context) -> Option<Instant> {
-        let lease = self.node.lease().filter(|_| !self.region().is_frozen());
+        // A frozen region is about to hand its keys to the target of a merge, which may then write them.
+        let is_frozen = self.region().is_frozen();
+        let lease = if is_frozen { None } else { self.node.lease() };
+        // A new leader may not have applied all writes of earlier leaders. It has once it has applied an entry of
+        // its own term, because that entry follows them in the log.
         let has_applied_own = self.storage().applied_term() == self.term();
         // The lease does not cover the right part of a split, which may elect its own leader.
         let is_split = self.pending_split.is_some();
@@ -196,6 +217,8 @@ impl Peer {
             self.leases.until = None;
             return None;
         };
+        // The lease counts from the time when the heartbeats were sent, because no follower can have made its
+        // promise earlier. If that time is forgotten, the previous lease remains.
         if let Some(sent) = self.leases.sent_at(lease.round) {
             // The shortest lease that a follower has granted applies, because stores may have different settings.
             self.leases.until = Some(sent + Duration::from_micros(lease.duration));

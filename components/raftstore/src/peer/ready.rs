@@ -39,9 +39,13 @@ impl Peer {
         self.record_round(out.now);
         self.on_role_changed(context, &ready, out);
         if self.node.storage_mut().take_snapshot_request() {
+            // The follower will need the entries that follow the snapshot. If they were compacted meanwhile, it
+            // would need another snapshot.
             self.log_gc.keep_log_behind(self.storage().applied_index(), context.ticks.snapshot_max);
             out.region.push(RegionTask::BuildSnapshot(region));
         }
+        // If the lease has ended, readers must learn of that before the messages of this Ready leave, because one
+        // of them may hand the leadership to another peer.
         self.publish(context);
         if ready.snapshot.is_some() {
             self.stop_for_snapshot(ready, out);
@@ -49,8 +53,10 @@ impl Peer {
         }
         self.log_gc.appended(&ready.entries);
         self.on_read_states(&ready.read_states);
-        let oldest = self.proposals.oldest_in(&ready.committed_entries);
-        out.oldest_committed = out.oldest_committed.into_iter().chain(oldest).min();
+        if let Some(proposed_at) = self.proposals.oldest_in(&ready.committed_entries) {
+            let oldest = out.oldest_committed.unwrap_or(proposed_at);
+            out.oldest_committed = Some(oldest.min(proposed_at));
+        }
         let must_sync = ready.must_sync;
         self.execute_ready(ready, out)?;
         debug_assert!(
@@ -94,6 +100,8 @@ impl Peer {
     ) -> Result<()> {
         let region = self.region_id();
         let messages = std::mem::take(&mut ready.messages_after_persist);
+        // A Ready that writes nothing may have to wait too: a repeated acknowledgement confirms the same entries
+        // as the first one, and those may not be on disk yet.
         if let Some(write) = out.unpersisted.last_of(region) {
             write.readies.insert(region, ready.number);
             self.send_all(messages, &mut write.messages);
@@ -134,9 +142,12 @@ impl Peer {
         match soft.role {
             StateRole::Leader => {
                 info!(self.log, "leader elected"; "term" => self.term());
+                // The scheduler learns from this heartbeat which peer leads the region now.
                 self.send_heartbeat(context, out);
             }
             StateRole::Follower | StateRole::Candidate => {
+                // Waiting reads can only be served by the leader of the term in which they arrived. Proposals keep
+                // waiting, because the next leader may still commit their entries.
                 self.pending_split = None;
                 let error =
                     RegionError::NotLeader { region: RegionId::new(region), leader: self.leader() };

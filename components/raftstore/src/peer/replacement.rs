@@ -25,10 +25,12 @@ pub(super) struct TransferAttempt {
 impl Peer {
     /// Proposes the next membership change that is due: a step of a replacement, or the promotion of a learner.
     pub(super) fn tick_learners(&mut self, context: &Context) {
-        if !self.is_leader()
-            || self.finish_replacement(context)
-            || self.region().learners.is_empty()
-        {
+        if !self.is_leader() {
+            self.learners = Learners::default();
+            return;
+        }
+        let is_finishing_replacement = self.finish_replacement(context);
+        if is_finishing_replacement || self.region().learners.is_empty() {
             self.learners = Learners::default();
             return;
         }
@@ -48,6 +50,7 @@ impl Peer {
     /// Promotes a learner that has caught up.
     fn promote(&mut self, context: &Context, peer: PeerRecord) {
         if self.region().replaced_by(peer.id) == self.own.id {
+            // The learner replaces this leader, so the leadership should move before the leader is demoted.
             self.transfer_once(context);
         }
         self.propose_own(context, Admin::ChangePeer { change: ConfChangeType::AddNode, peer });
@@ -57,10 +60,14 @@ impl Peer {
     /// stages, in which no learner is promoted.
     fn finish_replacement(&mut self, context: &Context) -> bool {
         let Some((change, peer)) = self.region().next_replacement_change() else { return false };
-        // A leader with a quorum soon has a transferee, because the quorum includes new voters.
-        if peer != self.own || self.transfer_once(context) {
-            self.propose_own(context, Admin::ChangePeer { change, peer });
+        if peer == self.own {
+            let has_tried_transfer = self.transfer_once(context);
+            if !has_tried_transfer {
+                // A leader with a quorum soon has a transferee, because the quorum includes new voters.
+                return true;
+            }
         }
+        self.propose_own(context, Admin::ChangePeer { change, peer });
         true
     }
 

@@ -41,6 +41,8 @@ impl PeerStorage {
         for entry in entries {
             batch.put(Cf::Local, keys::raft_log(region, entry.index), entry.encode_to_vec());
         }
+        // A new leader may replace the end of the log with fewer entries. The puts above then overwrite only some of
+        // the old entries, so the rest must be deleted.
         if last.index < self.raft_state.last_index {
             let start = last.index + 1;
             let end = self.raft_state.last_index + 1;

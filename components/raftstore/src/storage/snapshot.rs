@@ -89,19 +89,20 @@ impl PeerStorage {
     pub(crate) fn snapshot_built(&mut self, snapshot: Option<(Snapshot, Offer)>) {
         self.snapshot.is_being_built = false;
         self.snapshot.idle_ticks = 0;
-        let now = self.region.epoch();
-        self.snapshot.built = snapshot.filter(|(snapshot, _)| {
-            let is_as_now = region_of(snapshot).is_some_and(|region| region.epoch() == now);
-            if !is_as_now {
-                util::mark!("a snapshot of an earlier epoch");
-            }
-            is_as_now
-        });
-        if self.snapshot.built.is_some() {
-            // Raft has repeated its request after each heartbeat during the build. This snapshot answers those requests,
-            // and if it is too old, Raft's next request begins another build.
-            self.snapshot.is_wanted = false;
+        let Some((snapshot, offer)) = snapshot else {
+            self.snapshot.built = None;
+            return;
+        };
+        let built_epoch = region_of(&snapshot).map(|region| region.epoch());
+        if built_epoch != Some(self.region.epoch()) {
+            util::mark!("a snapshot of an earlier epoch");
+            self.snapshot.built = None;
+            return;
         }
+        self.snapshot.built = Some((snapshot, offer));
+        // Raft has repeated its request after each heartbeat during the build. This snapshot answers those requests,
+        // and if it is too old, Raft's next request begins another build.
+        self.snapshot.is_wanted = false;
     }
 
     /// Drops the built snapshot, which is corrupt or shows an old state of the region.
@@ -166,7 +167,8 @@ impl PeerStorage {
 
     /// Returns the range that the install of `region` clears.
     pub(crate) fn cleared_by(&self, region: &Region) -> Reservation {
-        cleared_by(self.is_initialized().then_some(&self.region), region)
+        let old = if self.is_initialized() { Some(&self.region) } else { None };
+        cleared_by(old, region)
     }
 
     /// Adds step 3 to `batch`: the old log is cleared, and the raft state of `applying` and the record `raft_base`
@@ -213,6 +215,8 @@ impl PeerStorage {
         let nothing = RaftLocalState::default();
         let apply_state = RaftApplyState::default();
         let mut storage = Self::with(engines, region.clone(), nothing, apply_state, 0);
+        // `raft_base` is written in the same batch as the new log, so it shows whether step 3 was done. If so, the
+        // peer may have acknowledged further entries since, and replacing the log again would lose them.
         match (base, saved) {
             (Some(base), Some(saved)) if base == base_of(snapshot) => {
                 storage.set_snapshot_state(applying, saved);

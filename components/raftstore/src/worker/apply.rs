@@ -151,23 +151,13 @@ impl ApplyWorker {
     ) -> Result<()> {
         let mut proposals = proposals.iter_mut().peekable();
         for entry in entries {
-            if self.has_reads {
-                if changes_region(entry) {
-                    // The entry may delete the data that an earlier entry is to read.
-                    util::mark!("written before an entry that changes the region");
-                    self.write()?;
-                } else if self.begins_term(region, entry) {
-                    // A read of an earlier term must not return what a later leader has written. That leader may
-                    // serve reads under its lease as soon as it has applied this entry, and may not have applied
-                    // its own writes yet. Then the next client would read an older value.
-                    util::mark!("written before the first entry of a later term");
-                    self.write()?;
-                }
-            }
+            self.finish_reads_before(region, entry)?;
             let is_large = entry.data.len() >= self.ingest_bytes_min;
             if is_large {
+                // The entry may be ingested as files, and then the batch must contain nothing else.
                 self.write()?;
             }
+            // The raft thread hands over entries until it learns that an earlier one has removed the peer.
             let Some(applier) = self.appliers.get_mut(&region) else { return Ok(()) };
             if applier.is_destroyed() {
                 return Ok(());
@@ -198,6 +188,7 @@ impl ApplyWorker {
                 self.write()?;
             }
             if is_hashed && let Some(applier) = self.appliers.get(&region) {
+                // The batch was just written, so every replica hashes the data as of exactly this entry.
                 let region = Arc::new(applier.region().clone());
                 let data =
                     RegionSnapshot { region, term: entry.term, snapshot: self.kv.snapshot()? };
@@ -211,9 +202,31 @@ impl ApplyWorker {
         Ok(())
     }
 
+    /// Writes the batch and responds to its reads, if they must not see the effects of `entry`. A read through the log
+    /// gets its snapshot only after the batch is written, so it also sees the later entries of that batch.
+    fn finish_reads_before(&mut self, region: RegionId, entry: &Entry) -> Result<()> {
+        if !self.has_reads {
+            return Ok(());
+        }
+        if changes_region(entry) {
+            // The entry may delete the data that an earlier entry is to read.
+            util::mark!("written before an entry that changes the region");
+            self.write()?;
+        } else if self.begins_term(region, entry) {
+            // A read of an earlier term must not return what a later leader has written. That leader may
+            // serve reads under its lease as soon as it has applied this entry, and may not have applied
+            // its own writes yet. Then the next client would read an older value.
+            util::mark!("written before the first entry of a later term");
+            self.write()?;
+        }
+        Ok(())
+    }
+
     /// Whether an entry is the first of its term.
     fn begins_term(&self, region: RegionId, entry: &Entry) -> bool {
-        self.appliers.get(&region).is_some_and(|applier| applier.applied().1 < entry.term)
+        let Some(applier) = self.appliers.get(&region) else { return false };
+        let (_, applied_term) = applier.applied();
+        applied_term < entry.term
     }
 
     /// Applies no more entries of a region, and writes the applying state of the snapshot that will replace its data.
@@ -234,16 +247,23 @@ impl ApplyWorker {
             return Err(Error::corrupt("applying state", region, "it has no region"));
         };
         assert_eq!(new_region.region_id(), region, "a snapshot is of its own region");
+        // The range to clear is known only now, because the entries before the snapshot may have changed the
+        // region.
         let cleared = cleared_by(applier.as_ref().map(Applier::region), new_region);
         // The source of a merge ends in the batch after which its target can no longer apply Commit.
-        let source = applier.and_then(|target| target.source_replaced_by(new_region));
-        let source = source.and_then(|id| self.appliers.remove(&id)).map(Applier::into_tombstone);
+        let source_id = applier.and_then(|target| target.source_replaced_by(new_region));
+        let source = match source_id {
+            Some(id) => self.appliers.remove(&id).map(Applier::into_tombstone),
+            None => None,
+        };
         applying.clear_start = cleared.start;
         applying.clear_end = cleared.end;
         let mut batch = match &source {
             Some((_, tombstone)) => state::removal(&*self.kv, tombstone.region_id(), tombstone)?,
             None => WriteBatch::new(),
         };
+        // The sender may have collected old versions up to its safe point, so this store must reject older reads
+        // before it has the data of the snapshot.
         let raised = applying.snapshot.as_ref().map(safe_point::of_snapshot).unwrap_or_default();
         self.router.raise_safe_point(raised);
         safe_point::raise(&*self.kv, &mut batch, raised)?;
@@ -259,6 +279,7 @@ impl ApplyWorker {
 
     /// Writes the tombstone of a peer, and deletes its data.
     fn destroy(&mut self, region: RegionId, tombstone: &Region) -> Result<()> {
+        // The batch may have changes of this region. If it were written later, it would bring deleted data back.
         self.write()?;
         self.appliers.remove(&region);
         self.kv.write(&state::removal(&*self.kv, region, tombstone)?, durability(true))?;
@@ -314,7 +335,7 @@ impl ApplyWorker {
 
     fn respond_to_all(&mut self) -> Result<()> {
         assert!(self.context.batch.is_empty(), "the write comes before the responses");
-        let snapshot = self.has_reads.then(|| self.kv.snapshot()).transpose()?;
+        let snapshot = if self.has_reads { Some(self.kv.snapshot()?) } else { None };
         self.has_reads = false;
         for (replies, response) in self.waiting.drain(..) {
             let result = match response {

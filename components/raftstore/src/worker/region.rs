@@ -170,6 +170,7 @@ impl RegionWorker {
     /// meanwhile.
     fn term_of(&self, id: RegionId, applied: &RaftApplyState) -> Result<Option<u64>> {
         let truncated = applied.truncated_state.unwrap_or_default();
+        // If the log is compacted up to this entry, only the truncated state still has its term.
         if truncated.index == applied.applied_index {
             return Ok(Some(truncated.term));
         }
@@ -202,6 +203,8 @@ impl RegionWorker {
             Err(Error::Snapshot(error)) if error.is_unusable() => {
                 error!(self.log, "a snapshot cannot be installed";
                     "region" => region.get(), "error" => %error);
+                // Only this replica is lost, so the store keeps running. The record says so on disk, for the next
+                // start.
                 let corrupt = ApplyingState { is_corrupt: true, ..applying.clone() };
                 let mut batch = WriteBatch::new();
                 batch.put(Cf::Local, keys::applying_state(region), corrupt.encode_to_vec());
@@ -349,6 +352,8 @@ fn load_applied_region(
     let Some(bytes) = data.get(Cf::Local, &keys::apply_state(id))? else { return Ok(None) };
     let applied = RaftApplyState::decode(bytes).map_err(corrupt("apply state"))?;
     let region = state::region_of(&state);
-    let is_alive = !state::is_tombstone(&state) && !region.is_uninitialized();
-    Ok(is_alive.then_some((region, applied)))
+    if state::is_tombstone(&state) || region.is_uninitialized() {
+        return Ok(None);
+    }
+    Ok(Some((region, applied)))
 }

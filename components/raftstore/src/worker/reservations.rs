@@ -76,6 +76,8 @@ impl SnapshotReservations {
         let source = index.get(id).and_then(Region::accepted_source);
         let mut others = index.overlapping(start, end).map(Region::region_id);
         let is_occupied = others.any(|other| other != id && Some(other) != source);
+        // The index shows the range of a snapshot only after its install. Until then, the reservation stands in
+        // for it.
         let is_reserved = self.ranges.iter().any(|(other, range)| {
             *other != id && is_before_end(start, &range.end) && is_before_end(&range.start, end)
         });

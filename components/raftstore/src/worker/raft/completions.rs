@@ -149,6 +149,8 @@ impl RaftWorker {
         let mut peer = Peer::new(&self.context, own, storage, Stage::Active, needs_vote_guard)?;
         peer.set_written_before_split(written);
         self.out.apply.push(peer.registration());
+        // The right part has no leader yet. Without this campaign, its keys would be unavailable for an election
+        // timeout.
         if campaigns {
             peer.node.campaign().map_err(peer::at(id))?;
         }
@@ -165,6 +167,8 @@ impl RaftWorker {
         if !self.out.unpersisted.contains(id) {
             return state::raft_state(&*self.context.engines.raft, id);
         }
+        // The disk is behind, so the state comes from the replaced peer. The numbers of its Readies mean nothing
+        // to the new Raft node, which must not be told that they are persisted.
         util::mark!("a split replaces a peer whose vote is not on disk");
         self.out.unpersisted.forget_readies(id);
         Ok(self.peers.get(id).map(|replaced| replaced.storage().raft_state()))
@@ -173,6 +177,7 @@ impl RaftWorker {
     fn on_installed(&mut self, id: RegionId, installed: bool) {
         let Some(peer) = self.peers.get_mut(id) else { return };
         if let Some(region) = peer.on_installed(installed, &mut self.out) {
+            // From now on the index keeps other regions out of the range. A broken peer keeps its reservation.
             self.snapshots.release(id);
             self.index.put(&region);
         }
@@ -201,8 +206,11 @@ impl RaftWorker {
     /// Returns whether Raft has seen the snapshot.
     fn on_snapshot_checked(&mut self, envelope: RaftMessage, is_intact: bool) -> Result<bool> {
         let id = RegionId::new(envelope.region_id);
-        let own = self.peers.get(id).filter(|peer| peer.stage.takes_messages()).map(Peer::own);
-        let is_for_own = own.is_some() && own == envelope.to_peer;
+        // While the files were checked, the peer may have stopped, or a newer peer may have replaced it.
+        let is_for_own = match self.peers.get(id) {
+            Some(peer) => peer.stage.takes_messages() && envelope.to_peer == Some(peer.own()),
+            None => false,
+        };
         let key = snapshot_key(&envelope);
         let (Some(from), Some(message)) = (envelope.from_peer, envelope.message) else {
             return Ok(false);

@@ -45,18 +45,7 @@ impl RaftWorker {
                 }
             }
             PeerMsg::SnapshotSent { to, key, delivered } => {
-                if let Some(peer) = self.peers.get_mut(id) {
-                    peer.node.report_snapshot(to.get(), delivered);
-                    if !delivered {
-                        debug!(self.context.log, "a snapshot did not arrive"; "to" => to.get(), "index" => key.index);
-                        // If the files are intact, the leader sends the same snapshot again: the receiver may
-                        // have had no space for it.
-                        let is_intact = self.context.snapshots.exists(key, Side::Built);
-                        if !is_intact {
-                            peer.node.storage_mut().forget_snapshot();
-                        }
-                    }
-                }
+                self.on_snapshot_sent(id, to.get(), key, delivered);
             }
             PeerMsg::Status(reply) => {
                 let status = self.peers.get(id).map(|peer| Box::new(peer.status(&self.context)));
@@ -66,6 +55,22 @@ impl RaftWorker {
         }
         self.peers.mark_dirty(id);
         Ok(())
+    }
+
+    /// Tells the leader whether its snapshot has reached the peer `to`.
+    fn on_snapshot_sent(&mut self, id: RegionId, to: u64, key: SnapKey, delivered: bool) {
+        let Some(peer) = self.peers.get_mut(id) else { return };
+        peer.node.report_snapshot(to, delivered);
+        if delivered {
+            return;
+        }
+        debug!(self.context.log, "a snapshot did not arrive"; "to" => to, "index" => key.index);
+        // If the files are intact, the leader sends the same snapshot again: the receiver may have had no space
+        // for it.
+        let is_intact = self.context.snapshots.exists(key, Side::Built);
+        if !is_intact {
+            peer.node.storage_mut().forget_snapshot();
+        }
     }
 
     fn on_command(
@@ -84,6 +89,8 @@ impl RaftWorker {
         } else {
             peer.stay_awake(&self.context);
         }
+        // The peer checks first, so a client that has asked the wrong store is redirected even if this store is
+        // busy.
         let admitted = peer
             .admit(header, &command)
             .and_then(|()| self.backlog.admit(&command, &self.out))
@@ -97,6 +104,7 @@ impl RaftWorker {
     /// Adds the neighbours of a changed region to the error for a client.
     fn with_neighbours(&self, error: RegionError) -> RegionError {
         let RegionError::EpochNotMatch { mut regions } = error else { return error };
+        // After a split, the client's key may be in a neighbour, which the client then learns from this error.
         if let Some(region) = regions.first().cloned() {
             regions.extend(self.index.right_neighbour(&region).cloned());
             regions.extend(self.index.left_neighbour(&region).cloned());
@@ -259,6 +267,7 @@ impl RaftWorker {
             }
         }
         if !peer::is_initial(&message) {
+            // Only a vote request, or a heartbeat that expects no entries, may create a peer.
             return Ok(());
         }
         if self.snapshots.is_taken(&self.index, id, &envelope.start_key, &envelope.end_key) {
@@ -324,10 +333,10 @@ impl RaftWorker {
         let Some(peer) = self.peers.get(id) else { return false };
         let Ok(data) = RaftSnapshotData::decode(snapshot.data.clone()) else { return false };
         let Some(region) = data.region.clone() else { return false };
-        let is_ours = region.id == id.get()
-            && region.peers.contains(&peer.own())
-            && proto::region::is_before_end(&region.start_key, &region.end_key);
-        if !is_ours || !peer.could_use_snapshot(snapshot.index()) {
+        // A snapshot that was built before this peer was added does not list it as a member.
+        let is_ours = region.id == id.get() && region.peers.contains(&peer.own());
+        let has_valid_range = proto::region::is_before_end(&region.start_key, &region.end_key);
+        if !is_ours || !has_valid_range || !peer.could_use_snapshot(snapshot.index()) {
             return false;
         }
         if region.is_frozen() {
@@ -338,6 +347,8 @@ impl RaftWorker {
             // The reservation belongs to the snapshot that is being installed.
             return false;
         }
+        // The install deletes everything in this range. If another region of this store still has some of the
+        // keys, for example because it has not applied a split yet, the snapshot must wait.
         let range = peer.storage().cleared_by(&region);
         if self.snapshots.is_taken(&self.index, id, &range.start, &range.end) {
             util::mark!("a snapshot that overlaps another region");
@@ -373,5 +384,5 @@ fn validate(envelope: &RaftMessage, store: StoreId) -> Option<PeerRecord> {
         Some(message) => message.from == from.id && message.to == to.id,
         None => envelope.is_tombstone || envelope.is_ready_to_merge,
     };
-    (is_complete && agrees).then_some(from)
+    if is_complete && agrees { Some(from) } else { None }
 }

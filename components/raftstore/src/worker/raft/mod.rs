@@ -203,6 +203,8 @@ impl RaftWorker {
                 self.peers.mark_dirty(id);
             }
         }
+        // A peer whose Raft has accepted a snapshot is in one of these stages by now. Otherwise Raft has ignored
+        // the snapshot, and no install will ever release its range.
         self.snapshots.release_ignored(|id| {
             let stage = self.peers.get(id).map(|peer| &peer.stage);
             matches!(stage, Some(Stage::Stopping(_) | Stage::Installing | Stage::Broken))
@@ -226,14 +228,15 @@ impl RaftWorker {
             let to = message.to_peer.unwrap_or_default();
             let is_snapshot =
                 message.message.as_ref().is_some_and(|inner| inner.snapshot.is_some());
-            if self.context.transport.send(message).is_err()
-                && let Some(peer) = self.peers.get_mut(region)
-            {
-                if is_snapshot {
-                    peer.node.report_snapshot(to.id, false);
-                }
-                peer.node.report_unreachable(to.id);
+            if self.context.transport.send(message).is_ok() {
+                continue;
             }
+            let Some(peer) = self.peers.get_mut(region) else { continue };
+            if is_snapshot {
+                // The leader sends this follower no entries while it waits for the outcome of a snapshot.
+                peer.node.report_snapshot(to.id, false);
+            }
+            peer.node.report_unreachable(to.id);
         }
         self.context.transport.flush();
     }
@@ -329,10 +332,12 @@ impl RaftWorker {
     /// Begins the removal of a peer. The apply worker writes the tombstone.
     fn destroy(&mut self, id: RegionId, ended_by: RegionEpoch) {
         if ended_by.has_ended() && merge::waits_for_target(&self.peers, id) {
+            // The region was merged, and the target on this store still needs its data to apply that merge.
             return;
         }
         let Some(peer) = self.peers.get_mut(id) else { return };
         if !peer.stage.may_be_destroyed() {
+            // Either the removal has begun already, or an install is writing into the range and must end first.
             return;
         }
         info!(self.context.log, "peer is being removed"; "region" => id.get());
