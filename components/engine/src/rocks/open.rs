@@ -196,15 +196,25 @@ impl Attempt<'_> {
             .map_err(|error| on_open(self.path, &error))?;
         let first_live = db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP).ok().flatten();
         let reached = db.latest_sequence_number();
-        let loss = if first_live.is_some_and(|first| wal.has_synced_gap(first, &self.manifest)) {
-            "a file of the log is missing or incomplete".to_owned()
-        } else if reached < synced_position {
-            format!("the log can be read only up to number {reached}")
-        } else {
-            return Ok(db);
-        };
+        // Most writes of the kv engine are not synced, so the synced position alone does not reveal
+        // the loss of a WAL file that a flush has synced. The files themselves are checked as well.
+        if let Some(first_live) = first_live
+            && wal.has_synced_gap(first_live, &self.manifest)
+        {
+            return Err(self.lost_writes("a file of the log is missing or incomplete"));
+        }
+        // RocksDB stops the replay at a damaged record and reports no error. That is right for the
+        // unsynced end after a crash, but not for a record that the disk had confirmed.
+        if reached < synced_position {
+            let loss = format!("the log can be read only up to number {reached}");
+            return Err(self.lost_writes(&loss));
+        }
+        Ok(db)
+    }
+
+    fn lost_writes(&self, loss: &str) -> Error {
         let reason = format!("synced writes are lost: {loss}; nothing was deleted");
-        Err(Error::Corrupt { path: self.path.to_owned(), reason })
+        Error::Corrupt { path: self.path.to_owned(), reason }
     }
 
     pub(super) fn options(&self) -> Options {

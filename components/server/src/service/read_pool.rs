@@ -115,8 +115,14 @@ struct Job {
 impl Job {
     fn poll(&mut self) {
         let is_cancelled = self.owner.as_ref().is_none_or(oneshot::Sender::is_closed);
-        if !is_cancelled {
-            self.unfinished.take_if(|read| read.as_mut().now_or_never().is_some());
+        if is_cancelled {
+            return;
+        }
+        let Some(read) = &mut self.unfinished else { return };
+        // A read is pending only to yield, so it needs no waker. Its request submits it again.
+        let is_finished = read.as_mut().now_or_never().is_some();
+        if is_finished {
+            self.unfinished = None;
         }
     }
 }
@@ -124,7 +130,9 @@ impl Job {
 impl Drop for Job {
     fn drop(&mut self) {
         // A read that has panicked must not be polled again.
-        if let Some(owner) = self.owner.take().filter(|_| !std::thread::panicking()) {
+        if let Some(owner) = self.owner.take()
+            && !std::thread::panicking()
+        {
             // The request may have been cancelled.
             drop(owner.send(self.unfinished.take()));
         }
@@ -155,6 +163,8 @@ impl Budget for ResponseMemory<'_> {
     }
 
     fn for_retry(&self) -> Option<Arc<dyn Budget>> {
+        // The retry builds its response from the beginning, so the memory of the first attempt is
+        // given back.
         self.permit.release(self.acquired.swap(0, Ordering::Relaxed));
         let memory = Arc::clone(self.retries.get_or_init(|| Arc::new(self.permit.for_memory())));
         Some(Arc::new(move |bytes| memory.acquire_bytes(bytes)))

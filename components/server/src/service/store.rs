@@ -137,13 +137,11 @@ impl StoreHandle {
         }
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let received = self.receive(request.into_inner(), permit.as_deref(), disk).await;
-        let metrics = &self.metrics;
         if received.is_ok() {
-            &metrics.snapshots_received
+            self.metrics.snapshots_received.inc();
         } else {
-            &metrics.snapshots_not_received
+            self.metrics.snapshots_not_received.inc();
         }
-        .inc();
         received
     }
 
@@ -192,6 +190,7 @@ impl StoreHandle {
                 break;
             }
         }
+        // Closing the channel tells the writer that no more chunks will come.
         drop(to_disk);
         let written = writing.await.map_err(|error| snapshot_rejected(&error.to_string()))?;
         let files = written.map_err(|error| snapshot_rejected(&error.to_string()))?;

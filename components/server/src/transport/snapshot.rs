@@ -46,12 +46,17 @@ pub(super) async fn send(
     let sent = tokio::time::timeout(SEND_TIMEOUT, sending).await;
     let sent = sent.unwrap_or(Err(TransportError::Timeout(SEND_TIMEOUT)));
     let metrics = &shared.metrics;
-    if sent.is_ok() { &metrics.snapshots_sent } else { &metrics.snapshots_not_sent }.inc();
     match &sent {
-        Ok(()) => info!(shared.log, "snapshot sent";
-            "region" => region.get(), "to" => store.get(), "index" => key.index),
-        Err(error) => warn!(shared.log, "a snapshot was not sent";
-            "region" => region.get(), "to" => store.get(), "error" => %error),
+        Ok(()) => {
+            metrics.snapshots_sent.inc();
+            info!(shared.log, "snapshot sent";
+                "region" => region.get(), "to" => store.get(), "index" => key.index);
+        }
+        Err(error) => {
+            metrics.snapshots_not_sent.inc();
+            warn!(shared.log, "a snapshot was not sent";
+                "region" => region.get(), "to" => store.get(), "error" => %error);
+        }
     }
     router.snapshot_sent(region, PeerId::new(to), key, sent.is_ok());
 }
@@ -68,6 +73,8 @@ async fn send_files(
     let files = Outgoing::open(&shared.snapshots, key, &data, CHUNK_BYTES)?;
     let address = shared.resolver.resolve(store).await?;
     let mut client = TinyKvClient::new(shared.connect(&address).await?);
+    // Reading the files blocks, so it has its own thread. The channel is bounded, which keeps that
+    // thread from reading a whole region into memory ahead of the network.
     let (from_disk, mut chunks) = channel::<SnapshotChunk>(CHUNKS_WAITING);
     let reading = tokio::task::spawn_blocking(move || read(files, message, &from_disk));
     let (to_stream, body) = channel(1);

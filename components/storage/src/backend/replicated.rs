@@ -127,6 +127,8 @@ impl Storage for Replicated {
             raftstore::range_deletes::put_ts(&mut batch, ts.get());
         }
         let mut header = header(context);
+        // A write that was computed from a snapshot is valid only in the term and the epoch of that
+        // snapshot. A blind write has read nothing, and keeps what the client has sent.
         if term_epoch != TermEpoch::NONE {
             header.term = term_epoch.term;
             header.epoch = term_epoch.epoch;
@@ -145,10 +147,10 @@ impl Storage for Replicated {
     }
 
     fn still_leads(&self, region: RegionId, term_epoch: TermEpoch) -> bool {
-        self.router.delegate(region).is_some_and(|now| {
-            let current = TermEpoch { term: now.term, epoch: now.region.epoch() };
-            now.leader == Some(now.peer) && term_epoch.has_same_writer(current)
-        })
+        let Some(now) = self.router.delegate(region) else { return false };
+        let is_leader = now.leader == Some(now.peer);
+        let current = TermEpoch { term: now.term, epoch: now.region.epoch() };
+        is_leader && term_epoch.has_same_writer(current)
     }
 
     /// Raw keys and keys of transactions share the regions. Only transactions may use the other column families.

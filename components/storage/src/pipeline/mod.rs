@@ -128,6 +128,8 @@ impl Pipeline {
         command: C,
         latches: LatchGuard,
     ) -> Result<Response<C>> {
+        // The snapshot is taken under the latches, so it has the writes of all earlier commands on
+        // these keys.
         let reader = self.storage.snapshot(context.region).await?;
         let (command, decision) = self.read_phase(command, &reader, context.budget).await?;
         let unlocks = command.unlocks(&decision);
@@ -136,6 +138,8 @@ impl Pipeline {
             reader: &*reader,
             limits: &self.limits,
             budget: context.budget,
+            // Latches do not stop other stores. So the write carries the term and the epoch of the
+            // snapshot, and is rejected if the leader or the region has changed since.
             changes: Changes::new(reader.term_epoch(), WriteBatch::new(), None),
             storage: &*self.storage,
             region,
@@ -145,6 +149,8 @@ impl Pipeline {
         let Outcome { writes, response } = decision.finish(&command, &mut writer).await?;
         let mut changes = writer.changes;
         changes.batch = writes;
+        // The write owns the latches from here on. If the client disconnects and this future is
+        // dropped, the next command must still wait for the outcome of the write.
         changes.latches = Some(latches);
         drop(reader);
         let _guards = self.notify(&Decided {
@@ -165,6 +171,9 @@ impl Pipeline {
             Latched::Keys(keys) => self.latches.acquire(keys)?.await,
             Latched::Range(start, end) => self.latches.acquire_range(&start, &end).await,
             Latched::RawKeys(keys) => {
+                // Puts in flight hold no latch. The latch stops later puts, and the command then
+                // waits for the earlier ones, so that no put is applied between its read and its
+                // write.
                 let guard = self.raw_latches.acquire(keys.clone())?.await;
                 for key in &keys {
                     guard.await_blind_writes(key).await;
@@ -225,8 +234,8 @@ impl Pipeline {
         context: &Context,
         (keys, version): (Keys<'_>, Timestamp),
     ) -> Result<()> {
-        if let Some(commits) = self.latches.commits(RegionId::new(context.region_id), keys, version)
-        {
+        let region = RegionId::new(context.region_id);
+        if let Some(commits) = self.latches.commits(region, keys, version) {
             util::mark!("a read waits for a one-phase commit");
             self.await_as_leader(context, commits).await?;
         }

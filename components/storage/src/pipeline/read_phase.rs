@@ -64,10 +64,12 @@ impl ReadExecutor {
         source: Source<'_>,
         budget: &dyn Budget,
     ) -> Result<(R, R::Output)> {
+        // Only short reads keep a miss rate. A long read always tries the cache first.
         let misses = (R::KIND == ReadKind::Short).then_some(&self.short_misses);
         let cached = {
             let mut attempt = pin!(self.attempt(&request, source, budget));
             if self.pool.is_none() {
+                // There is no other thread, so this one waits for the disk.
                 Some(attempt.await)
             } else if misses.is_some_and(MissRate::should_skip_cache) {
                 None
@@ -84,6 +86,8 @@ impl ReadExecutor {
             None => Box::pin(self.run_in_pool(request, source, budget)).await?,
         };
         let (output, changes) = result?;
+        // An attempt only stages its changes of locks, so an attempt that has missed the cache or
+        // has failed leaves nothing behind.
         self.locks.apply(&**source.reader, changes);
         Ok((request, output))
     }
@@ -133,7 +137,11 @@ type Attempt<R> = Result<(<R as ReadPhase>::Output, Vec<LockChange>)>;
 /// Runs `read` until it misses the block cache.
 fn from_cache<F: Future>(mut read: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
     poll_fn(move |context| {
-        let polled = engine::cache_only(|| read.as_mut().poll(context));
-        polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
+        match engine::cache_only(|| read.as_mut().poll(context)) {
+            Some(Poll::Ready(output)) => Poll::Ready(Some(output)),
+            Some(Poll::Pending) => Poll::Pending,
+            // The read needed a file, so whatever it has returned is discarded.
+            None => Poll::Ready(None),
+        }
     })
 }

@@ -104,7 +104,8 @@ impl Oracle {
         if ahead_ms <= Timestamp::AHEAD_MAX_MS {
             return Ok(());
         }
-        // The scheduler's clock may have jumped.
+        // The estimate is wrong if the scheduler's clock has jumped, so the store asks the scheduler
+        // before it rejects the timestamp.
         match self.next().await {
             Ok(now) if ts.physical_ms() <= now.physical_ms() + Timestamp::AHEAD_MAX_MS => Ok(()),
             Ok(now) => {
@@ -113,6 +114,7 @@ impl Oracle {
                     "timestamp {ts} is in the future, it is {now} now; take timestamps from the scheduler"
                 )))
             }
+            // A store that cannot reach the scheduler must still commit in two phases.
             Err(_) if ahead_ms <= AHEAD_UNVERIFIED_MAX_MS => Ok(()),
             Err(error) => Err(error),
         }
@@ -121,6 +123,7 @@ impl Oracle {
     /// Returns the time to live that a lock gets if its client asks for `ttl`.
     pub(crate) fn limit_ttl(&self, limits: &Limits, start_ts: Timestamp, ttl: u64) -> u64 {
         let Some(timestamps) = &self.0 else { return ttl };
+        // A time to live counts from the start of the transaction, but the limit counts from now.
         let age_ms = timestamps.now_ms().saturating_sub(start_ts.physical_ms());
         ttl.min(age_ms + limits.lock_ttl_ms)
     }

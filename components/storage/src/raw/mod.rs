@@ -85,18 +85,26 @@ impl<'a> RawKv<'a> {
         key: Bytes,
     ) -> Result<Option<(Bytes, u64)>> {
         let mut found = self.stored.get(context, cf, key.clone()).await?;
+        // The time costs a request to the scheduler, so only a value that can expire asks for it.
         let mut now_ms = 0;
         if found.as_deref().is_some_and(expires) {
             now_ms = self.expiry_time().await?;
         }
         if found.as_deref().is_some_and(|stored| has_expired(stored, now_ms)) {
+            // A swap in flight may have found the key alive just before it expired. The key must
+            // not be reported as missing and then reappear, so the get waits and reads again.
             self.await_swaps(context, Keys::One(&key)).await?;
             found = Box::pin(self.stored.get(context, cf, key)).await?;
         }
-        Ok(found.filter(|stored| !has_expired(stored, now_ms)).map(|stored| {
-            let ttl_secs = decode(&stored).1.map_or(0, |ms| (ms - now_ms).div_ceil(1000));
-            (plain(stored), ttl_secs)
-        }))
+        let Some(stored) = found else { return Ok(None) };
+        if has_expired(&stored, now_ms) {
+            return Ok(None);
+        }
+        let ttl_secs = match decode(&stored).1 {
+            Some(expiry_ms) => (expiry_ms - now_ms).div_ceil(1000),
+            None => 0,
+        };
+        Ok(Some((plain(stored), ttl_secs)))
     }
 
     /// Returns those of `keys` that have a value, from one snapshot.
@@ -282,7 +290,8 @@ impl<'a> RawKv<'a> {
             return Ok(None);
         }
         let now_ms = self.expiry_time().await?;
-        Ok(pairs.iter().any(|(_, stored)| has_expired(stored, now_ms)).then_some(now_ms))
+        let any_has_expired = pairs.iter().any(|(_, stored)| has_expired(stored, now_ms));
+        Ok(any_has_expired.then_some(now_ms))
     }
 
     /// Waits for the swaps that may have found one of the keys alive. The caller already has its time, so the

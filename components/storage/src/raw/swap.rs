@@ -55,6 +55,7 @@ impl Decision<CompareAndSwap> for Found {
     ) -> Result<Outcome<Option<Bytes>>> {
         let Found(mut stored) = self;
         if stored.as_deref().is_some_and(expires) {
+            // An expired value stays in the engine for a while, but must compare as missing.
             let now_ms = writer.expiry_time().await?;
             stored = stored.filter(|stored| !has_expired(stored, now_ms));
         }

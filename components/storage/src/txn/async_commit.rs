@@ -23,7 +23,7 @@ use proto::Timestamp;
 use super::prewrite::FreeKeys;
 use super::rollback::put_rollback;
 use super::{
-    Command, KEYS_PER_YIELD, Latched, Outcome, Prewrite, Prewritten, ReadPhase, View,
+    Command, KEYS_PER_YIELD, Latched, Mutation, Outcome, Prewrite, Prewritten, ReadPhase, View,
     check_write_ts,
 };
 use crate::error::{Error, Locked, Result};
@@ -90,6 +90,7 @@ impl Prewrite {
         writer: &Writer<'_>,
     ) -> Result<Option<Outcome<Prewritten>>> {
         let known_ts = match free.earlier {
+            // An earlier copy of the request was declined, and a retry must give the same response.
             EarlierLocks::Ordinary => return Ok(None),
             EarlierLocks::Async(ts) => ts,
             // Not zero, which would mean that the store declines.
@@ -98,7 +99,10 @@ impl Prewrite {
         // Recovery must find the same commit timestamp as the client, and may not know of the keys that are only
         // checked. So a request that locks no others neither fetches a timestamp nor declines.
         let mut new_locks = free.unlocked.iter().map(|&(index, _)| &self.mutations[index]);
-        let ts = if new_locks.all(|it| it.only_checks() && *it.key() != self.primary) {
+        let is_checked_secondary =
+            |mutation: &Mutation| mutation.only_checks() && *mutation.key() != self.primary;
+        let locks_only_checked_keys = new_locks.all(is_checked_secondary);
+        let ts = if locks_only_checked_keys {
             self.start_ts.next()
         } else {
             let Some(ts) = self.publish(writer).await? else { return Ok(None) };
@@ -168,11 +172,16 @@ impl ReadPhase for CheckSecondaries {
                 YieldNow::default().await;
             }
             view.reader.check(&encode_user_key(key))?;
-            if let Some(lock) = txn.get_lock(key)?.filter(|lock| lock.ts == self.start_ts) {
+            if let Some(lock) = txn.get_lock(key)?
+                && lock.ts == self.start_ts
+            {
                 size.add(key, &lock.primary)?;
                 locks.push(Locked { key: key.clone(), lock });
                 continue;
             }
+            // One key without a lock decides the whole transaction. If the key is not committed,
+            // its prewrite may still be on the way. The rollback record makes that prewrite fail,
+            // so the transaction can never have all its locks.
             let response = match txn.current_write(key)? {
                 Some((write, commit_ts)) if write.kind != WriteKind::Rollback => {
                     SecondaryStatus::Committed { commit_ts }

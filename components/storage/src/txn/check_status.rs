@@ -110,8 +110,11 @@ impl Command for CheckStatus {
 
     fn newest_ts(&self) -> Timestamp {
         // A read at the maximum timestamp pushes nothing.
-        let pushed = self.options.caller_start_ts;
-        self.lock_ts.max(if pushed == Timestamp::MAX { Timestamp::ZERO } else { pushed })
+        let reader_ts = self.options.caller_start_ts;
+        if reader_ts == Timestamp::MAX {
+            return self.lock_ts;
+        }
+        self.lock_ts.max(reader_ts)
     }
 
     fn unlocks(&self, outcome: &Outcome<TxnStatus>) -> Option<Timestamp> {
@@ -138,6 +141,8 @@ impl ReadPhase for CheckStatus {
             }
             Some((_, commit_ts)) => Ok(Outcome::unchanged(TxnStatus::Committed { commit_ts })),
             None => {
+                // Clients cache a final status, so it must stay true. The rollback record below
+                // ensures that, because it makes a late prewrite of the primary key fail.
                 let response = self.status_without_record(view)?;
                 if matches!(response, TxnStatus::Expired | TxnStatus::NeverSeen) {
                     put_rollback(&mut txn, key)?;
@@ -173,18 +178,23 @@ impl CheckStatus {
 
     /// Returns whether the lock has expired. An async commit may be committed in spite of its lock.
     fn may_roll_back(&self, lock: &Lock) -> bool {
-        lock.is_expired_at(self.current_ts) && (!lock.is_async || self.options.force_sync_commit)
+        let primary_decides = !lock.is_async || self.options.force_sync_commit;
+        lock.is_expired_at(self.current_ts) && primary_decides
     }
 
     /// Returns the result for a transaction that keeps its primary lock, and pushes its commit beyond a reader.
     fn alive(&self, mut txn: MvccTxn<'_>, mut lock: Lock) -> Result<Outcome<TxnStatus>> {
         let key = self.primary.clone();
         let reader_ts = self.options.caller_start_ts;
-        // Only a client that sets `min_commit_ts` commits again with a later timestamp. A read of the newest
-        // version has no snapshot to protect, so it needs no later commit.
-        let can_pass =
-            reader_ts == Timestamp::MAX || (!reader_ts.is_zero() && !lock.min_commit_ts.is_zero());
-        let needs_push = reader_ts != Timestamp::MAX && lock.min_commit_ts <= reader_ts;
+        // A read of the newest version has no snapshot to protect, so it needs no later commit.
+        let reads_newest = reader_ts == Timestamp::MAX;
+        let needs_push = !reads_newest && lock.min_commit_ts <= reader_ts;
+        // Only a client that sets `min_commit_ts` commits again with a later timestamp.
+        let can_push = !reader_ts.is_zero() && !lock.min_commit_ts.is_zero();
+        let can_pass = reads_newest || can_push;
+        // An async commit cannot be pushed, because it may already be committed at the timestamp in
+        // its locks. And if a push has already made a commit fail, further readers wait, so that
+        // they cannot make it fail again and again.
         let must_wait = lock.is_async || (needs_push && self.options.is_committing);
         let is_pushed = can_pass && !must_wait;
         if is_pushed && needs_push {
@@ -202,24 +212,38 @@ impl CheckStatus {
         let key = self.primary.clone();
         let start_ts = self.lock_ts;
         let is_tentative = self.options.resolving_pessimistic_lock;
-        match view.locks.get(view.reader, &key).filter(|lock| lock.start_ts == start_ts) {
-            Some(lock) if lock.primary == key && !lock.is_expired_at(self.current_ts) => {
-                let locked = PessimisticallyLocked { key, lock };
-                Ok(TxnStatus::Alive(Box::new(PrimaryLock::Pessimistic(locked))))
+        if let Some(lock) = view.locks.get(view.reader, &key)
+            && lock.start_ts == start_ts
+        {
+            if lock.primary == key {
+                return Ok(self.status_of_pessimistic(PessimisticallyLocked { key, lock }));
             }
-            Some(lock) if lock.primary == key && is_tentative => {
-                Ok(TxnStatus::Abandoned { was_locked: true })
-            }
-            Some(lock) if lock.primary == key => Ok(TxnStatus::Expired),
-            Some(lock) if is_tentative => {
+            if is_tentative {
+                // The caller has this key from a pessimistic lock, but the transaction names another
+                // primary key here. An outdated primary key must not decide the outcome.
                 let locked = KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock });
-                Err(KeyError::PrimaryMismatch(Box::new(locked)).into())
+                return Err(KeyError::PrimaryMismatch(Box::new(locked)).into());
             }
-            _ if self.options.awaits_prewrite => {
-                Err(KeyError::TxnNotFound { start_ts, primary: key }.into())
-            }
-            _ if is_tentative => Ok(TxnStatus::Abandoned { was_locked: false }),
-            _ => Ok(TxnStatus::NeverSeen),
         }
+        if self.options.awaits_prewrite {
+            // Clients prewrite their regions in parallel, so the primary lock may still arrive.
+            return Err(KeyError::TxnNotFound { start_ts, primary: key }.into());
+        }
+        if is_tentative {
+            return Ok(TxnStatus::Abandoned { was_locked: false });
+        }
+        Ok(TxnStatus::NeverSeen)
+    }
+
+    /// Returns the status of a transaction that has only a pessimistic lock on its primary key.
+    fn status_of_pessimistic(&self, locked: PessimisticallyLocked) -> TxnStatus {
+        if !locked.lock.is_expired_at(self.current_ts) {
+            return TxnStatus::Alive(Box::new(PrimaryLock::Pessimistic(locked)));
+        }
+        if self.options.resolving_pessimistic_lock {
+            // The caller only wants to remove a pessimistic lock, which needs no final outcome.
+            return TxnStatus::Abandoned { was_locked: true };
+        }
+        TxnStatus::Expired
     }
 }

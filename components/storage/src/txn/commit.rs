@@ -84,10 +84,12 @@ impl Commit {
     /// Fails if a reader at the commit timestamp or later may have ignored the transaction's lock.
     fn check_min_commit_ts(&self, key: &Bytes, lock: Option<&Lock>) -> Result<()> {
         let Commit { start_ts, commit_ts, .. } = *self;
-        let Some(lock) = lock.filter(|lock| lock.ts == start_ts && commit_ts < lock.min_commit_ts)
-        else {
+        let Some(lock) = lock else { return Ok(()) };
+        let is_own = lock.ts == start_ts;
+        let is_too_early = commit_ts < lock.min_commit_ts;
+        if !is_own || !is_too_early {
             return Ok(());
-        };
+        }
         let key = key.clone();
         let min_commit_ts = lock.min_commit_ts;
         Err(KeyError::CommitTsExpired { start_ts, commit_ts, min_commit_ts, key }.into())
@@ -104,10 +106,12 @@ impl Commit {
         holder_ts: Option<Timestamp>,
     ) -> Result<()> {
         let start_ts = self.start_ts;
-        let rejected = match (own_record(view, txn, key)?, holder_ts) {
+        let record = own_record(view, txn, key)?;
+        let rejected = match (record, holder_ts) {
             (Some((Write { kind: WriteKind::Rollback, .. }, _)), _) => {
                 KeyError::Retryable(Retryable::RolledBack { start_ts })
             }
+            // The request is a retry, or another client has resolved the lock.
             (Some((_, commit_ts)), _) if commit_ts == self.commit_ts => return Ok(()),
             (Some((_, commit_ts)), _) => KeyError::Abort(Abort::Committed { start_ts, commit_ts }),
             (None, Some(holder_ts)) => {
@@ -130,7 +134,10 @@ fn own_record(
 ) -> Result<Option<(Write, Timestamp)>> {
     let record = txn.current_write(key)?;
     let ts = txn.start_ts();
-    if view.may_be_collected(ts) && record.is_none_or(|(it, _)| it.kind == WriteKind::Rollback) {
+    // A commit record is proof at any age. Without one, an old transaction may still have
+    // committed, and its client must not be told that it has failed.
+    let is_committed = record.is_some_and(|(write, _)| write.kind != WriteKind::Rollback);
+    if view.may_be_collected(ts) && !is_committed {
         let safe_point = view.safe_point;
         return Err(KeyError::Abort(Abort::BelowSafePoint { ts, safe_point }).into());
     }

@@ -54,9 +54,11 @@ impl Prewrite {
     /// Publishes the keys, and fetches a timestamp for the commit. Returns `None` if the store declines.
     pub(super) async fn publish(&self, writer: &Writer<'_>) -> Result<Option<Timestamp>> {
         let fetched = writer.commit_ts(self.start_ts).await;
+        // A client that sends no `max_commit_ts` cannot fall back to two phases, so it gets the error.
+        let can_fall_back = !self.options.max_commit_ts.is_zero();
         match fetched.and_then(|ts| self.check_commit_ts(ts)) {
             Ok(ts) => Ok(Some(ts)),
-            Err(error) if self.options.max_commit_ts.is_zero() => Err(error),
+            Err(error) if !can_fall_back => Err(error),
             Err(_) => {
                 util::mark!("a one-phase or async commit is declined");
                 Ok(None)
@@ -66,8 +68,11 @@ impl Prewrite {
 
     fn check_commit_ts(&self, ts: Timestamp) -> Result<Timestamp> {
         let PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, .. } = self.options;
-        let is_early = ts <= self.start_ts.max(for_update_ts) || ts < min_commit_ts;
-        if is_early || (!max_commit_ts.is_zero() && max_commit_ts < ts) {
+        // The commit must come after everything that the transaction has read.
+        let last_read_ts = self.start_ts.max(for_update_ts);
+        let is_early = ts <= last_read_ts || ts < min_commit_ts;
+        let is_late = !max_commit_ts.is_zero() && max_commit_ts < ts;
+        if is_early || is_late {
             return Err(Error::invalid(format!(
                 "the request permits no commit at {ts}; take its timestamps from the scheduler"
             )));

@@ -197,6 +197,7 @@ impl ReadPhase for Prewrite {
         let mut rejected = Vec::new();
         let mut size = ResponseSize::new(&view.limits, view.budget);
         // A retry must reach a key with its commit record before the list of conflicts is full.
+        // A key that is only checked may have no such record, so those keys come last.
         let mut order: Vec<usize> = (0..self.mutations.len()).collect();
         order.sort_by_key(|index| self.mutations[*index].only_checks());
         for (count, index) in (1..).zip(order) {
@@ -230,8 +231,9 @@ impl ReadPhase for Prewrite {
         }
         // Clients report the first error. After a conflict, a false assertion is no sign of inconsistent data.
         rejected.sort_by_key(|error| matches!(error, KeyError::AssertionFailed(_)));
-        let is_retry =
-            rejected.is_empty() && free.unlocked.is_empty() && free.earlier != EarlierLocks::None;
+        // A retry that finds all its locks writes no new lock, so its age does not matter.
+        let has_earlier_locks = free.earlier != EarlierLocks::None;
+        let is_retry = rejected.is_empty() && free.unlocked.is_empty() && has_earlier_locks;
         if view.may_be_collected(self.start_ts) && !is_retry {
             // GC may have deleted the rollback record of the transaction, so a new lock could
             // resurrect the transaction.
@@ -269,6 +271,7 @@ impl Decision<Prewrite> for Checked {
 }
 
 impl Prewrite {
+    /// Checks the lock on a key, then its records, and then what the client expects of its value.
     fn check_conflict(
         &self,
         view: &View<'_>,
@@ -283,17 +286,21 @@ impl Prewrite {
             Some(state) => return Ok(state),
             None => {}
         }
+        // The key has no lock record, but it may have a pessimistic lock in the lock table.
         let admitted = match self.options.locking.admit(view, self, key) {
             Ok(admitted) => admitted,
             Err(error) => return Ok(KeyState::Rejected(self.avoid_deadlock(error))),
         };
         let check = |write, ts| {
+            // A pessimistic transaction saw some commits after its start when it locked the key.
+            // Those commits are not conflicts.
             if admitted.has_seen(self.start_ts, write, ts) {
                 return ControlFlow::Continue(());
             }
             self.check_write(write, ts)
         };
-        if let Some(conflict_ts) = txn.reader().walk(key, Timestamp::MAX, check)?.flatten() {
+        let conflict_ts = txn.reader().walk(key, Timestamp::MAX, check)?.flatten();
+        if let Some(conflict_ts) = conflict_ts {
             let error = if admitted.is_replaced {
                 KeyError::Retryable(Retryable::PessimisticLockNotFound {
                     start_ts: self.start_ts,
@@ -304,12 +311,14 @@ impl Prewrite {
             };
             return Ok(KeyState::Rejected(error));
         }
-        if matches!(mutation, Mutation::Insert(..) | Mutation::CheckNotExists(_))
-            && txn.reader().value(key, Timestamp::MAX)?.is_some()
-        {
+        let must_be_absent = matches!(mutation, Mutation::Insert(..) | Mutation::CheckNotExists(_));
+        if must_be_absent && txn.reader().value(key, Timestamp::MAX)?.is_some() {
             return Ok(KeyState::Rejected(KeyError::AlreadyExists { key: key.clone() }));
         }
-        Ok(self.check_assertion(txn, key)?.unwrap_or(KeyState::Free(admitted.ttl)))
+        if let Some(rejected) = self.check_assertion(txn, key)? {
+            return Ok(rejected);
+        }
+        Ok(KeyState::Free(admitted.ttl))
     }
 
     /// Returns the error for a write conflict on a key.

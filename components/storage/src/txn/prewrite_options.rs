@@ -61,9 +61,12 @@ impl Prewrite {
         let Some(&asserted) = self.options.assertions.get(key) else { return Ok(None) };
         let change = txn.reader().newest_change(key, Timestamp::MAX)?;
         let exists = change.is_some_and(|(write, _)| write.kind == WriteKind::Put);
+        if exists == asserted {
+            return Ok(None);
+        }
         let newest = change.map(|(write, commit_ts)| (write.start_ts, commit_ts));
         let failed = AssertionFailed { start_ts: self.start_ts, key: key.clone(), exists, newest };
-        Ok((exists != asserted).then_some(KeyState::Rejected(KeyError::AssertionFailed(failed))))
+        Ok(Some(KeyState::Rejected(KeyError::AssertionFailed(failed))))
     }
 
     /// Returns whether a mutation takes a lock. Some clients list the keys that they only check among the secondary keys

@@ -50,13 +50,17 @@ impl ReadOptions {
         let Locked { key, lock } = locked;
         let value = if self.ignores(lock.ts) {
             MvccReader::new(view.reader).value(&key, version)?
-        } else if !self.committed.contains(&lock.ts) {
-            return Ok(Some(Row::Locked(Locked { key, lock })));
-        } else if lock.kind == WriteKind::Put && lock.short_value.is_none() {
-            let value = view.reader.get(Cf::Default, &encode_key(&key, lock.ts))?;
-            Some(value.ok_or_else(|| value_is_missing(lock.ts))?)
+        } else if self.committed.contains(&lock.ts) {
+            // The key has no commit record yet, so the lock says what the transaction has written.
+            let has_long_value = lock.kind == WriteKind::Put && lock.short_value.is_none();
+            if has_long_value {
+                let value = view.reader.get(Cf::Default, &encode_key(&key, lock.ts))?;
+                Some(value.ok_or_else(|| value_is_missing(lock.ts))?)
+            } else {
+                lock.short_value
+            }
         } else {
-            lock.short_value
+            return Ok(Some(Row::Locked(Locked { key, lock })));
         };
         Ok(value.map(|value| Row::Value { key, value }))
     }

@@ -68,9 +68,12 @@ impl ResolveLock {
 
     pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
         self.keys.iter().try_for_each(|key| limits.check_key(key))?;
-        self.outcomes.iter().try_for_each(|(&start_ts, commit_ts)| {
-            commit_ts.map_or(Ok(()), |commit_ts| check_timestamps(start_ts, commit_ts))
-        })
+        for (&start_ts, &outcome) in &*self.outcomes {
+            if let Some(commit_ts) = outcome {
+                check_timestamps(start_ts, commit_ts)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the next page. It may have no keys, if the search has reached its limit of records.
@@ -84,6 +87,8 @@ impl ResolveLock {
         let found = find_locks(view, KeyRange::new(&start, b""), RESOLVE_PAGE_KEYS, has_ended)?;
         self.next = found.next;
         if self.next.is_none() {
+            // The scan is complete, but it cannot see the pessimistic locks in the lock table.
+            // Their keys make up the remaining pages.
             self.keys = view.locks.keys_of(view.reader, |ts| outcomes.contains_key(&ts));
         }
         let keys = found.locks.into_iter().map(|(key, _)| key).collect();
@@ -122,8 +127,11 @@ impl ReadPhase for ResolvePage {
             if pessimistic.is_some_and(|lock| self.outcomes.contains_key(&lock.start_ts)) {
                 view.locks.remove(key.clone());
             }
-            writes
-                .append(self.resolve(view, key).or_else(|error| drop_if_taken(view, key, error))?);
+            let resolved = match self.resolve(view, key) {
+                Ok(resolved) => resolved,
+                Err(error) => drop_if_taken(view, key, error)?,
+            };
+            writes.append(resolved);
         }
         Ok(Outcome { writes, response: () })
     }

@@ -91,12 +91,11 @@ impl Rollback {
     /// Fails with the lock of an async commit whose primary key this write leaves alone. A [recovery](crate::txn::recovery)
     /// may have seen the lock, and be about to commit that key.
     fn check_async(&self, key: &Bytes, lock: Option<&Lock>) -> Result<()> {
-        match lock.filter(|lock| lock.is_async && !self.keys.contains(&lock.primary)) {
-            Some(lock) => {
-                Err(KeyError::Locked(Locked { key: key.clone(), lock: lock.clone() }).into())
-            }
-            None => Ok(()),
+        let Some(lock) = lock else { return Ok(()) };
+        if lock.is_async && !self.keys.contains(&lock.primary) {
+            return Err(KeyError::Locked(Locked { key: key.clone(), lock: lock.clone() }).into());
         }
+        Ok(())
     }
 }
 

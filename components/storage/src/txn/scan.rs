@@ -76,6 +76,8 @@ impl ReadPhase for Scan {
                 Step::End => break,
             };
             let Some(mut row) = row else {
+                // A step without a row does not count towards the limit, and there may be many such
+                // steps in a row, so other requests get their turn here.
                 YieldNow::default().await;
                 continue;
             };

@@ -85,6 +85,8 @@ impl<'a> Chunk<'a> {
         direction: Direction,
     ) -> Result<Option<Next>> {
         while self.locks.is_valid() {
+            // This is the position of the next row relative to the next lock, in the order of the
+            // scan. Locks after the last row still count, because a locked key may have no value.
             let order = match (self.key(), direction) {
                 (None, _) => Ordering::Greater,
                 (Some(key), Direction::Forward) => key.cmp(self.locks.key()),
@@ -102,6 +104,8 @@ impl<'a> Chunk<'a> {
             };
             if lock.blocks_read_at(version) {
                 if order == Ordering::Equal {
+                    // The transaction may have replaced this value, so the scan returns the lock in
+                    // place of the row.
                     self.take();
                 }
                 return Ok(Some(Next::Locked(Locked { key, lock })));

@@ -269,6 +269,9 @@ impl<'a> Scanner<'a> {
     /// Collects rows, and opens the lock cursor for their range.
     fn next_chunk(&mut self) -> Result<()> {
         let rows = self.collect()?;
+        // The lock cursor covers only the keys up to the last one that was visited, so that it does
+        // not skip the tombstones of the whole range. The last chunk takes all that is left,
+        // because a locked key may have no record yet.
         let (start, end) = std::mem::take(&mut self.rest);
         let (range, rest) = if self.is_finished {
             ((start, end), (Vec::new(), Vec::new()))
@@ -276,6 +279,7 @@ impl<'a> Scanner<'a> {
             let last = decode_user_key(self.writes.user())?;
             match self.direction {
                 Direction::Forward => {
+                    // A range excludes its end, and this is the first key after `last`.
                     let after = [&last[..], &[0]].concat();
                     ((start, after.clone()), (after, end))
                 }
@@ -324,8 +328,10 @@ impl<'a> Scanner<'a> {
         if self.keys_only {
             return VALUE_BATCH_MAX;
         }
-        let likely = self.largest_value.map_or(1, |bytes| CHUNK_BYTES / bytes.max(1));
-        likely.clamp(1, VALUE_BATCH_MAX)
+        // Nothing is known about the size of the values until the first one has been read.
+        let Some(largest) = self.largest_value else { return 1 };
+        let values_per_chunk = CHUNK_BYTES / largest.max(1);
+        values_per_chunk.clamp(1, VALUE_BATCH_MAX)
     }
 
     /// Determines the visible versions of the next keys, at most `rows` of them.

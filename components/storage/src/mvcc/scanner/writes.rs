@@ -126,6 +126,8 @@ impl<'a> Writes<'a> {
             if !self.pace.may_step() {
                 util::mark!("a scan seeks past the rest of a key");
                 self.pace.seek();
+                // Zero is the oldest possible version, so at most one record of the key is left
+                // after this seek.
                 self.seek_user(Timestamp::ZERO)?;
                 if self.ts_here()?.is_some() {
                     self.cursor.next()?;

@@ -55,6 +55,8 @@ impl LatchGuard {
                 && queues.waits_only_for(next, self.command)
                 && take(CommandId(next))
             {
+                // The commands behind `next` now wait for this command, so their queues are visited
+                // again.
                 keys.extend(queues.commands[&next].keys.iter().cloned());
                 wakers.extend(queues.transfer(next, self.command));
             }
@@ -66,10 +68,11 @@ impl LatchGuard {
 
 impl Queues {
     fn waits_only_for(&self, command: u64, holder: u64) -> bool {
-        self.commands[&command]
-            .keys
-            .iter()
-            .all(|key| self.by_key[key].iter().find(|queued| **queued != holder) == Some(&command))
+        let is_next_for = |key: &Bytes| {
+            let first_other = self.by_key[key].iter().find(|queued| **queued != holder);
+            first_other == Some(&command)
+        };
+        self.commands[&command].keys.iter().all(is_next_for)
     }
 
     /// Gives all latches of a waiting command to the one for which it waits. Returns the waker of the former.

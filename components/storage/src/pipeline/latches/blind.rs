@@ -32,6 +32,8 @@ pub(super) struct BlindWrites {
 impl Latches {
     /// Waits for the earlier commands on `key`, and counts a write until the guard is dropped.
     pub(crate) async fn begin_blind_write(self: &Arc<Self>, key: Bytes) -> Result<LatchGuard> {
+        // Usually no command has the latch, and the write is counted at once. Otherwise the write
+        // queues like a command, and holds the latch only until it is counted.
         let mut latch = None;
         while !self.count_blind_write(&key, latch.is_some()) {
             latch = Some(self.acquire([key.clone()])?.await);

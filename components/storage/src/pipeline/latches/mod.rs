@@ -94,6 +94,7 @@ impl Latches {
         if queues.is_in_range(keys.iter()) {
             return Err(RegionError::Busy("the range of a key is being deleted").into());
         }
+        // A command with free keys does not wait, so a backlog on other keys must not reject it.
         if queues.waiting >= self.waiting_max && queues.is_contended(&keys) {
             util::mark!("too many commands wait for latches");
             return Err(RegionError::Busy("too many commands wait for the same keys").into());
@@ -155,10 +156,14 @@ impl Queues {
         let mut missing = 0;
         for key in &keys {
             let queue = self.by_key.entry(key.clone()).or_default();
-            missing += usize::from(!queue.is_empty());
+            if !queue.is_empty() {
+                missing += 1;
+            }
             queue.push_back(self.last);
         }
-        self.waiting += usize::from(missing > 0);
+        if missing > 0 {
+            self.waiting += 1;
+        }
         self.commands.insert(self.last, Waiting { keys, missing, waker: None });
         self.last
     }
@@ -171,9 +176,18 @@ impl Queues {
     fn leave(&mut self, command: u64) -> Vec<Waker> {
         let left = self.commands.remove(&command).expect("a guard has its command");
         self.ranges.remove(&command);
-        self.waiting -= usize::from(left.missing > 0);
-        let readers = self.published.remove(&command).into_iter().flat_map(Published::into_readers);
-        readers.chain(left.keys.iter().filter_map(|key| self.leave_queue(command, key))).collect()
+        if left.missing > 0 {
+            // The command was dropped while it was still waiting.
+            self.waiting -= 1;
+        }
+        let mut wakers = Vec::new();
+        if let Some(published) = self.published.remove(&command) {
+            wakers.extend(published.into_readers());
+        }
+        for key in &left.keys {
+            wakers.extend(self.leave_queue(command, key));
+        }
+        wakers
     }
 
     /// Removes a command from one queue. Returns the waker of the next command if it can run now.

@@ -99,6 +99,8 @@ impl Latches {
         version: Timestamp,
     ) -> Option<Commits<'_>> {
         let mut queues = self.lock();
+        // A transaction that has started after `version` also commits after it, so the read cannot
+        // see its writes.
         let matters = |commit: &Published| commit.region == region && commit.start_ts <= version;
         let mut commands = Vec::new();
         for (command, (start, end)) in &queues.ranges {
@@ -108,9 +110,11 @@ impl Latches {
             }
         }
         let commit_of = |queues: &Queues, key: &[u8]| {
+            // Only the first command in a queue runs, so no other can have published the key.
             let holder = queues.by_key.get(key)?[0];
             let commit = queues.published.get(&holder)?;
-            (matters(commit) && !commit.unwritten.contains(key)).then_some(holder)
+            let must_wait = matters(commit) && !commit.unwritten.contains(key);
+            must_wait.then_some(holder)
         };
         match keys {
             Keys::One(key) => commands.extend(commit_of(&queues, key)),
@@ -125,8 +129,10 @@ impl Latches {
                 let from_start = (Bound::Included(start), Bound::Unbounded);
                 for (command, commit) in queues.published.iter().filter(|(_, it)| matters(it)) {
                     let mut keys = queues.commands[command].keys.range::<[u8], _>(from_start);
-                    let first = keys.find(|key| !commit.unwritten.contains(*key));
-                    if first.is_some_and(|key| end.is_empty() || **key < *end) {
+                    // The keys are sorted, so the first written key from `start` on decides.
+                    let first_written = keys.find(|key| !commit.unwritten.contains(*key));
+                    let Some(key) = first_written else { continue };
+                    if end.is_empty() || **key < *end {
                         commands.push(*command);
                     }
                 }

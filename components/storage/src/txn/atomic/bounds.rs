@@ -84,7 +84,9 @@ impl Bounds {
         let scanned = |scan: &mut Scan| {
             let proposed = Timestamp::new(self.proposed.load(Ordering::SeqCst));
             let bound = Bound { newest: scan.progress.newest.max(proposed), missed: scan.missed };
-            scan.progress.next.is_none().then_some(bound)
+            // An unfinished scan may not have reached the newest record yet.
+            let is_complete = scan.progress.next.is_none();
+            is_complete.then_some(bound)
         };
         self.with_scan(region, term_epoch, scanned)?
     }
@@ -113,6 +115,8 @@ impl Bounds {
         };
         let scan = scans.entry(region).or_insert_with(new);
         if !scan.term_epoch.has_same_writer(term_epoch) {
+            // In another term or range, the region may have records that neither the old scan nor
+            // this process has seen.
             *scan = new();
         }
         scan.seeks += seeks;
@@ -129,7 +133,11 @@ impl Bounds {
 
     fn begin_step(&self, region: RegionId, seeks: usize) -> Option<Step<'_>> {
         let mut scans = self.scans.lock();
-        let scan = scans.get_mut(&region).filter(|it| it.seeks >= seeks && !it.is_running)?;
+        let scan = scans.get_mut(&region)?;
+        let is_paid_for = scan.seeks >= seeks;
+        if !is_paid_for || scan.is_running {
+            return None;
+        }
         let start = scan.progress.next.clone()?;
         scan.seeks = 0;
         scan.is_running = true;

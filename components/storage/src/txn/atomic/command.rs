@@ -8,10 +8,10 @@ use engine::{Cf, WriteBatch};
 use proto::atomic::{Evaluation, State};
 use proto::tinykvext::{AtomicWrite, Versioned};
 use proto::{RegionId, Timestamp};
-use util::metrics::Counter;
 
 use super::bounds::{Bound, Bounds};
 use super::{Atomic, Evaluated, Verdict};
+use crate::backend::TermEpoch;
 use crate::error::{Error, KeyError, Locked, PessimisticallyLocked, Result, Retryable};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{MvccReader, Write, WriteKind, encode_key, encode_user_key};
@@ -79,7 +79,8 @@ impl ReadPhase for Group {
         };
         let mut floors = Vec::new();
         for atomic in &self.members {
-            floors.push(loader.load(atomic, floors.is_empty()).await);
+            let is_leader = floors.is_empty();
+            floors.push(loader.load(atomic, is_leader).await);
         }
         Ok(Loaded { state: loader.state, floors, seeks: loader.seeks })
     }
@@ -103,36 +104,55 @@ impl Loader<'_> {
     /// Checks the keys of an operation, and loads those that it reads.
     async fn load(&mut self, atomic: &Atomic, is_leader: bool) -> Loading {
         let read_keys: BTreeSet<_> = atomic.operation.read_keys().collect();
-        let bound = self.bound.filter(|bound| atomic.id > bound.missed).map(|bound| bound.newest);
+        let bound = self.usable_bound(atomic.id);
         let mut floor = Floor { exact: atomic.id, bound: None };
         for write in &atomic.operation.writes {
             self.check_write(atomic.id, write)?;
-            match bound {
-                _ if read_keys.contains(&write.key) => {}
-                Some(bound) => floor.bound = Some(self.trust(bound, &write.key)),
-                None => {
+            // A write must commit after the newest record of its key, which would otherwise hide
+            // the new value. For a key that is also read, the loop below looks that record up.
+            let is_blind = !read_keys.contains(&write.key);
+            if is_blind {
+                if let Some(bound) = bound {
+                    floor.bound = Some(self.trust(bound, &write.key));
+                } else {
                     self.seeks += 1;
                     floor.exact = floor.exact.max(self.newest_ts(&write.key)?);
                 }
             }
             self.count_key().await;
         }
+        // A client that has lost the response checks the status at the first written key, so that
+        // key is where a rollback record would be.
         if let Some(primary) = atomic.operation.writes.first() {
             self.check_id(atomic.id, &primary.key, floor.bound)?;
         }
+        // A read has to wait only for a lock that may change the value of its key.
         for key in read_keys {
             self.check_lock(key, |kind| kind != WriteKind::Lock)?;
             floor.exact = floor.exact.max(self.newest_ts(key)?);
             if let Some((value, version)) = self.reader.versioned(key, Timestamp::MAX)? {
-                // All members share the memory of the leader's response.
-                let verdict = |error| if is_leader { Verdict::from(error) } else { Verdict::Retry };
-                self.size.add(key, &value).map_err(verdict)?;
+                if let Err(error) = self.size.add(key, &value) {
+                    // All members share the memory of the leader's response. The error is final
+                    // only for the leader, because another member may fit into its next group.
+                    return Err(if is_leader { Verdict::from(error) } else { Verdict::Retry });
+                }
                 let found = Versioned { key: key.clone(), value, version: version.get() };
                 self.state.insert(key.clone(), found);
             }
             self.count_key().await;
         }
         Ok(floor)
+    }
+
+    /// Returns the bound with which the blind writes of an operation can skip their seeks.
+    fn usable_bound(&self, id: Timestamp) -> Option<Timestamp> {
+        let bound = self.bound?;
+        if id <= bound.missed {
+            // Some key of the region has a record from the future. The id does not show that the
+            // scheduler has passed that record, so the bound may again be too high for the commit.
+            return None;
+        }
+        Some(bound.newest)
     }
 
     /// Returns a bound in place of a seek. Tests and simulations check that the seek would have agreed.
@@ -156,10 +176,12 @@ impl Loader<'_> {
     /// Fails if a key has a lock whose kind `blocks`.
     fn check_lock(&self, key: &Bytes, blocks: impl Fn(WriteKind) -> bool) -> Result<()> {
         self.view.reader.check(&encode_user_key(key))?;
-        match self.reader.lock(key)?.filter(|lock| blocks(lock.kind)) {
-            Some(lock) => Err(KeyError::Locked(Locked { key: key.clone(), lock }).into()),
-            None => Ok(()),
+        if let Some(lock) = self.reader.lock(key)?
+            && blocks(lock.kind)
+        {
+            return Err(KeyError::Locked(Locked { key: key.clone(), lock }).into());
         }
+        Ok(())
     }
 
     /// Checks that a key can be written.
@@ -181,8 +203,15 @@ impl Loader<'_> {
 
     /// Fails if a status check may have rolled the operation back.
     fn check_id(&mut self, id: Timestamp, primary: &Bytes, bound: Option<Timestamp>) -> Result<()> {
-        let newest = bound.map_or_else(|| self.newest_ts(primary), Ok)?;
+        let newest = match bound {
+            Some(bound) => bound,
+            None => self.newest_ts(primary)?,
+        };
+        // A rollback record has the id as its timestamp, so a key with only older records has none.
         let has_record = newest >= id && self.reader.write_at(primary, id)?.is_some();
+        // After a rollback, the client sends the operation again with a new id, so this delayed
+        // request would apply it twice. An id that GC has reached is rejected as well, because its
+        // rollback record may be gone.
         if self.view.may_be_collected(id) || has_record {
             util::mark!("an atomic operation came after its rollback");
             return Err(KeyError::Retryable(Retryable::RolledBack { start_ts: id }).into());
@@ -192,7 +221,9 @@ impl Loader<'_> {
 
     /// Returns the timestamp of the newest record of a key. Most operations have one key, and ask several times.
     fn newest_ts(&mut self, key: &Bytes) -> Result<Timestamp> {
-        if let Some((_, ts)) = self.last_newest.as_ref().filter(|(last, _)| last == key) {
+        if let Some((last_key, ts)) = &self.last_newest
+            && last_key == key
+        {
             return Ok(*ts);
         }
         let ts = self.reader.newest_write(key)?.map_or(Timestamp::ZERO, |(_, ts)| ts);
@@ -212,37 +243,26 @@ impl Decision<Group> for Loaded {
         let timestamps = fetch_timestamps(&members, writer).await;
         let short_value_bytes = writer.limits.short_value_bytes;
         let mut commits = Commits { state, short_value_bytes, writes: WriteBatch::new() };
-        let verdict =
-            |((atomic, floor), timestamps): ((&Atomic, Loading), Option<[Timestamp; 2]>)| {
-                let floor = match floor {
-                    Ok(floor) => floor,
-                    Err(verdict) => return verdict,
-                };
-                let Some([commit_ts, next_id]) = timestamps else {
-                    return Verdict::Ended(commits.evaluate(
-                        atomic,
-                        Timestamp::ZERO,
-                        Timestamp::ZERO,
-                    ));
-                };
-                if commit_ts <= floor.exact {
-                    util::mark!("an atomic operation is declined");
-                    return Verdict::Ended(Ok(Evaluated::Declined));
-                }
-                if let Some(bound) = floor.bound {
-                    if commit_ts <= bound {
-                        // Its id is before the bound, too. So the next attempt seeks.
-                        util::mark!("a blind write runs again with its seek");
-                        group.bounds.on_miss(group.region, term_epoch, bound);
-                        return Verdict::Retry;
-                    }
-                    group.bounds.skipped.get().map(Counter::inc);
-                }
-                Verdict::Ended(commits.evaluate(atomic, commit_ts, next_id))
+        let mut response = Vec::with_capacity(members.len());
+        // The members are decided in the order of their timestamps, and each member sees the writes
+        // of the members before it.
+        for ((atomic, loading), issued) in members.into_iter().zip(timestamps) {
+            let verdict = match loading {
+                Ok(floor) => commits.decide(group, term_epoch, atomic, floor, issued),
+                Err(verdict) => verdict,
             };
-        let response = members.into_iter().zip(timestamps).map(verdict).collect();
+            response.push(verdict);
+        }
         Ok(Outcome { writes: commits.writes, response })
     }
+}
+
+/// The timestamps of a member that may write.
+#[derive(Clone, Copy)]
+struct Issued {
+    commit_ts: Timestamp,
+    /// The id for the client's next operation, which saves the client a request to the scheduler.
+    next_id: Timestamp,
 }
 
 /// Returns a commit timestamp and a next id for each member that may write. They ascend, or are zero if the scheduler does not
@@ -250,7 +270,7 @@ impl Decision<Group> for Loaded {
 async fn fetch_timestamps(
     members: &[(&Atomic, Loading)],
     writer: &Writer<'_>,
-) -> Vec<Option<[Timestamp; 2]>> {
+) -> Vec<Option<Issued>> {
     let may_write =
         |(atomic, floor): &(&Atomic, Loading)| floor.is_ok() && !atomic.operation.writes.is_empty();
     let writers: Vec<_> = members.iter().filter(|it| may_write(it)).map(|(it, _)| *it).collect();
@@ -258,11 +278,22 @@ async fn fetch_timestamps(
         return vec![None; members.len()];
     };
     let written: BTreeSet<_> = writers.iter().flat_map(|it| it.operation.written_keys()).collect();
-    let fetched =
-        writer.commit_timestamps(oldest_id, 2 * writers.len(), |key| written.contains(key));
-    let mut fetched = fetched.await.unwrap_or_default().into_iter();
-    let mut next = || fetched.next().unwrap_or_default();
-    members.iter().map(|member| may_write(member).then(|| [next(), next()])).collect()
+    let is_written = |key: &Bytes| written.contains(key);
+    let fetched = writer.commit_timestamps(oldest_id, 2 * writers.len(), is_written).await;
+    // A failure is not an error for the group. Zero is not after any floor, so the members that
+    // write are declined, and the members that only read still get their results.
+    let mut fetched = fetched.unwrap_or_default().into_iter();
+    let mut timestamps = Vec::with_capacity(members.len());
+    for member in members {
+        if may_write(member) {
+            let commit_ts = fetched.next().unwrap_or_default();
+            let next_id = fetched.next().unwrap_or_default();
+            timestamps.push(Some(Issued { commit_ts, next_id }));
+        } else {
+            timestamps.push(None);
+        }
+    }
+    timestamps
 }
 
 /// The commits of a group so far.
@@ -273,6 +304,40 @@ struct Commits {
 }
 
 impl Commits {
+    /// Evaluates the next member, unless its commit timestamp is too early for its keys.
+    fn decide(
+        &mut self,
+        group: &Group,
+        term_epoch: TermEpoch,
+        atomic: &Atomic,
+        floor: Floor,
+        issued: Option<Issued>,
+    ) -> Verdict {
+        let Some(Issued { commit_ts, next_id }) = issued else {
+            // The operation only reads.
+            return Verdict::Ended(self.evaluate(atomic, Timestamp::ZERO, Timestamp::ZERO));
+        };
+        // Stores accept commits that are a little ahead of the scheduler, so even a new timestamp
+        // can be below a record of a key, and that record would hide the new value.
+        if commit_ts <= floor.exact {
+            util::mark!("an atomic operation is declined");
+            return Verdict::Ended(Ok(Evaluated::Declined));
+        }
+        if let Some(bound) = floor.bound {
+            if commit_ts <= bound {
+                // The record from the future may belong to any other key, so this is no reason to
+                // decline. The id is before the bound too, which makes the next attempt seek.
+                util::mark!("a blind write runs again with its seek");
+                group.bounds.on_miss(group.region, term_epoch, bound);
+                return Verdict::Retry;
+            }
+            if let Some(skipped) = group.bounds.skipped.get() {
+                skipped.inc();
+            }
+        }
+        Verdict::Ended(self.evaluate(atomic, commit_ts, next_id))
+    }
+
     /// Evaluates the next operation. One without writes needs no timestamps.
     fn evaluate(
         &mut self,
@@ -298,6 +363,7 @@ impl Commits {
         let record = Write { kind, start_ts: id }.to_bytes_with_value(short_value);
         self.writes.put(Cf::Write, encode_key(&key, commit_ts), record);
         let version = commit_ts.get();
+        // The snapshot does not have this write, so the later members read it from the state.
         match value {
             Some(value) => self.state.insert(key.clone(), Versioned { key, value, version }),
             None => self.state.remove(&key),

@@ -75,9 +75,13 @@ impl Groups {
     ) -> Result<Option<(LatchGuard, Vec<Member>)>> {
         let acquire = latches.acquire(own.atomic.operation.keys().cloned())?;
         if !acquire.is_granted() {
+            // The leader has to wait for a latch, and must not delay the operations that arrived
+            // with it. Dropping them lets each of them run by itself.
             gathered = Gathered::default();
         }
         let id = acquire.id();
+        // While the operation waits, the holder of its latches can take it out of this table and
+        // execute it. The wait then ends too, and the operation is no longer in the table.
         self.0.lock().insert(id, own);
         let _waiting = Waiting(self, id);
         let guard = acquire.await;

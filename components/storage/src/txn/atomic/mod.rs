@@ -107,15 +107,21 @@ impl Atomics<'_> {
         while may_wait && let Some((key, holder)) = result.as_ref().err().and_then(blocking_lock) {
             let ticket = ticket.get_or_insert_with(|| self.waits.ticket(atomic.id, LOCK_WAIT));
             ticket.enter(key, Some(holder))?;
-            // The lock may have ended before the ticket was in its queue, so the first retry does not wait.
-            if queued_for.replace(key.clone()).as_ref() == Some(key) {
+            // The lock may have ended before the ticket was in its queue, and then nothing would
+            // wake the ticket. So the first retry for a key does not wait.
+            let previous_key = queued_for.replace(key.clone());
+            let was_queued = previous_key.as_ref() == Some(key);
+            if was_queued {
                 util::mark!("an atomic operation waits for a lock");
                 may_wait = ticket.woken().await?;
             }
             result = self.attempt(context, &atomic, None).await;
         }
-        if let Some(key) = queued_for.filter(|_| result.is_ok()) {
-            // One by one, each waiter would need a log entry of its own.
+        if let Some(key) = queued_for
+            && result.is_ok()
+        {
+            // Waiters that wake together can form a group. If they were woken one by one, each
+            // waiter would need a log entry of its own.
             self.waits.wake_all(&key);
         }
         result
@@ -164,6 +170,8 @@ impl Atomics<'_> {
             // Dropping the replies tells the others that their outcome is unknown, too.
             Err(error) if error.is_undetermined() => return Err(error),
             Err(error) => {
+                // Nothing was written, and the error may concern only one member. So only the
+                // leader fails, and the other members try again.
                 respond(replies, std::iter::repeat_with(|| Verdict::Retry));
                 return Err(error);
             }
