@@ -30,6 +30,7 @@ impl Track {
 const COPIED: &[&str] = &[
     "Cargo.lock",
     "LICENSE",
+    "NOTICE",
     "docs/course/2a*",
     "docs/course/2c.md",
     "docs/course/6*",
