@@ -74,7 +74,6 @@ pub(crate) fn print_banner(
         print("");
         print(&format!("  bin/tinykv-ctl --scheduler {scheduler} proxy --listen {PROXY}"));
     } else {
-        print(&format!("  etcdctl --endpoints {scheduler} get --prefix /tidb/"));
         print(&format!(
             "  tidb-server -host 127.0.0.1 -status-host 127.0.0.1 --store=tikv --path={scheduler}"
         ));

@@ -11,7 +11,7 @@ use crate::output::print;
 
 /// The list of commands.
 pub(crate) const HELP: &str = "\
-put KEY VALUE             write a key; the value is the rest of the line
+put KEY VALUE             write a key; put quotes around a key with spaces
 get KEY                   read a key
 delete KEY                delete a key
 scan [START [END]]        list keys and values
@@ -81,14 +81,15 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
     let line = line.trim();
     let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let rest = rest.trim_start();
-    let words: Vec<&str> = rest.split_whitespace().collect();
+    if name.starts_with('#') {
+        return Ok(Input::Nothing);
+    }
+    let words = if name == "put" { key_and_value(rest)? } else { split_words(rest)? };
     let data = |data| Input::Ctl(if is_raw { Command::Raw(data) } else { Command::Txn(data) });
     let input = match (name, words.as_slice()) {
         ("", _) => Input::Nothing,
-        (comment, _) if comment.starts_with('#') => Input::Nothing,
-        ("put", [key, ..]) => {
-            let value = rest[key.len()..].trim_start().to_owned();
-            data(Data::Put { key: (*key).to_owned(), value, ttl: None })
+        ("put", [key, value]) => {
+            data(Data::Put { key: (*key).to_owned(), value: (*value).to_owned(), ttl: None })
         }
         ("get", [key]) => data(Data::Get { key: (*key).to_owned(), at: None }),
         ("delete", [key]) => data(Data::Delete { key: (*key).to_owned() }),
@@ -104,7 +105,7 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
         ("rollback", []) => Input::Rollback,
         ("status", []) => Input::Ctl(Command::Status),
         ("watch", _) if is_raw => return Err(UsageError("raw keys cannot be watched".to_owned())),
-        ("watch", [] | [_]) => Input::Watch(Some(rest.to_owned())),
+        ("watch", [] | [_]) => Input::Watch(Some(words.concat())),
         ("unwatch", []) => Input::Watch(None),
         ("regions", []) => {
             let start = String::new();
@@ -140,6 +141,45 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
         _ => return Err(UsageError(usage(name))),
     };
     Ok(input)
+}
+
+/// The characters that can enclose a word.
+const QUOTES: [char; 2] = ['"', '\''];
+
+/// Splits a text into its first word, without the quotes around it, and the rest.
+fn first_word(text: &str) -> Result<(&str, &str), UsageError> {
+    let Some(quote) = QUOTES.into_iter().find(|quote| text.starts_with(*quote)) else {
+        let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
+        return Ok((word, rest.trim_start()));
+    };
+    match text[1..].split_once(quote) {
+        Some((word, rest)) if rest.is_empty() || rest.starts_with(char::is_whitespace) => {
+            Ok((word, rest.trim_start()))
+        }
+        Some(_) | None => Err(UsageError(format!(
+            "a word that begins with {quote} must end with it; write \\x{:x} for a {quote} inside",
+            u32::from(quote)
+        ))),
+    }
+}
+
+fn split_words(mut text: &str) -> Result<Vec<&str>, UsageError> {
+    let mut words = Vec::new();
+    while !text.is_empty() {
+        let (word, rest) = first_word(text)?;
+        words.push(word);
+        text = rest;
+    }
+    Ok(words)
+}
+
+/// Returns the arguments of a put. A value without quotes is the rest of the line, so that a sentence or JSON needs none.
+fn key_and_value(text: &str) -> Result<Vec<&str>, UsageError> {
+    let (key, value) = first_word(text)?;
+    if value.is_empty() || value.starts_with(QUOTES) {
+        return split_words(text);
+    }
+    Ok(vec![key, value])
 }
 
 fn number<I: FromStr>(word: &str) -> Result<I, UsageError> {
@@ -224,7 +264,13 @@ mod tests {
             ("  # a comment", Input::Nothing),
             ("put k v", Input::Ctl(Command::Txn(put("k", "v")))),
             (" put  k  two words ", Input::Ctl(Command::Txn(put("k", "two words")))),
-            ("put k", Input::Ctl(Command::Txn(put("k", "")))),
+            (
+                r#"put "my key" 'hello "you"'"#,
+                Input::Ctl(Command::Txn(put("my key", "hello \"you\""))),
+            ),
+            (r#"put k {"it's": 1}"#, Input::Ctl(Command::Txn(put("k", r#"{"it's": 1}"#)))),
+            ("put k ''", Input::Ctl(Command::Txn(put("k", "")))),
+            ("watch 'my '", Input::Watch(Some("my ".into()))),
             ("split m", Input::Ctl(Command::Split { key: "m".into(), raw: false })),
             (
                 "move-leader 2 3",
@@ -258,6 +304,9 @@ mod tests {
     fn an_invalid_line_has_an_error_message() {
         let cases = [
             ("get", "usage: get KEY"),
+            ("put k", "usage: put KEY VALUE"),
+            ("put k 'one' two", "usage: put KEY VALUE"),
+            ("get 'open", r"a word that begins with ' must end with it; write \x27 for a ' inside"),
             ("move-leader 2", "usage: move-leader REGION STORE"),
             ("kill one", "\"one\" is not a number; `regions` and `stores` show them"),
             ("dance", "there is no command \"dance\"; `help` lists them"),
