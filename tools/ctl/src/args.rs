@@ -38,6 +38,7 @@ use crate::watch::Watch;
 #[command(
     name = "tinykv-ctl",
     version,
+    help_template = crate::help::template(),
     after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 outcome unknown, 4 not found.\n`status` exits with 5 while the cluster repairs itself, and with 6 if it needs you."
 )]
 pub struct CommandLine {

@@ -35,6 +35,7 @@ pub mod export;
 pub mod form;
 mod garbage;
 pub mod gateways;
+mod help;
 mod inventory;
 pub mod locks;
 pub mod members;

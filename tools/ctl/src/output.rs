@@ -70,7 +70,7 @@ pub enum Output {
     Table(Table),
     /// The table of a command that has partly failed.
     Incomplete(Table),
-    /// Text that has the same form in all formats. Without text, nothing is printed.
+    /// A sentence or a document, which is the member `text` in JSON. Without text, nothing is printed.
     Text(String),
 }
 
@@ -88,7 +88,11 @@ impl Output {
     pub fn render(&self, style: Style) -> String {
         match (style, self) {
             (_, Output::Text(text)) if text.is_empty() => String::new(),
-            (_, Output::Text(text)) => format!("{}\n", text.trim_end()),
+            (Style::Table, Output::Text(text)) => format!("{}\n", text.trim_end()),
+            (Style::Json, Output::Text(text)) => {
+                let fields = [("text", Cell::Text(text.trim_end().to_owned()))];
+                json(&Object(fields.iter().cloned()))
+            }
             (Style::Table, Output::Record(fields) | Output::Health(fields, _)) => record(fields),
             (Style::Table, Output::Table(table) | Output::Incomplete(table)) => grid(table),
             (Style::Json, Output::Record(fields) | Output::Health(fields, _)) => {
@@ -246,7 +250,8 @@ mod tests {
 "#;
         assert_eq!(sample().render(Style::Json), expected);
         let text = Output::Text("as it is".to_owned());
-        assert_eq!(text.render(Style::Json), text.render(Style::Table));
+        assert_eq!(text.render(Style::Table), "as it is\n");
+        assert_eq!(text.render(Style::Json), "{\n  \"text\": \"as it is\"\n}\n");
     }
 
     #[test]
