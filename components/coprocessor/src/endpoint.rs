@@ -24,7 +24,7 @@ use crate::analyze;
 use crate::error::{Error, Result};
 use crate::exec::{self, Cancellation, Ranges, ReadContext, Trail};
 use crate::expr::Session;
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 use crate::payload;
 use crate::plan::Plan;
 use crate::table::last_before;
@@ -113,7 +113,7 @@ fn select(
     if request.ranges.is_empty() {
         return Err(Failure::Before(Error::NoRange));
     }
-    let mut memory = Memory::new(options.memory_bytes, budget);
+    let mut memory = PlanMemory::new(options.memory_bytes, budget);
     let dag: DagRequest = payload::decode(&request.data, &payload::PLAN, "no plan", &mut memory)
         .map_err(Failure::Before)?;
     *session = Session::new(dag.flags);
@@ -132,7 +132,7 @@ fn collect(
     options: Options,
     budget: &dyn Budget,
 ) -> Result<Vec<u8>> {
-    let mut memory = Memory::new(options.memory_bytes, budget);
+    let mut memory = PlanMemory::new(options.memory_bytes, budget);
     let error = "no request for statistics";
     let analyze: AnalyzeReq =
         payload::decode(&request.data, &payload::ANALYZE, error, &mut memory)?;

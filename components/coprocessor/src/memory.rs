@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 /// They are limited twice: for this request by the limit of its options, and for all requests of the
 /// process by the budget.
 #[derive(Debug)]
-pub(crate) struct Memory<'a> {
+pub(crate) struct PlanMemory<'a> {
     used: usize,
     limit: usize,
     /// The size of the decoded plan, which only the budget counts.
@@ -17,10 +17,10 @@ pub(crate) struct Memory<'a> {
     reservation: Reservation<'a>,
 }
 
-impl<'a> Memory<'a> {
+impl<'a> PlanMemory<'a> {
     /// Creates a counter at zero.
     pub(crate) fn new(limit: usize, budget: &'a dyn Budget) -> Self {
-        Memory { used: 0, limit, plan: 0, reservation: Reservation::new(budget) }
+        PlanMemory { used: 0, limit, plan: 0, reservation: Reservation::new(budget) }
     }
 
     /// Takes memory for the decoded plan.

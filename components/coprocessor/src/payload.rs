@@ -14,7 +14,7 @@ use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_va
 use proto::tipb;
 
 use crate::error::{Error, Result};
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// How many bytes a decoded payload takes at most.
 const DECODED_BYTES_MAX: usize = 64 << 20;
@@ -74,7 +74,7 @@ pub(crate) fn decode<M: prost::Message + Default>(
     payload: &Bytes,
     shape: &Shape,
     error: &str,
-    memory: &mut Memory<'_>,
+    memory: &mut PlanMemory<'_>,
 ) -> Result<M> {
     let invalid = |problem: Problem| Error::invalid(format!("{error}: {}", problem.text()));
     let mut payload = payload.clone();
@@ -298,7 +298,7 @@ mod tests {
             nested = tipb::Expr { children: vec![nested], ..Default::default() };
         }
         let nested = Bytes::from(nested.encode_to_vec());
-        let mut memory = Memory::new(usize::MAX, &Unlimited);
+        let mut memory = PlanMemory::new(usize::MAX, &Unlimited);
         let rejected = decode::<tipb::Expr>(&nested, &EXPR, "no plan", &mut memory).unwrap_err();
         assert!(rejected.to_string().contains("nested too deeply"), "{rejected}");
     }

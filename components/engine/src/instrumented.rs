@@ -118,13 +118,13 @@ mod tests {
     use util::clock::ManualClock;
 
     use super::*;
-    use crate::Memory;
+    use crate::MemoryEngine;
 
     #[test]
     fn writes_are_forwarded_and_counted() {
         let registry = Registry::new("tinykv");
         let clock = Arc::new(ManualClock::new());
-        let memory: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
+        let memory: Arc<dyn Engine> = Arc::new(MemoryEngine::new(Layout::Kv));
         let engine = Instrumented::new(Arc::clone(&memory), clock, &registry, "kv");
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, Bytes::from_static(b"k"), Bytes::from_static(b"v"));

@@ -11,8 +11,8 @@
 //!          Engine -- Snapshot -- Cursor        WriteBatch, Cf, KeyRange, Durability
 //!        ______|_______________________________
 //!       |                 |                    |
-//!     Rocks             Memory               Faulty
-//!   (production)   (tests, simulation)   (simulation: a Memory with fault injection)
+//!     Rocks          MemoryEngine            Faulty
+//!   (production)   (tests, simulation)   (simulation: the same with fault injection)
 //! ```
 //!
 //! # The contract
@@ -74,7 +74,7 @@ pub use rocks::{Damage, OpenMode, Recovery, Rocks};
 #[cfg(any(test, feature = "testing"))]
 pub use testing::faulty::{Faults, Faulty, Observer};
 #[cfg(any(test, feature = "testing"))]
-pub use testing::memory::Memory;
+pub use testing::memory::MemoryEngine;
 
 /// The format version of all data on disk, and of the messages between stores.
 ///

@@ -33,13 +33,13 @@ pub fn of(data: &dyn Snapshot, region: &Region, progress: &ProgressTracker) -> R
 
 #[cfg(test)]
 mod tests {
-    use engine::{Durability, Engine as _, Layout, Memory, WriteBatch};
+    use engine::{Durability, Engine as _, Layout, MemoryEngine, WriteBatch};
     use proto::RegionId;
 
     use super::*;
 
     fn hash_of(rows: &[(Cf, &'static str, &'static str)]) -> u64 {
-        let engine = Memory::new(Layout::Kv);
+        let engine = MemoryEngine::new(Layout::Kv);
         let mut batch = WriteBatch::new();
         for (cf, key, value) in rows {
             batch.put(*cf, *key, *value);

@@ -138,13 +138,13 @@ pub fn fences(raw_key: &[u8], last_transactional: &[u8]) -> [Vec<u8>; 2] {
 
 #[cfg(test)]
 mod tests {
-    use engine::{Durability, Layout, Memory, WriteBatch};
+    use engine::{Durability, Layout, MemoryEngine, WriteBatch};
     use proto::RegionId;
 
     use super::*;
 
-    fn engine(rows: &[(Cf, Vec<u8>, usize)]) -> Memory {
-        let engine = Memory::new(Layout::Kv);
+    fn engine(rows: &[(Cf, Vec<u8>, usize)]) -> MemoryEngine {
+        let engine = MemoryEngine::new(Layout::Kv);
         let mut batch = WriteBatch::new();
         for (cf, key, size) in rows {
             batch.put(*cf, key.clone(), vec![b'v'; *size]);

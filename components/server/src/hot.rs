@@ -253,7 +253,7 @@ fn has_transactional_data(region: &Region, kv: &dyn Engine) -> engine::Result<bo
 
 #[cfg(test)]
 mod tests {
-    use engine::{Durability, Layout, Memory, WriteBatch};
+    use engine::{Durability, Layout, MemoryEngine, WriteBatch};
     use proto::RegionId;
 
     use super::*;
@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(region.end_key, boundary::at(b"user0000"));
         assert_eq!(split_key(&region, &periods).unwrap(), b"user000050");
 
-        let kv = Memory::new(Layout::Kv);
+        let kv = MemoryEngine::new(Layout::Kv);
         assert!(!has_transactional_data(&region, &kv).unwrap());
         let mut batch = WriteBatch::new();
         batch.put(Cf::Lock, region.start_key.clone(), "lock");

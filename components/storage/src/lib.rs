@@ -87,7 +87,7 @@ pub use crate::error::{
 pub use crate::gc::worker::GcWorker;
 pub use crate::kv::Kv;
 pub use crate::limits::Limits;
-pub use crate::phases::{Phase, Stopwatch};
+pub use crate::phases::{RequestPhase, Stopwatch};
 pub use crate::pipeline::timestamps::Timestamps;
 pub use crate::pipeline::{DiskRead, ReadKind, ReadPool};
 pub use crate::txn::pessimistic::waits::WAIT_TICK;

@@ -11,7 +11,7 @@ use util::clock::{Clock as _, Instant, SystemClock};
 
 /// What a request is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum RequestPhase {
     /// It waits for its turn among the scans or query plans. Each request begins in this phase.
     Admission,
     /// It waits for latches, or for the lock of a transaction.
@@ -24,19 +24,24 @@ pub enum Phase {
     Write,
 }
 
-impl Phase {
+impl RequestPhase {
     /// All phases, in their usual order.
-    pub const ALL: [Phase; 5] =
-        [Phase::Admission, Phase::Locks, Phase::Read, Phase::Timestamp, Phase::Write];
+    pub const ALL: [RequestPhase; 5] = [
+        RequestPhase::Admission,
+        RequestPhase::Locks,
+        RequestPhase::Read,
+        RequestPhase::Timestamp,
+        RequestPhase::Write,
+    ];
 
     /// Returns the name of the phase in the log.
     pub fn name(self) -> &'static str {
         match self {
-            Phase::Admission => "admission",
-            Phase::Locks => "locks",
-            Phase::Read => "read",
-            Phase::Timestamp => "timestamp",
-            Phase::Write => "write",
+            RequestPhase::Admission => "admission",
+            RequestPhase::Locks => "locks",
+            RequestPhase::Read => "read",
+            RequestPhase::Timestamp => "timestamp",
+            RequestPhase::Write => "write",
         }
     }
 
@@ -57,8 +62,8 @@ thread_local! {
 /// The time that one request has spent in each phase.
 #[derive(Clone, Copy, Debug)]
 pub struct Stopwatch {
-    spent: [Duration; Phase::ALL.len()],
-    phase: Phase,
+    spent: [Duration; RequestPhase::ALL.len()],
+    phase: RequestPhase,
     /// The time up to which `spent` is complete.
     counted_until: Instant,
 }
@@ -67,7 +72,7 @@ impl Stopwatch {
     /// Returns the stopwatch of a request that begins now.
     pub fn start() -> Self {
         let spent = Default::default();
-        Stopwatch { spent, phase: Phase::Admission, counted_until: SystemClock.now() }
+        Stopwatch { spent, phase: RequestPhase::Admission, counted_until: SystemClock.now() }
     }
 
     /// Calls a function that polls the request.
@@ -86,7 +91,7 @@ impl Stopwatch {
     }
 
     /// Returns the time of a phase, up to the last lap.
-    pub fn spent(&self, phase: Phase) -> Duration {
+    pub fn spent(&self, phase: RequestPhase) -> Duration {
         self.spent[phase as usize]
     }
 

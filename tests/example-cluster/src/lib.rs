@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
-use engine::{Layout, Memory};
+use engine::{Layout, MemoryEngine};
 use rustix::process::{Signal, getpid, kill_process};
 use scheduler::Environment;
 use scheduler::node::Running;
@@ -51,7 +51,7 @@ fn start_scheduler(runtime: &Runtime, stop: &Stop) -> SocketAddr {
     };
     let logger = Logger::root(Discard, o!());
     let environment = Environment {
-        engine: Arc::new(Memory::new(Layout::Raft)),
+        engine: Arc::new(MemoryEngine::new(Layout::Raft)),
         clock: Arc::new(SystemClock),
         failure: Arc::new(Failure::new(stop.trigger())),
         about: About::default(),

@@ -9,7 +9,7 @@ use tinykv_client::{Client, Error};
 use util::clock::{Clock, SystemClock};
 
 use crate::Run;
-use crate::load::Phase;
+use crate::load::LoadState;
 use crate::testbed::STORES;
 
 /// Timeout of each wait for an expected event.
@@ -158,7 +158,7 @@ impl Run {
         // In a short run, the load may not have caused a merge yet.
         let events = self.expect_events().await;
         let end = self.testbed.client.timestamp().await.unwrap();
-        self.load.set_phase(Phase::Over);
+        self.load.set_phase(LoadState::Over);
         self.until("the workloads end", async |run| {
             if run.load.check() { Ok(()) } else { Err("a request hangs".to_owned()) }
         })

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use crate::Run;
-use crate::load::Phase;
+use crate::load::LoadState;
 
 /// The scheduler needs 20 seconds after each leader transfer to learn a region's load.
 const SPLIT_TIMEOUT: Duration = Duration::from_mins(3);
@@ -73,13 +73,13 @@ impl Run {
         self.let_pass(Duration::from_secs(10)).await;
         self.expect_progress().await;
         // The administrator's random moves give the region a new leader too often.
-        self.load.set_phase(Phase::Idle);
+        self.load.set_phase(LoadState::Idle);
         self.within(SPLIT_TIMEOUT, "a hot region is split", async |run| {
             assert!(hot.try_join_next().is_none(), "safety: a hot key has a wrong value");
             if splits(run) > before { Ok(()) } else { Err("none is".to_owned()) }
         })
         .await;
-        self.load.set_phase(Phase::Running);
+        self.load.set_phase(LoadState::Running);
         self.expect_progress().await;
         assert!(hot.try_join_next().is_none(), "safety: a hot key has a wrong value");
         self.set_hot_percent(60).await;

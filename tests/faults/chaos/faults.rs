@@ -10,7 +10,7 @@ use tinykv_client::{Client, Error};
 
 use crate::Run;
 use crate::checks::probe;
-use crate::load::Phase;
+use crate::load::LoadState;
 use crate::testbed::{DOWN_TIME, ON_SMALL_DISK, STORES, Testbed, ZONES};
 
 /// `status` notices every fault that has lasted this long: two election timeouts, and a margin.
@@ -371,7 +371,7 @@ impl Run {
     /// The other clients pause, because their writes would flush the memtable that collects the range tombstones.
     async fn flood_range_deletes(&mut self) {
         const DELETES: u32 = 10_000;
-        self.load.set_phase(Phase::Idle);
+        self.load.set_phase(LoadState::Idle);
         let raw = self.testbed.client.raw();
         // One at a time, because the engine joins the range deletes of a batch.
         for end in 1..=DELETES {
@@ -384,14 +384,14 @@ impl Run {
                 self.testbed.check_stores();
             }
         }
-        self.load.set_phase(Phase::Running);
+        self.load.set_phase(LoadState::Running);
     }
 
     async fn kill_while_idle(&mut self, victim: usize) {
-        self.load.set_phase(Phase::Idle);
+        self.load.set_phase(LoadState::Idle);
         self.let_pass(STATUS_DELAY).await;
         self.testbed.count_hibernated();
         self.kill(victim, Duration::ZERO).await;
-        self.load.set_phase(Phase::Running);
+        self.load.set_phase(LoadState::Running);
     }
 }

@@ -19,9 +19,9 @@ use crate::workloads::{self, History, Queue};
 
 pub(crate) const REPLICAS: usize = 3;
 
-/// The phase of the load.
+/// The state of the load.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Phase {
+pub(crate) enum LoadState {
     Running,
     Idle,
     Over,
@@ -31,7 +31,7 @@ pub(crate) enum Phase {
 pub(crate) struct Task {
     pub(crate) client: Client,
     pub(crate) rng: Rng,
-    phase: watch::Receiver<Phase>,
+    phase: watch::Receiver<LoadState>,
     successes: Arc<AtomicU64>,
 }
 
@@ -40,8 +40,8 @@ impl Task {
     /// starve the servers on a small machine.
     pub(crate) async fn pace(&mut self, milliseconds: u64) -> bool {
         tokio::time::sleep(Duration::from_millis(milliseconds)).await;
-        let phase = self.phase.wait_for(|phase| *phase != Phase::Idle).await;
-        phase.is_ok_and(|phase| *phase == Phase::Running)
+        let phase = self.phase.wait_for(|phase| *phase != LoadState::Idle).await;
+        phase.is_ok_and(|phase| *phase == LoadState::Running)
     }
 
     pub(crate) fn count_success(&self) {
@@ -55,7 +55,7 @@ pub(crate) static IS_REPAIRING: AtomicBool = AtomicBool::new(false);
 /// All tasks.
 pub(crate) struct Load {
     tasks: JoinSet<()>,
-    phase: watch::Sender<Phase>,
+    phase: watch::Sender<LoadState>,
     /// The name of each task, and its number of successful operations.
     successes: Vec<(String, Arc<AtomicU64>)>,
     history: Arc<History>,
@@ -74,7 +74,7 @@ impl Load {
             History { clock: AtomicU64::new(0), registers: Mutex::new(Registers::default()) };
         let mut load = Load {
             tasks: JoinSet::new(),
-            phase: watch::Sender::new(Phase::Running),
+            phase: watch::Sender::new(LoadState::Running),
             successes: Vec::new(),
             history: Arc::new(history),
         };
@@ -131,7 +131,7 @@ impl Load {
         self.tasks.spawn(work(task));
     }
 
-    pub(crate) fn set_phase(&self, phase: Phase) {
+    pub(crate) fn set_phase(&self, phase: LoadState) {
         self.phase.send_replace(phase);
     }
 

@@ -19,7 +19,7 @@ const QUIET_SECONDS: u64 = 40;
 
 /// What the scheduler did until the cluster was quiet.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Phase {
+pub struct Adaptation {
     /// Seconds until the last operator ended.
     pub seconds: u64,
     /// Replicas that were added.
@@ -36,9 +36,11 @@ pub struct Phase {
     pub misplaced: usize,
 }
 
-impl fmt::Display for Phase {
+impl fmt::Display for Adaptation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Phase { seconds, moves, needless, transfers, imbalance_percent, misplaced, .. } = self;
+        let Adaptation {
+            seconds, moves, needless, transfers, imbalance_percent, misplaced, ..
+        } = self;
         write!(f, "{} min, {moves} moves ({needless} needless), ", seconds / 60)?;
         write!(
             f,
@@ -48,7 +50,7 @@ impl fmt::Display for Phase {
 }
 
 /// Returns the repair and the growth. `stores` is a multiple of five.
-pub fn run(stores: u64, regions: u64) -> [Phase; 2] {
+pub fn run(stores: u64, regions: u64) -> [Adaptation; 2] {
     let mut config = Config { max_store_down_time: Period::secs(30), ..Config::default() };
     let mut cluster = ModelCluster::new(config.clone(), &Rng::new(1));
     (1..=stores).for_each(|id| cluster.add_store(id));
@@ -96,7 +98,7 @@ fn loads(cluster: &ModelCluster) -> Vec<Load> {
 }
 
 /// Runs until the scheduler is idle, or has clearly failed to converge.
-fn settle(cluster: &mut ModelCluster, quiet_seconds: u64) -> Phase {
+fn settle(cluster: &mut ModelCluster, quiet_seconds: u64) -> Adaptation {
     let before = loads(cluster);
     let began = cluster.tick;
     let mut busy = cluster.tick;
@@ -116,7 +118,7 @@ fn settle(cluster: &mut ModelCluster, quiet_seconds: u64) -> Phase {
     let gains = after.iter().zip(&before).map(|(new, old)| new.regions.saturating_sub(old.regions));
     let sizes = after.iter().map(|load| load.region_mib.max(1));
     let moves = std::mem::take(&mut cluster.moves);
-    Phase {
+    Adaptation {
         seconds: (busy - began) / TICKS_PER_SECOND,
         moves,
         needless: moves - gains.sum::<u64>(),

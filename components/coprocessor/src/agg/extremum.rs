@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::Failure;
 use crate::datum::{Datum, DatumRef};
 use crate::expr::Evaluated;
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// The smallest or largest value of each group. NULL if there is none.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl Extremum {
         &mut self,
         argument: &Evaluated<'_>,
         rows: impl Iterator<Item = (usize, usize)>,
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> Result<(), Failure> {
         for (row, group) in rows {
             let value = argument.at(row);

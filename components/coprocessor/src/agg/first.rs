@@ -3,7 +3,7 @@
 use super::Failure;
 use crate::datum::{Datum, DatumRef};
 use crate::expr::Evaluated;
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// The value in the first row of each group.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl First {
         &mut self,
         argument: &Evaluated<'_>,
         rows: impl Iterator<Item = (usize, usize)>,
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> Result<(), Failure> {
         for (row, group) in rows {
             if self.first[group].is_none() {

@@ -28,7 +28,7 @@ use proto::tipb::{self, ExprType};
 use crate::column::Batch;
 use crate::error::{Error, Result};
 use crate::expr::{self, Builder, Evaluated, Expr, Session};
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 use crate::types::Class;
 
 use count::Count;
@@ -171,7 +171,7 @@ impl State {
         arguments: &[Evaluated<'_>],
         rows: &[usize],
         groups: &[usize],
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> std::result::Result<(), Failure> {
         let pairs = || rows.iter().copied().zip(groups.iter().copied());
         match self {

@@ -7,7 +7,7 @@ use proto::tipb::{self, AnalyzeColumnsReq, SampleCollector};
 use super::hash::hash64;
 use super::sketch::{CountSketch, DistinctSketch};
 use crate::error::{Error, Result};
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// The memory overhead of a sample, in addition to its bytes.
 const SAMPLE_BYTES: usize = 32;
@@ -30,7 +30,7 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    pub(super) fn new(request: &AnalyzeColumnsReq, memory: &mut Memory<'_>) -> Result<Self> {
+    pub(super) fn new(request: &AnalyzeColumnsReq, memory: &mut PlanMemory<'_>) -> Result<Self> {
         let depth = request.cmsketch_depth();
         let width = request.cmsketch_width();
         let has_counts = depth > 0 && width > 0;
@@ -50,7 +50,7 @@ impl Collector {
     }
 
     /// Adds a value.
-    pub(super) fn push(&mut self, value: &[u8], memory: &mut Memory<'_>) -> Result<()> {
+    pub(super) fn push(&mut self, value: &[u8], memory: &mut PlanMemory<'_>) -> Result<()> {
         self.count += 1;
         // The flag byte is excluded from the size.
         self.total_size += i64::try_from(value.len()).unwrap_or(i64::MAX) - 1;
@@ -66,7 +66,7 @@ impl Collector {
     }
 
     /// Reservoir sampling: every value is kept with the same probability.
-    fn sample(&mut self, value: &[u8], memory: &mut Memory<'_>) -> Result<()> {
+    fn sample(&mut self, value: &[u8], memory: &mut PlanMemory<'_>) -> Result<()> {
         if (self.samples.len() as u64) < self.samples_max {
             memory.take(SAMPLE_BYTES + value.len())?;
             self.samples.push(value.to_vec());
@@ -124,7 +124,7 @@ mod tests {
     fn samples_are_uniform() {
         let request =
             AnalyzeColumnsReq { sample_size: 1000, sketch_size: 10, ..Default::default() };
-        let mut memory = Memory::new(1 << 20, &Unlimited);
+        let mut memory = PlanMemory::new(1 << 20, &Unlimited);
         let mut collector = Collector::new(&request, &mut memory).unwrap();
         for value in 0..100_000_u32 {
             collector.push(&value.to_be_bytes(), &mut memory).unwrap();

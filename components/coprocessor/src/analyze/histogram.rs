@@ -15,7 +15,7 @@ use bytes::Bytes;
 use proto::tipb;
 
 use crate::error::Result;
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// The memory overhead of a bucket, in addition to its bounds.
 const BUCKET_BYTES: usize = 72;
@@ -48,7 +48,7 @@ impl Histogram {
     }
 
     /// Adds the next value.
-    pub(super) fn push(&mut self, value: &[u8], memory: &mut Memory<'_>) -> Result<()> {
+    pub(super) fn push(&mut self, value: &[u8], memory: &mut PlanMemory<'_>) -> Result<()> {
         if let Some(last) = self.buckets.last_mut()
             && last.upper == value
         {
@@ -78,7 +78,7 @@ impl Histogram {
         Ok(())
     }
 
-    fn open(&mut self, count: i64, value: &[u8], memory: &mut Memory<'_>) -> Result<()> {
+    fn open(&mut self, count: i64, value: &[u8], memory: &mut PlanMemory<'_>) -> Result<()> {
         memory.take(BUCKET_BYTES + 2 * value.len())?;
         let lower = value.to_vec();
         let upper = value.to_vec();
@@ -94,7 +94,7 @@ impl Histogram {
     }
 
     /// Merges pairs of buckets, and doubles the size of a bucket.
-    fn merge(&mut self, memory: &mut Memory<'_>) {
+    fn merge(&mut self, memory: &mut PlanMemory<'_>) {
         let merge = |pair: &mut [Bucket]| match pair {
             [first, second] => {
                 memory.release(BUCKET_BYTES + first.upper.len() + second.lower.len());
@@ -131,7 +131,7 @@ mod tests {
 
     fn built(buckets_max: i64, values: &[u8]) -> (i64, Vec<BucketSummary>) {
         let mut histogram = Histogram::new(buckets_max);
-        let mut memory = Memory::new(1 << 20, &Unlimited);
+        let mut memory = PlanMemory::new(1 << 20, &Unlimited);
         for value in values {
             histogram.push(&[*value], &mut memory).unwrap();
         }

@@ -29,7 +29,7 @@ use crate::datum::Datum;
 use crate::error::{Error, Result};
 use crate::exec::source::{Filled, Source};
 use crate::exec::{ROWS_MAX, Ranges};
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 use crate::plan::{Access, Scan, table_columns};
 use crate::table::RECORD_KEY_LEN;
 
@@ -41,7 +41,7 @@ use sketch::CountSketch;
 pub(crate) fn run(
     request: &AnalyzeReq,
     ranges: Ranges<'_>,
-    memory: &mut Memory<'_>,
+    memory: &mut PlanMemory<'_>,
 ) -> Result<Vec<u8>> {
     if request.tp == i32::from(AnalyzeType::TypeIndex) {
         let request = request.idx_req.as_ref();
@@ -56,7 +56,7 @@ pub(crate) fn run(
 fn index(
     request: &AnalyzeIndexReq,
     ranges: Ranges<'_>,
-    memory: &mut Memory<'_>,
+    memory: &mut PlanMemory<'_>,
 ) -> Result<AnalyzeIndexResp> {
     let mut histogram = Histogram::new(request.bucket_size);
     let mut sketch = match (request.cmsketch_depth, request.cmsketch_width) {
@@ -87,7 +87,7 @@ fn index(
 fn columns(
     request: &AnalyzeColumnsReq,
     ranges: Ranges<'_>,
-    memory: &mut Memory<'_>,
+    memory: &mut PlanMemory<'_>,
 ) -> Result<AnalyzeColumnsResp> {
     let columns = table_columns(&request.columns_info)?;
     let Some(first) = request.columns_info.first() else {

@@ -7,7 +7,7 @@ use proto::tipb::{self, CmSketch, CmSketchRow, FmSketch};
 
 use super::hash::hash128;
 use crate::error::{Error, Result};
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// The memory of one hash in the set.
 const HASH_BYTES: usize = 24;
@@ -32,7 +32,7 @@ impl DistinctSketch {
 
     /// Adds the hash of a value. Each call requires at most one more zero bit, so there can be more
     /// hashes than the limit for a while.
-    pub(crate) fn insert(&mut self, hash: u64, memory: &mut Memory<'_>) -> Result<()> {
+    pub(crate) fn insert(&mut self, hash: u64, memory: &mut PlanMemory<'_>) -> Result<()> {
         if hash & self.mask != 0 || !self.hashes.insert(hash) {
             return Ok(());
         }
@@ -62,7 +62,7 @@ pub(crate) struct CountSketch {
 }
 
 impl CountSketch {
-    pub(super) fn new(depth: i32, width: i32, memory: &mut Memory<'_>) -> Result<Self> {
+    pub(super) fn new(depth: i32, width: i32, memory: &mut PlanMemory<'_>) -> Result<Self> {
         let (Ok(depth), Ok(width)) = (usize::try_from(depth), usize::try_from(width)) else {
             return Err(Error::invalid("a sketch of a negative size"));
         };
@@ -102,7 +102,7 @@ mod tests {
 
     fn sketch(hashes_max: usize, hashes: impl IntoIterator<Item = u64>) -> FmSketch {
         let mut sketch = DistinctSketch::new(hashes_max);
-        let mut memory = Memory::new(1 << 20, &Unlimited);
+        let mut memory = PlanMemory::new(1 << 20, &Unlimited);
         for hash in hashes {
             sketch.insert(hash, &mut memory).unwrap();
         }
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn sketch_size_is_validated() {
-        let mut memory = Memory::new(1 << 20, &Unlimited);
+        let mut memory = PlanMemory::new(1 << 20, &Unlimited);
         for (depth, width) in [(0, 5), (5, 0), (0, 0)] {
             let mut sketch = CountSketch::new(depth, width, &mut memory).unwrap();
             sketch.insert(b"value");

@@ -8,7 +8,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use proto::tipb::{self, SelectResponse};
 
 use crate::error::Result;
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// The number of rows in a chunk.
 const CHUNK_ROWS: usize = 64;
@@ -30,8 +30,8 @@ impl Chunks {
     /// Appends the row that `write` writes.
     pub(crate) fn push(
         &mut self,
-        memory: &mut Memory<'_>,
-        write: impl FnOnce(&mut Vec<u8>, &mut Memory<'_>) -> Result<()>,
+        memory: &mut PlanMemory<'_>,
+        write: impl FnOnce(&mut Vec<u8>, &mut PlanMemory<'_>) -> Result<()>,
     ) -> Result<()> {
         let before = self.open.len();
         write(&mut self.open, memory)?;

@@ -5,7 +5,7 @@
 
 use crate::analyze::hash::hash64;
 use crate::error::Result;
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// The initial size of the hash table, a power of two.
 const SLOTS_MIN: usize = 64;
@@ -48,7 +48,7 @@ impl Groups {
     }
 
     /// Returns the number of the group with this key. If there is none, it creates one.
-    pub(super) fn number_of(&mut self, key: &[u8], memory: &mut Memory<'_>) -> Result<usize> {
+    pub(super) fn number_of(&mut self, key: &[u8], memory: &mut PlanMemory<'_>) -> Result<usize> {
         let hash = hash64(key);
         let mut slot = self.first_slot(hash);
         while self.slots[slot] != FREE {

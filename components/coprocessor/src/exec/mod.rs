@@ -28,7 +28,7 @@
 //!
 //! # What is left out
 //!
-//! Streaming responses. A request gets one response or none. [`Memory`] limits its size, and
+//! Streaming responses. A request gets one response or none. [`PlanMemory`] limits its size, and
 //! [`Cancellation`] its time.
 
 pub(crate) mod chunks;
@@ -45,7 +45,7 @@ use std::borrow::Cow;
 use crate::column::Batch;
 use crate::error::Result;
 use crate::expr::{Expr, Session};
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 use crate::plan::Plan;
 
 use chunks::Chunks;
@@ -68,7 +68,7 @@ pub(crate) fn run(
     plan: &Plan,
     ranges: Ranges<'_>,
     session: &mut Session,
-    memory: &mut Memory<'_>,
+    memory: &mut PlanMemory<'_>,
 ) -> Result<Chunks> {
     let mut source = Source::new(&plan.scan, &plan.used_columns(), ranges);
     let mut sink = Sink::new(plan);
@@ -98,7 +98,7 @@ fn push(
     batch: &Batch,
     sink: &mut Sink<'_>,
     session: &mut Session,
-    memory: &mut Memory<'_>,
+    memory: &mut PlanMemory<'_>,
 ) -> Result<()> {
     static NUMBERS: [usize; ROWS_MAX] = numbers();
     let all = &NUMBERS[..batch.rows];

@@ -7,7 +7,7 @@ use crate::agg::{Arguments, Function, State};
 use crate::column::Batch;
 use crate::error::{Error, Result};
 use crate::expr::{Evaluated, Expr, Session};
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 use crate::plan::{Last, Order, Plan};
 
 /// The maximum size of a function's state for one group, without strings.
@@ -97,7 +97,7 @@ impl<'p> Sink<'p> {
         batch: &Batch,
         rows: &[usize],
         session: &mut Session,
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> Result<Outcome> {
         self.consume(batch, rows, session, memory, false)
     }
@@ -108,7 +108,7 @@ impl<'p> Sink<'p> {
         batch: &Batch,
         row: usize,
         session: &mut Session,
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> Result<()> {
         let outcome = self.consume(batch, &[row], session, memory, true)?;
         assert_eq!(outcome, Outcome::Done, "a single row never needs row-by-row evaluation");
@@ -120,7 +120,7 @@ impl<'p> Sink<'p> {
         batch: &Batch,
         rows: &[usize],
         session: &mut Session,
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
         is_single: bool,
     ) -> Result<Outcome> {
         let Sink { output, kind, chunks } = self;
@@ -161,7 +161,7 @@ impl<'p> Sink<'p> {
     }
 
     /// Returns the rows of the response.
-    pub(super) fn finish(mut self, memory: &mut Memory<'_>) -> Result<Chunks> {
+    pub(super) fn finish(mut self, memory: &mut PlanMemory<'_>) -> Result<Chunks> {
         match self.kind {
             Kind::Rows { .. } => {}
             Kind::Top { top, .. } => {
@@ -197,7 +197,7 @@ impl Output<'_> {
         batch: &Batch,
         row: usize,
         out: &mut Vec<u8>,
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> Result<()> {
         let start = out.len();
         for (&column, &is_unsigned) in self.columns.iter().zip(&self.unsigned) {
@@ -215,7 +215,7 @@ impl<'p> Aggregation<'p> {
         batch: &'b Batch,
         rows: &[usize],
         session: &mut Session,
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> Result<(Vec<Evaluated<'b>>, Vec<Arguments<'b>>)>
     where
         'p: 'b,
@@ -238,7 +238,7 @@ impl<'p> Aggregation<'p> {
         by: &[Evaluated<'_>],
         arguments: &[Arguments<'_>],
         rows: &[usize],
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> Result<()> {
         self.number_groups(by, rows, memory)?;
         let mut first_failure: Option<(usize, Error)> = None;
@@ -257,7 +257,7 @@ impl<'p> Aggregation<'p> {
         &mut self,
         by: &[Evaluated<'_>],
         rows: &[usize],
-        memory: &mut Memory<'_>,
+        memory: &mut PlanMemory<'_>,
     ) -> Result<()> {
         let mut known = self.groups.len();
         self.numbers.clear();
@@ -281,7 +281,7 @@ impl<'p> Aggregation<'p> {
         Ok(())
     }
 
-    fn respond(mut self, chunks: &mut Chunks, memory: &mut Memory<'_>) -> Result<()> {
+    fn respond(mut self, chunks: &mut Chunks, memory: &mut PlanMemory<'_>) -> Result<()> {
         if self.is_never_empty && self.groups.len() == 0 {
             self.groups.number_of(&[], memory)?;
             self.states.iter_mut().for_each(State::add_group);

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use crate::datum::{Datum, DatumRef};
 use crate::error::Result;
 use crate::expr::Evaluated;
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// The memory overhead of a kept row, in addition to its bytes.
 const ENTRY_BYTES: usize = 64;
@@ -52,8 +52,8 @@ impl Top {
         &mut self,
         keys: &[Evaluated<'_>],
         row: usize,
-        memory: &mut Memory<'_>,
-        write: impl FnOnce(&mut Vec<u8>, &mut Memory<'_>) -> Result<()>,
+        memory: &mut PlanMemory<'_>,
+        write: impl FnOnce(&mut Vec<u8>, &mut PlanMemory<'_>) -> Result<()>,
     ) -> Result<()> {
         self.arrived += 1;
         let mut entry = if self.heap.len() < self.limit {

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use crate::column::{Cells, Texts};
 use crate::datum::DatumRef;
 use crate::error::Result;
-use crate::memory::Memory;
+use crate::memory::PlanMemory;
 
 /// Numbers for each row.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ pub(crate) enum Evaluated<'a> {
 impl Evaluated<'_> {
     /// Makes sure that there is memory for these values, in addition to other values of the same
     /// batch, whose size is in `bytes`.
-    pub(crate) fn reserve(&self, bytes: &mut usize, memory: &mut Memory<'_>) -> Result<()> {
+    pub(crate) fn reserve(&self, bytes: &mut usize, memory: &mut PlanMemory<'_>) -> Result<()> {
         *bytes += match self {
             Evaluated::Int(Values::Own(cells)) | Evaluated::Uint(Values::Own(cells)) => {
                 cells.size_bytes()

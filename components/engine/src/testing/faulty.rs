@@ -1,6 +1,6 @@
 //! An engine with fault injection.
 //!
-//! A [`Memory`] engine contains what the running process reads. In addition, this engine keeps what
+//! A [`MemoryEngine`] contains what the running process reads. In addition, this engine keeps what
 //! is on the *disk*, and the writes that are not synced yet:
 //!
 //! ```text
@@ -23,14 +23,14 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::poison::Poison;
 use crate::testing::sst::{self, FileWriter};
 use crate::{
-    Cf, Cursor, Durability, Engine, Error, KeyRange, Layout, Memory, Result, Snapshot, SstWriter,
-    WriteBatch,
+    Cf, Cursor, Durability, Engine, Error, KeyRange, Layout, MemoryEngine, Result, Snapshot,
+    SstWriter, WriteBatch,
 };
 
 /// An engine in memory that loses unsynced writes, fails and blocks on request.
 #[derive(Debug)]
 pub struct Faulty {
-    live: Memory,
+    live: MemoryEngine,
     disk: Mutex<Disk>,
     faults: Arc<Faults>,
     poison: Poison,
@@ -39,7 +39,7 @@ pub struct Faulty {
 /// The durable state, and the unsynced writes that a power failure may lose.
 #[derive(Debug)]
 struct Disk {
-    durable: Memory,
+    durable: MemoryEngine,
     pending: Vec<Pending>,
 }
 
@@ -55,10 +55,10 @@ enum Pending {
 impl Faulty {
     /// Creates an empty engine. Its disk works until `faults` changes that.
     pub fn new(layout: Layout, faults: Arc<Faults>) -> Self {
-        Self::with_content(Memory::new(layout), Memory::new(layout), faults)
+        Self::with_content(MemoryEngine::new(layout), MemoryEngine::new(layout), faults)
     }
 
-    fn with_content(live: Memory, durable: Memory, faults: Arc<Faults>) -> Self {
+    fn with_content(live: MemoryEngine, durable: MemoryEngine, faults: Arc<Faults>) -> Self {
         let disk = Mutex::new(Disk { durable, pending: Vec::new() });
         Faulty { live, disk, faults, poison: Poison::default() }
     }
@@ -77,7 +77,7 @@ impl Faulty {
         let mut disk = self.disk();
         let layout = self.live.layout();
         let pending = std::mem::take(&mut disk.pending);
-        let durable = std::mem::replace(&mut disk.durable, Memory::new(layout));
+        let durable = std::mem::replace(&mut disk.durable, MemoryEngine::new(layout));
         let mut batches = 0;
         for change in pending {
             if let Pending::Batch(_) = change {
@@ -115,7 +115,7 @@ impl Faulty {
     }
 }
 
-fn replay(durable: &Memory, change: Pending) {
+fn replay(durable: &MemoryEngine, change: Pending) {
     match change {
         Pending::Batch(batch) => durable.apply(&batch),
         Pending::Files(cf, entries) => durable.put_all(cf, entries),
@@ -123,8 +123,8 @@ fn replay(durable: &Memory, change: Pending) {
 }
 
 /// Returns an engine with the same content.
-fn copy(memory: &Memory) -> Memory {
-    let copy = Memory::new(memory.layout());
+fn copy(memory: &MemoryEngine) -> MemoryEngine {
+    let copy = MemoryEngine::new(memory.layout());
     for &cf in memory.layout().cfs() {
         copy.put_all(cf, memory.entries(cf));
     }

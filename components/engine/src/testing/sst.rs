@@ -1,4 +1,4 @@
-//! The format of the SST files of [`Memory`](crate::Memory) and [`Faulty`](crate::Faulty).
+//! The format of the SST files of [`MemoryEngine`](crate::MemoryEngine) and [`Faulty`](crate::Faulty).
 //!
 //! RocksDB has its own format. The other engines need only files that are written in order, and
 //! whose corruption is detected:

@@ -282,7 +282,7 @@ impl Run<'_> {
         }
         self.snapshots.clear();
         // The old engine must be closed first, because it locks the directory.
-        self.engine = Arc::new(crate::Memory::new(self.layout));
+        self.engine = Arc::new(crate::MemoryEngine::new(self.layout));
         self.engine = self.subject.open(&self.dir.join("engine"), self.layout);
         self.model.check(self.layout, &*self.engine.snapshot().unwrap());
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::{Engine, Faults, Faulty, Layout, Memory};
+use crate::{Engine, Faults, Faulty, Layout, MemoryEngine};
 
 /// An engine under test.
 pub(super) trait Subject {
@@ -21,11 +21,11 @@ pub(super) struct InMemory;
 
 impl Subject for InMemory {
     fn open(&self, _dir: &Path, layout: Layout) -> Arc<dyn Engine> {
-        Arc::new(Memory::new(layout))
+        Arc::new(MemoryEngine::new(layout))
     }
 
     fn open_checkpoint(&self, dir: &Path, layout: Layout) -> Arc<dyn Engine> {
-        Arc::new(Memory::open_checkpoint(layout, dir).expect("the checkpoint is intact"))
+        Arc::new(MemoryEngine::open_checkpoint(layout, dir).expect("the checkpoint is intact"))
     }
 
     fn is_persistent(&self) -> bool {

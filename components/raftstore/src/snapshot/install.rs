@@ -4,7 +4,7 @@ use engine::Engine;
 use proto::raft_serverpb::RaftSnapshotData;
 
 use super::error::Result;
-use super::key::{Phase, SnapKey};
+use super::key::{FileState, SnapKey};
 use super::manager::{SnapGuard, SnapManager};
 
 /// Checks all files of the received snapshot `key`, which `data` must announce.
@@ -26,7 +26,7 @@ pub fn ingest(
     let guard = verified(manager, key, data)?;
     for file in guard.manifest().files().iter().filter(|file| file.size > 0) {
         let name = guard.name(file.cf);
-        let link = name.in_phase(Phase::Ingest);
+        let link = name.in_phase(FileState::Ingest);
         // A failed attempt may have left this link.
         guard.directory().remove(link)?;
         engine.ingest(file.cf, &[guard.directory().link(name, link)?])?;

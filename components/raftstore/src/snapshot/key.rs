@@ -98,9 +98,9 @@ impl Part {
     ];
 }
 
-/// The phase of a file.
+/// What a file is at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Phase {
+pub(super) enum FileState {
     /// The file is complete, if its snapshot is.
     Final,
     /// The file is being written.
@@ -109,14 +109,15 @@ pub(super) enum Phase {
     Ingest,
 }
 
-impl Phase {
-    pub(super) const ALL: [Phase; 3] = [Phase::Final, Phase::Temporary, Phase::Ingest];
+impl FileState {
+    pub(super) const ALL: [FileState; 3] =
+        [FileState::Final, FileState::Temporary, FileState::Ingest];
 
     const fn ending(self) -> &'static str {
         match self {
-            Phase::Final => "",
-            Phase::Temporary => ".tmp",
-            Phase::Ingest => ".ingest",
+            FileState::Final => "",
+            FileState::Temporary => ".tmp",
+            FileState::Ingest => ".ingest",
         }
     }
 }
@@ -126,23 +127,23 @@ impl Phase {
 pub(super) struct FileName {
     pub(super) id: SnapId,
     pub(super) part: Part,
-    pub(super) phase: Phase,
+    pub(super) phase: FileState,
 }
 
 impl FileName {
     /// Returns the name of a complete file.
     pub(super) fn new(id: SnapId, part: Part) -> Self {
-        FileName { id, part, phase: Phase::Final }
+        FileName { id, part, phase: FileState::Final }
     }
 
     /// Returns the name of the same file in another phase.
-    pub(super) fn in_phase(self, phase: Phase) -> Self {
+    pub(super) fn in_phase(self, phase: FileState) -> Self {
         FileName { phase, ..self }
     }
 
     /// Returns all names that files of this snapshot may have.
     pub(super) fn all_of(id: SnapId) -> impl Iterator<Item = FileName> {
-        let named = move |part| Phase::ALL.map(|phase| FileName { id, part, phase });
+        let named = move |part| FileState::ALL.map(|phase| FileName { id, part, phase });
         Part::ALL.into_iter().flat_map(named)
     }
 
@@ -158,7 +159,8 @@ impl FileName {
             None => Part::Meta,
             Some(cf) => Part::Data(Cf::from_name(cf)?),
         };
-        let phase = Phase::ALL.into_iter().rev().find(|phase| endings.ends_with(phase.ending()))?;
+        let phase =
+            FileState::ALL.into_iter().rev().find(|phase| endings.ends_with(phase.ending()))?;
         let name = FileName { id: SnapId { key, side }, part, phase };
         (name.to_string() == text).then_some(name)
     }

@@ -12,7 +12,7 @@ use util::clock::Instant;
 
 use super::directory::Directory;
 use super::error::{Error, Result};
-use super::key::{FileName, Part, Phase, Side, SnapId, SnapKey};
+use super::key::{FileName, FileState, Part, Side, SnapId, SnapKey};
 use super::meta::{FileMeta, Manifest};
 use super::registry::{Limits, Registry, Stage};
 
@@ -45,7 +45,7 @@ impl SnapManager {
         for of_one in listing.ours.chunk_by(|left, right| left.id == right.id) {
             let id = of_one[0].id;
             let (complete, others): (Vec<_>, Vec<_>) =
-                of_one.iter().partition(|name| name.phase == Phase::Final);
+                of_one.iter().partition(|name| name.phase == FileState::Final);
             for name in others {
                 directory.remove(name)?;
             }
@@ -300,7 +300,7 @@ pub(super) struct Writing {
 impl Writing {
     /// Returns the name of a column family's file until the snapshot is complete.
     pub(super) fn name(&self, cf: Cf) -> FileName {
-        FileName::new(self.id, Part::Data(cf)).in_phase(Phase::Temporary)
+        FileName::new(self.id, Part::Data(cf)).in_phase(FileState::Temporary)
     }
 
     pub(super) fn directory(&self) -> &Directory {
@@ -318,11 +318,11 @@ impl Writing {
     pub(super) fn complete(mut self, manifest: Manifest) -> Result<()> {
         let directory = self.manager.directory();
         let meta = FileName::new(self.id, Part::Meta);
-        directory.write(meta.in_phase(Phase::Temporary), &manifest.encode())?;
+        directory.write(meta.in_phase(FileState::Temporary), &manifest.encode())?;
         for file in manifest.files().iter().filter(|file| file.size > 0) {
-            directory.rename(self.name(file.cf), self.name(file.cf).in_phase(Phase::Final))?;
+            directory.rename(self.name(file.cf), self.name(file.cf).in_phase(FileState::Final))?;
         }
-        directory.rename(meta.in_phase(Phase::Temporary), meta)?;
+        directory.rename(meta.in_phase(FileState::Temporary), meta)?;
         directory.sync()?;
         self.manager.registry().complete(self.id, manifest);
         self.complete = true;

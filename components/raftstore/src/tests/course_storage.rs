@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use engine::{Cf, Durability, Engine, Engines, KeyRange, Layout, Memory, WriteBatch};
+use engine::{Cf, Durability, Engine, Engines, KeyRange, Layout, MemoryEngine, WriteBatch};
 use proto::eraftpb::Entry;
 use proto::raft_serverpb::{RaftApplyState, RaftLocalState, RaftTruncatedState};
 use proto::{RegionId, StoreId};
@@ -16,7 +16,7 @@ const REGION: RegionId = RegionId::new(1);
 const STORE: StoreId = StoreId::new(1);
 
 fn engines() -> Engines {
-    let memory = |layout| Arc::new(Memory::new(layout));
+    let memory = |layout| Arc::new(MemoryEngine::new(layout));
     Engines::new(memory(Layout::Kv), memory(Layout::Raft))
 }
 

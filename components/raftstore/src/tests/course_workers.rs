@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::{Cf, Durability, Engines, Faults, Faulty, Layout, Memory, WriteBatch};
+use engine::{Cf, Durability, Engines, Faults, Faulty, Layout, MemoryEngine, WriteBatch};
 use proto::RegionId;
 use proto::metapb::Region;
 use slog::{Discard, Logger, o};
@@ -38,7 +38,7 @@ impl Stepped {
     pub(super) fn with(config: &Config, change: impl FnOnce(RegionWorker) -> RegionWorker) -> Self {
         let faults = Faults::none();
         let kv = Arc::new(Faulty::new(Layout::Kv, Arc::clone(&faults)));
-        let engines = Engines::new(kv, Arc::new(Memory::new(Layout::Raft)));
+        let engines = Engines::new(kv, Arc::new(MemoryEngine::new(Layout::Raft)));
         let directory = tempfile::tempdir().unwrap();
         let log = Logger::root(Discard, o!());
         let age = config.snapshot_age_max.get();

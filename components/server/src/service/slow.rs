@@ -1,4 +1,4 @@
-//! Logs each slow request, with the time that it has spent in each [phase](Phase).
+//! Logs each slow request, with the time that it has spent in each [phase](RequestPhase).
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::calls::Effect;
 use slog::{KV, Record, Serializer, warn};
-use storage::{Phase, Stopwatch};
+use storage::{RequestPhase, Stopwatch};
 use tonic::Extensions;
 
 use super::Service;
@@ -66,14 +66,15 @@ impl Drop for Timed<'_> {
             return;
         }
         metrics.slow.inc();
-        let longest = Phase::ALL.into_iter().max_by_key(|phase| self.stopwatch.spent(*phase));
+        let longest =
+            RequestPhase::ALL.into_iter().max_by_key(|phase| self.stopwatch.spent(*phase));
         let log = self.caller.map(|caller| self.service.log_for(caller));
         warn!(log.as_ref().unwrap_or(&self.service.log), "slow request";
             "call" => self.call,
             "region" => self.region,
             "canceled" => !self.is_finished,
             "elapsed" => format_args!("{}ms", self.elapsed().as_millis()),
-            "mostly" => longest.map(Phase::name),
+            "mostly" => longest.map(RequestPhase::name),
             Phases(self.stopwatch));
     }
 }
@@ -84,7 +85,7 @@ struct Phases(Stopwatch);
 impl KV for Phases {
     fn serialize(&self, _: &Record<'_>, serializer: &mut dyn Serializer) -> slog::Result {
         // Like the macros of slog, this passes the last field first.
-        Phase::ALL.into_iter().rev().try_for_each(|phase| {
+        RequestPhase::ALL.into_iter().rev().try_for_each(|phase| {
             let spent = self.0.spent(phase).as_millis();
             serializer.emit_arguments(phase.name(), &format_args!("{spent}ms"))
         })

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::{raw, tikv};
 use crate::service::Service as Calls;
 use bytes::{BufMut, Bytes, BytesMut};
-use engine::{Engine, Layout, Memory};
+use engine::{Engine, Layout, MemoryEngine};
 use http_body::Body as _;
 use http_body_util::Full;
 use prost::Message;
@@ -178,7 +178,7 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new(Layout::Kv));
         let standalone = Standalone::unsynced(engine).expect("an empty engine opens");
         let kv = Arc::new(Kv::new(Arc::new(standalone) as Arc<dyn Storage>, Limits::default()));
         // Only ticks end the wait for a lock.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::{Layout, Memory};
+use engine::{Layout, MemoryEngine};
 use proto::kvrpcpb::{self, Context, RawGetRequest, RawPutRequest, ScanRequest};
 use proto::tikvpb::batched_request::Request;
 use proto::tikvpb::batched_response::Response;
@@ -33,7 +33,7 @@ impl Wrapper for Deposed {
 }
 
 fn service() -> Service {
-    let storage = Deposed(Standalone::unsynced(Arc::new(Memory::new(Layout::Kv))).unwrap());
+    let storage = Deposed(Standalone::unsynced(Arc::new(MemoryEngine::new(Layout::Kv))).unwrap());
     let kv = Kv::new(Arc::new(storage), Limits::default()).with_timestamps(Arc::new(Fixed));
     Service::detached(Arc::new(kv))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{Layout, Memory};
+use engine::{Layout, MemoryEngine};
 use proto::Timestamp;
 use proto::kvrpcpb::{
     Action, Context, GetRequest, KvPair, LockInfo, LockType, ResolveLockRequest, ScanRequest,
@@ -40,7 +40,7 @@ struct Node(Service);
 impl Node {
     /// Returns a node on which the key `old` is committed at [`COMMIT`].
     async fn new() -> Self {
-        let storage = Standalone::unsynced(Arc::new(Memory::new(Layout::Kv))).unwrap();
+        let storage = Standalone::unsynced(Arc::new(MemoryEngine::new(Layout::Kv))).unwrap();
         let kv = Kv::new(Arc::new(storage), Limits::default()).with_timestamps(Arc::new(Fixed));
         let node = Node(Service::detached(Arc::new(kv)));
         let response = node.ask(PrewriteRequest { try_one_pc: true, ..put("old", 1) }).await;

@@ -19,7 +19,7 @@ use crate::backend::region_reader::{RegionReader, lock_key};
 use crate::backend::sampler::Sampler;
 use crate::backend::{Changes, Pending, Reader, Storage, TermEpoch};
 use crate::error::{Error, RegionError};
-use crate::phases::Phase;
+use crate::phases::RequestPhase;
 
 /// Maximum number of responses that wait for tasks of the runtime. A connection may have the same number of requests in
 /// progress.
@@ -92,7 +92,7 @@ fn rejection(error: RegionError) -> Error {
 
 impl Storage for Replicated {
     fn snapshot<'a>(&'a self, context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
-        Phase::Read.begin();
+        RequestPhase::Read.begin();
         let header = header(context);
         match self.router.read(&header) {
             LocalRead::Served(response) => {
@@ -114,7 +114,7 @@ impl Storage for Replicated {
     }
 
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()> {
-        Phase::Write.begin();
+        RequestPhase::Write.begin();
         changes.assert_sound();
         let Changes { term_epoch, mut batch, latches, safe_point, range_deleted_at } = changes;
         // Regions are split at encoded keys, so a lock must be under the encoded key as well.

@@ -18,7 +18,7 @@ use util::worker::{Runner, Tasks};
 use crate::backend::safe_point::SafePoint;
 use crate::backend::{Changes, Pending, Reader, Storage, TermEpoch};
 use crate::error::{Error, RegionError, Result};
-use crate::phases::Phase;
+use crate::phases::RequestPhase;
 
 /// The maximum size of the writes in one sync. Further writes are in the next one.
 const GROUP_BYTES_MAX: usize = 8 << 20;
@@ -50,7 +50,7 @@ impl Standalone {
     /// Creates an empty storage in memory.
     #[cfg(any(test, feature = "testing"))]
     pub fn in_memory() -> Self {
-        Self::unsynced(Arc::new(engine::Memory::new(engine::Layout::Kv)))
+        Self::unsynced(Arc::new(engine::MemoryEngine::new(engine::Layout::Kv)))
             .expect("an empty engine has no corrupt safe point")
     }
 
@@ -91,14 +91,14 @@ impl Standalone {
 
 impl Storage for Standalone {
     fn snapshot<'a>(&'a self, _context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
-        Phase::Read.begin();
+        RequestPhase::Read.begin();
         let snapshot = self.engine.snapshot().map_err(Error::from);
         let reader = snapshot.map(|snapshot| Arc::new(EngineReader(snapshot)) as Arc<dyn Reader>);
         Box::pin(std::future::ready(reader))
     }
 
     fn write<'a>(&'a self, _context: &'a Context, changes: Changes) -> Pending<'a, ()> {
-        Phase::Write.begin();
+        RequestPhase::Write.begin();
         changes.assert_sound();
         if let Some(writer) = &self.writer {
             return self.enqueue(writer, changes);
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn writes_that_wait_are_limited_by_their_bytes() {
-        let engine: Arc<dyn Engine> = Arc::new(engine::Memory::new(Layout::Kv));
+        let engine: Arc<dyn Engine> = Arc::new(engine::MemoryEngine::new(Layout::Kv));
         let (tasks, mut writer) = Inline::new(100, GroupWriter::new(Arc::clone(&engine)));
         let storage = Standalone::synced(engine, tasks).unwrap();
         let context = Context::default();

@@ -43,7 +43,7 @@ use crate::budget::{Budget, RequestContext, Unlimited};
 use crate::error::{Abort, KeyError, Result};
 use crate::limits::Limits;
 use crate::lock_table::LockTable;
-use crate::phases::Phase;
+use crate::phases::RequestPhase;
 
 /// The state that all requests to one storage share.
 pub(crate) struct Pipeline {
@@ -190,7 +190,7 @@ impl Pipeline {
         reader: &Arc<dyn Reader>,
         budget: &dyn Budget,
     ) -> impl Future<Output = Result<(R, R::Output)>> {
-        Phase::Read.begin();
+        RequestPhase::Read.begin();
         self.reads.run(request, Source { reader, safe_point: self.storage.safe_point() }, budget)
     }
 
@@ -249,7 +249,7 @@ impl Pipeline {
         writes: impl Future<Output = ()>,
     ) -> Result<()> {
         self.storage.snapshot(context).await?;
-        Phase::Locks.begin();
+        RequestPhase::Locks.begin();
         writes.await;
         Ok(())
     }

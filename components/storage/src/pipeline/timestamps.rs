@@ -16,7 +16,7 @@ use proto::schedulerpb::ExpiryTime;
 use crate::backend::Pending;
 use crate::error::{Error, Result};
 use crate::limits::Limits;
-use crate::phases::Phase;
+use crate::phases::RequestPhase;
 
 /// The margin while the scheduler is unreachable. A partitioned store must still commit in two phases.
 const AHEAD_UNVERIFIED_MAX_MS: u64 = 10 * 60 * 1000;
@@ -80,14 +80,14 @@ impl Oracle {
     }
 
     fn source(&self) -> Result<&dyn Timestamps> {
-        Phase::Timestamp.begin();
+        RequestPhase::Timestamp.begin();
         let why = "a standalone node has no timestamps; commit in two phases";
         self.0.as_deref().ok_or_else(|| Error::invalid(why))
     }
 
     /// Returns the time by which raw keys expire.
     pub(crate) async fn expiry_time(&self) -> Result<ExpiryTime> {
-        Phase::Timestamp.begin();
+        RequestPhase::Timestamp.begin();
         let why = "a standalone node has no clock for a time to live";
         self.0.as_ref().ok_or_else(|| Error::invalid(why))?.expiry_time().await
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use engine::{Cf, Engine, Layout, Memory};
+use engine::{Cf, Engine, Layout, MemoryEngine};
 use parking_lot::Mutex;
 use proto::RegionId;
 use proto::Timestamp;
@@ -27,7 +27,7 @@ pub(super) struct Clocked {
 
 impl Clocked {
     pub(super) fn start() -> (Arc<Self>, Kv) {
-        let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new(Layout::Kv));
         let region = Region::new(RegionId::new(0), "", "");
         let mut batch = engine::WriteBatch::new();
         batch.put(Cf::Local, raftstore::keys::apply_state(region.region_id()), "");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker};
 
-use engine::{Cf, Engine, Faults, Faulty, KeyRange, Layout, Memory, WriteBatch};
+use engine::{Cf, Engine, Faults, Faulty, KeyRange, Layout, MemoryEngine, WriteBatch};
 use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use util::worker::Inline;
@@ -61,7 +61,7 @@ fn synced(engine: Arc<dyn Engine>) -> Subject {
 }
 
 fn memory() -> Arc<dyn Engine> {
-    Arc::new(Memory::new(Layout::Kv))
+    Arc::new(MemoryEngine::new(Layout::Kv))
 }
 
 fn put(cf: Cf, pairs: &[(&'static str, &'static str)]) -> WriteBatch {

@@ -30,7 +30,7 @@ fn server() -> Server {
 
 #[cfg(not(feature = "rocksdb"))]
 fn server() -> Server {
-    Server { kv: kv(Arc::new(engine::Memory::new(engine::Layout::Kv))) }
+    Server { kv: kv(Arc::new(engine::MemoryEngine::new(engine::Layout::Kv))) }
 }
 
 fn kv(engine: Arc<dyn Engine>) -> Kv {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{Cf, Engine, Layout, Memory, Op, WriteBatch};
+use engine::{Cf, Engine, Layout, MemoryEngine, Op, WriteBatch};
 use proto::Timestamp;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Region, RegionEpoch};
@@ -84,7 +84,7 @@ impl Wrapper for RegionStorage {
 
 /// Returns the regions before and after the boundary.
 pub(super) fn regions() -> (Kv, Kv) {
-    let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
+    let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new(Layout::Kv));
     let boundary = Bytes::from(encode_user_key(BOUNDARY));
     let kv = |id, start_key: &Bytes, end_key: &Bytes| {
         let region_epoch = Some(RegionEpoch { conf_ver: 1, version: 2 });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Cf, Engine, Engines, KeyRange, Layout, Memory, WriteBatch};
+use engine::{Cf, Engine, Engines, KeyRange, Layout, MemoryEngine, WriteBatch};
 use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region};
@@ -62,8 +62,8 @@ impl Stepped {
 
 /// Returns a store that leads one region, its storage and its kv engine.
 pub(super) fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
-    let kv: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
-    let engines = Engines::new(Arc::clone(&kv), Arc::new(Memory::new(Layout::Raft)));
+    let kv: Arc<dyn Engine> = Arc::new(MemoryEngine::new(Layout::Kv));
+    let engines = Engines::new(Arc::clone(&kv), Arc::new(MemoryEngine::new(Layout::Raft)));
     let store = StoreId::new(1);
     bootstrap::bootstrap_store(&engines, 1, store).unwrap();
     let region = Region::new(REGION, "", "").with_peers([Peer::new(PeerId::new(3), store)]);

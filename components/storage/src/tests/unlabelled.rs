@@ -1,7 +1,7 @@
 //! The course's tests of transactions and column families that have no label.
 
 use bytes::Bytes;
-use engine::{Cf, Durability, Engine, KeyRange, Layout, Memory, WriteBatch};
+use engine::{Cf, Durability, Engine, KeyRange, Layout, MemoryEngine, WriteBatch};
 
 use super::fixture::keys;
 use crate::mvcc;
@@ -58,7 +58,7 @@ fn decode_key() {
 
 #[test]
 fn engine_util() {
-    let engine = Memory::new(Layout::Kv);
+    let engine = MemoryEngine::new(Layout::Kv);
     let mut batch = WriteBatch::new();
     let mut put = |cf, key: &'static str, value: &'static str| {
         batch.put(cf, key.as_bytes(), value.as_bytes());

@@ -43,7 +43,7 @@ type Updates = Abortable<BoxStream<'static, (i64, Update)>>;
 type Slot = Box<dyn Send>;
 
 /// A watcher, as its stream knows it.
-struct Watcher {
+struct RegisteredWatcher {
     /// It wants the events after this timestamp, which may be in the future.
     since: Timestamp,
     progress_notify: bool,
@@ -66,7 +66,7 @@ struct WatchStream<E> {
     layer: Layer<E>,
     /// It continues after the end of the requests.
     requests: Option<BoxStream<'static, WatchRequest>>,
-    watchers: BTreeMap<i64, Watcher>,
+    watchers: BTreeMap<i64, RegisteredWatcher>,
     acquire_slot: Box<dyn Fn() -> Option<Slot> + Send>,
     next_id: i64,
     updates: FuturesUnordered<StreamFuture<Updates>>,
@@ -218,7 +218,7 @@ impl<E: Environment> WatchStream<E> {
         );
         let (updates, abort) = abortable(updates.map(move |update| (id, update)).boxed());
         self.updates.push(updates.into_future());
-        let watcher = Watcher {
+        let watcher = RegisteredWatcher {
             since,
             progress_notify: request.progress_notify,
             fragment: request.fragment,

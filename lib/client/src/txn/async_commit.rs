@@ -25,7 +25,7 @@ use proto::tikvpb::{Mutation, PrewriteRequest, PrewriteResponse};
 use rpc::keys::encode;
 
 use super::commit::{Committer, Progress};
-use super::phase::{self, Phase, Prewrite};
+use super::phase::{self, PhaseRequest, Prewrite};
 use proto::Timestamp;
 use rpc::Environment;
 use rpc::error::{Cause, Result};
@@ -52,7 +52,7 @@ struct AsyncPrewrite {
     has_fallen_back: AtomicBool,
 }
 
-impl Phase for AsyncPrewrite {
+impl PhaseRequest for AsyncPrewrite {
     type Item = Mutation;
     type Request = PrewriteRequest;
 
@@ -100,7 +100,7 @@ struct Discard {
     start_ts: Timestamp,
 }
 
-impl Phase for Discard {
+impl PhaseRequest for Discard {
     type Item = Bytes;
     type Request = ResolveLockRequest;
 

@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 use util_core::clock::Instant;
 
 use super::Transaction;
-use super::phase::{self, BATCH_BYTES, Commit, Phase, Prewrite, Rollback};
+use super::phase::{self, BATCH_BYTES, Commit, PhaseRequest, Prewrite, Rollback};
 use super::validate::Reads;
 use proto::Timestamp;
 use rpc::Environment;

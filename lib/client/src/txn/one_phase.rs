@@ -17,7 +17,7 @@ use rpc::keys::encode;
 use rpc::locks::resolve::status_request;
 
 use super::commit::{Committer, Progress};
-use super::phase::{BATCH_BYTES, BULK_BYTES, Phase};
+use super::phase::{BATCH_BYTES, BULK_BYTES, PhaseRequest};
 use super::validate::check_history;
 use proto::Timestamp;
 use rpc::Environment;

@@ -23,7 +23,7 @@ use proto::tikvpb::{
     PrewriteResponse,
 };
 use rpc::error::Cause;
-pub(super) use rpc::locks::phase::{BATCH_BYTES, KEY_BYTES, Phase, Release, run, spawn};
+pub(super) use rpc::locks::phase::{BATCH_BYTES, KEY_BYTES, PhaseRequest, Release, run, spawn};
 use rpc::locks::resolve::{is_pessimistic, locked, time_left};
 
 use super::heartbeat::Start;
@@ -67,7 +67,7 @@ pub(super) struct Rollback {
     pub(super) start_ts: Timestamp,
 }
 
-impl Phase for Prewrite {
+impl PhaseRequest for Prewrite {
     type Item = Mutation;
     type Request = PrewriteRequest;
 
@@ -124,7 +124,7 @@ impl Phase for Prewrite {
     }
 }
 
-impl Phase for Commit {
+impl PhaseRequest for Commit {
     type Item = Bytes;
     type Request = CommitRequest;
 
@@ -142,7 +142,7 @@ impl Phase for Commit {
     }
 }
 
-impl Phase for Rollback {
+impl PhaseRequest for Rollback {
     type Item = Bytes;
     type Request = BatchRollbackRequest;
 

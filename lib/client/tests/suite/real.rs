@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::{Engine, Layout, Memory};
+use engine::{Engine, Layout, MemoryEngine};
 use rpc::SchedulerClient;
 use scheduler::Environment;
 use scheduler::node::Running;
@@ -32,7 +32,7 @@ impl Scheduler {
             status_addr: String::new(),
             ..scheduler::config::Config::default()
         };
-        let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Raft));
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new(Layout::Raft));
         let stop = Stop::new();
         let logger = Logger::root(Discard, o!());
         let failure = Arc::new(Failure::new(stop.trigger()));

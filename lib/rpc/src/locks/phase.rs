@@ -51,7 +51,7 @@ impl Item for Mutation {
 }
 
 /// The request of a phase.
-pub trait Phase: Send + Sync + 'static {
+pub trait PhaseRequest: Send + Sync + 'static {
     /// What it sends for each key.
     type Item: Item;
     /// The request for the keys of one region.
@@ -87,7 +87,7 @@ pub struct Release {
     pub start_ts: Timestamp,
 }
 
-impl Phase for Release {
+impl PhaseRequest for Release {
     type Item = Bytes;
     type Request = PessimisticRollbackRequest;
 
@@ -113,10 +113,10 @@ struct Batch<I> {
 }
 
 /// A request with its result.
-type Attempted<P> = (Batch<<P as Phase>::Item>, Result<Vec<KeyError>, Failure>);
+type Attempted<P> = (Batch<<P as PhaseRequest>::Item>, Result<Vec<KeyError>, Failure>);
 
 /// Groups sorted keys by region and size.
-async fn group<P: Phase>(
+async fn group<P: PhaseRequest>(
     requests: &Requests<impl Environment>,
     operation: &mut Operation,
     phase: &P,
@@ -143,7 +143,7 @@ async fn group<P: Phase>(
 }
 
 /// Runs a phase for sorted keys.
-pub async fn run<P: Phase>(
+pub async fn run<P: PhaseRequest>(
     requests: &Requests<impl Environment>,
     operation: &mut Operation,
     phase: &P,
@@ -205,7 +205,7 @@ pub async fn run<P: Phase>(
 
 /// Runs a phase in the background, if it has keys, and returns a completion signal. If the phase fails, clients that
 /// find the locks resolve them.
-pub fn spawn<E: Environment, P: Phase>(
+pub fn spawn<E: Environment, P: PhaseRequest>(
     requests: &Arc<Requests<E>>,
     phase: P,
     items: Vec<P::Item>,
@@ -226,7 +226,7 @@ pub fn spawn<E: Environment, P: Phase>(
 }
 
 /// Sends each batch once.
-async fn send_all<P: Phase>(
+async fn send_all<P: PhaseRequest>(
     requests: &Requests<impl Environment>,
     phase: &P,
     mut batches: Vec<Batch<P::Item>>,
@@ -240,7 +240,7 @@ async fn send_all<P: Phase>(
     sent
 }
 
-async fn send<P: Phase>(
+async fn send<P: PhaseRequest>(
     requests: &Requests<impl Environment>,
     phase: &P,
     batch: Batch<P::Item>,

@@ -10,7 +10,7 @@ use proto::tikvpb::{
 };
 
 use super::outcomes::TxnOutcome;
-use super::phase::{self, Phase};
+use super::phase::{self, PhaseRequest};
 use super::resolve::{is_pessimistic, status_request};
 use crate::environment::Environment;
 use crate::error::{Cause, Result};
@@ -139,7 +139,7 @@ struct CheckSecondaries {
     verdict: Mutex<Verdict>,
 }
 
-impl Phase for CheckSecondaries {
+impl PhaseRequest for CheckSecondaries {
     type Item = Bytes;
     type Request = CheckSecondaryLocksRequest;
 

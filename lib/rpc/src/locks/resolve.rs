@@ -29,7 +29,7 @@ use proto::kvrpcpb::{Action, LockInfo, LockType, ResolveLockRequest};
 use proto::tikvpb::CheckTxnStatusRequest;
 
 use super::outcomes::TxnOutcome;
-use super::phase::{Phase, Release};
+use super::phase::{PhaseRequest, Release};
 use crate::backoff::Reason;
 use crate::environment::Environment;
 use crate::error::Cause;

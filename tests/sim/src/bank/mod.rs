@@ -72,7 +72,7 @@ use self::environment::{Environment, Owner};
 use self::gateway::Gateway;
 use self::history::History;
 use self::rules::{Archive, Records};
-use self::watcher::Watcher;
+use self::watcher::WatchingApplication;
 use crate::outcome::{self, Failure, RunInfo};
 use crate::store::check::STORES;
 use crate::store::simulation::Simulation;
@@ -356,7 +356,12 @@ impl Bank {
             let environment = Rc::clone(&environment);
             let with_previous = memory == usize::MAX && rng.chance(1, 2);
             let accounts = self.accounts.clone();
-            let watcher = Watcher { environment, client: client.clone(), accounts, with_previous };
+            let watcher = WatchingApplication {
+                environment,
+                client: client.clone(),
+                accounts,
+                with_previous,
+            };
             self.environment.begin_request(watcher.run());
         }
     }

@@ -22,14 +22,14 @@ pub(super) static WATCHED: Property = Property {
 };
 
 /// An application; see the [module](self).
-pub(super) struct Watcher {
+pub(super) struct WatchingApplication {
     pub(super) environment: Rc<Environment>,
     pub(super) client: Client<Link>,
     pub(super) accounts: Vec<Bytes>,
     pub(super) with_previous: bool,
 }
 
-impl Watcher {
+impl WatchingApplication {
     /// Runs until the mirror has caught up with the moment at which all faults were repaired.
     pub(super) async fn run(self) {
         loop {

@@ -5,7 +5,7 @@ use raft::{Index, NodeId, Storage};
 
 use super::check::Verdict;
 use super::drive::{without_entries, write};
-use super::machine::{Machine, Phase, slot};
+use super::machine::{Machine, MachineState, slot};
 use super::simulation::Simulation;
 use super::state::Members;
 
@@ -20,7 +20,7 @@ impl Simulation {
         self.finish_if_busy(idx)?;
         let id = self.machines[idx].id;
         let members = self.machines[idx].state.members;
-        let fresh = self.machines.iter().find(|machine| machine.phase == Phase::Absent);
+        let fresh = self.machines.iter().find(|machine| machine.phase == MachineState::Absent);
         let fresh = fresh.map(|machine| machine.id).filter(|_| members.len() < MEMBERS_MAX);
         let learner = self.machines[idx].state.learners.iter().next();
         let joint = self.machines[idx].state.joint.filter(|_| self.rng.chance(3, 4));
@@ -54,7 +54,7 @@ impl Simulation {
     /// Starts the machines of new members.
     pub(crate) fn start_new_members(&mut self, members: Members) -> Verdict {
         for id in members.iter() {
-            if self.machines[slot(id)].phase == Phase::Absent {
+            if self.machines[slot(id)].phase == MachineState::Absent {
                 self.start(slot(id))?;
             }
         }
@@ -67,19 +67,19 @@ impl Simulation {
         let members = self.checks.applied.newest().group();
         let knows = |id: NodeId| {
             let machine = &self.machines[slot(id)];
-            machine.phase != Phase::Absent && machine.saved.group() == members
+            machine.phase != MachineState::Absent && machine.saved.group() == members
         };
         if !members.iter().all(knows) {
             return;
         }
         for idx in 0..self.machines.len() {
             let machine = &mut self.machines[idx];
-            let is_left = machine.phase == Phase::Up && !members.contains(machine.id);
+            let is_left = machine.phase == MachineState::Up && !members.contains(machine.id);
             // A machine that does not know its group yet has not been removed.
             if is_left && machine.state.index > 0 {
                 machine.disk = std::mem::take(machine.disk_mut());
                 machine.node = None;
-                machine.phase = Phase::Gone;
+                machine.phase = MachineState::Gone;
                 machine.forget();
                 self.network.forget(self.machines[idx].id);
                 self.trace.event(8, || format!("node {} is removed and stops", idx + 1));
@@ -135,7 +135,7 @@ impl Simulation {
             machine.disk = std::mem::take(node.storage_mut());
         }
         machine.disk.lose_power(loses_commit);
-        machine.phase = Phase::Down;
+        machine.phase = MachineState::Down;
         if !loses_state && machine.state.index > machine.saved.index {
             machine.saved = machine.state;
         }
@@ -147,7 +147,7 @@ impl Simulation {
     }
 
     pub(crate) fn restart_some_machine(&mut self) -> Verdict {
-        match self.some_machine(|machine| machine.phase == Phase::Down) {
+        match self.some_machine(|machine| machine.phase == MachineState::Down) {
             Some(idx) => self.start(idx),
             None => self.deliver(),
         }

@@ -4,7 +4,7 @@ use raft::{Position, RawNode};
 
 use super::check::Verdict;
 use super::check::liveness::PROPERTY;
-use super::machine::{Machine, Phase, slot};
+use super::machine::{Machine, MachineState, slot};
 use super::simulation::Simulation;
 
 /// The maximum number of election timeouts until the group has a leader, and again until all logs
@@ -31,7 +31,7 @@ impl Simulation {
         self.params.duplicate_percent = 0;
         self.params.reorder_window = 1;
         for idx in 0..self.machines.len() {
-            if self.machines[idx].phase == Phase::Down {
+            if self.machines[idx].phase == MachineState::Down {
                 self.start(idx)?;
             }
         }

@@ -19,7 +19,7 @@ pub(crate) fn slot(id: NodeId) -> usize {
 
 /// The state of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum MachineState {
     /// The machine does not exist yet.
     Absent,
     /// The machine runs.
@@ -63,7 +63,7 @@ pub(crate) struct Observed {
 /// A machine; see the [module](self).
 pub(crate) struct Machine {
     pub(crate) id: NodeId,
-    pub(crate) phase: Phase,
+    pub(crate) phase: MachineState,
     /// The node with its disk, while the machine runs.
     pub(crate) node: Option<RawNode<Disk>>,
     /// The disk, while the machine does not run.
@@ -99,7 +99,7 @@ impl Machine {
     pub(crate) fn new(id: NodeId) -> Self {
         Machine {
             id,
-            phase: Phase::Absent,
+            phase: MachineState::Absent,
             node: None,
             disk: Disk::default(),
             writing: VecDeque::new(),
@@ -133,7 +133,7 @@ impl Machine {
     }
 
     pub(crate) fn is_up(&self) -> bool {
-        self.phase == Phase::Up
+        self.phase == MachineState::Up
     }
 
     /// Returns whether the node believes that it is the leader.

@@ -11,7 +11,7 @@ use super::FIRST_INDEX;
 use super::check::{Checks, Verdict, durable, expect_normal, leader_longest, lease};
 use super::counts::Counts;
 use super::disk::Disk;
-use super::machine::{MACHINES_MAX, Machine, Observed, Phase, slot};
+use super::machine::{MACHINES_MAX, Machine, MachineState, Observed, slot};
 use super::nemesis::Nemesis;
 use super::network::{Fate, Network};
 use super::params::{Action, Params, Reads};
@@ -288,7 +288,7 @@ impl Simulation {
         machine.next_tick = self.now + 1 + self.rng.below(machine.period);
         let node = RawNode::new(config, disk, self.logger.clone());
         machine.node = expect_normal(node)?;
-        machine.phase = Phase::Up;
+        machine.phase = MachineState::Up;
         let node = machine.node.as_ref().expect("the node has just started");
         // The disk may contain a commit index that no other node knows, because the crash came
         // immediately after the write.

@@ -31,20 +31,20 @@ use crate::{
 
 /// An engine in memory. Dropping it deletes its content.
 #[derive(Debug)]
-pub struct Memory {
+pub struct MemoryEngine {
     layout: Layout,
     shared: Arc<Shared>,
 }
 
-impl Memory {
+impl MemoryEngine {
     /// Creates an empty engine.
     pub fn new(layout: Layout) -> Self {
-        Memory { layout, shared: Arc::default() }
+        MemoryEngine { layout, shared: Arc::default() }
     }
 
     /// Opens the checkpoint of another engine.
     pub fn open_checkpoint(layout: Layout, dir: &Path) -> Result<Self> {
-        let memory = Memory::new(layout);
+        let memory = MemoryEngine::new(layout);
         for &cf in layout.cfs() {
             let entries = sst::read(&checkpoint_file(dir, cf))?;
             memory.shared.write().put_all(cf, entries);
@@ -90,7 +90,7 @@ impl Memory {
     }
 }
 
-impl Engine for Memory {
+impl Engine for MemoryEngine {
     fn layout(&self) -> Layout {
         self.layout
     }
@@ -188,7 +188,7 @@ impl Shared {
 mod tests {
     use super::*;
 
-    fn put(memory: &Memory, key: &'static str, value: &'static str) {
+    fn put(memory: &MemoryEngine, key: &'static str, value: &'static str) {
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, key.as_bytes(), value.as_bytes());
         memory.apply(&batch);
@@ -196,12 +196,12 @@ mod tests {
 
     #[test]
     fn versions_live_as_long_as_a_snapshot_can_see_them() {
-        let memory = Memory::new(Layout::Kv);
+        let memory = MemoryEngine::new(Layout::Kv);
         put(&memory, "a", "1");
         let first = memory.snapshot().unwrap();
         put(&memory, "a", "2");
         put(&memory, "a", "3");
-        let older = |memory: &Memory| {
+        let older = |memory: &MemoryEngine| {
             memory.shared.read().cfs[0].get(&b"a"[..]).map(|versions| versions.older.len())
         };
         assert_eq!(older(&memory), Some(1), "2 was never visible to a snapshot");

@@ -1,7 +1,7 @@
 //! Corrupt files are found before an engine reads them. The corrupt snapshot is deleted, and the store
 //! continues.
 
-use engine::{Cf, Engine, Layout, Memory};
+use engine::{Cf, Engine, Layout, MemoryEngine};
 use proptest::prelude::*;
 use proto::raft_serverpb::{KeyValue, RaftSnapshotData, SnapshotCfFile, SnapshotMeta};
 
@@ -30,7 +30,7 @@ fn corrupt_received_file_is_detected_before_ingest() {
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     let dir = pair.receiver.dir().to_owned();
     let whole = files(&dir);
-    let target = Memory::new(Layout::Kv);
+    let target = MemoryEngine::new(Layout::Kv);
     let mut tried = 0;
     for (name, content) in whole.iter().filter(|(name, _)| name.contains(".sst")) {
         for corrupt in corruptions(content) {
@@ -194,7 +194,7 @@ fn different_snapshot_with_same_key_is_not_reused() {
     let to = &first.receiver;
     missing(verify(to, KEY, &second.data));
     missing(to.accept(KEY, &second.data).map(drop));
-    missing(ingest(&Memory::new(Layout::Kv), to, KEY, &second.data));
+    missing(ingest(&MemoryEngine::new(Layout::Kv), to, KEY, &second.data));
     missing(Outgoing::open(&first.sender, KEY, &second.data, 16).map(drop));
 
     // Another snapshot with the same key is rejected during the install, and accepted afterwards.
@@ -228,7 +228,7 @@ fn rejected(manager: &SnapManager, data: &RaftSnapshotData) -> String {
         Outgoing::open(manager, KEY, data, 16).map(drop),
         verify(manager, KEY, data),
         manager.accept(KEY, data).map(drop),
-        ingest(&Memory::new(Layout::Kv), manager, KEY, data),
+        ingest(&MemoryEngine::new(Layout::Kv), manager, KEY, data),
     ];
     let errors = outcomes.map(Result::unwrap_err);
     assert!(errors.iter().all(|error| matches!(error, Error::Invalid(_))), "{errors:?}");

@@ -1,6 +1,6 @@
 //! The course's tests of snapshot files (`kv/raftstore/snap/snap_test.go`).
 
-use engine::{Cf, Engine, Layout, Memory};
+use engine::{Cf, Engine, Layout, MemoryEngine};
 use proto::RegionId;
 use proto::metapb::{Peer, RegionEpoch};
 
@@ -83,7 +83,7 @@ fn snap_file(pairs: &Pairs) {
     assert_eq!(counter(), data.file_size);
 
     // Apply.
-    let target = Memory::new(Layout::Kv);
+    let target = MemoryEngine::new(Layout::Kv);
     verify(&receiver, key, &data).unwrap();
     ingest(&target, &receiver, key, &data).unwrap();
     receiver.delete(key, Side::Received).unwrap();

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{Cf, Cursor, Engine, KeyRange, Layout, Memory, Snapshot};
+use engine::{Cf, Cursor, Engine, KeyRange, Layout, MemoryEngine, Snapshot};
 use util::clock::{Clock, ManualClock};
 use util::log::{Capture, Level};
 
@@ -304,7 +304,9 @@ fn concurrent_users_get_complete_snapshots_or_errors() {
                     let done = match (worker + round) % 4 {
                         0 => transfer(&pair.sender, &pair.receiver, KEY, &pair.data),
                         1 => pair.receiver.delete(KEY, Side::Received),
-                        2 => ingest(&Memory::new(Layout::Kv), &pair.receiver, KEY, &pair.data),
+                        2 => {
+                            ingest(&MemoryEngine::new(Layout::Kv), &pair.receiver, KEY, &pair.data)
+                        }
                         _ => transfer(&pair.sender, &pair.receiver, at(round), &pair.data),
                     };
                     if tolerated(done) && (worker + round) % 4 == 2 {
@@ -315,7 +317,7 @@ fn concurrent_users_get_complete_snapshots_or_errors() {
         }
     });
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
-    ingest(&Memory::new(Layout::Kv), &pair.receiver, KEY, &pair.data).unwrap();
+    ingest(&MemoryEngine::new(Layout::Kv), &pair.receiver, KEY, &pair.data).unwrap();
     let kept = pair.receiver.list();
     assert!(kept.iter().all(|&(_, stage)| stage == Stage::Received), "{kept:?}");
     assert_eq!(pair.receiver.bytes(), kept.len() as u64 * pair.data.file_size);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use engine::{Cf, Durability, Engine, KeyRange, Layout, Memory, WriteBatch};
+use engine::{Cf, Durability, Engine, KeyRange, Layout, MemoryEngine, WriteBatch};
 use proto::RegionId;
 use proto::metapb::Region;
 use proto::raft_serverpb::RaftSnapshotData;
@@ -59,8 +59,8 @@ fn fill(engine: &dyn Engine, pairs: &Pairs) {
     engine.write(&batch, Durability::Synced).unwrap();
 }
 
-fn engine_with(pairs: &Pairs) -> Memory {
-    let engine = Memory::new(Layout::Kv);
+fn engine_with(pairs: &Pairs) -> MemoryEngine {
+    let engine = MemoryEngine::new(Layout::Kv);
     fill(&engine, pairs);
     engine
 }
@@ -107,7 +107,7 @@ fn lay_out(dir: &Path, files: &BTreeMap<String, Vec<u8>>) {
 /// A store with a built snapshot, and the directory of another store.
 struct Pair {
     pairs: Pairs,
-    engine: Memory,
+    engine: MemoryEngine,
     sender: SnapManager,
     receiver: SnapManager,
     data: RaftSnapshotData,

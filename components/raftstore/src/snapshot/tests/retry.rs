@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::{Cf, Engine, Faults, Faulty, Layout, Memory};
+use engine::{Cf, Engine, Faults, Faulty, Layout, MemoryEngine};
 
 use super::{KEY, Pair, content, files, lay_out, manager, names, pairs};
 use crate::snapshot::{Incoming, Side, Stage, ingest, transfer, verify};
@@ -120,7 +120,7 @@ fn an_install_can_be_repeated_in_the_same_run() {
     let engine = Faulty::new(Layout::Kv, Arc::clone(&faults));
     faults.fail_write_after(1);
     ingest(&engine, &pair.receiver, KEY, &pair.data).unwrap_err();
-    let target = Memory::new(Layout::Kv);
+    let target = MemoryEngine::new(Layout::Kv);
     for _ in 0..2 {
         ingest(&target, &pair.receiver, KEY, &pair.data).unwrap();
         assert_eq!(content(&target), pair.pairs);
@@ -138,7 +138,7 @@ fn write_replaces_leftovers_of_failed_delete() {
     }
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     assert_eq!(names(pair.receiver.dir()).len(), 6);
-    let target = Memory::new(Layout::Kv);
+    let target = MemoryEngine::new(Layout::Kv);
     ingest(&target, &pair.receiver, KEY, &pair.data).unwrap();
     assert_eq!(content(&target), pair.pairs);
     assert!(target.snapshot().is_ok());

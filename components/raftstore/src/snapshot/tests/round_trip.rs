@@ -1,6 +1,6 @@
 //! After the install, the other store has the data that the snapshot was built from.
 
-use engine::{Cf, Engine, KeyRange, Layout, Memory};
+use engine::{Cf, Engine, KeyRange, Layout, MemoryEngine};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
@@ -54,7 +54,7 @@ proptest! {
         }
         incoming.finish().unwrap();
         verify(&receiver, KEY, &data).unwrap();
-        let target = Memory::new(Layout::Kv);
+        let target = MemoryEngine::new(Layout::Kv);
         ingest(&target, &receiver, KEY, &data).unwrap();
 
         let range = KeyRange::new(&start, &end);
@@ -82,7 +82,7 @@ fn an_empty_region_is_a_snapshot_without_files() {
     assert_eq!(pair.data.file_size, 0);
     assert_eq!(pair.stream(), b"");
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
-    let target = Memory::new(Layout::Kv);
+    let target = MemoryEngine::new(Layout::Kv);
     ingest(&target, &pair.receiver, KEY, &pair.data).unwrap();
     assert_eq!(content(&target), Pairs::new());
 }
@@ -106,7 +106,7 @@ fn snapshots_outlive_a_restart() {
     let receiver = manager(pair.receiver.dir());
     assert_eq!(sender.bytes() + receiver.bytes(), 2 * pair.data.file_size);
     assert!(Outgoing::open(&sender, KEY, &pair.data, 64).unwrap().all(|chunk| chunk.is_ok()));
-    let target = Memory::new(Layout::Kv);
+    let target = MemoryEngine::new(Layout::Kv);
     ingest(&target, &receiver, KEY, &pair.data).unwrap();
     assert_eq!(content(&target), pair.pairs);
 }

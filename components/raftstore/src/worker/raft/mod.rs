@@ -67,9 +67,9 @@ enum StoreTick {
     ShareLogSpace,
 }
 
-/// The phase of a store's shutdown.
+/// How far a store has got with its shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Phase {
+enum ShutdownStage {
     Serving,
     /// The store accepts no leaders and no peers from the scheduler.
     Draining,
@@ -86,7 +86,7 @@ pub struct RaftWorker {
     out: Outgoing,
     dispatcher: Dispatcher,
     periodic: Schedule<StoreTick>,
-    phase: Phase,
+    phase: ShutdownStage,
     hibernation: Hibernation,
     pub(crate) snapshots: SnapshotReservations,
     early_log_gc: EarlyLogGc,
@@ -116,7 +116,7 @@ impl RaftWorker {
 
     /// Whether the store was asked to stop.
     pub fn is_stopping(&self) -> bool {
-        self.phase == Phase::Stopping
+        self.phase == ShutdownStage::Stopping
     }
 
     /// Handles all waiting messages, and executes the effects. `now` must be a time before the iteration. After an
@@ -144,10 +144,10 @@ impl RaftWorker {
                     ))));
                 }
                 Inbound::Store(StoreMsg::PrepareToStop) => {
-                    self.phase = self.phase.max(Phase::Draining);
+                    self.phase = self.phase.max(ShutdownStage::Draining);
                     self.send_store_heartbeat();
                 }
-                Inbound::Store(StoreMsg::Stop) => self.phase = Phase::Stopping,
+                Inbound::Store(StoreMsg::Stop) => self.phase = ShutdownStage::Stopping,
             }
         }
         if arrived > 0 {
@@ -380,7 +380,7 @@ impl RaftWorker {
             store_id: self.context.store.get(),
             region_count: count,
             applying_snap_count: u32::try_from(self.installing()).unwrap_or(u32::MAX),
-            is_busy: self.phase >= Phase::Draining,
+            is_busy: self.phase >= ShutdownStage::Draining,
             is_slow: !self.eviction.is_fit(),
             fitness: self.eviction.own().into(),
             ..StoreStats::default()

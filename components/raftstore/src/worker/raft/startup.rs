@@ -8,7 +8,7 @@ use slog::info;
 use util::ticker::Schedule;
 use util::worker::Queue;
 
-use super::{Phase, RaftWorker, StoreTick};
+use super::{RaftWorker, ShutdownStage, StoreTick};
 use crate::context::{Context, Outgoing};
 use crate::error::{Error, Result};
 use crate::message::Completion;
@@ -56,7 +56,7 @@ impl RaftWorker {
             out: Outgoing::default(),
             dispatcher: Dispatcher::new(workers),
             periodic,
-            phase: Phase::Serving,
+            phase: ShutdownStage::Serving,
             hibernation: Hibernation::default(),
             snapshots: SnapshotReservations::default(),
             early_log_gc: EarlyLogGc::default(),

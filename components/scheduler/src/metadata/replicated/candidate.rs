@@ -39,7 +39,7 @@ const CLOCKS_WAIT: Duration = Duration::from_secs(2);
 
 /// What a candidate remembers between two reads.
 #[derive(Default)]
-struct Memory {
+struct CandidateState {
     /// The last term record, with the time of its first read.
     seen: Option<(Term, Instant)>,
     succession: Succession,
@@ -74,7 +74,7 @@ impl<E: Etcd> Candidate<E> {
 
     async fn watch(&self) {
         let etcd = &self.store.client.etcd;
-        let mut memory = Memory::default();
+        let mut memory = CandidateState::default();
         loop {
             if let Err(error) = self.step(&mut memory).await {
                 warn!(self.logger, "cannot take part in the election"; "error" => %error);
@@ -94,8 +94,8 @@ impl<E: Etcd> Candidate<E> {
     }
 
     /// Reads the metadata, and acts on it.
-    async fn step(&self, memory: &mut Memory) -> Result<()> {
-        let Memory { seen, succession } = memory;
+    async fn step(&self, memory: &mut CandidateState) -> Result<()> {
+        let CandidateState { seen, succession } = memory;
         let snapshot = self.read().await?;
         let now = self.state.clock.now();
         let membership = &self.state.membership;

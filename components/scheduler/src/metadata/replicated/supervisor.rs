@@ -87,7 +87,7 @@ impl Supervisor {
         command.process_group(0);
         Tether::prepare(&mut command);
         let shared = Arc::<Shared>::default();
-        let watcher = Watcher {
+        let watcher = EtcdRunner {
             command,
             socket: directory.join(SOCKET),
             shared: Arc::clone(&shared),
@@ -124,7 +124,7 @@ impl Drop for Supervisor {
 }
 
 /// The thread that starts etcd, and reads its log.
-struct Watcher {
+struct EtcdRunner {
     command: Command,
     socket: PathBuf,
     shared: Arc<Shared>,
@@ -133,7 +133,7 @@ struct Watcher {
     logger: Logger,
 }
 
-impl Watcher {
+impl EtcdRunner {
     fn run(mut self) {
         loop {
             let exit = self.run_once();

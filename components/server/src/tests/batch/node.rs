@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::node::TRANSPORT;
 use crate::service::Service;
 use bytes::Bytes;
-use engine::{Engine, Layout, Memory};
+use engine::{Engine, Layout, MemoryEngine};
 use proto::kvrpcpb::{Context, RawGetRequest, RawGetResponse};
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{
@@ -60,7 +60,7 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) async fn start(limiter: Arc<Limiter>) -> Self {
         let (gate, watching) = watch::channel(false);
-        let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new(Layout::Kv));
         let inner = Standalone::unsynced(engine).expect("an empty engine opens");
         let storage: Arc<dyn Storage> = Arc::new(Gated { inner, gate: watching });
         let kv = Arc::new(Kv::new(storage, Limits::default()));

@@ -42,7 +42,7 @@ use self::blind::BlindWrites;
 pub use self::published::Keys;
 use self::published::Published;
 use crate::error::{RegionError, Result};
-use crate::phases::Phase;
+use crate::phases::RequestPhase;
 
 /// The latches of a storage.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Latches {
 
     /// Enters the queues of `keys`. The returned future completes when the command has all latches.
     pub fn acquire(self: &Arc<Self>, keys: impl IntoIterator<Item = Bytes>) -> Result<Acquire> {
-        Phase::Locks.begin();
+        RequestPhase::Locks.begin();
         let keys: BTreeSet<Bytes> = keys.into_iter().collect();
         let mut queues = self.lock();
         if queues.is_in_range(keys.iter()) {
@@ -106,7 +106,7 @@ impl Latches {
 
     /// Waits for the commands with keys in a range. Later ones are rejected as busy. Ranges may overlap each other.
     pub fn acquire_range(self: &Arc<Self>, start: &Bytes, end: &Bytes) -> Acquire {
-        Phase::Locks.begin();
+        RequestPhase::Locks.begin();
         let mut queues = self.lock();
         let range = KeyRange::new(start, end);
         let keys = queues.by_key.keys().filter(|key| range.contains(key)).cloned().collect();

@@ -30,7 +30,7 @@ use super::pessimistic::blocking_lock;
 use super::pessimistic::waits::LockWaits;
 use crate::budget::RequestContext;
 use crate::error::{Error, RegionError, Result};
-use crate::phases::Phase;
+use crate::phases::RequestPhase;
 use crate::pipeline::Pipeline;
 
 /// How long an operation waits for locks. Only its client can detect that the holder of a lock has died.
@@ -147,7 +147,7 @@ impl Atomics<'_> {
                 Box::pin(self.lead(context, own, gathered)).await?;
             }
             // Only the leader of a group sees its steps. For the others, all of them count as the write.
-            Phase::Write.begin();
+            RequestPhase::Write.begin();
             if let Verdict::Ended(result) = verdict.await {
                 return result;
             }

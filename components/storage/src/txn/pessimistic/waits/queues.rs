@@ -13,7 +13,7 @@ use proto::tinykvext::WaitFor;
 use super::WAIT_TICK;
 use super::deadlock::Graph;
 use crate::error::{Error, KeyError, RegionError, Result};
-use crate::phases::Phase;
+use crate::phases::RequestPhase;
 
 const IN_QUEUE: &str = "a waiter must be in the queue of its key";
 
@@ -249,7 +249,7 @@ impl Ticket<'_> {
 
     /// Waits in the queue until the next attempt is due. Returns whether there is time left after it.
     pub(crate) async fn woken(&self) -> Result<bool> {
-        Phase::Locks.begin();
+        RequestPhase::Locks.begin();
         poll_fn(|context| {
             let mut state = self.waits.lock();
             let waiter = state.waiters.get_mut(&self.position).expect(IN_QUEUE);
