@@ -1,5 +1,5 @@
 //! Bugs that TiKV has had in one-phase commits and pessimistic locks, and their equivalents in our
-//! design. `docs/internals/transactions.md` has their numbers.
+//! design.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
