@@ -1,5 +1,7 @@
 //! Maximum sizes of requests and responses.
 
+use std::num::NonZeroU32;
+
 use crate::budget::{Budget, Reservation};
 use crate::error::{Error, Result};
 use crate::mvcc::Row;
@@ -165,6 +167,31 @@ impl<'a> ResponseSize<'a> {
                 locked.lock.short_value.as_ref().map_or(Ok(()), |value| self.add(b"", value))
             }
         }
+    }
+}
+
+/// The room that is left in a response whose client has asked for pages of a certain size.
+///
+/// The response does not say that it is full. The client adds up the keys and values itself, and takes a smaller sum for the
+/// end of the data. So a page must count nothing that the client does not receive.
+pub(crate) struct Page {
+    bytes_left: usize,
+}
+
+impl Page {
+    /// Returns an empty page. Without a size, the page never fills.
+    pub(crate) fn new(bytes: Option<NonZeroU32>) -> Self {
+        Page { bytes_left: bytes.map_or(usize::MAX, |bytes| bytes.get() as usize) }
+    }
+
+    /// Counts a pair.
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.bytes_left = self.bytes_left.saturating_sub(key.len() + value.len());
+    }
+
+    /// Returns whether the response must end.
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes_left == 0
     }
 }
 

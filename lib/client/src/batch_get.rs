@@ -1,17 +1,15 @@
 //! Batch gets, with one request for up to [`KEYS_MAX`] keys of a region.
-//!
-//! The response to such a request may have 64 MiB, which are in memory before a [budget](crate::Budget) can reject them. So a
-//! client with a budget sends a get for each key instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use proto::kvrpcpb::KvPair;
 use proto::tikvpb::{BatchGetRequest, RawBatchGetRequest};
 use rpc::keys::{check_key, encode};
 
 use crate::entry::Versions;
-use crate::txn::is_rejected;
+use crate::scan::{PAGE_BYTES, fills_page};
+use crate::txn::{is_rejected, key_of};
 use crate::{Entry, IntoBytes, Raw, Snapshot};
 use rpc::Environment;
 use rpc::error::{Cause, Error, Result};
@@ -20,22 +18,14 @@ use rpc::request::Operation;
 /// Maximum number of keys in a request. If their values do not fit into a response, the client asks for fewer.
 const KEYS_MAX: usize = 256;
 
-/// The number of concurrent gets that take the place of a batch get.
-pub(crate) const GETS_MAX: usize = 16;
-
 const NAME: &str = "batch get";
 
-/// Reads each key with a request of its own, and returns those that exist in their order.
-pub(crate) async fn get_each<F: Future<Output = Result<Option<Entry>>>>(
-    keys: Vec<Bytes>,
-    get: impl Fn(Bytes) -> F,
-) -> Result<Vec<Entry>> {
-    let mut gets = stream::iter(keys).map(get).buffered(GETS_MAX);
-    let mut found = Vec::new();
-    while let Some(entry) = gets.try_next().await? {
-        found.extend(entry);
+/// Returns how many of the sorted keys of a request the store has read for this response.
+fn count_read(asked: &[Bytes], pairs: &[KvPair]) -> usize {
+    match pairs.last() {
+        Some(last) if fills_page(pairs) => asked.partition_point(|key| key <= key_of(last)),
+        Some(_) | None => asked.len(),
     }
-    Ok(found)
 }
 
 /// Validates, sorts and deduplicates keys.
@@ -62,10 +52,6 @@ impl Raw {
         keys: impl IntoIterator<Item = impl IntoBytes>,
     ) -> Result<BTreeMap<Bytes, Bytes>> {
         let keys = sorted(keys)?;
-        if self.requests.budget.is_limited() {
-            let found = get_each(keys, |key| self.entry(key)).await?;
-            return Ok(found.into_iter().map(Into::into).collect());
-        }
         let get = async |operation: &mut Operation| {
             let mut rest = keys.as_slice();
             let mut most = KEYS_MAX;
@@ -73,12 +59,15 @@ impl Raw {
             while let Some(first) = rest.first() {
                 let route = self.requests.locate(operation, first).await?;
                 let count = rest.partition_point(|key| route.region.contains(key)).min(most);
-                let request =
-                    RawBatchGetRequest { keys: rest[..count].to_vec(), ..Default::default() };
+                let request = RawBatchGetRequest {
+                    keys: rest[..count].to_vec(),
+                    page_bytes: PAGE_BYTES,
+                    ..Default::default()
+                };
                 match self.requests.try_read(operation, &route, &request).await {
                     Ok(Some(response)) => {
+                        rest = &rest[count_read(&request.keys, &response.pairs)..];
                         found.extend(response.pairs.into_iter().map(|pair| (pair.key, pair.value)));
-                        rest = &rest[count..];
                     }
                     Ok(None) => {}
                     Err(Cause::Rejected(_)) if count > 1 => most = count.div_ceil(4),
@@ -122,11 +111,8 @@ impl<E: Environment> Snapshot<E> {
         versions: Versions,
     ) -> Result<Vec<Entry>> {
         let keys = sorted(keys)?;
-        if versions == Versions::Only || self.requests.budget.is_limited() {
-            return get_each(keys, |key| self.entry(key, versions)).await;
-        }
         let version = self.version().get();
-        let need_commit_ts = versions == Versions::With;
+        let need_commit_ts = versions != Versions::Without;
         let get = async |operation: &mut Operation| {
             let mut rest = keys.as_slice();
             let mut most = KEYS_MAX;
@@ -140,6 +126,8 @@ impl<E: Environment> Snapshot<E> {
                     keys: rest[..count].to_vec(),
                     version,
                     need_commit_ts,
+                    page_bytes: PAGE_BYTES,
+                    key_only: versions == Versions::Only,
                 };
                 let Some(response) = self.requests.try_read(operation, &route, &request).await?
                 else {
@@ -149,8 +137,8 @@ impl<E: Environment> Snapshot<E> {
                     most = count.div_ceil(4);
                     continue;
                 }
+                rest = &rest[count_read(&request.keys, &response.pairs)..];
                 found.extend(self.values_of(operation, response.pairs, versions).await?);
-                rest = &rest[count..];
             }
             Ok(found)
         };

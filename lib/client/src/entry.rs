@@ -49,6 +49,6 @@ impl From<Entry> for Versioned {
 pub(crate) enum Versions {
     Without,
     With,
-    /// The caller needs no values, so the stores send none.
+    /// The caller needs no values. The stores leave them out, except for keys that are locked at first.
     Only,
 }

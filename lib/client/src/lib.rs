@@ -220,9 +220,8 @@ impl<E: Environment> Client<E> {
     /// which gives each of its requests a budget.
     ///
     /// What a read returns counts until it is dropped, and a write counts until it is committed. An operation that finds no
-    /// room fails with [`Cause::Busy`](error::Cause::Busy), and has written nothing. The client learns the size of a value only
-    /// when the value has arrived, so it asks for few at a time, which makes batch gets and raw scans slower. Watches do not
-    /// count here, but have [a quota of their own](Self::with_watch_memory).
+    /// room fails with [`Cause::Busy`](error::Cause::Busy), and has written nothing. Watches do not count here, but have
+    /// [a quota of their own](Self::with_watch_memory).
     #[must_use]
     pub fn with_budget(self, budget: Budget) -> Self {
         Client { requests: Arc::new(self.requests.with_budget(budget)), ..self }

@@ -22,19 +22,14 @@ use rpc::keys::{check_key, check_pair};
 
 use crate::Entry;
 use crate::KeyRange;
-use crate::batch_get::{GETS_MAX, get_each};
 use crate::into_bytes::IntoBytes;
-use crate::scan::{Pairs, Position, Scan, Source};
+use crate::scan::{PAGE_BYTES, Pairs, Position, Scan, Source, fills_page};
 use crate::txn::batch_len;
 use rpc::error::{Cause, Result};
 use rpc::request::{Operation, Requests, check_error, check_write};
 
 /// Maximum number of pairs in a response.
 const PAGE: u32 = 1024;
-
-/// The pairs and the approximate size of a page that is read key by key.
-const SMALL_PAGE: u32 = 256;
-const SMALL_PAGE_BYTES: usize = 1 << 20;
 
 /// Maximum size of both values of a compare-and-swap together. A message that is too large would end the stream.
 const SWAP_BYTES_MAX: usize = 8 << 20;
@@ -85,11 +80,6 @@ impl Raw {
     /// Fails only for the [general causes](crate#errors).
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         Ok(self.get_with_ttl(key).await?.map(|(value, _)| value))
-    }
-
-    pub(crate) async fn entry(&self, key: Bytes) -> Result<Option<Entry>> {
-        let value = self.get(key.clone()).await?;
-        Ok(value.map(|value| Entry::unversioned(key, value)))
     }
 
     /// Returns the value of a key, and the time until it expires, if it does.
@@ -233,38 +223,6 @@ impl Raw {
         Scan::new(self.clone(), range.into(), PAGE)
     }
 
-    /// Reads the next page of a scan for a client with a budget. The request for a raw scan can limit only the number of
-    /// pairs, and not their size. So this scans the keys, and then gets as many of their values as make a page.
-    async fn read_small_page(&self, scan: &mut Position) -> Result<Pairs> {
-        scan.page = scan.page.min(SMALL_PAGE);
-        if scan.keys_only {
-            return self.read_page(scan).await;
-        }
-        let mut found = Vec::new();
-        // All keys of a page may be deleted before their values are read.
-        while found.is_empty() && scan.has_more() {
-            let mut of_keys = scan.clone();
-            of_keys.keys_only = true;
-            let mut keys = self.read_page(&mut of_keys).await?.into_iter().map(|entry| entry.key);
-            let mut bytes = 0;
-            while keys.len() > 0 {
-                // The first values show how large the next ones probably are.
-                let step = found.len().clamp(1, GETS_MAX);
-                let step: Vec<Bytes> = keys.by_ref().take(step).collect();
-                scan.resume_after(&step[step.len() - 1]);
-                let entries = get_each(step, |key| self.entry(key)).await?;
-                bytes += entries.iter().map(|entry| entry.value.len()).sum::<usize>();
-                found.extend(entries);
-                if bytes >= SMALL_PAGE_BYTES {
-                    return Ok(found);
-                }
-            }
-            *scan = of_keys;
-            scan.keys_only = false;
-        }
-        Ok(found)
-    }
-
     /// Reads the next page of a scan.
     async fn read_page(&self, scan: &mut Position) -> Result<Pairs> {
         let read = async |operation: &mut Operation| {
@@ -283,6 +241,7 @@ impl Raw {
                     reverse: scan.is_reverse,
                     key_only: scan.keys_only,
                     limit,
+                    page_bytes: PAGE_BYTES,
                     stored_form: self.stored_form,
                     ..Default::default()
                 };
@@ -292,7 +251,7 @@ impl Raw {
                     Err(Cause::Rejected(_)) if scan.shrink() => continue,
                     Err(cause) => return Err(cause),
                 };
-                let is_full = pairs.len() >= limit as usize;
+                let is_full = pairs.len() >= limit as usize || fills_page(&pairs);
                 let exit = scan.exit(&route.region);
                 scan.advance(pairs.last().map(|pair| &pair.key), is_full, exit);
                 found.extend(pairs.into_iter().map(Entry::of_pair));
@@ -305,10 +264,6 @@ impl Raw {
 
 impl Source for Raw {
     fn read<'a>(&'a self, position: &'a mut Position) -> BoxFuture<'a, Result<Pairs>> {
-        // A get cannot return the stored form, which only backups need.
-        if self.requests.budget.is_limited() && !self.stored_form {
-            return Box::pin(self.read_small_page(position));
-        }
         Box::pin(self.read_page(position))
     }
 }

@@ -9,6 +9,7 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, Stream, TryStreamExt as _};
+use proto::kvrpcpb::KvPair;
 use proto::metapb::Region;
 use proto::region::is_before_end;
 use rpc::Result;
@@ -16,6 +17,16 @@ use rpc::keys::after;
 
 use crate::entry::Versions;
 use crate::{Entry, KeyRange};
+
+/// A store ends the response to a scan or a batch get at this size. A [budget](crate::Budget) can count a response only
+/// after it has arrived, so responses must be small.
+pub(crate) const PAGE_BYTES: u32 = 1 << 20;
+
+/// Returns whether the store may have ended a response because of [`PAGE_BYTES`], so that more keys may follow its last one.
+pub(crate) fn fills_page(pairs: &[KvPair]) -> bool {
+    let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
+    bytes >= PAGE_BYTES as usize
+}
 
 /// The order in which a scan reads its range. In both, the range includes its start and excludes its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

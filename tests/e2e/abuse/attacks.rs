@@ -270,7 +270,8 @@ async fn unread_batches(target: &Target) {
 async fn repeated_keys(target: &Target) {
     let RawGetRequest { context, key, cf } = get_row(target);
     let keys = vec![key.clone(); 500];
-    let gets = framed(&tikvpb::RawBatchGetRequest { context: context.clone(), keys, cf });
+    let gets =
+        framed(&tikvpb::RawBatchGetRequest { context: context.clone(), keys, cf, page_bytes: 0 });
     let scans = framed(&tikvpb::RawBatchScanRequest {
         context: context.clone(),
         ranges: vec![tikvpb::KeyRange::default(); 500],

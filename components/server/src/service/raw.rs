@@ -1,5 +1,7 @@
 //! The handlers of raw RPCs.
 
+use std::num::NonZeroU32;
+
 use bytes::Bytes;
 use prost::Message as _;
 use proto::kvrpcpb::{
@@ -14,7 +16,7 @@ use proto::tikvpb::{
     RawScanResponse,
 };
 use server_common::limiter::Permit;
-use storage::raw::{RawPair, RawPut, RawScan};
+use storage::raw::{RawBatchGet, RawPair, RawPut, RawScan};
 use storage::{RegionError, RequestContext};
 
 use super::read_pool::ResponseMemory;
@@ -53,7 +55,8 @@ impl Handler for RawBatchGetRequest {
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
-        let pairs = service.kv.raw().batch_get(context, &self.cf, self.keys).await?;
+        let get = RawBatchGet { keys: self.keys, page_bytes: NonZeroU32::new(self.page_bytes) };
+        let pairs = service.kv.raw().batch_get(context, &self.cf, get).await?;
         Ok(RawBatchGetResponse { region_error: None, pairs: kv_pairs(permit, pairs)? })
     }
 }
@@ -183,12 +186,16 @@ impl Handler for RawScanRequest {
         service: &Service,
         permit: &Permit,
     ) -> Result<RawScanResponse, RequestError> {
-        let for_backup = self.stored_form;
-        let RawScanRequest { context, start_key, limit, key_only, cf, reverse, end_key, .. } = self;
-        let ranges = vec![KeyRange { start_key, end_key }];
-        let each_limit = limit;
-        let batch = RawBatchScanRequest { context, ranges, each_limit, key_only, cf, reverse };
-        let kvs = service.scan_ranges(batch, for_backup, permit).await?;
+        let range = KeyRange { start_key: self.start_key, end_key: self.end_key };
+        let scan = RawScan {
+            ranges: vec![bounds(range, self.reverse)],
+            limit: self.limit,
+            reverse: self.reverse,
+            key_only: self.key_only,
+            for_backup: self.stored_form,
+            page_bytes: NonZeroU32::new(self.page_bytes),
+        };
+        let kvs = service.scan_ranges(&context(self.context), &self.cf, scan, permit).await?;
         Ok(RawScanResponse { region_error: None, kvs })
     }
 }
@@ -199,31 +206,35 @@ impl Handler for RawBatchScanRequest {
         service: &Service,
         permit: &Permit,
     ) -> Result<RawBatchScanResponse, RequestError> {
-        let kvs = service.scan_ranges(self, false, permit).await?;
+        let scan = RawScan {
+            ranges: self.ranges.into_iter().map(|range| bounds(range, self.reverse)).collect(),
+            limit: self.each_limit,
+            reverse: self.reverse,
+            key_only: self.key_only,
+            ..RawScan::default()
+        };
+        let kvs = service.scan_ranges(&context(self.context), &self.cf, scan, permit).await?;
         Ok(RawBatchScanResponse { region_error: None, kvs })
     }
+}
+
+/// Returns the lower and the upper bound of a range. A reverse scan starts at its upper bound.
+fn bounds(KeyRange { start_key, end_key }: KeyRange, reverse: bool) -> (Bytes, Bytes) {
+    if reverse { (end_key, start_key) } else { (start_key, end_key) }
 }
 
 impl Service {
     async fn scan_ranges(
         &self,
-        request: RawBatchScanRequest,
-        for_backup: bool,
+        region: &kvrpcpb::Context,
+        cf: &str,
+        scan: RawScan,
         permit: &Permit,
     ) -> storage::Result<Vec<KvPair>> {
-        let limit = request.each_limit;
-        let reverse = request.reverse;
-        let key_only = request.key_only;
-        let bounds = |KeyRange { start_key, end_key }| {
-            if reverse { (end_key, start_key) } else { (start_key, end_key) }
-        };
-        let ranges = request.ranges.into_iter().map(bounds).collect();
-        let context = context(request.context);
         let budget = ResponseMemory::new(permit);
-        let context = RequestContext::new(&context, &budget);
+        let context = RequestContext::new(region, &budget);
         let _scans = permit.begin_scan().await;
-        let scan = RawScan { ranges, limit, reverse, key_only, for_backup };
-        kv_pairs(permit, self.kv.raw().batch_scan(context, &request.cf, scan).await?)
+        kv_pairs(permit, self.kv.raw().batch_scan(context, cf, scan).await?)
     }
 }
 

@@ -1,5 +1,7 @@
 //! The handlers of the RPCs that `tikvpb.Tikv` adds to the course, or gives another meaning.
 
+use std::num::NonZeroU32;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -281,7 +283,13 @@ impl Handler for BatchGetRequest {
     ) -> Result<BatchGetResponse, RequestError> {
         let mut context = context(self.context);
         let options = read_options(&mut context, self.need_commit_ts);
-        let get = BatchGet { keys: self.keys, version: self.version.into(), options };
+        let get = BatchGet {
+            keys: self.keys,
+            version: self.version.into(),
+            page_bytes: NonZeroU32::new(self.page_bytes),
+            keys_only: self.key_only,
+            options,
+        };
         let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let context = RequestContext::new(&context, &budget);

@@ -13,6 +13,8 @@ mod swap;
 
 use std::sync::Arc;
 
+use std::num::NonZeroU32;
+
 use bytes::Bytes;
 use codec::expiry::{decode, has_expired};
 use proto::RegionId;
@@ -63,6 +65,17 @@ pub struct RawScan {
     pub key_only: bool,
     /// Whether the values keep their expiry, for a backup. [`RawKv::restore`] writes them.
     pub for_backup: bool,
+    /// The scan ends after the pair with which its keys and values reach this size.
+    pub page_bytes: Option<NonZeroU32>,
+}
+
+/// A read of several raw keys of one region.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RawBatchGet {
+    /// The keys.
+    pub keys: Vec<Bytes>,
+    /// The read ends after the pair with which its keys and values reach this size.
+    pub page_bytes: Option<NonZeroU32>,
 }
 
 /// Executes raw requests. No read returns an expired key. [`Kv::raw`](crate::Kv::raw) returns it.
@@ -107,20 +120,19 @@ impl<'a> RawKv<'a> {
         Ok(Some((plain(stored), ttl_secs)))
     }
 
-    /// Returns those of `keys` that have a value, from one snapshot.
+    /// Returns those keys that have a value, from one snapshot.
     pub async fn batch_get<'c>(
         self,
         context: impl Into<RequestContext<'c>>,
         cf: &str,
-        keys: Vec<Bytes>,
+        request: RawBatchGet,
     ) -> Result<Vec<RawPair>> {
         let context = context.into();
-        let pairs = self.stored.batch_get(context, cf, keys.clone()).await?;
+        let pairs = self.stored.batch_get(context, cf, request.clone(), 0).await?;
         let Some(now_ms) = self.find_expired(&pairs).await? else { return Ok(plain_pairs(pairs)) };
         drop(pairs);
-        self.await_swaps(context.region, Keys::Many(&keys)).await?;
-        let mut pairs = self.stored.batch_get(context, cf, keys).await?;
-        pairs.retain(|(_, stored)| !has_expired(stored, now_ms));
+        self.await_swaps(context.region, Keys::Many(&request.keys)).await?;
+        let pairs = self.stored.batch_get(context, cf, request, now_ms).await?;
         Ok(plain_pairs(pairs))
     }
 

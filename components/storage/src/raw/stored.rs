@@ -3,15 +3,15 @@
 //! Values are in their [stored form](codec::expiry) here, and reads also return expired ones.
 
 use bytes::Bytes;
-use codec::expiry::has_expired;
+use codec::expiry::{decode, has_expired};
 use engine::{Cf, KeyRange, WriteBatch};
 use proto::kvrpcpb::Context;
 
-use super::{RawPair, RawScan, expiry};
+use super::{RawBatchGet, RawPair, RawScan, expiry};
 use crate::backend::{Changes, Storage, TermEpoch, earlier_end};
 use crate::budget::RequestContext;
 use crate::error::{Error, Result};
-use crate::limits::{Limits, ResponseSize};
+use crate::limits::{Limits, Page, ResponseSize};
 use crate::mvcc::scanner::RECORDS_PER_YIELD;
 use crate::pipeline::{LatchGuard, Pipeline, ReadPhase, View, YieldNow};
 use crate::txn::KEYS_PER_YIELD;
@@ -74,17 +74,18 @@ impl Stored<'_> {
         self.storage().write(context, blind(batch, guard)).await
     }
 
-    /// Returns those of `keys` that have a value, from one snapshot.
+    /// Returns those keys that have a value which has not expired at `now_ms`, from one snapshot.
     pub(super) async fn batch_get(
         &self,
         context: RequestContext<'_>,
         cf: &str,
-        keys: Vec<Bytes>,
+        request: RawBatchGet,
+        now_ms: u64,
     ) -> Result<Vec<RawPair>> {
         let cf = self.cf(cf)?;
         let RequestContext { region, budget } = context;
         let reader = self.storage().snapshot(region).await?;
-        Ok(self.0.read_phase(BatchGet { cf, keys }, &reader, budget).await?.1)
+        Ok(self.0.read_phase(BatchGetPhase { cf, request, now_ms }, &reader, budget).await?.1)
     }
 
     /// Sets the keys with a value and deletes the others, in their order and atomically.
@@ -194,23 +195,31 @@ fn blind(batch: WriteBatch, guard: LatchGuard) -> Changes {
     Changes::new(TermEpoch::NONE, batch, Some(guard))
 }
 
-struct BatchGet {
+struct BatchGetPhase {
     cf: Cf,
-    keys: Vec<Bytes>,
+    request: RawBatchGet,
+    now_ms: u64,
 }
 
-impl ReadPhase for BatchGet {
+impl ReadPhase for BatchGetPhase {
     type Output = Vec<RawPair>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Vec<RawPair>> {
         let mut pairs = Vec::new();
         let mut size = ResponseSize::new(&view.limits, view.budget);
-        for (index, key) in self.keys.iter().enumerate() {
+        let mut page = Page::new(self.request.page_bytes);
+        for (index, key) in self.request.keys.iter().enumerate() {
             view.limits.check_key(key)?;
             view.reader.check(key)?;
-            if let Some(value) = view.reader.get(self.cf, key)? {
-                size.add(key, &value)?;
-                pairs.push((key.clone(), value));
+            if let Some(stored) = view.reader.get(self.cf, key)?
+                && !has_expired(&stored, self.now_ms)
+            {
+                size.add(key, &stored)?;
+                page.add(key, decode(&stored).0);
+                pairs.push((key.clone(), stored));
+            }
+            if page.is_full() {
+                break;
             }
             if size.should_yield() || (index + 1).is_multiple_of(KEYS_PER_YIELD) {
                 YieldNow::default().await;
@@ -232,6 +241,7 @@ impl ReadPhase for ScanPhase {
     async fn execute(&self, view: &View<'_>) -> Result<Vec<RawPair>> {
         let ScanPhase { cf, request: scan, now_ms } = self;
         let mut size = ResponseSize::new(&view.limits, view.budget);
+        let mut page = Page::new(scan.page_bytes);
         let mut pairs = Vec::new();
         for (index, (lower, upper)) in scan.ranges.iter().enumerate() {
             if index > 0 {
@@ -240,7 +250,7 @@ impl ReadPhase for ScanPhase {
             let mut cursor = view.reader.cursor(*cf, KeyRange::new(lower, upper))?;
             let full_at = pairs.len() + scan.limit as usize;
             let mut visited = 0_u64;
-            while pairs.len() < full_at {
+            while pairs.len() < full_at && !page.is_full() {
                 let is_valid = match (visited, scan.reverse) {
                     (0, false) => cursor.seek_to_first()?,
                     (0, true) => cursor.seek_to_last()?,
@@ -255,6 +265,7 @@ impl ReadPhase for ScanPhase {
                 if !has_expired(stored, *now_ms) {
                     let value = if scan.key_only { expiry::header(stored) } else { stored };
                     size.add(key, value)?;
+                    page.add(key, decode(value).0);
                     pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
                 }
                 if size.should_yield() || visited.is_multiple_of(RECORDS_PER_YIELD) {

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use std::num::NonZeroU32;
+
 use bytes::Bytes;
 use engine::Cf;
 use proto::kvrpcpb::Context;
@@ -10,6 +12,7 @@ use super::clocked::Clocked;
 use super::fixture::{keys, wait};
 use super::one_phase::waiting;
 use crate::Kv;
+use crate::raw::RawBatchGet;
 use crate::raw::{RawPut, RawScan};
 
 fn expiring(key: &'static str, ttl_secs: u64) -> RawPut {
@@ -39,15 +42,22 @@ fn an_expired_key_is_invisible_to_every_read() {
     let shown = |pairs: Vec<(Bytes, Bytes)>| -> Vec<u8> {
         pairs.into_iter().flat_map(|(key, value)| [key, value].concat()).collect()
     };
-    let found = wait(kv.raw().batch_get(&region, "", keys(&[b"a", b"b", b"d"])));
+    let found = wait(kv.raw().batch_get(
+        &region,
+        "",
+        RawBatchGet { keys: keys(&[b"a", b"b", b"d"]), page_bytes: None },
+    ));
     assert_eq!(shown(found.unwrap()), b"bvdv");
+    // An expired pair must not fill the page, or the client would take the short response for the end.
+    let get = RawBatchGet { keys: keys(&[b"a", b"b", b"d"]), page_bytes: NonZeroU32::new(2) };
+    assert_eq!(shown(wait(kv.raw().batch_get(&region, "", get)).unwrap()), b"bv");
     for (reverse, key_only, expected) in [(false, false, "bvdv"), (true, true, "db")] {
         let scan = RawScan {
             ranges: vec![Default::default()],
             limit: 2,
             reverse,
             key_only,
-            for_backup: false,
+            ..RawScan::default()
         };
         let rows = wait(kv.raw().batch_scan(&region, "", scan)).unwrap();
         assert_eq!(shown(rows), expected.as_bytes(), "expired keys must not shorten a page");
@@ -93,7 +103,11 @@ fn a_scan_waits_for_a_swap_behind_its_first_page() {
     store.pass_ms(1000);
     let scan = RawScan { ranges: vec![Default::default()], limit: 1, ..RawScan::default() };
     let rows = waiting(kv.raw().batch_scan(&region, "", scan));
-    let batch = waiting(kv.raw().batch_get(&region, "", keys(&[b"lease"])));
+    let batch = waiting(kv.raw().batch_get(
+        &region,
+        "",
+        RawBatchGet { keys: keys(&[b"lease"]), page_bytes: None },
+    ));
     store.finish_write();
     assert_eq!(wait(rows).unwrap()[0].0, "lease");
     assert_eq!(wait(batch).unwrap().len(), 1);

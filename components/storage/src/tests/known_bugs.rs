@@ -161,12 +161,7 @@ fn batch_gets_and_scans_with_an_end_wait_for_a_commit() {
     let keys = vec!["a".into(), "b".into()];
     let version = 101;
     assert_eq!(
-        read_during_commit(BatchGet {
-            keys,
-            version: version.into(),
-            options: ReadOptions::default()
-        })
-        .len(),
+        read_during_commit(BatchGet { keys, version: version.into(), ..BatchGet::default() }).len(),
         1
     );
     for (start, end, direction) in [("b", "c", Direction::Forward), ("c", "b", Direction::Reverse)]

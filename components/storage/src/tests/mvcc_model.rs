@@ -278,8 +278,15 @@ fn check_tikv_reads(builder: &Builder, known: &ReadOptions, mut all: Vec<Row>, l
         keys: KEYS.map(Bytes::from_static).into(),
         version: version.into(),
         options: known.clone(),
+        ..BatchGet::default()
     };
-    assert_eq!(wait(builder.kv.read(&context, batch)).unwrap(), all);
+    assert_eq!(wait(builder.kv.read(&context, batch.clone())).unwrap(), all);
+    let without_value = |row: &Row| match row {
+        Row::Value { key, .. } => Row::Value { key: key.clone(), value: Bytes::new() },
+        Row::Locked(_) => row.clone(),
+    };
+    let keys = wait(builder.kv.read(&context, BatchGet { keys_only: true, ..batch })).unwrap();
+    assert_eq!(keys, all.iter().map(without_value).collect::<Vec<_>>());
     for row in &all {
         let get = Get { key: row.key().clone(), version: version.into(), options: known.clone() };
         let found = wait(builder.kv.read(&context, get));

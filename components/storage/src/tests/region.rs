@@ -16,6 +16,7 @@ use super::fixture::{delete, keys, put, wait};
 use crate::backend::region_reader::{RegionReader, lock_key};
 use crate::backend::{Changes, Pending, Reader, Storage, TermEpoch};
 use crate::mvcc::{Direction, Row, encode_user_key};
+use crate::raw::RawBatchGet;
 use crate::raw::RawPut;
 use crate::testing::Wrapper;
 use crate::txn::{
@@ -213,7 +214,11 @@ fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
             let found = wait(kv.raw().batch_scan(&region, "", scan)).unwrap();
             assert_eq!(found, [(Bytes::from(key), Bytes::new())]);
         }
-        let outside = wait(kv.raw().batch_get(&region, "", keys(&[b"b", b"y"])));
+        let outside = wait(kv.raw().batch_get(
+            &region,
+            "",
+            RawBatchGet { keys: keys(&[b"b", b"y"]), page_bytes: None },
+        ));
         assert!(matches!(outside, Err(Error::Region(_))), "{outside:?}");
     }
 }

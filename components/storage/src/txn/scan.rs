@@ -8,7 +8,7 @@ use proto::region::is_before_end;
 
 use super::{Keys, Query, ReadOptions, ReadPhase, View};
 use crate::error::Result;
-use crate::limits::{Limits, ResponseSize};
+use crate::limits::{Limits, Page, ResponseSize};
 use crate::mvcc::{Direction, Row, Scanner, Step, encode_user_key};
 use crate::pipeline::YieldNow;
 
@@ -67,7 +67,7 @@ impl ReadPhase for Scan {
         let mut size = ResponseSize::new(&view.limits, view.budget);
         let scanner = Scanner::new(view.reader, lower, upper, self.version, self.direction)?;
         let mut scanner = scanner.expect_rows(self.limit as usize).keys_only(self.keys_only);
-        let mut bytes_left = self.page_bytes.map_or(usize::MAX, |bytes| bytes.get() as usize);
+        let mut page = Page::new(self.page_bytes);
         loop {
             let row = match scanner.step()? {
                 Step::Row(Row::Locked(locked)) => self.options.row(view, locked, self.version)?,
@@ -85,11 +85,11 @@ impl ReadPhase for Scan {
                 if self.keys_only {
                     *value = Bytes::new(); // a row read through a lock has its value
                 }
-                bytes_left = bytes_left.saturating_sub(key.len() + value.len());
+                page.add(key, value);
             }
             size.add_row(&row)?;
             rows.push(row);
-            if rows.len() as u64 == u64::from(self.limit) || bytes_left == 0 {
+            if rows.len() as u64 == u64::from(self.limit) || page.is_full() {
                 break;
             }
             if size.should_yield() {

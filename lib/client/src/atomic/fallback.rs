@@ -43,9 +43,9 @@ async fn evaluate<E: Environment>(
     let Evaluation { mut result, changes } = atomic.evaluate(&state).map_err(rejected)?;
     if let Some(failed) = &mut result.failed
         && failed.version != 0
-        && failed.value.is_empty()
+        && !atomic.keys_whose_values_matter().any(|key| *key == failed.key)
     {
-        // The caller gets the value of this key, although its condition may have needed only the version.
+        // The caller gets the value of this key, although its condition has needed only the version.
         failed.value = txn.get(failed.key.clone()).await?.unwrap_or_default();
     }
     for (key, value) in changes {

@@ -69,7 +69,7 @@ use self::pessimistic::Locks;
 pub use self::phase::batch_len;
 use self::read_set::ReadSet;
 pub use self::snapshot::Snapshot;
-pub(crate) use self::snapshot::{get_entry, is_rejected};
+pub(crate) use self::snapshot::{get_entry, is_rejected, key_of};
 use self::validate::Reads;
 pub(crate) use self::validate::check_history;
 use crate::batch_get::by_key;
@@ -188,7 +188,7 @@ impl<E: Environment> Transaction<E> {
             None => self.snapshot.entry(key.clone(), versions).await,
         };
         let entry = self.noting_failure(entry)?;
-        self.note_read(&key, &after(&key))?;
+        self.note_read_of(&key)?;
         Ok(entry)
     }
 
@@ -228,7 +228,7 @@ impl<E: Environment> Transaction<E> {
         let mut found =
             self.noting_failure(self.snapshot.entries(others.clone(), versions).await)?;
         for key in &others {
-            self.note_read(key, &after(key))?;
+            self.note_read_of(key)?;
         }
         for key in own {
             found.extend(self.entry(key, versions).await?);
@@ -314,6 +314,12 @@ impl<E: Environment> Transaction<E> {
 
     fn noting_failure<T>(&self, result: Result<T>) -> Result<T> {
         result.inspect_err(|error| *self.last_failure.lock() = Some(error.clone()))
+    }
+
+    fn note_read_of(&self, key: &[u8]) -> Result<()> {
+        // Only a serializable transaction keeps the range, so other reads need not allocate its end.
+        let end = if self.options.serializable { after(key) } else { Bytes::new() };
+        self.note_read(key, &end)
     }
 
     fn note_read(&self, start: &[u8], end: &[u8]) -> Result<()> {

@@ -14,20 +14,17 @@ use rpc::keys::{check_key, encode, encode_end, first_key};
 
 use crate::entry::Versions;
 use crate::into_bytes::IntoBytes;
-use crate::scan::{Pairs, Position, Scan, Source};
+use crate::scan::{PAGE_BYTES, Pairs, Position, Scan, Source, fills_page};
 use crate::{Entry, KeyRange};
 use proto::Timestamp;
 use rpc::Route;
-use rpc::error::{Cause, Error, Result};
+use rpc::error::{Cause, Result};
 use rpc::failure::KeyFailure;
 use rpc::request::{Operation, Requests};
 use rpc::{Environment, Network};
 
 /// Maximum number of pairs in a response.
 pub(super) const PAGE: u32 = 256;
-
-/// A response also ends when it reaches this size. The memory of a page cannot be counted before it has arrived.
-const PAGE_BYTES: u32 = 1 << 20;
 
 /// The data at a timestamp.
 pub struct Snapshot<E = Network> {
@@ -80,10 +77,8 @@ impl<E: Environment> Snapshot<E> {
 
     pub(crate) async fn entry(&self, key: Bytes, versions: Versions) -> Result<Option<Entry>> {
         if versions == Versions::Only {
-            check_key(&key).map_err(|cause| Error::without_attempts("get", cause))?;
-            // A get always returns the value, but a scan can leave it out.
-            let scan = self.scan(key.clone()..=key).keys_only().versioned().limit(1);
-            return Ok(scan.await?.pop());
+            // A get always returns the value, but a batch get can leave it out.
+            return Ok(Box::pin(self.entries([key], versions)).await?.pop());
         }
         let get = async |operation: &mut Operation| self.try_get(operation, key, versions).await;
         self.requests.run("get", get).await
@@ -96,7 +91,7 @@ impl<E: Environment> Snapshot<E> {
         versions: Versions,
     ) -> Result<Option<Entry>, Cause> {
         let version = self.version.get();
-        let need_commit_ts = versions == Versions::With;
+        let need_commit_ts = versions != Versions::Without;
         let request = GetRequest { context: None, key, version, need_commit_ts };
         loop {
             match get_entry(&self.requests, operation, &request).await? {
@@ -147,10 +142,7 @@ impl<E: Environment> Snapshot<E> {
                 if is_rejected(&response.pairs) && scan.shrink() {
                     continue;
                 }
-                let bytes: usize =
-                    response.pairs.iter().map(|it| it.key.len() + it.value.len()).sum();
-                let is_full =
-                    response.pairs.len() >= limit as usize || bytes >= PAGE_BYTES as usize;
+                let is_full = response.pairs.len() >= limit as usize || fills_page(&response.pairs);
                 let exit = first_key(scan.exit(&route.region));
                 scan.advance(response.pairs.last().map(key_of), is_full, &exit);
                 found.extend(self.values_of(operation, response.pairs, scan.versions).await?);
@@ -231,7 +223,7 @@ pub(crate) fn is_rejected(page: &[KvPair]) -> bool {
 }
 
 /// Returns the key of a pair, which may be locked.
-fn key_of(pair: &KvPair) -> &Bytes {
+pub(crate) fn key_of(pair: &KvPair) -> &Bytes {
     let lock = pair.error.as_ref().and_then(|error| error.locked.as_ref());
     lock.map_or(&pair.key, |lock| &lock.key)
 }

@@ -1,6 +1,7 @@
 //! A client with a budget is charged for what it keeps, and fails as busy only if it has written nothing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rpc::keys::encode;
 use tinykv_client::error::Cause;
@@ -32,10 +33,39 @@ fn values<K>(pairs: impl IntoIterator<Item = (K, Bytes)>) -> Vec<Bytes> {
     pairs.into_iter().map(|(_, value)| value).collect()
 }
 
-/// The number of the ways to read values.
-const WAYS: usize = 12;
+/// A way to read values.
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Get,
+    GetInTransaction,
+    GetForUpdate,
+    BatchGet,
+    Scan,
+    RawGet,
+    RawBatchGet,
+    RawScan,
+    RawReverseScan,
+    FailedSwap,
+    FailedConditionInOneRegion,
+    FailedConditionInTwoRegions,
+}
 
-async fn read(client: &Client, way: usize) -> Result<Vec<Bytes>> {
+const WAYS: [Way; 12] = [
+    Way::Get,
+    Way::GetInTransaction,
+    Way::GetForUpdate,
+    Way::BatchGet,
+    Way::Scan,
+    Way::RawGet,
+    Way::RawBatchGet,
+    Way::RawScan,
+    Way::RawReverseScan,
+    Way::FailedSwap,
+    Way::FailedConditionInOneRegion,
+    Way::FailedConditionInTwoRegions,
+];
+
+async fn read(client: &Client, way: Way) -> Result<Vec<Bytes>> {
     let raw = client.raw();
     let mut txn = client.begin().await?;
     let found_by = async |atomic| -> Result<Vec<Bytes>> {
@@ -43,39 +73,65 @@ async fn read(client: &Client, way: usize) -> Result<Vec<Bytes>> {
         Ok(failed.and_then(|(_, entry)| entry).into_iter().map(|it| it.value).collect())
     };
     Ok(match way {
-        0 => client.get("a").await?.into_iter().map(|it| it.value).collect(),
-        1 => Vec::from_iter(txn.get("a").await?),
-        2 => Vec::from_iter(txn.get_for_update("a").await?),
-        3 => values(txn.batch_get(KEYS).await?),
-        4 => values(txn.scan(..).await?),
-        5 => Vec::from_iter(raw.get("a").await?),
-        6 => values(raw.batch_get(KEYS).await?),
-        7 => values(raw.scan(..).await?),
-        8 => values(raw.scan(..).direction(Direction::Reverse).limit(5).await?),
-        9 => match raw.compare_and_swap("a", None, "new").await? {
+        Way::Get => client.get("a").await?.into_iter().map(|it| it.value).collect(),
+        Way::GetInTransaction => Vec::from_iter(txn.get("a").await?),
+        Way::GetForUpdate => Vec::from_iter(txn.get_for_update("a").await?),
+        Way::BatchGet => values(txn.batch_get(KEYS).await?),
+        Way::Scan => values(txn.scan(..).await?),
+        Way::RawGet => Vec::from_iter(raw.get("a").await?),
+        Way::RawBatchGet => values(raw.batch_get(KEYS).await?),
+        Way::RawScan => values(raw.scan(..).await?),
+        Way::RawReverseScan => values(raw.scan(..).direction(Direction::Reverse).limit(5).await?),
+        Way::FailedSwap => match raw.compare_and_swap("a", None, "new").await? {
             Swap::Found(found) => Vec::from_iter(found),
             Swap::Done => unreachable!("the key exists"),
         },
-        10 => found_by(Atomic::new().if_missing("a").put("b", "new")).await?,
-        _ => found_by(Atomic::new().if_missing("a").put("z", "new")).await?,
+        Way::FailedConditionInOneRegion => {
+            found_by(Atomic::new().if_missing("a").put("b", "new")).await?
+        }
+        Way::FailedConditionInTwoRegions => {
+            found_by(Atomic::new().if_missing("a").put("z", "new")).await?
+        }
     })
 }
 
 #[tokio::test]
 async fn each_way_to_read_is_charged_for_as_long_as_its_result_is_kept() {
     let (_cluster, client) = start().await;
-    for way in 0..WAYS {
+    for way in WAYS {
         let (with_room, quota) = limited(&client, usize::MAX);
         let found = read(&with_room, way).await.unwrap();
-        assert!(!found.is_empty() && found == read(&client, way).await.unwrap(), "way {way}");
-        assert_eq!(quota.used() / VALUE_BYTES, found.len(), "way {way}");
+        assert!(!found.is_empty() && found == read(&client, way).await.unwrap(), "{way:?}");
+        assert_eq!(quota.used() / VALUE_BYTES, found.len(), "{way:?}");
         drop(found);
-        assert_eq!(quota.used(), 0, "way {way}");
+        assert_eq!(quota.used(), 0, "{way:?}");
 
         let (without_room, quota) = limited(&client, VALUE_BYTES - 1);
         let error = read(&without_room, way).await.expect_err("no value fits");
-        assert_eq!((error.cause(), quota.used()), (&Cause::Busy, 0), "way {way}");
+        assert_eq!((error.cause(), quota.used()), (&Cause::Busy, 0), "{way:?}");
     }
+}
+
+#[tokio::test]
+async fn reads_of_large_values_take_several_pages_and_miss_no_key() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    let raw = client.raw();
+    // Two of these pairs fill a page only if the store counts their expiry, which the client does not see.
+    let value = Bytes::from("v".repeat((512 << 10) - 2));
+    for key in KEYS {
+        client.put(key, &value).await.unwrap();
+        raw.with_ttl(Duration::from_hours(1)).put(key, &value).await.unwrap();
+    }
+    let asked = ["aa", "d", "zz"].into_iter().chain(KEYS);
+    let txn = client.begin().await.unwrap();
+    assert!(txn.batch_get(asked.clone()).await.unwrap().keys().eq(KEYS));
+    assert!(raw.batch_get(asked).await.unwrap().keys().eq(KEYS));
+    assert_eq!((cluster.count("kv_batch_get"), cluster.count("raw_batch_get")), (3, 3));
+    for direction in [Direction::Forward, Direction::Reverse] {
+        assert_eq!(raw.scan(..).direction(direction).await.unwrap().len(), KEYS.len());
+    }
+    assert_eq!(cluster.count("raw_scan"), 2 * 3);
 }
 
 #[tokio::test]
