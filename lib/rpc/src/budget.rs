@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::kvrpcpb::{self, KeyError, KvPair};
 use proto::{coprocessor, tikvpb, tinykvext};
-use util_core::memory::{Charge, MemoryQuota};
+use util_core::memory::{Charge, Charged, MemoryQuota};
 
 use crate::error::{Cause, Error};
 
@@ -49,11 +49,6 @@ impl Budget {
         Budget(Some(quota))
     }
 
-    /// Returns whether there is a limit.
-    pub fn is_limited(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// Charges this many bytes until the result is dropped.
     pub fn charge(&self, bytes: usize) -> Result<Option<Charge>, OutOfMemory> {
         let Some(quota) = &self.0 else { return Ok(None) };
@@ -69,14 +64,14 @@ impl Budget {
     /// Like [`hold`](Self::hold), for data that causes `extra` bytes elsewhere.
     pub fn hold_with(&self, data: Bytes, extra: usize) -> Result<Bytes, OutOfMemory> {
         match self.charge(size(&data) + extra)? {
-            Some(charge) => Ok(Bytes::from_owner(Charged { data, _charge: charge })),
+            Some(charge) => Ok(Bytes::from_owner(Charged::new(data, charge))),
             None => Ok(data),
         }
     }
 
     /// Charges each key and each value of a response separately, because callers often keep only some of them.
     pub fn hold_response(&self, response: &mut impl Payload) -> Result<(), OutOfMemory> {
-        if !self.is_limited() {
+        if self.0.is_none() {
             return Ok(());
         }
         response.try_for_each(&mut |data| {
@@ -90,17 +85,6 @@ impl Budget {
 
 fn size(data: &[u8]) -> usize {
     OVERHEAD_BYTES + data.len()
-}
-
-struct Charged {
-    data: Bytes,
-    _charge: Charge,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.data
-    }
 }
 
 type Visited = Result<(), OutOfMemory>;

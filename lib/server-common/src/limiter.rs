@@ -43,7 +43,7 @@ use rustix::process::Resource::Nofile;
 use rustix::process::{Rlimit, getrlimit, setrlimit};
 use slog::Logger;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
-use util::memory::{MemoryQuota, ParentLimit};
+use util::memory::{Charged, MemoryQuota, ParentLimit};
 
 use connection::ConnectionPool;
 pub(crate) use connection::{ConnectionPermit, Watchdog};
@@ -452,16 +452,7 @@ impl Permit {
 
     /// Returns the same bytes. The permit is released when the last copy of them is dropped.
     pub fn attach_to(self, bytes: Bytes) -> Bytes {
-        struct Charged {
-            bytes: Bytes,
-            _permit: Permit,
-        }
-        impl AsRef<[u8]> for Charged {
-            fn as_ref(&self) -> &[u8] {
-                &self.bytes
-            }
-        }
-        Bytes::from_owner(Charged { bytes, _permit: self })
+        Bytes::from_owner(Charged::new(bytes, self))
     }
 
     fn is_stream(&self) -> bool {

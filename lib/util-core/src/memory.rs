@@ -40,6 +40,26 @@ impl MemoryQuota {
     }
 }
 
+/// Data together with what accounts for it, such as a [`Charge`]. As the owner of a shared buffer, it keeps the charge until
+/// the last reference to the data is dropped.
+pub struct Charged<D, C> {
+    data: D,
+    _charge: C,
+}
+
+impl<D, C> Charged<D, C> {
+    /// Ties a charge to its data.
+    pub fn new(data: D, charge: C) -> Self {
+        Charged { data, _charge: charge }
+    }
+}
+
+impl<D: AsRef<[u8]>, C> AsRef<[u8]> for Charged<D, C> {
+    fn as_ref(&self) -> &[u8] {
+        self.data.as_ref()
+    }
+}
+
 /// Bytes of a quota. Dropping it releases them.
 pub struct Charge {
     quota: Arc<MemoryQuota>,

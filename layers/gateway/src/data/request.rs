@@ -13,6 +13,7 @@ use futures_util::StreamExt as _;
 use serde::Serialize;
 use server_common::limiter::Permit;
 use tokio::time::timeout;
+use util::memory::Charged;
 
 use crate::memory::Buffer;
 use crate::problem::Problem;
@@ -22,18 +23,6 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request in progress.
 pub(crate) struct ActiveRequest(Arc<Permit>);
-
-/// A response that the application has not received yet.
-struct Unsent {
-    value: Bytes,
-    _request: ActiveRequest,
-}
-
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        &self.value
-    }
-}
 
 impl ActiveRequest {
     /// Starts a request without a body.
@@ -76,7 +65,7 @@ impl ActiveRequest {
     /// Returns the body of the response for a value, which the client has charged already. The request ends when the
     /// application has received it.
     pub(crate) fn respond_with(self, value: Bytes) -> Bytes {
-        Bytes::from_owner(Unsent { value, _request: self })
+        Bytes::from_owner(Charged::new(value, self))
     }
 
     /// The same for a response in JSON.
@@ -100,14 +89,16 @@ mod tests {
         let limiter = Limiter::new(1, 2000);
         let admit = || Arc::new(limiter.admit_rpc(None).unwrap());
         let receive = async |bytes: usize, max| {
-            ActiveRequest::receive(admit(), Body::from(vec![0; SMALL_BYTES + bytes]), max).await
+            ActiveRequest::receive(admit(), Body::from(vec![7; SMALL_BYTES + bytes]), max).await
         };
-        let (request, _) = receive(500, 5000).await.unwrap();
+        let (request, body) = receive(500, 5000).await.unwrap();
+        assert_eq!(body, vec![7; SMALL_BYTES + 500]);
         assert_eq!((limiter.bytes(), limiter.requests()), (500, 1));
         let second = ActiveRequest::start(admit());
         assert_eq!(second.err(), Some(Problem::busy()), "there is only one slot");
 
         let response = request.respond_with_json(&"a".repeat(1000)).unwrap();
+        assert_eq!(response, format!("\"{}\"", "a".repeat(1000)));
         assert!(limiter.bytes() >= 500 + response.len() - SMALL_BYTES);
         drop(response);
         assert_eq!((limiter.bytes(), limiter.requests()), (0, 0));
