@@ -23,6 +23,8 @@ pub const LOG_LEVEL: &str = "LOG_LEVEL";
 
 /// The settings of the previous version that no longer exist. A server ignores them with a warning.
 const REMOVED: &[&str] = &[
+    "etcd.requests",
+    "etcd.streams",
     "log.queue",
     "log.repeats.count",
     "log.repeats.period",
