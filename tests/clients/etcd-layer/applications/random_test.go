@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -326,11 +325,7 @@ func fillFamilies(t *testing.T, c *cluster.Cluster, writer tenant) {
 
 // First many tenants send one kind of request at once, for each kind. Then they send all kinds, in any order.
 func TestMemoryOfRandomRequests(t *testing.T) {
-	seed, err := strconv.ParseUint(os.Getenv("SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
-	}
-	t.Logf("SEED=%d", seed)
+	seed := cluster.Seed(t)
 	c := cluster.Start(t, cluster.Options{})
 	idle := c.Gateways[0].PeakMiB()
 	var clients []*clientv3.Client

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -33,6 +34,16 @@ func Size(full, quick int) int {
 		return quick
 	}
 	return full
+}
+
+// Seed returns the variable SEED, or a new seed. It logs the seed, so that a failed test can be repeated.
+func Seed(t testing.TB) uint64 {
+	seed, err := strconv.ParseUint(os.Getenv("SEED"), 10, 64)
+	if err != nil {
+		seed = rand.Uint64()
+	}
+	t.Logf("SEED=%d", seed)
+	return seed
 }
 
 // Must ends the test after an error.

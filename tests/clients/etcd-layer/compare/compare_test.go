@@ -10,9 +10,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -276,11 +274,7 @@ func (p *pair) whileWatching(request *pb.WatchCreateRequest, work func()) {
 }
 
 func TestRandomRequests(t *testing.T) {
-	seed, err := strconv.ParseUint(os.Getenv("SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
-	}
-	t.Logf("SEED=%d", seed)
+	seed := cluster.Seed(t)
 	c := cluster.Start(t, cluster.Options{})
 	c.MustCtl("split", cluster.Records+"a0")
 	c.MustCtl("split", cluster.Records+"d")
