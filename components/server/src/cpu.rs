@@ -6,8 +6,6 @@ use proto::schedulerpb::CpuUsage;
 use rustix::time::{ClockId, clock_gettime};
 use util::clock::{Clock as _, Instant, SystemClock};
 
-use crate::machine;
-
 /// A store has one raft thread and one apply thread. When these are saturated, the whole process uses two or three cores. So
 /// further cores do not count, or a store on a large machine would never look busy.
 const USEFUL_CORES_MAX: usize = 3;
@@ -35,7 +33,7 @@ impl CpuMeter {
         if elapsed >= INTERVAL_MIN {
             let used = cpu_time();
             // The quota of a container can change while it runs.
-            let millicores = millicores(self.cores, machine::cpu_quota());
+            let millicores = millicores(self.cores, server_common::cpu_quota());
             self.last = Some(usage(used.saturating_sub(used_before), elapsed, millicores));
             self.began = (now, used);
         }

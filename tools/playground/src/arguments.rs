@@ -15,7 +15,7 @@ pub(crate) const STORES_MAX: u16 = 32;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "tinykv-playground", version)]
 pub(crate) struct CommandLine {
-    /// Number of stores.
+    /// Number of stores. The playground needs 256 MiB of memory for each, and 256 MiB for its other servers.
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(STORES_MAX)))]
     pub(crate) stores: u16,
 

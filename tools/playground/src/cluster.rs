@@ -15,12 +15,13 @@ use server_common::port_owner::{PortOwner, by};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use util::units::Period;
+use util::units::{ByteSize, Period};
 
 use crate::arguments::{CommandLine, STORES_MAX};
 use crate::certificates::Certificates;
 use crate::command::UsageError;
 use crate::faults::Faults;
+use crate::memory::{self, TooLittleMemory};
 use crate::output::print;
 
 /// With the default sizes, a user would have to write 384 MiB to see a split.
@@ -68,6 +69,9 @@ pub(crate) enum PlaygroundError {
         "cannot connect to {0}; --expose needs a name or an IPv4 address under which this machine also reaches itself"
     )]
     ExposedUnreachable(String),
+    /// The machine or the container is too small.
+    #[error(transparent)]
+    Memory(#[from] TooLittleMemory),
     /// The directory for the data cannot be used.
     #[error(transparent)]
     Directory(#[from] server_common::DirectoryError),
@@ -188,6 +192,7 @@ impl Cluster {
         {
             self.line.stores += 1;
         }
+        let memory = memory::of_each_store(self.line.stores)?;
         if self.line.expose.is_some() && self.line.ports().any(|port| port == 0) {
             return Err(PlaygroundError::ExposedAnyPort);
         }
@@ -216,7 +221,7 @@ impl Cluster {
         for number in 1..=self.line.stores {
             // The id of a store is not its number, and is known only after its start.
             print(&format!("starting the stores: {number} of {} ...", self.line.stores));
-            self.start_store(number).await?;
+            self.start_store(number, memory).await?;
         }
         Ok(())
     }
@@ -240,14 +245,20 @@ impl Cluster {
     }
 
     /// Starts a store, by its number from 1 on.
-    async fn start_store(&mut self, number: u16) -> Result<(), PlaygroundError> {
+    async fn start_store(
+        &mut self,
+        number: u16,
+        memory: Option<ByteSize>,
+    ) -> Result<(), PlaygroundError> {
         let data = data_dir(number);
         let encryption = &self.certificates.store_settings;
         let settings = FAST_HEARTBEATS.into_iter().chain(SMALL_REGIONS);
         let settings = settings.chain(encryption.iter().map(String::as_str));
         let zone =
             self.line.zones.map(|zones| format!("labels=zone=z{}", (number - 1) % zones + 1));
-        let settings: Vec<&str> = settings.chain(zone.as_deref()).collect();
+        let memory = memory.map(|memory| format!("memory={memory}"));
+        let settings: Vec<&str> =
+            settings.chain(zone.as_deref()).chain(memory.as_deref()).collect();
         let mut server = Server::store(&self.dir, data, &self.scheduler_address(), &settings)?;
         server.address = self.line.advertised(self.line.port_of_store(number));
         server.is_exposed = self.line.expose.is_some();
@@ -268,7 +279,7 @@ impl Cluster {
         }
         self.check_schedulers()?;
         check_is_free(self.line.port_of_store(number))?;
-        self.start_store(number).await?;
+        self.start_store(number, memory::of_each_store(number)?).await?;
         self.name_stores(session).await?;
         Ok(self.stores.last().map_or(StoreId::INVALID, |store| store.id))
     }

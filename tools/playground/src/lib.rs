@@ -18,6 +18,7 @@ mod command;
 mod console;
 mod faults;
 mod load;
+mod memory;
 mod output;
 mod port;
 mod prompt;
