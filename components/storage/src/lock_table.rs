@@ -92,12 +92,10 @@ impl<'a> StagedLocks<'a> {
     }
 
     pub(crate) fn entry(&self, reader: &dyn Reader, key: &[u8]) -> Option<Entry> {
-        self.table
-            .entries()
-            .by_key
-            .get(key)
-            .filter(|entry| entry.leadership == Leadership::of(reader))
-            .cloned()
+        let entries = self.table.entries();
+        let entry = entries.by_key.get(key)?;
+        // Nothing removes the locks at a leader change or a split. They stay in the table, and are ignored here.
+        if entry.leadership == Leadership::of(reader) { Some(entry.clone()) } else { None }
     }
 
     /// Returns the keys in the region of `reader` that are locked by transactions whose start timestamp is `wanted`.
@@ -107,9 +105,13 @@ impl<'a> StagedLocks<'a> {
         wanted: impl Fn(Timestamp) -> bool,
     ) -> Vec<Bytes> {
         let entries = self.table.entries();
-        let own = entries.by_key.iter().filter(|(_, entry)| wanted(entry.lock.start_ts));
-        let keys = own.map(|(key, _)| key.clone());
-        keys.filter(|key| reader.check(&encode_user_key(key)).is_ok()).collect()
+        let mut keys = Vec::new();
+        for (key, entry) in &entries.by_key {
+            if wanted(entry.lock.start_ts) && is_in_region(reader, key) {
+                keys.push(key.clone());
+            }
+        }
+        keys
     }
 
     /// Stages a lock; see [`LockTable::put`].
@@ -168,8 +170,11 @@ impl LockTable {
         let leadership = Leadership::of(reader);
         let mut is_for_read = false;
         if let Some(old) = entries.remove(key)
-            && (old.leadership, old.lock.start_ts) == (leadership, lock.start_ts)
+            && old.leadership == leadership
+            && old.lock.start_ts == lock.start_ts
         {
+            // The transaction has this lock already. The request may be a delayed one, so it must not shorten the
+            // lock or make it older.
             let ttl = lock.ttl.max(old.lock.ttl);
             if old.lock.for_update_ts > lock.for_update_ts {
                 lock = old.lock;
@@ -200,17 +205,18 @@ impl LockTable {
         limit: usize,
     ) -> Vec<PessimisticallyLocked> {
         let entries = self.entries();
-        let from_start = entries.by_key.range(start.clone()..);
-        let inside = from_start.take_while(|(key, _)| is_before_end(key, end));
-        let inside = inside.filter(|(key, _)| reader.check(&encode_user_key(key)).is_ok());
-        let wanted = inside.filter(|(_, entry)| {
-            entry.leadership == Leadership::of(reader) && entry.lock.start_ts <= max_ts
-        });
-        let locks = wanted.map(|(key, entry)| PessimisticallyLocked {
-            key: key.clone(),
-            lock: entry.lock.clone(),
-        });
-        locks.take(if limit == 0 { usize::MAX } else { limit }).collect()
+        let limit = if limit == 0 { usize::MAX } else { limit };
+        let mut locks = Vec::new();
+        for (key, entry) in entries.by_key.range(start.clone()..) {
+            if locks.len() == limit || !is_before_end(key, end) {
+                break;
+            }
+            let is_valid = is_in_region(reader, key) && entry.leadership == Leadership::of(reader);
+            if is_valid && entry.lock.start_ts <= max_ts {
+                locks.push(PessimisticallyLocked { key: key.clone(), lock: entry.lock.clone() });
+            }
+        }
+        locks
     }
 
     pub(crate) fn remove_range(&self, start: &[u8], end: &[u8]) {
@@ -225,6 +231,7 @@ impl LockTable {
         keys: impl FnOnce() -> Vec<Bytes>,
     ) {
         let mut entries = self.entries();
+        // Optimistic transactions come here too, and should not pay for a list of their keys.
         if entries.by_key.is_empty() {
             return;
         }
@@ -260,6 +267,11 @@ impl Entries {
         self.by_key.retain(|key, entry| stays(key, entry));
         self.bytes = self.by_key.iter().map(|(key, entry)| size(key, &entry.lock)).sum();
     }
+}
+
+/// Returns whether a user key is in the region of `reader`. The table has the locks of all regions of the store.
+fn is_in_region(reader: &dyn Reader, key: &[u8]) -> bool {
+    reader.check(&encode_user_key(key)).is_ok()
 }
 
 fn size(key: &[u8], lock: &PessimisticLock) -> usize {

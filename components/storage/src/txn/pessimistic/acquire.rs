@@ -87,7 +87,8 @@ impl ReadPhase for AcquireLocks {
     type Output = Outcome<Vec<Acquired>>;
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<Vec<Acquired>>> {
-        let AcquireLocks { start_ts, ttl, .. } = *self;
+        let start_ts = self.start_ts;
+        // GC may have deleted the records that show a conflict, or the end of this transaction.
         if view.may_be_collected(start_ts) {
             let rejected = Abort::BelowSafePoint { ts: start_ts, safe_point: view.safe_point };
             return Err(KeyError::Abort(rejected).into());
@@ -117,26 +118,35 @@ impl ReadPhase for AcquireLocks {
             response.push(acquired);
         }
         for (key, commit_ts) in granted {
-            let primary = self.primary.clone();
-            let for_update_ts = self.for_update_ts.max(commit_ts);
-            let lock = PessimisticLock { primary, start_ts, ttl, for_update_ts };
-            let held = view.locks.entry(view.reader, key);
-            let is_for_read = self.is_for_read && held.as_ref().is_none_or(|it| it.is_for_read);
-            // These locks are never persisted, so they need not wait for a write.
-            view.locks.put(
-                key.clone(),
-                lock,
-                if self.may_be_relock { Timestamp::ZERO } else { commit_ts },
-            );
-            if is_for_read || held.is_some() {
-                view.locks.set_for_read(key.clone(), is_for_read);
-            }
+            self.grant(view, key, commit_ts);
         }
         Ok(Outcome::unchanged(response))
     }
 }
 
 impl AcquireLocks {
+    /// Locks a key that has passed all checks. `commit_ts` is its [newest commit](Self::newest_commit).
+    fn grant(&self, view: &View<'_>, key: &Bytes, commit_ts: Timestamp) {
+        let AcquireLocks { start_ts, ttl, .. } = *self;
+        let primary = self.primary.clone();
+        // With `force`, the transaction reads a commit that is newer than it has asked for.
+        let for_update_ts = self.for_update_ts.max(commit_ts);
+        let lock = PessimisticLock { primary, start_ts, ttl, for_update_ts };
+
+        // Once the client has announced a write under a lock, a later read does not take that back.
+        let held = view.locks.entry(view.reader, key);
+        let is_for_read = self.is_for_read && held.as_ref().is_none_or(|it| it.is_for_read);
+        // If the client may have read the key under a lost lock, the new lock must not excuse the commits in between.
+        let checked_ts = if self.may_be_relock { Timestamp::ZERO } else { commit_ts };
+
+        // These locks are never persisted, so they need not wait for a write.
+        view.locks.put(key.clone(), lock, checked_ts);
+        if is_for_read || held.is_some() {
+            view.locks.set_for_read(key.clone(), is_for_read);
+        }
+    }
+
+    /// Fails if the key has the lock of a prewrite, or the pessimistic lock of another transaction.
     fn check_locks(&self, view: &View<'_>, reader: &MvccReader<'_>, key: &Bytes) -> Result<()> {
         let start_ts = self.start_ts;
         let rejected = match (reader.lock(key)?, view.locks.get(view.reader, key)) {
@@ -161,8 +171,10 @@ impl AcquireLocks {
                 return ControlFlow::Break(None);
             }
             if write.start_ts == start_ts {
+                // The transaction has already ended. A lock for it would only block the key until it expires.
                 return ControlFlow::Break(Some((write.kind, ts)));
             }
+            // The rollback of another transaction has not changed the key.
             if write.kind != WriteKind::Rollback {
                 newest = newest.max(ts);
             }
@@ -178,6 +190,7 @@ impl AcquireLocks {
         Err(rejected.into())
     }
 
+    /// Reads the value if the request needs it. Fails at a write conflict, or if a key that must be absent has a value.
     fn check_value(
         &self,
         reader: &mut MvccReader<'_>,
@@ -186,10 +199,14 @@ impl AcquireLocks {
     ) -> Result<Acquired> {
         let has_conflict = commit_ts > self.for_update_ts;
         let is_insert = self.absent.contains(key);
-        let is_read = self.read || self.only_if_exists || is_insert || (has_conflict && self.force);
+        let depends_on_existence = self.only_if_exists || is_insert;
+        // A lock that is granted despite a conflict returns the value, because what the client knows is outdated.
+        let is_read = self.read || depends_on_existence || (has_conflict && self.force);
         let value = if is_read { reader.value(key, Timestamp::MAX)? } else { None };
         let is_wanted = if value.is_some() { !is_insert } else { !self.only_if_exists };
-        if has_conflict && !(self.force && is_wanted) {
+        // `force` overrides the conflict only if the key then gets its lock.
+        let is_forced = self.force && is_wanted;
+        if has_conflict && !is_forced {
             let start_ts = self.start_ts;
             let key = key.clone();
             let primary = self.primary.clone();

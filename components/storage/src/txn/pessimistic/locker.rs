@@ -67,9 +67,10 @@ impl Locker<'_> {
         self.pipeline.admit(&mut command).await?;
         let mut may_wait = !timeout.is_zero();
         loop {
-            if let Some(acquired) =
-                self.lock_or_enqueue(context, &command, may_wait.then_some(&ticket)).await?
-            {
+            // When the time is up, one last attempt runs without the ticket. If the key is still locked, that
+            // attempt fails with the lock, so that the client can check whether its holder is alive.
+            let queue_with = if may_wait { Some(&ticket) } else { None };
+            if let Some(acquired) = self.lock_or_enqueue(context, &command, queue_with).await? {
                 return Ok(acquired);
             }
             util::mark!("a request waits for a lock");
@@ -92,19 +93,21 @@ impl Locker<'_> {
         if let Some(ticket) = ticket
             && let Some(key) = command.keys.iter().find(|key| ticket.is_behind(key) && is_free(key))
         {
+            // The key is free, but an older transaction waits for it, and must not be overtaken.
             ticket.enter(key, None)?;
             self.locks.waits.wake(|| command.keys.clone());
             return Ok(None);
         }
         match self.pipeline.read_phase(command.clone(), &reader, context.budget).await {
             Ok((_, outcome)) => {
+                // The first waiter of each key retries, and so learns its new holder for the detection of deadlocks.
                 self.locks.waits.wake(|| command.keys.clone());
                 Ok(Some(outcome.response))
             }
             Err(error) => {
-                let Some((ticket, (key, holder))) = ticket.zip(blocking_lock(&error)) else {
-                    return Err(error);
-                };
+                // Waiting helps only against the lock of another transaction.
+                let Some((key, holder)) = blocking_lock(&error) else { return Err(error) };
+                let Some(ticket) = ticket else { return Err(error) };
                 ticket.enter(key, Some(holder))?;
                 Ok(None)
             }
@@ -138,6 +141,7 @@ impl Locker<'_> {
             release.keys =
                 StagedLocks::new(&self.locks.table).keys_of(&*reader, |ts| ts == release.start_ts);
         }
+        // The number of keys has no limit, so other requests get the latches and the thread between the chunks.
         for keys in release.keys.chunks(KEYS_PER_YIELD) {
             self.pipeline
                 .perform(context.into(), ReleaseLocks { keys: keys.to_vec(), ..release })

@@ -30,6 +30,7 @@ pub use release::ReleaseLocks;
 
 use super::{Mutation, Prewrite, View};
 use crate::error::{KeyError, Locked, PessimisticallyLocked, Retryable};
+use crate::lock_table::Entry;
 use crate::mvcc::Write;
 
 /// The locking mode of a prewrite.
@@ -74,28 +75,27 @@ impl Locking {
         key: &Bytes,
     ) -> Result<Admitted, KeyError> {
         let Prewrite { start_ts, ttl, .. } = *prewrite;
+        // No commit conflicts with a key that the client writes unchecked. For any other key, only a lock that is
+        // still in the table can excuse a commit.
         let seen_ts =
             if prewrite.options.unchecked.contains(key) { Timestamp::MAX } else { Timestamp::ZERO };
         let unlocked = Admitted { checked_ts: seen_ts, ttl, is_replaced: false };
         let Some(entry) = view.locks.entry(view.reader, key) else { return Ok(unlocked) };
+        let known_ts = self.known_ts(prewrite, key, &entry);
         let lock = entry.lock;
         let key = key.clone();
-        let is_written = |it: &Mutation| *it.key() == key && !matches!(it, Mutation::Lock(_));
-        let is_write_older = entry.is_for_read
-            && !entry.checked_ts.is_zero()
-            && prewrite.mutations.iter().any(is_written);
-        let known_ts = match self {
-            Locking::Unaware | Locking::Optimistic => None,
-            Locking::Pessimistic(keys) => {
-                keys.get(&key).map(|ts| if is_write_older { Timestamp::ZERO } else { *ts })
-            }
-        };
         if lock.start_ts == start_ts {
-            let checked_ts = entry.checked_ts.min(known_ts.unwrap_or(Timestamp::ZERO)).max(seen_ts);
+            // The lock and the client must both say that the transaction has seen a commit. They disagree if a
+            // delayed request has restored a lost lock after that commit.
+            let excused_ts = entry.checked_ts.min(known_ts.unwrap_or(Timestamp::ZERO));
+            let checked_ts = excused_ts.max(seen_ts);
             let is_replaced = known_ts.is_some_and(|known_ts| known_ts < entry.checked_ts);
             return Ok(Admitted { checked_ts, ttl: ttl.max(lock.ttl), is_replaced });
         }
+        // The lock belongs to another transaction.
         Err(match self {
+            // This client must never see the lock, so it cannot resolve it either. The store removes an expired
+            // lock itself, and reports a live lock as a write conflict.
             Locking::Unaware if lock.is_expired_at(start_ts) => {
                 view.locks.remove(key);
                 return Ok(unlocked);
@@ -109,6 +109,20 @@ impl Locking {
                 KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock })
             }
         })
+    }
+
+    /// Returns the timestamp up to which the client has seen the commits of a key, or `None` if the client does not
+    /// claim to have locked the key.
+    fn known_ts(&self, prewrite: &Prewrite, key: &Bytes, entry: &Entry) -> Option<Timestamp> {
+        // Some clients lock a key again when they write it. If such a client has taken this lock only for a read,
+        // it has computed the write under an earlier lock that was lost, and without the commits since.
+        let is_written = |it: &Mutation| it.key() == key && !matches!(it, Mutation::Lock(_));
+        let is_write_older = entry.is_for_read
+            && !entry.checked_ts.is_zero()
+            && prewrite.mutations.iter().any(is_written);
+        let Locking::Pessimistic(keys) = self else { return None };
+        let claimed_ts = *keys.get(key)?;
+        Some(if is_write_older { Timestamp::ZERO } else { claimed_ts })
     }
 }
 

@@ -24,11 +24,13 @@ impl Graph {
         let mut open = vec![wait.holder];
         while let Some(txn) = open.pop() {
             if txn == wait.waiter {
+                // The search is back at the waiter. `reached` leads from here to the holder, against the edges.
                 let mut path: Vec<u64> = successors(Some(txn), |txn| reached[txn]).collect();
                 path.reverse();
                 return Some(path);
             }
             if txn > wait.waiter {
+                // A cycle through a younger transaction has another victim, and is found from that victim's wait.
                 continue;
             }
             for &(_, holder) in self.0.range((txn, 0)..=(txn, u64::MAX)) {

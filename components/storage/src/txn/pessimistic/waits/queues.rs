@@ -66,6 +66,7 @@ impl LockWaits {
     /// Wakes the first waiter of each key. The caller has the latches, and may have released locks.
     pub(crate) fn wake(&self, keys: impl FnOnce() -> Vec<Bytes>) {
         self.change(|state| {
+            // Usually nobody waits, and then the list of the keys is not even built.
             if !state.queues.is_empty() {
                 for key in keys() {
                     state.wake_first(&key);
@@ -77,8 +78,10 @@ impl LockWaits {
     /// Wakes all waiters of a key that was found free.
     pub(crate) fn wake_all(&self, key: &Bytes) {
         self.change(|state| {
-            for position in state.queues.get(key).into_iter().flat_map(|queue| &queue.positions) {
-                state.woken.extend(state.waiters.get_mut(position).expect(IN_QUEUE).wake());
+            let Some(queue) = state.queues.get(key) else { return };
+            for position in &queue.positions {
+                let waiter = state.waiters.get_mut(position).expect(IN_QUEUE);
+                state.woken.extend(waiter.wake());
             }
         });
     }
@@ -87,11 +90,9 @@ impl LockWaits {
     /// would get a lock that nobody releases. A client that still waits retries its request.
     pub(crate) fn cancel(&self, start_ts: Timestamp) {
         self.change(|state| {
-            let own = QueuePosition { start_ts, request: 0 }..=QueuePosition {
-                start_ts,
-                request: u64::MAX,
-            };
-            for (_, waiter) in state.waiters.range_mut(own) {
+            let first = QueuePosition { start_ts, request: 0 };
+            let last = QueuePosition { start_ts, request: u64::MAX };
+            for (_, waiter) in state.waiters.range_mut(first..=last) {
                 let busy = RegionError::Busy("the transaction has released locks while it waited");
                 waiter.error = Some(busy.into());
                 state.woken.extend(waiter.wake());
@@ -127,6 +128,7 @@ impl LockWaits {
         for (position, wait) in own {
             let Some(cycle) = graph.cycle(wait) else { continue };
             self.change(|state| {
+                // The mutex was unlocked during the search, so the waiter may have left.
                 let Some(waiter) = state.waiters.get_mut(&position) else { return };
                 util::mark!("a deadlock is broken");
                 let start_ts = Timestamp::new(wait.waiter);
@@ -143,6 +145,7 @@ impl LockWaits {
         self.lock().waiters.len()
     }
 
+    /// Changes the state, and wakes tasks only after it has unlocked the mutex, which each of them needs at once.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
         let result = change(&mut state);
@@ -179,15 +182,17 @@ impl State {
     /// Returns the wait-for edges of locks that have had one holder for a whole tick. A queue that advances
     /// is not deadlocked, and its edges would be stale before other stores see them.
     fn stalled(&self) -> BTreeMap<QueuePosition, WaitFor> {
-        let waits = self.waiters.iter().filter_map(|(position, waiter)| {
-            let (holder, since) = self.queues[&waiter.key].holder?;
-            let is_stalled = since + WAIT_TICK < self.now && holder != position.start_ts;
-            is_stalled.then_some((
-                *position,
-                WaitFor { waiter: position.start_ts.get(), holder: holder.get() },
-            ))
-        });
-        waits.collect()
+        let mut waits = BTreeMap::new();
+        for (position, waiter) in &self.waiters {
+            let Some((holder, since)) = self.queues[&waiter.key].holder else { continue };
+            let is_stalled = since + WAIT_TICK < self.now;
+            // Another request of the waiter's own transaction may have got the lock, which is no deadlock.
+            if is_stalled && holder != position.start_ts {
+                let wait = WaitFor { waiter: position.start_ts.get(), holder: holder.get() };
+                waits.insert(*position, wait);
+            }
+        }
+        waits
     }
 }
 
@@ -216,10 +221,14 @@ impl Ticket<'_> {
     /// Enters the queue of `key`, or stays in it. `holder` has the lock that blocks the request.
     pub(crate) fn enter(&self, key: &Bytes, holder: Option<Timestamp>) -> Result<()> {
         self.waits.change(|state| {
-            if state.waiters.get(&self.position).is_none_or(|waiter| waiter.key != *key) {
+            // A request for several keys may be blocked by another key than at its last attempt.
+            let waiter = state.waiters.get(&self.position);
+            let is_in_queue = waiter.is_some_and(|waiter| waiter.key == *key);
+            if !is_in_queue {
                 self.move_to(state, key)?;
             }
             let queue = state.queues.get_mut(key).expect(IN_QUEUE);
+            // The time restarts only for a new holder, or the retry at each tick would hide that the queue has stalled.
             if let Some(holder) = holder
                 && queue.holder.is_none_or(|(known, _)| known != holder)
             {
@@ -230,11 +239,15 @@ impl Ticket<'_> {
     }
 
     fn move_to(&self, state: &mut State, key: &Bytes) -> Result<()> {
+        // The request may have been cancelled or chosen as a victim during its attempt. A new queue must not undo that.
         if let Some(Waiter { error: Some(error), .. }) = state.leave(self.position) {
             return Err(error);
         }
         let queued = state.queues.get(key).map_or(0, |queue| queue.positions.len());
-        if state.waiters.len().max(2 * queued) >= self.waits.waiters_max {
+        let is_store_full = state.waiters.len() >= self.waits.waiters_max;
+        // One key gets only half of the places, so that a hot key leaves room for the waiters of other keys.
+        let is_queue_full = 2 * queued >= self.waits.waiters_max;
+        if is_store_full || is_queue_full {
             util::mark!("too many requests wait for locks");
             return Err(RegionError::Busy("too many requests wait for locks").into());
         }
