@@ -95,7 +95,8 @@ impl PeerTicks {
     /// Adds the written bytes of a merged region. Both parts of a split inherit all written bytes, so without a limit
     /// each split and merge would double the number.
     pub(crate) fn absorb(&mut self, source: &PeerTicks) {
-        self.written(source.written.min(UNFLUSHED_BYTES_MAX.saturating_sub(self.written)));
+        let room = UNFLUSHED_BYTES_MAX.saturating_sub(self.written);
+        self.written(source.written.min(room));
     }
 
     /// Counts bytes that were deleted from the data.
@@ -114,7 +115,9 @@ impl PeerTicks {
     fn may_have_shrunk(&self) -> bool {
         let size = self.size.unwrap_or(0);
         let changed = self.written_since.saturating_add(self.deleted_since);
-        self.deleted_since > size / 4 || changed.saturating_mul(self.quiet_periods) > size
+        let is_much_deleted = self.deleted_since > size / 4;
+        let has_been_quiet_for_long = changed.saturating_mul(self.quiet_periods) > size;
+        is_much_deleted || has_been_quiet_for_long
     }
 
     /// Returns the number of written bytes that may not be in files yet.
@@ -272,6 +275,8 @@ impl Peer {
         if periodic.is_checking || !is_due {
             return;
         }
+        // The check runs on another thread. The counters restart here, so that the writes that it misses can be
+        // added to its result.
         periodic.is_checking = true;
         periodic.written_since = 0;
         periodic.deleted_since = 0;
@@ -289,11 +294,16 @@ impl Peer {
         split_key: Option<bytes::Bytes>,
         out: &mut Outgoing,
     ) {
+        // If the region has changed during the check, the size and the split key may be those of another range.
         if epoch != self.region().epoch() {
             self.periodic.check_failed();
             return;
         }
-        let should_report = self.periodic.size.is_none_or(|before| size < before / 2);
+        let should_report = match self.periodic.size {
+            Some(before) => size < before / 2,
+            // While the size was unknown, the heartbeats had only a guess.
+            None => true,
+        };
         self.periodic.size_known(size);
         self.periodic.is_too_large = split_key.is_some();
         if should_report {
@@ -303,6 +313,8 @@ impl Peer {
         if let Some(key) = split_key
             && self.is_leader()
         {
+            // Only the scheduler can issue the ids of the new region and its peers. The check counts as running
+            // until the scheduler responds, so that the next period does not ask for the same split again.
             self.periodic.is_checking = true;
             out.scheduler.push(SchedulerTask::AskSplit { region: self.region().clone(), key });
         }
@@ -330,6 +342,7 @@ impl Peer {
         // If the split fails, the next period checks the size again.
         self.periodic.check_failed();
         let Some((new_region, new_peers)) = ids else { return };
+        // The key was chosen for the range at `epoch`, and there is one id for each peer of that time.
         if epoch == self.region().epoch() && self.is_leader() {
             self.propose_own(context, Admin::Split { key, new_region, new_peers });
         }
@@ -345,15 +358,20 @@ impl Peer {
         if !self.is_leader() {
             return;
         }
+        let (approximate_size, split_size) = match self.periodic.size {
+            Some(size) => (size, context.config.region_size_split.get()),
+            // A split size of zero tells the scheduler that the region is not measured, and its size only a guess.
+            None => (self.periodic.written, 0),
+        };
         let heartbeat = RegionHeartbeat {
             region: self.region().clone(),
             leader: self.own,
             term: self.term(),
             down_peers: self.down_peers(context),
             pending_peers: self.pending_peers(),
-            approximate_size: self.periodic.size.unwrap_or(self.periodic.written),
+            approximate_size,
             is_hibernated: self.is_hibernated(),
-            split_size: self.periodic.size.map_or(0, |_| context.config.region_size_split.get()),
+            split_size,
         };
         out.scheduler.push(SchedulerTask::Heartbeat(Box::new(heartbeat)));
     }
@@ -362,27 +380,33 @@ impl Peer {
     /// replica with a corrupt snapshot is unresponsive forever.
     fn down_peers(&self, context: &Context) -> Vec<PeerStats> {
         let tick = context.config.tick.get();
-        let followers = self.node.status().followers.into_iter();
-        let down = followers.filter_map(|follower| {
-            let peer = self.find(follower.id)?;
+        let mut down = Vec::new();
+        for follower in self.node.status().followers {
+            let Some(peer) = self.find(follower.id) else { continue };
             // A hibernated leader counts no ticks, but its store does.
-            let ticks =
-                context.liveness.idle_ticks(peer.on_store()).max(follower.idle_ticks.into());
-            let down_seconds = (tick * u32::try_from(ticks).unwrap_or(u32::MAX)).as_secs();
-            (ticks >= context.ticks.leader_missing)
-                .then_some(PeerStats { peer: Some(peer), down_seconds })
-        });
-        down.collect()
+            let store_ticks = context.liveness.idle_ticks(peer.on_store());
+            let ticks = store_ticks.max(follower.idle_ticks.into());
+            if ticks >= context.ticks.leader_missing {
+                let down_seconds = (tick * u32::try_from(ticks).unwrap_or(u32::MAX)).as_secs();
+                down.push(PeerStats { peer: Some(peer), down_seconds });
+            }
+        }
+        down
     }
 
     /// Returns the learners, and the voters that lag or need a snapshot.
     fn pending_peers(&self) -> Vec<PeerRecord> {
-        let needed = self.storage().truncated().index.max(super::progress::due_index(self));
-        let followers = self.node.status().followers;
-        let behind = followers
-            .iter()
-            .filter(|follower| follower.is_learner || follower.match_index < needed);
-        behind.filter_map(|follower| self.find(follower.id)).collect()
+        let truncated_index = self.storage().truncated().index;
+        let due_index = super::progress::due_index(self);
+        let mut pending = Vec::new();
+        for follower in self.node.status().followers {
+            let needs_snapshot = follower.match_index < truncated_index;
+            let lags = follower.match_index < due_index;
+            if follower.is_learner || needs_snapshot || lags {
+                pending.extend(self.find(follower.id));
+            }
+        }
+        pending
     }
 }
 

@@ -34,6 +34,7 @@ pub fn build(
     if let Some(manifest) = built_already(manager, id)? {
         return Ok(manifest.announce(range));
     }
+    // The size is known only after the scan, so the reserved space starts at zero and grows with the files.
     let writing = manager.write(id, 0)?;
     let keys = KeyRange::new(&range.start_key, &range.end_key);
     let mut files = Vec::new();

@@ -9,6 +9,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::path::Path;
 
 use bytes::Bytes;
 use proto::raft_serverpb::RaftSnapshotData;
@@ -81,6 +82,7 @@ impl Outgoing {
         if open.left > 0 {
             self.open = Some(open);
         } else {
+            // The file is checked before its last chunk is returned, so a corrupt file never arrives completely.
             let size = open.meta.size;
             open.meta.check(&path, size, open.checksum.finalize())?;
         }
@@ -175,6 +177,7 @@ impl Incoming {
 
     /// Completes the snapshot. From now on, it also survives a crash.
     pub fn finish(self) -> Result<()> {
+        // The index passes a file only when that file is checked and synced, so any file that is left is incomplete.
         if let Some(meta) = self.manifest.files().get(self.file_index) {
             let path = self.writing.directory().path(self.writing.name(meta.cf));
             let written = self.file.as_ref().map_or(0, |file| file.written);
@@ -200,6 +203,7 @@ impl Incoming {
                 None => IncomingFile::create(&self.writing, meta)?,
             };
             assert!(file.written < meta.size, "a file gets only the announced bytes");
+            // Only the announced size says where a file ends. The bytes beyond it belong to the next file.
             let room = usize::try_from(meta.size - file.written).unwrap_or(usize::MAX);
             let (now, later) = bytes.split_at(room.min(bytes.len()));
             let path = self.writing.directory().path(self.writing.name(meta.cf));
@@ -208,10 +212,7 @@ impl Incoming {
             if file.written < meta.size {
                 self.file = Some(file);
             } else {
-                let IncomingFile { file, written, checksum } = file;
-                meta.check(&path, written, checksum.finalize())?;
-                file.sync_all()
-                    .map_err(|source| Error::io(&path, "syncing a snapshot file", source))?;
+                file.finish(meta, &path)?;
                 self.file_index += 1;
                 self.skip_empty();
             }
@@ -237,6 +238,12 @@ impl IncomingFile {
         self.checksum.update(bytes);
         self.written += bytes.len() as u64;
         Ok(())
+    }
+
+    /// Checks a file that has all its bytes, and syncs it, because the list of files will claim that it is on disk.
+    fn finish(self, meta: FileMeta, path: &Path) -> Result<()> {
+        meta.check(path, self.written, self.checksum.finalize())?;
+        self.file.sync_all().map_err(|source| Error::io(path, "syncing a snapshot file", source))
     }
 }
 

@@ -42,10 +42,12 @@ impl SnapManager {
             warn!(log, "unknown files among snapshots ignored"; "count" => count, "path" => path);
         }
         let mut registry = Registry::new(limits);
+        // The listing is sorted, so the files of a snapshot are adjacent.
         for of_one in listing.ours.chunk_by(|left, right| left.id == right.id) {
             let id = of_one[0].id;
             let (complete, others): (Vec<_>, Vec<_>) =
                 of_one.iter().partition(|name| name.phase == FileState::Final);
+            // These are the temporary files of an interrupted write, and the links of an interrupted install.
             for name in others {
                 directory.remove(name)?;
             }
@@ -123,12 +125,18 @@ impl SnapManager {
         let id = SnapId { key, side };
         let mut registry = self.registry();
         match registry.begin_remove(id) {
-            Ok(there) => {
+            Ok(true) => {
+                // No file operation happens under the lock.
                 drop(registry);
-                if there { self.remove(id) } else { Ok(()) }
+                self.remove(id)
             }
-            Err(_) if registry.mark_obsolete(id) => Ok(()),
-            Err(error) => Err(error),
+            Ok(false) => Ok(()),
+            Err(busy) => {
+                // The last user of a complete snapshot will delete it. A snapshot that is being written or removed
+                // cannot be marked.
+                let is_marked = registry.mark_obsolete(id);
+                if is_marked { Ok(()) } else { Err(busy) }
+            }
         }
     }
 
@@ -139,7 +147,10 @@ impl SnapManager {
         let old = self.registry().begin_remove_old(now);
         // All snapshots are deleted before an error is returned, so that none remains in part.
         let outcomes: Vec<_> = old.iter().map(|&id| self.remove(id)).collect();
-        outcomes.into_iter().collect::<Result<Vec<()>>>().map(|removed| removed.len())
+        for outcome in outcomes {
+            outcome?;
+        }
+        Ok(old.len())
     }
 
     /// Returns a guard for a complete snapshot.
@@ -352,6 +363,8 @@ fn load_manifest(
     let manifest = Manifest::decode(&directory.path(meta), &directory.read_meta(meta)?)?;
     for cf in Cf::DATA {
         let name = FileName::new(id, Part::Data(cf));
+        // Only the sizes are compared, so that a start does not read all files. The checksums are verified when the
+        // snapshot is sent or installed.
         let found = if files.contains(&name) { directory.open_file(name)?.1 } else { 0 };
         let listed = manifest.files().iter().find(|file| file.cf == cf).map_or(0, |file| file.size);
         if found != listed {

@@ -159,6 +159,7 @@ impl Registry {
         if self.count(stage) >= limit as usize {
             return Err(busy(reason));
         }
+        // Builds leave space for incoming snapshots, or two stores could fill up with snapshots for each other.
         let is_over_half = self.offered_bytes() >= self.limits.space_bytes.div_ceil(2);
         if id.side == Side::Built && is_over_half {
             return Err(busy("enough of them wait to be sent"));
@@ -241,9 +242,14 @@ impl Registry {
     /// Built snapshots go first, because no follower requests them; among them, the oldest.
     pub(super) fn begin_make_room(&mut self, id: SnapId, bytes: u64) -> Option<SnapId> {
         let before = self.entries.get(&id).map(|entry| entry.bytes);
-        let has_name = before.is_some() || self.entries.len() < SNAPSHOTS_MAX;
-        let has_room = has_name && self.check_room(before.unwrap_or_default(), bytes).is_ok();
-        if self.is_closed || (has_room && !self.waits_for_disk_space(id)) {
+        // A snapshot that only grows has its entry already, so the limit on their number does not concern it.
+        let has_entry = before.is_some() || self.entries.len() < SNAPSHOTS_MAX;
+        let has_room = has_entry && self.check_room(before.unwrap_or_default(), bytes).is_ok();
+        if self.is_closed {
+            // The write will be rejected, however much is deleted.
+            return None;
+        }
+        if has_room && !self.waits_for_disk_space(id) {
             return None;
         }
         let idle = self.entries.iter_mut().filter(|(_, entry)| entry.is_idle());
@@ -363,6 +369,7 @@ impl Registry {
         }
         let others = self.bytes() - before;
         let fits = others.checked_add(after).is_some_and(|all| all <= self.limits.space_bytes);
+        // The snapshots from before the start may exceed the limit, so a request that adds nothing always passes.
         if after > before && !fits {
             return Err(busy("their space is used up"));
         }
