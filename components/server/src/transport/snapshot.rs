@@ -43,8 +43,10 @@ pub(super) async fn send(
     let data = RaftSnapshotData::decode(snapshot.data.clone()).unwrap_or_default();
     let progress = || router.snapshot_progress(region, PeerId::new(to));
     let sending = send_files(&shared, store, message, key, data, progress);
-    let sent = tokio::time::timeout(SEND_TIMEOUT, sending).await;
-    let sent = sent.unwrap_or(Err(TransportError::Timeout(SEND_TIMEOUT)));
+    let sent = match tokio::time::timeout(SEND_TIMEOUT, sending).await {
+        Ok(sent) => sent,
+        Err(_) => Err(TransportError::Timeout(SEND_TIMEOUT)),
+    };
     let metrics = &shared.metrics;
     match &sent {
         Ok(()) => {
@@ -58,6 +60,7 @@ pub(super) async fn send(
                 "region" => region.get(), "to" => store.get(), "error" => %error);
         }
     }
+    // The leader sends this follower no entries until it knows the result, so a failure is reported as well.
     router.snapshot_sent(region, PeerId::new(to), key, sent.is_ok());
 }
 
@@ -88,6 +91,8 @@ async fn send_files(
             if to_stream.send(chunk).await.is_err() {
                 break;
             }
+            // These reports keep the leader from giving up on a slow transfer, and from compacting the entries that
+            // follow the snapshot.
             if reported.elapsed() >= REPORT_INTERVAL {
                 report_progress();
                 reported = Instant::now();
