@@ -60,11 +60,13 @@ impl Backoff {
     pub fn pause(&mut self, reason: Reason) -> Duration {
         let (first, longest) = bounds(reason);
         let count = &mut self.counts[reason as usize];
-        let whole = first.saturating_mul(1 << (*count).min(20)).min(longest);
+        // Every delay has reached its maximum long before 20 doublings. The limit keeps the shift from overflowing.
+        let doublings = (*count).min(20);
+        let delay_ms = first.saturating_mul(1 << doublings).min(longest);
         *count += 1;
         // In microseconds, so that even the shortest delays have jitter.
-        let half = whole * 500;
-        let whole = whole * 1000;
+        let whole = delay_ms * 1000;
+        let half = whole / 2;
         Duration::from_micros(self.rng.range(half..whole + 1))
     }
 

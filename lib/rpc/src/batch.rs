@@ -147,6 +147,7 @@ impl Task {
             }
             Err(status) => Failure::from_status(&status),
         };
+        // The requests in the queue have never left the client, so their callers may retry even a raw put.
         let unsent = Failure::Unreachable(failure.to_string());
         self.fail_all(&BatchError::Failed(failure), &BatchError::Failed(unsent)).await;
     }
@@ -179,6 +180,8 @@ impl Task {
                 },
             };
             if is_closing {
+                // The store is stopping. It gets no new requests, but the loop goes on for the responses to those
+                // in flight.
                 sender = None;
                 let failure = Failure::Unreachable("the store is about to stop".to_owned());
                 self.fail_queued(&BatchError::Failed(failure)).await;
@@ -252,11 +255,15 @@ async fn next<'a>(
     in_flight: usize,
 ) -> Option<(mpsc::Permit<'a, BatchCommandsRequest>, Vec<Queued>)> {
     let free = IN_FLIGHT_MAX.saturating_sub(in_flight);
-    let Some(sender) = sender.filter(|_| free > 0) else {
-        return std::future::pending().await;
+    let sender = match sender {
+        Some(sender) if free > 0 => sender,
+        // The caller also waits for responses, and calls this function again after each.
+        Some(_) | None => return std::future::pending().await,
     };
     // If the transport has dropped the channel, the responses are about to end, too.
     let Ok(permit) = sender.reserve().await else { return std::future::pending().await };
+    // This is the last wait, so the caller's `select!` cannot drop a batch that has left the queue. It also means
+    // that a request never waits for others: the batch has only those that are queued already.
     let first = queue.recv().await?;
     let mut bytes = first.request.encoded_len();
     let mut batch = vec![first];

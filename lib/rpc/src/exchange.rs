@@ -159,6 +159,7 @@ pub(crate) async fn exchange<R: Rpc>(
         request.set_context(region.clone());
         request
     };
+    // A batch is cheaper than a unary RPC, but a large request would delay the small requests behind it.
     if let Some(batches) = stub.batches()
         && let Some(request) = with_context().into_batch()
         && request.encoded_len() <= REQUEST_BYTES_MAX
@@ -169,6 +170,7 @@ pub(crate) async fn exchange<R: Rpc>(
                 return R::from_batch(response).ok_or_else(wrong_type);
             }
             Err(BatchError::Failed(failure)) => return Err(failure),
+            // The store has not executed the request, so it is safe to send it again below.
             Err(BatchError::Unsupported) => {}
         }
     }

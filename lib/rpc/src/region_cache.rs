@@ -68,7 +68,9 @@ struct Entry {
 impl RegionCache {
     /// Returns the target of requests for a key, unless it is suspect.
     pub(crate) fn find(&self, key: &[u8]) -> Option<Route> {
-        self.known.lock().at(key).filter(|entry| !entry.is_suspect).map(|entry| entry.route())
+        let mut known = self.known.lock();
+        let entry = known.at(key)?;
+        if entry.is_suspect { None } else { Some(entry.route()) }
     }
 
     /// Whether the cache has a region for a key, even a suspect one.
@@ -80,7 +82,9 @@ impl RegionCache {
     pub(crate) fn reinstate(&self, key: &[u8]) -> Option<Route> {
         let mut known = self.known.lock();
         let entry = known.at(key)?;
-        if std::mem::take(&mut entry.is_suspect) {
+        // Of several concurrent callers, only the first changes the peer. Otherwise they would skip peers.
+        if entry.is_suspect {
+            entry.is_suspect = false;
             entry.unresponsive.clear();
             entry.peer_index = (entry.peer_index + 1) % entry.peers.len();
         }
@@ -89,9 +93,12 @@ impl RegionCache {
 
     /// Inserts a region. Returns the target of its requests, or `None` if the region has no peers.
     pub(crate) fn insert(&self, region: Region, leader: Option<Peer>) -> Option<Route> {
-        let peer_index = leader.and_then(|it| index_of(&region.peers, &it)).unwrap_or_default();
-        let entry = Entry::new(region, peer_index);
-        entry.peers.first()?;
+        // If the leader is unknown, any peer will do, because a follower names the leader in its response.
+        let leader_index = leader.and_then(|leader| index_of(&region.peers, &leader));
+        let entry = Entry::new(region, leader_index.unwrap_or(0));
+        if entry.peers.is_empty() {
+            return None;
+        }
         let route = entry.route();
         self.known.lock().put(entry);
         Some(route)
@@ -101,7 +108,9 @@ impl RegionCache {
     /// among them, it is removed. The leader is probably on the same store as before.
     pub(crate) fn update(&self, route: &Route, regions: Vec<Region>) {
         let mut known = self.known.lock();
-        if !regions.iter().any(|region| is_older(region, &route.region)) {
+        // A store that has not applied the latest change yet returns an older version. The cache is then right.
+        let is_store_behind = regions.iter().any(|region| is_older(region, &route.region));
+        if !is_store_behind {
             known.forget(route.region.region_id());
         }
         for region in regions.into_iter().filter(|region| !region.peers.is_empty()) {
@@ -160,6 +169,7 @@ impl RegionCache {
 
 impl Known {
     fn at(&mut self, key: &[u8]) -> Option<&mut Entry> {
+        // Entries do not overlap, so only the last one that starts at or before the key can contain it.
         let upto = (Bound::Unbounded, Bound::Included(key));
         let (_, entry) = self.entries.range_mut::<[u8], _>(upto).next_back()?;
         entry.region.contains(key).then_some(entry)
@@ -174,14 +184,17 @@ impl Known {
 
     fn put(&mut self, entry: Entry) {
         let region = &entry.region;
+        // A delayed response must not replace a newer epoch. A suspect entry gives way even so, because it would
+        // otherwise stay suspect, and each request would ask the scheduler again.
         if let Some(start) = self.starts.get(&RegionId::new(region.id))
             && !self.entries[start].is_suspect
             && is_older(region, &self.entries[start].region)
         {
-            return; // Never replace a newer epoch.
+            return;
         }
         if self.entries.len() >= REGIONS_MAX {
-            (self.entries, self.starts) = Default::default();
+            self.entries.clear();
+            self.starts.clear();
         }
         self.forget(RegionId::new(region.id));
         for id in self.overlapping(region) {
@@ -193,15 +206,22 @@ impl Known {
 
     fn overlapping(&self, region: &Region) -> Vec<RegionId> {
         let start = region.start_key.as_ref();
+        let mut ids = Vec::new();
+        // Of the entries that start before the region, only the last one can reach into it.
         let before = (Bound::Unbounded, Bound::Excluded(start));
-        let before = self.entries.range::<[u8], _>(before).next_back();
+        if let Some((_, entry)) = self.entries.range::<[u8], _>(before).next_back()
+            && entry.region.contains(start)
+        {
+            ids.push(entry.region.region_id());
+        }
         let from = (Bound::Included(start), Bound::Unbounded);
-        let is_before_end =
-            |entry: &&Entry| proto::region::is_before_end(&entry.region.start_key, &region.end_key);
-        let after = self.entries.range::<[u8], _>(from).map(|(_, entry)| entry);
-        let inside = after.take_while(is_before_end);
-        let before = before.map(|(_, entry)| entry).filter(|entry| entry.region.contains(start));
-        before.into_iter().chain(inside).map(|entry| entry.region.region_id()).collect()
+        for (_, entry) in self.entries.range::<[u8], _>(from) {
+            if !proto::region::is_before_end(&entry.region.start_key, &region.end_key) {
+                break;
+            }
+            ids.push(entry.region.region_id());
+        }
+        ids
     }
 
     fn forget(&mut self, id: RegionId) {

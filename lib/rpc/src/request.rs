@@ -268,7 +268,10 @@ impl<E: Environment> Requests<E> {
         request: &R,
     ) -> Result<Option<R::Response>, Cause> {
         let response = self.try_send(operation, route, request).await?;
-        Ok(response.inspect(|_| operation.backoff.on_response()))
+        if response.is_some() {
+            operation.backoff.on_response();
+        }
+        Ok(response)
     }
 
     /// Sends a request that was built for this region. After a retryable failure, it backs off and returns `None`; the
@@ -279,6 +282,7 @@ impl<E: Environment> Requests<E> {
         route: &Route,
         request: &R,
     ) -> Result<Option<R::Response>, Cause> {
+        // A timeout drops this future during the attempt. The flag then stays set, and the outcome counts as unknown.
         operation.set_in_flight(R::EFFECT.decides_outcome());
         let attempt = self.attempt(route, request, &operation.pushed).await;
         operation.set_in_flight(false);
@@ -313,6 +317,7 @@ impl<E: Environment> Requests<E> {
         let is_unknown = failure.outcome() == Outcome::Unknown && R::EFFECT.decides_outcome();
         operation.is_unknown |= is_unknown;
         if is_unknown && R::EFFECT == Effect::NonIdempotent {
+            // The store may have executed the request. A second put, for example, could overwrite a newer write.
             return Err(Cause::Undetermined);
         }
         match failure.pause() {
@@ -337,6 +342,7 @@ impl<E: Environment> Requests<E> {
                 return Ok(route);
             }
             if let Err(cause) = self.outages.check_scheduler() {
+                // The scheduler is known to be unreachable, so a suspect route is the only chance.
                 return self.regions.reinstate(key).ok_or(cause);
             }
             let failure = match self.look_up(operation, key).await {
@@ -353,11 +359,13 @@ impl<E: Environment> Requests<E> {
                 Some(Err(error)) if error.is_retryable() => error.to_string(),
                 Some(Err(error)) => return Err(error.cause().clone()),
                 None => {
+                    // The scheduler may only be slow, so the next lookup waits longer.
                     operation.scheduler_wait = operation.scheduler_wait.saturating_mul(2);
                     "no response in time".to_owned()
                 }
             };
             operation.record_failure("the scheduler", &failure);
+            // The scheduler has nothing better, and another peer of the suspect region may still lead it.
             if let Some(route) = self.regions.reinstate(key) {
                 return Ok(route);
             }

@@ -152,18 +152,8 @@ pub async fn run<P: PhaseRequest>(
     let mut pending = items;
     while !pending.is_empty() {
         let mut batches = group(requests, operation, phase, std::mem::take(&mut pending)).await?;
-        if let Some(index) =
-            batches.iter().position(|batch| batch.items.iter().any(|it| phase.is_alone(it)))
-        {
-            batches.swap(0, index);
-            pending = batches.drain(1..).flat_map(|batch| batch.items).collect();
-        }
-        if phase.decides_outcome() && batches.iter().any(|batch| requests.is_failing(&batch.route))
-        {
-            // Further locks could not be resolved without the failing regions.
-            let healthy = batches.extract_if(.., |batch| !requests.is_failing(&batch.route));
-            pending.extend(healthy.flat_map(|batch| batch.items));
-        }
+        pending = postpone(requests, phase, &mut batches);
+        // If an earlier round has an unknown outcome, a rejection in this round does not prove that a key has no lock.
         let is_all_known = !operation.is_unknown();
         operation.set_in_flight(phase.decides_outcome());
         let attempts = send_all(requests, phase, batches).await;
@@ -178,16 +168,19 @@ pub async fn run<P: PhaseRequest>(
                     if phase.decides_outcome() && failure.outcome() == Outcome::Unknown {
                         operation.set_unknown();
                     }
-                    pause =
-                        Some(requests.handle_failure::<P::Request>(operation, &route, &failure)?);
+                    let reason =
+                        requests.handle_failure::<P::Request>(operation, &route, &failure)?;
+                    pause = Some(reason);
                     let is_missing = is_all_known && failure.outcome() == Outcome::NotDone;
                     if phase.decides_outcome() && is_missing && requests.is_failing(&route) {
-                        // Otherwise a timeout during any retry would leave the outcome unknown.
+                        // These keys have no locks, so the transaction is not committed. From now on the phase
+                        // decides nothing, because a timeout during any retry would leave the outcome unknown.
                         phase.fall_back();
                         operation.set_known();
                     }
                 }
             }
+            // The next round groups these keys again, because their region may have split.
             pending.extend(items);
         }
         // Sorting keeps the keys of a region together, so that there are as few requests as possible.
@@ -201,6 +194,28 @@ pub async fn run<P: PhaseRequest>(
         }
     }
     Ok(())
+}
+
+/// Removes the batches that must wait for the others, and returns their keys.
+fn postpone<P: PhaseRequest>(
+    requests: &Requests<impl Environment>,
+    phase: &P,
+    batches: &mut Vec<Batch<P::Item>>,
+) -> Vec<P::Item> {
+    let mut postponed = Vec::new();
+    // In a two-phase commit, the primary key is locked first. A reader that found another lock before could roll
+    // the transaction back.
+    let goes_first = |batch: &Batch<P::Item>| batch.items.iter().any(|item| phase.is_alone(item));
+    if let Some(index) = batches.iter().position(goes_first) {
+        batches.swap(0, index);
+        postponed = batches.drain(1..).flat_map(|batch| batch.items).collect();
+    }
+    // The failing regions are tried first, because locks in the healthy regions could not be resolved without them.
+    if phase.decides_outcome() && batches.iter().any(|batch| requests.is_failing(&batch.route)) {
+        let healthy = batches.extract_if(.., |batch| !requests.is_failing(&batch.route));
+        postponed.extend(healthy.flat_map(|batch| batch.items));
+    }
+    postponed
 }
 
 /// Runs a phase in the background, if it has keys, and returns a completion signal. If the phase fails, clients that

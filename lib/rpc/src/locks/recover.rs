@@ -39,11 +39,13 @@ impl<E: Environment> Recoverer<'_, E> {
             keys.sort();
             phase::run(self.requests, operation, &check, keys).await?;
             let outcome = match check.verdict.into_inner() {
+                // An async commit is committed as soon as all its keys are locked, even if its client never learned it.
                 Verdict::Locked { commit_ts } | Verdict::Committed { commit_ts } => {
                     TxnOutcome::CommittedAt(commit_ts)
                 }
                 Verdict::RolledBack => TxnOutcome::RolledBack,
                 Verdict::TwoPhase => {
+                    // The primary key alone decides after all, so the store treats its lock like an ordinary one.
                     let request = CheckTxnStatusRequest {
                         force_sync_commit: true,
                         ..self.status_request(&lock)
@@ -162,9 +164,13 @@ impl PhaseRequest for CheckSecondaries {
                 Verdict::TwoPhase
             }
         };
-        let found = match response.commit_ts {
-            0 => response.locks.iter().map(of_lock).max().unwrap_or(Verdict::RolledBack),
-            commit_ts => Verdict::Committed { commit_ts: commit_ts.into() },
+        let found = if response.commit_ts != 0 {
+            Verdict::Committed { commit_ts: response.commit_ts.into() }
+        } else if let Some(of_all_locks) = response.locks.iter().map(of_lock).max() {
+            of_all_locks
+        } else {
+            // The store returns locks only if all keys have one. Otherwise it has rolled back a key without a lock.
+            Verdict::RolledBack
         };
         let mut verdict = self.verdict.lock();
         *verdict = found.max(*verdict);

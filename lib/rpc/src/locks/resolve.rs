@@ -98,8 +98,10 @@ impl<E: Environment> Requests<E> {
         if let Some((lock, _)) = alive.iter().find(|(lock, _)| is_pessimistic(lock)) {
             return Err(locked(lock));
         }
-        let Some(left) = alive.iter().map(|(_, left)| *left).min() else { return Ok(()) };
-        self.environment.sleep(operation.next_pause(Reason::Lock)?.min(left)).await;
+        let Some(first_expiry) = alive.iter().map(|(_, left)| *left).min() else { return Ok(()) };
+        // An expired lock can be resolved, so there is no point in waiting longer.
+        let pause = operation.next_pause(Reason::Lock)?.min(first_expiry);
+        self.environment.sleep(pause).await;
         Ok(())
     }
 
@@ -111,7 +113,7 @@ impl<E: Environment> Requests<E> {
         version: Timestamp,
     ) -> Result<(), Cause> {
         // No commit can be pushed beyond the maximum timestamp.
-        operation.read_version = Some(version).filter(|version| *version != Timestamp::MAX);
+        operation.read_version = if version == Timestamp::MAX { None } else { Some(version) };
         self.resolve(operation, locks).await
     }
 
@@ -122,11 +124,13 @@ impl<E: Environment> Requests<E> {
         locks: Vec<LockInfo>,
     ) -> Result<Vec<(LockInfo, Duration)>, Cause> {
         let mut alive = Vec::new();
-        // One request resolves all locks of a transaction in a region.
+        // One request resolves all locks of a large transaction in a region, so its other locks there are skipped.
         let mut resolved = BTreeSet::new();
+        // The transactions that are still running. One status check is enough for all their locks.
         let mut waiting = BTreeSet::new();
         for lock in locks {
             let region = self.locate(operation, &encode(&lock.key)).await?.region.id;
+            // A size of zero means that the lock's client has not sent one.
             let is_small = (1..=SMALL_TXN_KEYS).contains(&lock.txn_size);
             let is_new = is_small || resolved.insert((lock.lock_version, region));
             if waiting.contains(&lock.lock_version) || !is_new {
@@ -173,9 +177,13 @@ impl<E: Environment> Requests<E> {
         let now = self.timestamp().await.map_err(|error| error.cause().clone())?;
         let left = |ttl_ms| time_left(lock.lock_version.into(), ttl_ms, now.physical_ms());
         let has_waited = operation.failed_attempts() >= PUSH_AFTER_ATTEMPTS;
-        let reader = operation.read_version.filter(|_| has_waited);
+        // A push is a write, so a reader asks for one only after it has given the transaction time to end.
+        let caller_start_ts = match operation.read_version {
+            Some(version) if has_waited => version.get(),
+            Some(_) | None => 0,
+        };
         let request = CheckTxnStatusRequest {
-            caller_start_ts: reader.map_or(0, Timestamp::get),
+            caller_start_ts,
             // TiKV's clients prewrite all regions concurrently, so the primary's prewrite may still be in flight.
             rollback_if_not_exist: left(lock.lock_ttl).is_zero(),
             resolving_pessimistic_lock: is_pessimistic(lock),
@@ -190,9 +198,11 @@ impl<E: Environment> Requests<E> {
             return Ok(TxnStatus::Alive(left(response.lock_ttl)));
         }
         match response.error {
+            // The primary key has no lock yet, so the lock that was found says how long to wait for its prewrite.
             Some(error) if error.txn_not_found.is_some() => {
                 return Ok(TxnStatus::Alive(left(lock.lock_ttl)));
             }
+            // A pessimistic lock may name an outdated primary key, so this response must not be cached as an outcome.
             _ if is_pessimistic(lock) => return Ok(TxnStatus::Abandoned),
             // The store removes such a malformed lock when it has expired.
             Some(error) if error.primary_mismatch.is_some() => {

@@ -139,6 +139,8 @@ impl Task {
         match self.ask(count).await {
             Ok((last, time)) => {
                 self.backoff.reset();
+                // The response has only the last timestamp. Each caller gets the last one of its own share, which
+                // is followed by the shares of the callers that are left.
                 let mut left = count;
                 for caller in callers.drain(..) {
                     left -= caller.count;
@@ -154,28 +156,29 @@ impl Task {
 
     /// Gets `count` consecutive timestamps, and returns the last one.
     async fn ask(&mut self, count: u32) -> Result<Issued, AttemptError> {
+        // The stream is put back only after a success. Otherwise a late response could be taken for the next request's.
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => self.open().await?,
         };
         let limit = self.members.config().scheduler_timeout;
-        let last = match timeout(limit, stream.exchange(count)).await {
-            Ok(Ok(last)) if last.0.get() - u64::from(count - 1) > self.latest.get() => Ok(last),
-            Ok(Ok(_)) => Err("the timestamp went backwards".to_owned()),
-            Ok(Err(status)) => Err(describe(&status)),
-            Err(_) => Err("no timestamp in time".to_owned()),
+        let reason = match timeout(limit, stream.exchange(count)).await {
+            Ok(Ok((last, time))) => {
+                // Transactions rely on increasing timestamps, so the client checks the order itself.
+                let first = last.get() - u64::from(count - 1);
+                if first > self.latest.get() {
+                    self.latest = last;
+                    self.stream = Some(stream);
+                    return Ok((last, time));
+                }
+                "the timestamp went backwards".to_owned()
+            }
+            Ok(Err(status)) => describe(&status),
+            Err(_) => "no timestamp in time".to_owned(),
         };
-        match last {
-            Ok(last) => {
-                self.latest = last.0;
-                self.stream = Some(stream);
-                Ok(last)
-            }
-            Err(outcome) => {
-                self.members.forget(&stream.leader).await;
-                Err(AttemptError::Again(stream.leader.url, outcome))
-            }
-        }
+        // Another scheduler may lead by now, so the next attempt looks for the leader again.
+        self.members.forget(&stream.leader).await;
+        Err(AttemptError::Again(stream.leader.url, reason))
     }
 
     async fn open(&self) -> Result<Stream, AttemptError> {
@@ -216,17 +219,24 @@ impl Stream {
             .map_err(|_| Status::unavailable("the stream is closed"))?;
         let response = self.responses.message().await?;
         let response = response.ok_or_else(|| Status::unavailable("the stream has ended"))?;
-        last_of(&response, count).map(|last| (last, response.expiry_time)).ok_or_else(|| {
-            Status::internal(format!("invalid response for {count} timestamps: {response:?}"))
-        })
+        let Some(last) = last_of(&response, count) else {
+            let text = format!("invalid response for {count} timestamps: {response:?}");
+            return Err(Status::internal(text));
+        };
+        Ok((last, response.expiry_time))
     }
 }
 
 /// Returns the last timestamp of a response, if the response contains `count` timestamps of one millisecond.
 fn last_of(response: &TsoResponse, count: u32) -> Option<Timestamp> {
-    let timestamp = response.timestamp.filter(|_| response.count == count)?;
+    if response.count != count {
+        return None;
+    }
+    let timestamp = response.timestamp?;
     let last = Timestamp::compose(timestamp.physical, timestamp.logical)?;
-    (last.logical() + 1 >= u64::from(count)).then_some(last)
+    // The other timestamps are found by counting down, which must not reach the previous millisecond.
+    let has_all = last.logical() + 1 >= u64::from(count);
+    if has_all { Some(last) } else { None }
 }
 
 #[cfg(test)]
