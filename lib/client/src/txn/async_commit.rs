@@ -88,6 +88,7 @@ impl PhaseRequest for AsyncPrewrite {
 
     fn on_response(&self, response: PrewriteResponse) -> Vec<KeyError> {
         if response.errors.is_empty() {
+            // The commit timestamp is the largest that any store asks for. A store that declines responds with zero.
             self.commit_ts.fetch_max(response.min_commit_ts, Relaxed);
             self.is_declined.fetch_or(response.min_commit_ts == 0, Relaxed);
         }
@@ -140,6 +141,7 @@ impl<E: Environment> Committer<E> {
             }
             phase::run(&self.requests, &mut operation, &prewrite, mutations.to_vec()).await?;
             operation.set_known();
+            // A single ordinary lock turns the whole transaction into a two-phase commit.
             if prewrite.is_declined.load(Relaxed) || !prewrite.decides_outcome() {
                 return Ok(Progress::Prewritten);
             }
@@ -152,10 +154,15 @@ impl<E: Environment> Committer<E> {
             }
         };
         let result = self.requests.until(deadline, pin!(bounded)).await;
-        if !matches!(result, Some(Ok(_))) && !operation.is_unknown() {
+        // While the outcome is unknown, the transaction may be committed, and `settle` has to ask for its status.
+        let has_succeeded = matches!(result, Some(Ok(_)));
+        if !has_succeeded && !operation.is_unknown() {
             self.roll_back();
-            if matches!(result, None | Some(Err(Cause::Exhausted | Cause::Unavailable(_)))) {
-                // One of the keys never gets an async lock, so no recovery can commit the transaction.
+            let has_given_up =
+                matches!(result, None | Some(Err(Cause::Exhausted | Cause::Unavailable(_))));
+            if has_given_up {
+                // The rollback needs the primary key, whose region may be the one that fails. The other locks can go
+                // without it: one of the keys never gets an async lock, so no recovery can commit the transaction.
                 let discard = Discard { start_ts: self.prewrite.start.ts };
                 phase::spawn(&self.requests, discard, self.keys.clone());
             }
@@ -172,7 +179,8 @@ impl<E: Environment> Committer<E> {
 
     async fn has_failing_region(&self, operation: &mut Operation) -> Result<bool, Cause> {
         for key in &self.keys {
-            if self.requests.is_failing(&self.requests.locate(operation, &encode(key)).await?) {
+            let route = self.requests.locate(operation, &encode(key)).await?;
+            if self.requests.is_failing(&route) {
                 return Ok(true);
             }
         }

@@ -142,6 +142,7 @@ pub(super) async fn run<E: Environment>(
 impl<E: Environment> Committer<E> {
     fn new(txn: &Transaction<E>, mutations: &[Mutation], reads: Reads, deadline: Instant) -> Self {
         let mut keys: Vec<Bytes> = mutations.iter().map(|mutation| mutation.key.clone()).collect();
+        // The primary key is the smallest key, unless pessimistic locks already name another one.
         if let Some(primary) = txn.locks.requested.first() {
             let before = keys.partition_point(|key| key < primary);
             keys.rotate_left(before);

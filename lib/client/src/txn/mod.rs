@@ -179,9 +179,13 @@ impl<E: Environment> Transaction<E> {
             Some(Write::Delete) => return Ok(None),
             Some(Write::Lock) | None => {}
         }
-        let entry = match self.locks.held.get(&key).filter(|held| held.at >= self.version()) {
+        // A key with a pessimistic lock is read as of that lock, which may be newer than the snapshot. If the snapshot
+        // has moved beyond the lock, the snapshot is read, because the store may have lost the lock in between.
+        let held = self.locks.held.get(&key).filter(|held| held.at >= self.version());
+        let entry = match held {
             Some(held) if versions == Versions::Without => Ok(held.value.as_ref().map(unversioned)),
             Some(held) => {
+                // The lock has returned the value, but not its version.
                 let at_lock = Snapshot::new(Arc::clone(&self.snapshot.requests), held.at);
                 Box::pin(at_lock.entry(key.clone(), versions)).await
             }
@@ -365,9 +369,12 @@ impl<E: Environment> Transaction<E> {
         if self.buffer.is_empty() {
             return Ok(Committed::nothing());
         }
+        // Each pessimistic lock must be replaced by a prewrite, also if `transact` took it and the work never used
+        // the key.
         for key in &self.locks.requested {
             self.buffer.write(key.clone(), Write::Lock);
         }
+        // The prewrite checks its own keys for conflicts, so these need no validation.
         let is_prewritten = |key: &[u8]| self.buffer.get(key).is_some();
         let ranges = std::mem::take(self.reads.get_mut()).into_ranges(is_prewritten);
         let ranges = ranges.map_err(|cause| Error::without_attempts("commit", cause))?;

@@ -29,6 +29,7 @@ impl<E: Environment> Committer<E> {
     /// Commits sorted writes with one request, if that is possible.
     pub(super) async fn one_phase(&self, mutations: &[Mutation]) -> Result<Progress> {
         let bytes: usize = mutations.iter().map(|it| self.prewrite.size(it)).sum();
+        // A single pair may be larger, because two phases could not divide it either.
         if mutations.len() > 1 && bytes > BULK_BYTES {
             return Ok(Progress::Nothing);
         }
@@ -58,10 +59,12 @@ impl<E: Environment> Committer<E> {
                 Box::pin(decide(requests, &self.prewrite.primary, self.prewrite.start.ts));
             match requests.until(self.deadline, status.as_mut()).await.flatten() {
                 Some(Timestamp::ZERO) => {
+                    // The primary key is rolled back, so a delayed attempt can no longer commit.
                     operation.set_known();
                     self.roll_back();
                 }
                 Some(at) => return Ok(Progress::Committed(at)),
+                // The status is unknown too, and the caller gets `Cause::Undetermined`.
                 None => {}
             }
         }
@@ -76,7 +79,12 @@ impl<E: Environment> Committer<E> {
         let (first, others) = mutations.split_first().expect("a commit has a key");
         loop {
             let route = self.requests.locate(operation, &encode(&first.key)).await?;
-            if others.last().is_some_and(|last| !route.region.contains(&encode(&last.key))) {
+            // The keys are sorted, so a region that has the first and the last key has them all.
+            let is_in_one_region =
+                others.last().is_none_or(|last| route.region.contains(&encode(&last.key)));
+            if !is_in_one_region {
+                // An earlier attempt may have committed, so another kind of commit must not begin. After this
+                // error, `settle` asks for the status.
                 if operation.is_unknown() {
                     return Err(Cause::RolledBack("its region split during the commit".to_owned()));
                 }
@@ -95,6 +103,7 @@ impl<E: Environment> Committer<E> {
                 Ok(response) if response.errors.is_empty() => {
                     operation.set_known();
                     return Ok(match response.one_pc_commit_ts {
+                        // The store has declined, and has written ordinary locks instead.
                         0 => Progress::Prewritten,
                         at => Progress::Committed(Timestamp::new(at)),
                     });
@@ -131,7 +140,7 @@ pub(crate) async fn decide<E: Environment>(
         return None;
     }
     if status.commit_version == 0 {
-        // The commit record may have existed.
+        // The store has found no commit record. That proves a rollback only if no such record can have been deleted.
         check_history(requests, [primary.clone()].into(), start_ts).await.ok()?;
     }
     Some(status.commit_version.into())

@@ -113,22 +113,24 @@ impl<E: Environment> Transaction<E> {
         if self.locks.held.contains_key(key) {
             return Ok(());
         }
+        // This stays set if the request fails, or if the caller drops this future.
         self.locks.is_incomplete = true;
         let version = self.version();
         let has_read = *self.has_read.get_mut();
         let needs_issued = self.options.serializable && !has_read;
-        let held =
-            Box::pin(self.locks.request(key, version, needs_issued)).await.and_then(|held| {
-                if held.at > version && has_read && !may_be_newer {
-                    let conflict =
-                        Conflict { started_at: version, committed_at: held.at, key: key.clone() };
-                    return Err(Error::without_attempts(NAME, Cause::Conflict(Box::new(conflict))));
-                }
-                Ok(held)
-            });
+        let held = match Box::pin(self.locks.request(key, version, needs_issued)).await {
+            // The key has changed since the snapshot, which cannot move because the transaction has read from it.
+            Ok(held) if held.at > version && has_read && !may_be_newer => {
+                let conflict =
+                    Conflict { started_at: version, committed_at: held.at, key: key.clone() };
+                Err(Error::without_attempts(NAME, Cause::Conflict(Box::new(conflict))))
+            }
+            result => result,
+        };
         // A deadlock ends only when its victim releases its locks.
         let held = self.noting_failure(held).inspect_err(|_| self.locks.release())?;
         if !has_read {
+            // Nothing depends on the old snapshot yet, so it moves forward to include the newest value of the key.
             self.snapshot.version = held.at;
         }
         self.locks.keep_alive(key);
@@ -173,6 +175,7 @@ impl<E: Environment> Locks<E> {
         needs_issued: bool,
     ) -> Result<LockedValue> {
         check_key(key).map_err(|cause| Error::without_attempts(NAME, cause))?;
+        // The key is recorded first, because the store may grant the lock even if the response is lost.
         self.requested.push(key.clone());
         let wait = async |operation: &mut Operation| {
             let held = self.wait(operation, key, version).await?;
@@ -190,6 +193,7 @@ impl<E: Environment> Locks<E> {
         key: &Bytes,
         version: Timestamp,
     ) -> Result<LockedValue, Cause> {
+        // The store must respond well before the client would take it for unresponsive.
         let wait = WAIT.min(self.requests.config.store_timeout / 2);
         let op = Op::PessimisticLock.into();
         let mut request = PessimisticLockRequest {
@@ -204,6 +208,7 @@ impl<E: Environment> Locks<E> {
         };
         loop {
             let route = self.requests.locate(operation, &encode(key)).await?;
+            // The TTL counts from the start of the transaction, so it has to grow with each attempt.
             request.lock_ttl = self.start.ttl_ms();
             let Some(mut response) = self.requests.try_send(operation, &route, &request).await?
             else {
@@ -216,6 +221,7 @@ impl<E: Environment> Locks<E> {
                 return Ok(LockedValue { at, value: result.existence.then_some(result.value) });
             }
             let mut locks = locks_of(response.errors);
+            // The response does not name the victim, which is always the sender of the request.
             if let Err(Cause::Deadlock { victim, .. }) = &mut locks {
                 *victim = self.start.ts;
             }

@@ -85,12 +85,16 @@ impl PhaseRequest for Prewrite {
     fn check_wait(&self, locks: &[LockInfo]) -> Result<(), Cause> {
         let wins = |lock: &&LockInfo| {
             if is_pessimistic(lock) {
-                !time_left(lock.lock_version.into(), lock.lock_ttl, self.start.now_ms()).is_zero()
+                let left = time_left(lock.lock_version.into(), lock.lock_ttl, self.start.now_ms());
+                !left.is_zero()
             } else {
                 lock.lock_version > self.start.ts.get()
             }
         };
-        locks.iter().find(wins).map_or(Ok(()), |lock| Err(locked(lock)))
+        match locks.iter().find(wins) {
+            Some(lock) => Err(locked(lock)),
+            None => Ok(()),
+        }
     }
 
     fn request(&self, items: &[Mutation]) -> PrewriteRequest {
@@ -104,6 +108,8 @@ impl PhaseRequest for Prewrite {
             min_commit_ts: self.start.ts.next().get(),
             ..PrewriteRequest::default()
         };
+        // The rest concerns only a transaction with pessimistic locks. The store may have lost such a lock and granted
+        // it again, so the request says for each key up to which timestamp the transaction has seen its commits.
         let Some(&newest) = self.locked.values().max() else { return request };
         request.for_update_ts = newest;
         for (index, item) in (0..).zip(items) {

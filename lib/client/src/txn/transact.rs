@@ -124,11 +124,17 @@ impl<E: Environment> Client<E> {
                     Err(failed) => failed,
                 };
             let is_late = clock.now() >= end;
-            let Some(cause) = cause.filter(|cause| is_worth_a_retry(cause) && !is_late) else {
+            // Without a cause, the error is the application's own, and another run would not help.
+            let Some(cause) = cause else { return Err(error) };
+            if !is_worth_a_retry(&cause) || is_late {
                 return Err(error);
+            }
+            // The next run locks the key of the conflict first, and so waits for its turn at the store.
+            let has_new_key = match contested_key(&cause) {
+                Some(key) if contested.len() < KEYS_MAX => contested.insert(key),
+                Some(_) | None => false,
             };
-            let key = contested_key(&cause).filter(|_| contested.len() < KEYS_MAX);
-            if !key.is_some_and(|key| contested.insert(key)) {
+            if !has_new_key {
                 // There is no new key to lock in advance, so back off.
                 environment.sleep(backoff.pause(Reason::Conflict)).await;
             }
@@ -149,10 +155,13 @@ impl<E: Environment> Client<E> {
                 txn.acquire(key, false).await?;
             }
             let result = work(&mut txn).await;
+            // The client cannot look into the application's error type, so the transaction remembers its own last
+            // error.
             let cause = txn.last_failure.get_mut().take();
             let value = result.map_err(|error| FailedRun { error, cause })?;
             Ok::<_, FailedRun<A>>((value, txn))
         });
+        // The commit is not part of `run`, because it must report an unknown outcome itself if the deadline passes.
         let finished = match deadline {
             Some(deadline) => self.requests.until(deadline, run).await,
             None => Some(run.await),
