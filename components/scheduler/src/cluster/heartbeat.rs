@@ -48,11 +48,13 @@ impl Cluster {
     pub fn region_heartbeat(&mut self, region: RegionInfo) -> Result<Accepted> {
         let old = self.regions.get(region.id()).cloned();
         self.check_is_not_stale(&region, old.as_deref())?;
+        // A region that was loaded from disk has no leader, so this is the region's first heartbeat in either case.
         if old.as_ref().is_none_or(|old| old.leader.is_none()) {
             self.prepared.collect();
         }
         let region = Arc::new(region);
         let evicted = self.regions.put(Arc::clone(&region));
+        // A store that has lost its peer appears only in the old region, or in an evicted one.
         let concerned = old.iter().chain(&evicted).chain([&region]);
         let mut stores: Vec<StoreId> = concerned.flat_map(|region| region.stores()).collect();
         stores.sort_unstable();
@@ -79,6 +81,8 @@ impl Cluster {
         if let Some(known) = known {
             reject_if_newer(known)?;
         }
+        // A delayed heartbeat from before a split or a merge may overlap newer regions with other ids. If the range
+        // is the known one, it overlaps no other region.
         let start = &region.meta.start_key;
         let end = &region.meta.end_key;
         let stays = |known: &RegionInfo| known.meta.start_key == start && known.meta.end_key == end;

@@ -55,6 +55,7 @@ impl Context<'_> {
         let mut visited = BTreeSet::new();
         for first in sources.clone() {
             let is_low = |count: u64| count + self.config.leader_tolerance < leaders(first);
+            // The sources are sorted, so if this one is close enough to the emptiest store, all later ones are too.
             if !is_low(fewest) {
                 return None;
             }
@@ -66,6 +67,8 @@ impl Context<'_> {
                 }
                 for region in regions.sample(source, PeerRole::Leader, self.rng) {
                     if regions_left == 0 {
+                        // The search has taken too long. One last attempt starts from the other end, at the
+                        // emptiest store.
                         let least = fewest + self.config.leader_tolerance;
                         sources.retain(|&store| leaders(store) > least);
                         return self.pull_leader(emptiest, &sources);
@@ -84,6 +87,7 @@ impl Context<'_> {
                             let desc = "balance-leader";
                             return builder::transfer_leader(desc, region, target, Kind::BALANCE);
                         }
+                        // No follower has few enough leaders, but one of them may share a region with a store that has.
                         Some(_) | None => queue.extend(followers),
                     }
                 }
@@ -96,12 +100,14 @@ impl Context<'_> {
     /// leaders, a search from the others seldom finds a region that has a follower there.
     fn pull_leader(&mut self, target: StoreId, sources: &[StoreId]) -> Option<Operator> {
         let mut followed = self.view.cluster.regions.sample(target, PeerRole::Follower, self.rng);
-        let region = followed.find(|region| {
-            region.leader_store().is_some_and(|leader| sources.contains(&leader))
-                && self.operators.get(region.id()).is_none()
-                && healthy_followers(region).contains(&target)
-                && self.load_allows_transfer(region, target)
-        })?;
+        let may_transfer = |region: &RegionInfo| {
+            let Some(leader) = region.leader_store() else { return false };
+            if !sources.contains(&leader) || self.operators.get(region.id()).is_some() {
+                return false;
+            }
+            healthy_followers(region).contains(&target) && self.load_allows_transfer(region, target)
+        };
+        let region = followed.find(|region| may_transfer(region))?;
         builder::transfer_leader("balance-leader", region, target, Kind::BALANCE)
     }
 }

@@ -60,6 +60,13 @@ struct Relief<'a> {
     cost: (u64, u64),
 }
 
+/// What to do with a region if no transfer relieves its store.
+enum Remedy {
+    /// Its replica moves to this store.
+    MoveTo(StoreId),
+    Split,
+}
+
 impl<'a> Context<'a> {
     /// Returns an operator that transfers a leader away from an overloaded store.
     pub fn transfer_for_load(&self) -> Option<Operator> {
@@ -71,16 +78,20 @@ impl<'a> Context<'a> {
 
     /// Returns an operator that moves a replica away from an overloaded store, or splits one of its regions.
     pub fn move_for_load(&mut self) -> Option<Operator> {
-        let (from, region, to) = self.sources().find_map(|source| {
-            let (region, to) = self.move_or_split(&source)?;
-            Some((source.store.id(), region, to))
+        let (from, region, remedy) = self.sources().find_map(|source| {
+            let (region, remedy) = self.move_or_split(&source)?;
+            Some((source.store.id(), region, remedy))
         })?;
-        let Some(to) = to else {
-            let split = Step::Split { version: region.epoch().version };
-            return Some(Operator::new("split-hot-region", region, Kind::BALANCE, vec![split]));
-        };
-        let new = (to, self.ids.take_peer_id()?);
-        Some(builder::move_with_role("move-hot-peer", region, from, new, Kind::BALANCE))
+        match remedy {
+            Remedy::Split => {
+                let split = Step::Split { version: region.epoch().version };
+                Some(Operator::new("split-hot-region", region, Kind::BALANCE, vec![split]))
+            }
+            Remedy::MoveTo(to) => {
+                let new = (to, self.ids.take_peer_id()?);
+                Some(builder::move_with_role("move-hot-peer", region, from, new, Kind::BALANCE))
+            }
+        }
     }
 
     /// Returns the region that keeps the busiest store overloaded, if no split can divide that region's load.
@@ -119,7 +130,9 @@ impl<'a> Context<'a> {
             }
         }
         regions.sort_by_key(|(_, work)| Reverse(*work));
-        if regions.first().is_some_and(|(_, work)| work * 100 >= workload.work * DOMINANT_PERCENT) {
+        // If one region causes nearly all the work, moving the other regions would gain too little.
+        let is_dominant = |work: u64| work * 100 >= workload.work * DOMINANT_PERCENT;
+        if regions.first().is_some_and(|(_, work)| is_dominant(*work)) {
             regions.truncate(1);
         }
         Some(Source { store, workload, regions })
@@ -131,12 +144,14 @@ impl<'a> Context<'a> {
         transfers.min_by_key(|relief| relief.cost)
     }
 
-    /// Returns a region with the store to which its replica should move, or without a store if it should be split.
-    fn move_or_split(&self, source: &Source<'a>) -> Option<(&'a RegionInfo, Option<StoreId>)> {
+    /// Returns a region whose move or split would relieve `source`.
+    fn move_or_split(&self, source: &Source<'a>) -> Option<(&'a RegionInfo, Remedy)> {
         let targets = self.targets_of_moves(source);
+        // It would take very many moves of light regions to make up for one that is this heavy.
         if let Some(region) = self.region_to_split(source, &targets, SPLIT_FIRST_PERCENT) {
-            return Some((region, None));
+            return Some((region, Remedy::Split));
         }
+        // A transfer copies no data, so the store is left to the balancer of the leaders as long as that can help.
         if self.config.leader_schedule_limit > 0 && self.best_transfer(source).is_some() {
             return None;
         }
@@ -149,16 +164,16 @@ impl<'a> Context<'a> {
             .flat_map(|(region, _)| self.helpful_moves(source, region, 1, &targets))
             .collect();
         if moves.is_empty() {
-            return self
-                .region_to_split(source, &targets, SPLIT_PERCENT)
-                .map(|region| (region, None));
+            // No region helps as a whole, but a piece of one may.
+            let region = self.region_to_split(source, &targets, SPLIT_PERCENT)?;
+            return Some((region, Remedy::Split));
         }
         // If no move has the budget now, one will have it later. That is no reason to split.
         moves.retain(|it| {
             self.may_copy(it.region, None, Kind::BALANCE) && self.may_receive(it.to, Kind::BALANCE)
         });
         let best = moves.into_iter().min_by_key(|relief| relief.cost)?;
-        Some((best.region, Some(best.to)))
+        Some((best.region, Remedy::MoveTo(best.to)))
     }
 
     /// Returns a region with at least `percent` of the store's work, of which only a piece could be given away.
@@ -173,20 +188,30 @@ impl<'a> Context<'a> {
         let id = source.store.id();
         let mut changing =
             self.operators.iter().filter_map(|it| self.view.cluster.regions.get(it.region));
-        if changing
-            .any(|it| it.peer_on(id).is_some() && is_large(it.work_on(id, it.leader_store())))
-        {
+        let is_large_here = |region: &RegionInfo| {
+            region.peer_on(id).is_some() && is_large(region.work_on(id, region.leader_store()))
+        };
+        if changing.any(|region| is_large_here(region)) {
             return None;
         }
-        let large = source.regions.iter().take_while(|(_, work)| is_large(*work));
-        large.map(|(region, _)| *region).find(|region| {
+        for &(region, work) in &source.regions {
+            if !is_large(work) {
+                // The regions are sorted by their work, so no later one is large.
+                break;
+            }
+            // The leader chooses the split key by the load, which a new leader has not measured yet.
+            if !is_divisible(region) || region.has_new_leader(self.view.now) {
+                continue;
+            }
             let helps = |pieces: u64| {
                 !self.helpful_transfers(source, region, pieces).is_empty()
                     || !self.helpful_moves(source, region, pieces, targets).is_empty()
             };
-            let can_split = is_divisible(region) && !region.has_new_leader(self.view.now);
-            can_split && !helps(1) && helps(SPLIT_PIECES)
-        })
+            if !helps(1) && helps(SPLIT_PIECES) {
+                return Some(region);
+            }
+        }
+        None
     }
 
     /// Returns the helpful transfers of a region, or of one of its `pieces`.
@@ -199,6 +224,7 @@ impl<'a> Context<'a> {
         if region.leader_store() != Some(source.store.id()) {
             return Vec::new();
         }
+        // The old leader stays a follower, so only the difference between the two roles moves.
         let work = (region.leader_work() - region.follower_work()) / pieces;
         let followers = healthy_followers(region).into_iter();
         let targets = followers.filter_map(|id| self.target(source, id));

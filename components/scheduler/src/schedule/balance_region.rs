@@ -51,31 +51,48 @@ impl<'a> Context<'a> {
     /// Returns an operator that moves a peer from `source` to one of `targets`, which begin with the emptiest store.
     /// The new peer gets an unused id.
     fn move_from(&mut self, source: &Fullness<'_>, targets: &[Fullness<'_>]) -> Option<Operator> {
+        // A store that should not even get an empty region is no target for any region.
         let targets: Vec<_> = targets.iter().filter(|it| source.should_give(0, it)).collect();
         if targets.is_empty() {
             return None;
         }
         let from = source.store.id();
-        let roles = [PeerRole::Pending, PeerRole::Follower, PeerRole::Leader];
-        let (region, target) = roles.into_iter().find_map(|role| {
+        // The peers whose move disturbs their region least come first.
+        for role in [PeerRole::Pending, PeerRole::Follower, PeerRole::Leader] {
             let regions = self.movable(from, role);
-            let regions = regions.filter(|it| self.may_copy(it, Some(from), Kind::BALANCE));
-            let moves = regions.filter_map(|region| {
+            let with_target = |region: &'a Arc<RegionInfo>| {
+                if !self.may_copy(region, Some(from), Kind::BALANCE) {
+                    return None;
+                }
                 let placement = self.view.placement(region.stores(), Some(from));
-                let target = targets.iter().find(|it| {
-                    source.should_give(region.size_mib, it)
-                        && placement.allows(it.store)
-                        && (source.is_short_of_space()
-                            || self.load_allows_move(region, from, it.store.id()))
-                })?;
-                Some((region, target))
-            });
-            moves.take(CHOICES).min_by_key(|(region, target)| {
+                for target in &targets {
+                    if !source.should_give(region.size_mib, target) {
+                        continue;
+                    }
+                    // The target must have no peer of the region, and be no closer to the other peers than the source.
+                    if !placement.allows(target.store) {
+                        continue;
+                    }
+                    // A disk that is filling up matters more than an even load.
+                    if source.is_short_of_space()
+                        || self.load_allows_move(region, from, target.store.id())
+                    {
+                        return Some((region, target));
+                    }
+                }
+                None
+            };
+            let moves = regions.filter_map(with_target).take(CHOICES);
+            // The source loses what the target gains, so a move changes their difference by twice the region's size.
+            let best = moves.min_by_key(|(region, target)| {
                 source.mib.abs_diff(target.mib + 2 * region.size_mib)
-            })
-        })?;
-        let new = (target.store.id(), self.ids.take_peer_id()?);
-        self.view.move_peer("balance-region", region, from, new, Kind::BALANCE)
+            });
+            if let Some((region, target)) = best {
+                let new = (target.store.id(), self.ids.take_peer_id()?);
+                return self.view.move_peer("balance-region", region, from, new, Kind::BALANCE);
+            }
+        }
+        None
     }
 
     /// Returns a random sample of the regions whose peer on `store` has this role and may move now.
@@ -89,9 +106,9 @@ impl<'a> Context<'a> {
         let merging = operators.merge_targets();
         view.cluster.regions.sample(store, role, self.rng).filter(move |region| {
             let has_all_peers = region.meta.peers.len() == view.cluster.replicas();
-            (view.is_movable(region) || role == PeerRole::Pending && has_all_peers)
-                && operators.get(region.id()).is_none()
-                && !merging.contains(&region.id())
+            // A region with a lagging peer is not healthy, so `is_movable` alone would never let that peer move.
+            let may_move = view.is_movable(region) || (role == PeerRole::Pending && has_all_peers);
+            may_move && operators.get(region.id()).is_none() && !merging.contains(&region.id())
         })
     }
 }

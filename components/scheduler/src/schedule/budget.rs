@@ -77,8 +77,9 @@ impl Context<'_> {
     pub(super) fn may_copy(&self, region: &RegionInfo, from: Option<StoreId>, kind: Kind) -> bool {
         let Some(leader) = region.leader_store() else { return true };
         // A leader that leaves first transfers its leadership.
-        let heir = (from == Some(leader)).then(|| self.view.heir(region)).flatten();
-        self.may_send(heir.unwrap_or(leader), kind)
+        let sender =
+            if from == Some(leader) { self.view.heir(region).unwrap_or(leader) } else { leader };
+        self.may_send(sender, kind)
     }
 
     fn may_send(&self, store: StoreId, kind: Kind) -> bool {
@@ -99,6 +100,8 @@ impl Context<'_> {
         };
         let cpu = self.view.cluster.stores.get(store).and_then(Store::cpu);
         let is_hot = cpu.is_some_and(|cpu| self.config.is_hot(cpu.percent));
-        running < if is_hot { limit.min(hot_limit) } else { limit }
+        // Snapshots take CPU time, which a hot store needs for its clients.
+        let limit = if is_hot { limit.min(hot_limit) } else { limit };
+        running < limit
     }
 }

@@ -92,7 +92,11 @@ impl ClusterView<'_> {
         if let Some(transfer) = transfer {
             // The transfer comes first if it can, because a leader cannot complete its own replacement.
             let needs_new_peer = transfer == Step::TransferLeader { from, to };
-            steps.insert(usize::from(needs_new_peer), transfer);
+            if needs_new_peer {
+                steps.push(transfer);
+            } else {
+                steps.insert(0, transfer);
+            }
         }
         steps.push(Step::RemovePeer { store: from });
         Some(Operator::new(desc, region, kind.union(moves_leader).union(Kind::REGION), steps))
@@ -133,7 +137,8 @@ impl ClusterView<'_> {
         };
         // A leader does not transfer to a store that is less fit than its own.
         let is_slow = |id: &&StoreId| self.cluster.stores.get(**id).is_some_and(Store::is_slow);
-        known.iter().filter(is_healthy).min_by_key(is_slow).or(known.first()).copied()
+        let healthy = known.iter().filter(is_healthy).min_by_key(is_slow);
+        healthy.or(known.first()).copied()
     }
 
     /// Returns whether an administrator removes or drains a store.

@@ -237,13 +237,8 @@ impl Controller {
             return None;
         };
         let replaced = running.operator.replaced_store();
-        // An earlier replacement has removed the same peer.
-        let is_gone = replaced.is_some_and(|store| region.peer_on(store).is_none());
-        // The target store must still be valid.
         if let Step::AddPeer { store, .. } = step
-            && (region.peer_on(store).is_none() && (view.is_leaving(store) || is_gone)
-                || view.is_removed(store)
-                || view.failed_learner(region).is_some())
+            && is_addition_obsolete(view, region, store, replaced)
         {
             self.end(region.id(), OperatorStatus::Cancel, view.now);
             return None;
@@ -282,6 +277,25 @@ impl Controller {
         }
         self.finished.insert(operator.region, Finished { operator, status, at: now });
     }
+}
+
+/// Returns whether to give up a step that adds a peer on `store`, in place of the peer on `replaced`.
+fn is_addition_obsolete(
+    view: ClusterView<'_>,
+    region: &RegionInfo,
+    store: StoreId,
+    replaced: Option<StoreId>,
+) -> bool {
+    let has_begun = region.peer_on(store).is_some();
+    if !has_begun {
+        // An earlier replacement may have removed the same peer, and the new one would then be surplus.
+        let is_replaced_gone = replaced.is_some_and(|old| region.peer_on(old).is_none());
+        if view.is_leaving(store) || is_replaced_gone {
+            return true;
+        }
+    }
+    // The step would wait for a peer that is unlikely to ever become a voter.
+    view.is_removed(store) || view.failed_learner(region).is_some()
 }
 
 /// Converts a step to a command. Returns `None` while the step has to wait. A new peer replaces the one on the store

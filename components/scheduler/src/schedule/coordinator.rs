@@ -90,11 +90,12 @@ impl Balancer {
                 .or_else(|| context.balance_leader_within(search_regions)),
             Balance::Regions => context.move_for_load().or_else(|| context.balance_region()),
         };
-        self.pause = match found {
-            Some(_) => context.config.min_interval.get(),
-            None => {
-                (self.pause * PAUSE_GROWTH_PERCENT / 100).min(context.config.max_interval.get())
-            }
+        self.pause = if found.is_some() {
+            context.config.min_interval.get()
+        } else {
+            // The cluster is probably balanced, and each search holds the lock that heartbeats need.
+            let longer = self.pause * PAUSE_GROWTH_PERCENT / 100;
+            longer.min(context.config.max_interval.get())
         };
         found
     }
@@ -180,6 +181,7 @@ impl Coordinator {
         let cluster = tick.cluster;
         let from = std::mem::take(&mut self.patrol_from);
         for region in cluster.regions.scan(&from, b"").take(PATROL_REGIONS) {
+            // The end key of the last region is empty, so the patrol then starts again at the first region.
             self.patrol_from = region.meta.end_key.clone();
             let current = tick.controller.get(region.id());
             // A move waits for a quorum while a peer is lost, so it must not block the repair.
@@ -189,7 +191,9 @@ impl Coordinator {
                     && !cluster.view(now).may_add_peer(region)
             };
             let is_enabled = tick.config.replica_schedule_limit > 0;
-            if is_enabled && current.is_none_or(|it| it.allows_next_peer(region) || is_stuck(it)) {
+            let gives_way =
+                |operator: &Operator| operator.allows_next_peer(region) || is_stuck(operator);
+            if is_enabled && current.is_none_or(gives_way) {
                 let operator = tick.context(now).repair(region);
                 tick.start(operator, now, commands);
             }

@@ -93,6 +93,8 @@ impl Core {
         self.cluster.meta()?;
         check(&region)?;
         region.reported = Some(now);
+        // The heartbeat will replace the known region, so what the scheduler has learned over time is carried over
+        // first.
         if let Some(known) = self.cluster.regions.get(region.id()) {
             region.smooth_rates(known, now);
         }
@@ -100,9 +102,11 @@ impl Core {
         region.stable_since = stable_since.or(Some(now));
         region.failed_merges = merge_checker::failed_merges(&self.cluster, &region);
         let reported = self.cluster.region_heartbeat(region)?;
+        // A merged region sends no more heartbeats. Its operator ends when the target reports the keys of both.
         for evicted in &reported.evicted {
             self.controller.finish_merge(evicted.id(), reported.region.id(), now);
         }
+        // If the metadata was restored from an old copy, the region may use ids that would otherwise be issued again.
         if reported.is_meta_changed {
             note_ids(&mut self.ids, &reported.region.meta);
         }
@@ -227,6 +231,8 @@ impl Core {
     /// Returns the ids for a split: one for the new region, and one for each of its peers.
     pub fn ask_split(&mut self, region: &Region) -> Result<Option<Vec<u64>>> {
         self.cluster.meta()?;
+        // The new region gets a peer on each store of this one, so an outdated request may ask for the wrong number of
+        // ids. The split itself is not recorded here: the scheduler learns of it from the heartbeats of both parts.
         self.cluster.check_is_current(region)?;
         Ok(self.ids.take_all(1 + region.peers.len()))
     }

@@ -47,12 +47,21 @@ impl Fullness<'_> {
         }
         let is_short =
             self.free_percent < SHORT_PERCENT && target.free_percent > 2 * self.free_percent;
+        // A store that runs out of space gives peers away, however little data it has compared with the target.
         if is_short || !self.store.has_space() {
             return true;
         }
-        let moved = (mib + REGION_MIB).max(self.weight.min(target.weight) / TOLERANCE_PARTS);
-        target.free_percent >= self.free_percent
-            && self.level(self.weight.saturating_sub(moved)) >= target.level(target.weight + moved)
+        if target.free_percent < self.free_percent {
+            return false;
+        }
+        // A small region counts as large as the tolerance, so that it does not move between stores that are nearly
+        // equal.
+        let tolerance = self.weight.min(target.weight) / TOLERANCE_PARTS;
+        let moved = (mib + REGION_MIB).max(tolerance);
+        // If the target ended up fuller than the source, the next round could move the region back.
+        let source_after = self.level(self.weight.saturating_sub(moved));
+        let target_after = target.level(target.weight + moved);
+        source_after >= target_after
     }
 
     /// Returns whether the store should give peers away for the sake of its disk.
@@ -60,6 +69,8 @@ impl Fullness<'_> {
         self.free_percent < SHORT_PERCENT || !self.store.has_space()
     }
 
+    /// Returns a weight in relation to the size of the disk. The factor keeps the division from rounding
+    /// differences away.
     fn level(&self, weight: u64) -> u64 {
         weight.saturating_mul(1 << 24) / self.disk_gib
     }

@@ -43,7 +43,7 @@ impl ClusterView<'_> {
     pub(super) fn removable_learner(self, region: &RegionInfo) -> Option<StoreId> {
         let has_surplus =
             region.meta.replacement.is_some() || region.meta.peers.len() > self.cluster.replicas();
-        let surplus = learners(region).last().filter(|_| has_surplus);
+        let surplus = if has_surplus { learners(region).last() } else { None };
         self.failed_learner(region).or(surplus.map(Peer::on_store))
     }
 }

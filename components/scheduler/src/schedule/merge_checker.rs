@@ -47,19 +47,24 @@ fn is_hot(cluster: &Cluster, region: &RegionInfo, config: &Config) -> bool {
 
 /// Returns the [`RegionInfo::failed_merges`] of a reported region.
 pub fn failed_merges(cluster: &Cluster, region: &RegionInfo) -> u32 {
-    let known = cluster.regions.get(region.id());
-    known.filter(|known| known.meta.end_key == region.meta.end_key).map_or(0, |known| {
-        // The heartbeat of the frozen region may be lost, but the version shows the attempt.
-        let has_rolled_back =
-            region.epoch().version > known.epoch().version && region.meta.merge.is_none();
-        known.failed_merges.saturating_add(has_rolled_back.into())
-    })
+    let Some(known) = cluster.regions.get(region.id()) else { return 0 };
+    if known.meta.end_key != region.meta.end_key {
+        // The region has split or grown, and the failures were those of another range.
+        return 0;
+    }
+    // The heartbeat of the frozen region may be lost, but the version shows the attempt.
+    let has_rolled_back =
+        region.epoch().version > known.epoch().version && region.meta.merge.is_none();
+    known.failed_merges.saturating_add(has_rolled_back.into())
 }
 
 /// Returns how long a region waits after its last rollback.
 fn backoff(region: &RegionInfo) -> Duration {
-    let doublings = region.failed_merges.checked_sub(1);
-    doublings.map_or(Duration::ZERO, |count| BACKOFF_MIN * (1 << count.min(BACKOFF_DOUBLINGS_MAX)))
+    if region.failed_merges == 0 {
+        return Duration::ZERO;
+    }
+    let doublings = (region.failed_merges - 1).min(BACKOFF_DOUBLINGS_MAX);
+    BACKOFF_MIN * (1 << doublings)
 }
 
 /// Returns the known [`RegionInfo::stable_since`] of a reported region, or `None` if its pause begins now. The target
@@ -70,7 +75,9 @@ pub fn stable_since(cluster: &Cluster, region: &RegionInfo, config: &Config) -> 
     }
     let known = cluster.regions.get(region.id())?;
     let has_grown = !ends_within(&region.meta.end_key, &known.meta.end_key);
-    known.stable_since.filter(|_| has_grown || known.epoch().version == region.epoch().version)
+    // If the version has changed and the region has not grown, it has split, or has taken part in an attempt to merge.
+    let is_unchanged = known.epoch().version == region.epoch().version;
+    if has_grown || is_unchanged { known.stable_since } else { None }
 }
 
 impl Context<'_> {
@@ -117,9 +124,10 @@ impl Context<'_> {
     pub fn merge(&mut self, source: &RegionInfo, kind: Kind) -> Result<Operator, &'static str> {
         let target = self.view.merge_target(source)?;
         let is_in_the_way = |operator: &Operator| {
-            operator.merge_target() == Some(source.id())
-                || operator.region == target.id()
-                    && operator.kind.intersects(Kind::REGION.union(Kind::MERGE))
+            let merges_into_source = operator.merge_target() == Some(source.id());
+            let changes_target = operator.region == target.id()
+                && operator.kind.intersects(Kind::REGION.union(Kind::MERGE));
+            merges_into_source || changes_target
         };
         if source.meta.merge.is_some()
             || target.meta.merge.is_some()

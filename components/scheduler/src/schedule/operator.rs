@@ -299,6 +299,7 @@ impl Operator {
         }
         let mut leader = region.leader_store();
         let mut stores: BTreeSet<StoreId> = region.stores().collect();
+        // The work is taken off the present stores, and is then added to the stores that remain after all steps.
         for &store in &stores {
             let work = region.work_on(store, leader);
             loads.entry(store).and_modify(|load| load.work = load.work.saturating_sub(work));
@@ -306,8 +307,12 @@ impl Operator {
         for step in self.remaining_steps() {
             match *step {
                 Step::TransferLeader { to, .. } => leader = Some(to),
-                Step::AddPeer { store, .. } => _ = stores.insert(store),
-                Step::RemovePeer { store } => _ = stores.remove(&store),
+                Step::AddPeer { store, .. } => {
+                    stores.insert(store);
+                }
+                Step::RemovePeer { store } => {
+                    stores.remove(&store);
+                }
                 Step::Merge { .. } | Step::Split { .. } => {}
             }
         }
@@ -356,16 +361,26 @@ impl Operator {
     /// Counts the membership changes of this operator that the region shows. A new peer needs two, and a
     /// replacement four, which all count for its first step.
     pub fn conf_changes(&self, region: &RegionInfo) -> u64 {
-        let so_far = self.steps.iter().enumerate().take(self.current + 1);
-        let changes = |(position, step): (usize, &Step)| match *step {
-            Step::AddPeer { .. } if self.replaced_at(position).is_some() => 4,
-            Step::AddPeer { .. } => 2,
-            Step::RemovePeer { store } => {
-                u64::from((0..position).all(|earlier| self.replaced_at(earlier) != Some(store)))
+        let mut changes = 0;
+        // The leader has received no step after the current one.
+        for (position, step) in self.steps.iter().enumerate().take(self.current + 1) {
+            if !step.is_applied(region) {
+                continue;
             }
-            Step::TransferLeader { .. } | Step::Merge { .. } | Step::Split { .. } => 0,
-        };
-        so_far.filter(|(_, step)| step.is_applied(region)).map(changes).sum()
+            changes += match *step {
+                // The learner is added, the region becomes joint, the old peer is demoted, and it is removed.
+                Step::AddPeer { .. } if self.replaced_at(position).is_some() => 4,
+                // The learner is added, and promoted.
+                Step::AddPeer { .. } => 2,
+                Step::RemovePeer { store } if !self.is_replaced_before(position, store) => 1,
+                // The removal of a replaced peer is already counted above.
+                Step::RemovePeer { .. }
+                | Step::TransferLeader { .. }
+                | Step::Merge { .. }
+                | Step::Split { .. } => 0,
+            };
+        }
+        changes
     }
 
     /// Returns the store whose peer the current step replaces.
@@ -373,6 +388,13 @@ impl Operator {
         self.replaced_at(self.current)
     }
 
+    /// Returns whether a step before `position` replaces the peer on `store`.
+    fn is_replaced_before(&self, position: usize, store: StoreId) -> bool {
+        (0..position).any(|earlier| self.replaced_at(earlier) == Some(store))
+    }
+
+    /// Returns the store whose peer the step at `position` replaces. A step replaces a peer if it adds one, and if
+    /// the next membership change of the operator is a removal.
     fn replaced_at(&self, position: usize) -> Option<StoreId> {
         let [Step::AddPeer { .. }, later @ ..] = self.steps.get(position..)? else { return None };
         let next = later.iter().find(|step| !matches!(step, Step::TransferLeader { .. }))?;

@@ -126,6 +126,7 @@ impl Context<'_> {
             let (free_space, level) = it.rank();
             // A repair does not wait for the emptiest store. Balancing can move the peer there later.
             let must_wait = !self.may_receive(it.store.id(), Kind::REPLICA);
+            // Tuples are compared from left to right, so these are the criteria in the order of their importance.
             (has_failed, placement.closeness(it.store), free_space, must_wait, level)
         };
         Some(free.min_by_key(cost)?.store.id())
@@ -151,7 +152,8 @@ impl Context<'_> {
         }
         let sources = self.fullness().into_iter().filter(|it| targets.contains_key(&it.store.id()));
         let from = sources.max_by_key(Fullness::rank)?.store.id();
-        let new = (targets[&from], self.id_for_repair(region, Some(from), targets[&from])?);
-        self.view.move_peer("move-to-better-location", region, from, new, Kind::REPLICA)
+        let to = targets[&from];
+        let peer = self.id_for_repair(region, Some(from), to)?;
+        self.view.move_peer("move-to-better-location", region, from, (to, peer), Kind::REPLICA)
     }
 }

@@ -76,6 +76,7 @@ impl Context<'_> {
             let store = self.surplus_peer(region)?;
             let operator =
                 self.view.remove_peer("remove-extra-replica", region, store, Kind::REPLICA)?;
+            // A surplus peer is urgent only if one of the peers has a problem.
             return Some(if bad_peer.is_some() { operator.with_high_priority() } else { operator });
         }
         if let Some((store, problem)) = bad_peer {
@@ -113,12 +114,15 @@ impl Context<'_> {
             None => false,
             Some(Stage::Joint | Stage::Demoted) => true,
             Some(Stage::Filling) => {
-                let outgoing = region.meta.outgoing_peer();
+                // The new peer is still a learner, so it is not too late to give the replacement up.
                 let latest = self.operators.status(region.id(), self.view.now);
-                latest.is_none_or(|(_, status)| status != OperatorStatus::Timeout)
-                    && self.view.failed_learner(region).is_none()
-                    && outgoing
-                        .is_some_and(|peer| !self.is_healthy_and_staying(region, peer.on_store()))
+                let has_timed_out = matches!(latest, Some((_, OperatorStatus::Timeout)));
+                if has_timed_out || self.view.failed_learner(region).is_some() {
+                    return false;
+                }
+                // If the old peer works and may stay, the region does not need the new one.
+                let Some(outgoing) = region.meta.outgoing_peer() else { return false };
+                !self.is_healthy_and_staying(region, outgoing.on_store())
             }
         }
     }
@@ -126,24 +130,30 @@ impl Context<'_> {
     /// Returns whether an operator replaces a peer that has returned in time.
     pub(super) fn is_repair_obsolete(&self, operator: &Operator) -> bool {
         let Some(region) = self.view.cluster.regions.get(operator.region) else { return false };
-        operator.kind.contains(Kind::REPLICA)
-            && operator.priority == Priority::High
-            && region.meta.next_replacement_change().is_none()
-            && operator
-                .replaced_store()
-                .is_some_and(|store| self.is_healthy_and_staying(region, store))
+        // The checker also moves healthy peers to better zones, with a normal priority. Those moves must go on.
+        let is_repair =
+            operator.kind.contains(Kind::REPLICA) && operator.priority == Priority::High;
+        if !is_repair {
+            return false;
+        }
+        if region.meta.next_replacement_change().is_some() {
+            // It is too late, because the leader completes the replacement by itself.
+            return false;
+        }
+        let Some(replaced) = operator.replaced_store() else { return false };
+        self.is_healthy_and_staying(region, replaced)
     }
 
     /// Returns whether an operator waits for a lost peer to return, and so keeps that peer from being replaced.
     pub(super) fn blocks_repair(&self, operator: &Operator) -> bool {
         let Some(region) = self.view.cluster.regions.get(operator.region) else { return false };
-        let is_other_lost = |(store, problem)| {
-            problem != Problem::Offline && operator.replaced_store() != Some(store)
-        };
-        operator.adds_peer()
-            && !region.meta.is_changing_peers()
-            && self.bad_peer(region).is_some_and(is_other_lost)
-            && !self.view.may_add_peer(region)
+        if !operator.adds_peer() || region.meta.is_changing_peers() {
+            return false;
+        }
+        let Some((store, problem)) = self.bad_peer(region) else { return false };
+        // The peer of an offline store still votes. And an operator that replaces the lost peer is itself the repair.
+        let is_other_lost = problem != Problem::Offline && operator.replaced_store() != Some(store);
+        is_other_lost && !self.view.may_add_peer(region)
     }
 
     /// Returns whether an operator would change a region whose replicas differ. Any of them may be the last good copy, and
@@ -155,6 +165,7 @@ impl Context<'_> {
         let Some(region) = regions.find(|region| cluster.differs(&region.meta)) else {
             return false;
         };
+        // No copy is lost if a peer is added, if a learner goes, or if the store of the peer is gone for good.
         let is_harmless = |step: &Step| match *step {
             Step::AddPeer { .. } => true,
             Step::RemovePeer { store } => {
@@ -201,9 +212,14 @@ impl Context<'_> {
         misplaced + cluster.regions.missing_replicas(cluster.replicas())
     }
 
+    /// Returns the store of the peer with the worst problem. [`Problem`] lists the worst first.
     fn bad_peer(&self, region: &RegionInfo) -> Option<(StoreId, Problem)> {
-        let of = |id: StoreId| Some((id, self.problem(region, self.view.cluster.stores.get(id)?)?));
-        region.stores().filter_map(of).min_by_key(|(_, problem)| *problem)
+        let with_problem = |id: StoreId| {
+            let store = self.view.cluster.stores.get(id)?;
+            let problem = self.problem(region, store)?;
+            Some((id, problem))
+        };
+        region.stores().filter_map(with_problem).min_by_key(|(_, problem)| *problem)
     }
 
     fn replace(
@@ -217,6 +233,8 @@ impl Context<'_> {
             return None;
         }
         let Some(to) = self.target_for_new_peer(region, Some(from)) else {
+            // No store can take a new peer. The old peer stays in case its store returns, which a removed store
+            // never does.
             if self.view.is_removed(from) && self.view.keeps_majority_without(region, from) {
                 return self.view.remove_peer("remove-lost-replica", region, from, Kind::REPLICA);
             }
@@ -248,9 +266,11 @@ impl Context<'_> {
     /// Returns the store whose peer the region needs least, or `None` if that peer is healthy and its store is busy.
     fn surplus_peer(&self, region: &RegionInfo) -> Option<StoreId> {
         let fullness = self.fullness();
+        // Of equally useful peers, the one that is closest to the others goes, and then the one on the fullest store.
         let burden = |id: StoreId| {
             let closeness = self.view.placement(region.stores(), Some(id)).present;
-            (closeness, fullness.iter().find(|it| it.store.id() == id).map(Fullness::rank))
+            let rank = fullness.iter().find(|it| it.store.id() == id).map(Fullness::rank);
+            (closeness, rank)
         };
         let candidates = region.meta.peers.iter().filter_map(|peer| {
             let store = self.view.cluster.stores.get(peer.on_store())?;

@@ -25,6 +25,7 @@ pub async fn serve(
             let _ = responses.send(Err(status)).await;
             break;
         }
+        // Only its heartbeats tell to which store a stream belongs. From then on, the stream also carries its commands.
         if bound != Some(store) {
             if let Some(previous) = bound.replace(store) {
                 state.unbind(previous, &responses);

@@ -206,6 +206,8 @@ impl State {
         let time = self.time_of_day();
         let timestamp = self.tso().take(count, time.earliest())?;
         let expiry_time = self.leader_time().expiry.read(time);
+        // The lease is checked last. If it were checked first, it could expire before the timestamp is taken, and
+        // the next leader could already have issued greater ones.
         if !self.membership.is_leader(self.clock.now()) {
             return Err(TsoError::Closed);
         }

@@ -41,10 +41,12 @@ impl Ids {
 
     /// Returns the next id, or `None` if the batch is used up.
     pub fn take(&mut self) -> Option<u64> {
-        (self.next < self.end).then(|| {
-            self.next += 1;
-            self.next - 1
-        })
+        if self.next >= self.end {
+            return None;
+        }
+        let id = self.next;
+        self.next += 1;
+        Some(id)
     }
 
     /// Returns an id for a new peer.
@@ -55,12 +57,22 @@ impl Ids {
     /// Returns `count` ids, or `None` if the batch has fewer.
     pub fn take_all(&mut self, count: usize) -> Option<Vec<u64>> {
         let left = usize::try_from(self.end - self.next).unwrap_or(usize::MAX);
-        (count <= left).then(|| (0..count).filter_map(|_| self.take()).collect())
+        if count > left {
+            return None;
+        }
+        let first = self.next;
+        self.next += count as u64;
+        Some((first..self.next).collect())
     }
 
     /// Returns the end of the next batch, if fewer than `wanted` ids are left.
     pub fn next_batch(&self, wanted: u64) -> Option<u64> {
-        (self.end - self.next < wanted.max(BATCH / 2)).then(|| self.end + wanted.max(BATCH))
+        // The next batch is saved when half a batch is left, so that requests seldom wait for the disk.
+        let left = self.end - self.next;
+        if left >= wanted.max(BATCH / 2) {
+            return None;
+        }
+        Some(self.end + wanted.max(BATCH))
     }
 
     /// Extends the batch, after its new end was saved.

@@ -38,7 +38,8 @@ impl TimeOfDay {
 
     /// Returns the time, if it is certain.
     pub fn agreed(self) -> Option<u64> {
-        self.bounds.and_then(|(earliest, latest)| (earliest == latest).then_some(earliest))
+        let (earliest, latest) = self.bounds?;
+        if earliest == latest { Some(earliest) } else { None }
     }
 }
 

@@ -146,6 +146,7 @@ impl Tso {
     /// Starts to issue timestamps, after the first window was saved. `saved` is the end of the predecessor's
     /// window.
     pub fn opened(&mut self, saved: u64, end: u64, time: Time) {
+        // The predecessor may have issued any timestamp before `saved`, whatever the clock shows now.
         let start = saved.max(time.wall_ms).min(end);
         assert!(start <= end, "a window must not end before it starts");
         self.window = Some(Window {
@@ -163,7 +164,9 @@ impl Tso {
         let physical = window.current_ms(time).max(window.physical);
         let left = window.end.saturating_sub(physical);
         let end = physical.saturating_add(self.ahead_ms + self.margin_ms).min(PHYSICAL_END);
-        (left <= self.ahead_ms / 2 + self.margin_ms && end > window.end).then_some(end)
+        // The save begins when half of the window is left, so that requests do not have to wait for it.
+        let is_due = left <= self.ahead_ms / 2 + self.margin_ms;
+        if is_due && end > window.end { Some(end) } else { None }
     }
 
     /// Sets how long the last save took. A window must last for its own save, another write, and the next save.
@@ -200,8 +203,8 @@ impl Tso {
 
     /// Returns for how long the next window has been overdue. Meanwhile only the numbers of the reserve are left.
     pub fn overdue(&self, time: Time) -> Duration {
-        let overdue_ms = self.window.as_ref().map(|it| it.current_ms(time).saturating_sub(it.end));
-        Duration::from_millis(overdue_ms.unwrap_or(0))
+        let Some(window) = &self.window else { return Duration::ZERO };
+        Duration::from_millis(window.current_ms(time).saturating_sub(window.end))
     }
 
     /// Returns whether there is a window.
@@ -219,8 +222,10 @@ impl Tso {
         if count > LOGICAL_MAX {
             return Err(TsoError::TooMany);
         }
+        // The reserve must not take up most of a short window.
         let reserve_ms = RESERVE_MS.min(self.ahead_ms.div_ceil(4));
-        self.window.as_mut().ok_or(TsoError::Closed)?.take(count, reserve_ms, time)
+        let window = self.window.as_mut().ok_or(TsoError::Closed)?;
+        window.take(count, reserve_ms, time)
     }
 }
 
@@ -232,28 +237,39 @@ impl Window {
         time.wall_ms.max(physical.saturating_add(ms(time.now.since(moment))))
     }
 
-    fn take(&mut self, count: u64, reserve_ms: u64, time: Time) -> Result<Timestamp, TsoError> {
-        let before = (self.physical, self.logical);
-        let is = self.current_ms(time);
-        if time.wall_ms >= is {
+    /// Advances the physical part to the current time, but not into the reserve at the end of the window.
+    fn follow_clock(&mut self, reserve_ms: u64, time: Time) {
+        let current_ms = self.current_ms(time);
+        if time.wall_ms >= current_ms {
+            // If the wall clock is set back later, timestamps continue from here.
             self.anchor = (time.now, time.wall_ms);
         }
-        self.latest_ms = self.latest_ms.max(is);
-        let physical = is.min(self.end.saturating_sub(reserve_ms));
+        self.latest_ms = self.latest_ms.max(current_ms);
+        let physical = current_ms.min(self.end.saturating_sub(reserve_ms));
         if physical > self.physical {
             self.physical = physical;
             self.logical = 0;
         }
+    }
+
+    fn take(&mut self, count: u64, reserve_ms: u64, time: Time) -> Result<Timestamp, TsoError> {
+        let before = (self.physical, self.logical);
+        self.follow_clock(reserve_ms, time);
+
+        // All timestamps of a request have the same physical part. Small requests share a millisecond, and a larger
+        // request fits only into an unused one.
         let small = u64::from(proto::Timestamp::SMALL_REQUEST_MAX);
         let fits = self.logical + count <= count.max(small);
         let (physical, logical) =
             if fits { (self.physical, self.logical) } else { (self.physical + 1, 0) };
         if physical >= self.end {
+            // The next leader would begin at `end`, and issue the same timestamps again.
             return Err(TsoError::Exhausted);
         }
-        if physical.saturating_sub(self.latest_ms)
-            > AHEAD_MS_MAX + u64::from((LOGICAL_MAX / count).ilog2())
-        {
+        // A request of half the size may go one millisecond further, so that large requests cannot starve small ones.
+        let allowed_lead_ms = AHEAD_MS_MAX + u64::from((LOGICAL_MAX / count).ilog2());
+        let lead_ms = physical.saturating_sub(self.latest_ms);
+        if lead_ms > allowed_lead_ms {
             return Err(TsoError::TooFast);
         }
         self.physical = physical;
