@@ -262,7 +262,7 @@ impl Leader {
     }
 
     /// Handles the acknowledgement that the log of `from` is equal to the leader's up to `match_index`. Returns
-    /// whether this is more than the leader knew. The follower may need its next append in any case.
+    /// whether this is more than the leader knew. The follower may then need its next append, even if nothing is committed.
     ///
     /// A sender that is no follower is ignored. An index beyond the log is an [`Error::ProtocolViolation`].
     fn on_append_accept(
@@ -279,8 +279,8 @@ impl Leader {
         }
         let Some(progress) = self.follower(core.id, from) else { return Ok(false) };
         let has_advanced = progress.accepted(match_index);
-        self.is_dirty = true;
         if has_advanced {
+            self.is_dirty = true;
             self.advance_commit(core);
         }
         Ok(has_advanced)

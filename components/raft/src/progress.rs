@@ -14,7 +14,8 @@
 //! ```
 //!
 //! - *Probe*: the leader does not know up to which index the logs are equal. It sends one append,
-//!   and waits for a response before it sends another.
+//!   and waits for a response before it sends another. The probing ends when an acknowledgement
+//!   advances `match_index`, or when a follower that has the whole log responds to a heartbeat.
 //! - *Replicate*: the logs are equal, so the leader sends appends without waiting, and each append
 //!   advances `next_index`. The number and the bytes of the appends in flight are limited, so a
 //!   follower that does not respond costs the leader a bounded amount of memory.
@@ -177,7 +178,12 @@ impl Progress {
             ProgressState::Replicate { inflights } => inflights.free_to(match_index),
             // The response belongs to an append that was sent before the snapshot.
             ProgressState::Snapshot { index, .. } if match_index < *index => {}
-            ProgressState::Probe { .. } => self.replicate(),
+            ProgressState::Probe { .. } if has_advanced => self.replicate(),
+            // The acceptance of a probe advances the match index, so this response belongs to an
+            // earlier append. If it ended the probing, the leader would send all unacknowledged
+            // entries again, and the next old rejection would restart the probing. The responses
+            // to one window of appends would then cause many windows, and so on.
+            ProgressState::Probe { .. } => {}
             ProgressState::Snapshot { .. } => {
                 self.is_installing = true;
                 self.replicate();
@@ -225,6 +231,9 @@ impl Progress {
     pub(crate) fn on_heartbeat_response(&mut self, last_index: Index, config: &Config) {
         self.mark_active();
         match &mut self.state {
+            // The voter has the whole log, so there is nothing to search for. No probe could
+            // advance its match index, and the next proposal would wait behind an empty one.
+            ProgressState::Probe { .. } if self.match_index == last_index => self.replicate(),
             ProgressState::Probe { is_waiting } => {
                 *is_waiting = false;
                 // The response to a message of an earlier term looks like a request for a snapshot, and the storage may
@@ -450,6 +459,15 @@ mod tests {
         assert_eq!(probing.next_index, 4);
         assert_eq!(mark::hits("stale rejection while replicating"), 1);
         assert_eq!(mark::hits("stale rejection while probing"), 1);
+    }
+
+    #[test]
+    fn a_follower_with_the_whole_log_needs_no_probe() {
+        let mut progress = replicating();
+        progress.unreachable();
+        progress.on_heartbeat_response(5, &config());
+        progress.sent_append(&[], 5);
+        assert!(progress.wants_append(6, 5, &config()), "a proposal waits for no response");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use proto::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, Snapshot};
 
-use super::{quiet, raft, test_config};
+use super::{accept, propose, quiet, raft, test_config};
 use crate::message::{Body, Message, Position};
 use crate::raft::{Raft, Role};
 use crate::{Config, MemoryStorage, NodeId, RawNode, Term};
@@ -124,4 +124,40 @@ fn the_response_to_an_old_heartbeat_does_not_stop_replication() {
     let alive = Body::HeartbeatResponse { round: 0, lease_duration: 0, is_installing: false };
     raft.step(message(2, 1, 1, alive)).unwrap();
     assert!(matches!(raft.take_messages()[..], [Message { body: Body::Append { .. }, .. }]));
+}
+
+#[test]
+fn stale_responses_do_not_multiply_appends() {
+    // Each entry needs an append of its own, as large entries do.
+    let config = Config { message_bytes_max: 1, ..test_config(1, &[1, 2], 10, 1) };
+    let mut raft = Raft::new(config, MemoryStorage::new(), quiet()).unwrap();
+    raft.lead();
+    raft.commit_noop_entry();
+    for _ in 2..=20 {
+        raft.step(propose(1, "a")).unwrap();
+    }
+    assert_eq!(raft.take_messages().len(), 19, "the entries 2 to 20 are pipelined");
+    let mut respond = |body| {
+        raft.step(message(2, 1, 1, body)).unwrap();
+        raft.take_messages()
+    };
+    let reject =
+        |base_index| Body::AppendReject { base_index, hint: Position { term: 1, index: 3 } };
+
+    // The append of entry 4 is late, so the follower rejects all later ones.
+    respond(Body::AppendAccept { match_index: 3 });
+    let probes = respond(reject(4));
+    assert_eq!(probes.len(), 1);
+
+    // Between the other rejections arrive a delayed and a duplicated acknowledgement.
+    for base_index in 5..20 {
+        for match_index in [2, 3] {
+            let appends = respond(Body::AppendAccept { match_index });
+            assert_eq!(appends.len(), 0, "the leader has known of entry {match_index}");
+        }
+        assert_eq!(respond(reject(base_index)).len(), 0, "the probe is still in flight");
+    }
+
+    let appends = respond(accept(&probes[0]).body);
+    assert_eq!(appends.len(), 16, "the entries 5 to 20 are pipelined again");
 }

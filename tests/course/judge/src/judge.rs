@@ -23,13 +23,21 @@ const SCHEDULES_PER_RECOVERY: u64 = 3;
 /// Judges the node `N`, and the service `S` on top of it.
 pub struct Judge<N, S = NoService> {
     stage: Stage,
+    /// The only seed that runs, instead of those that `SEED` and `SEEDS` choose.
+    seed: Option<u64>,
     types: PhantomData<(N, S)>,
 }
 
 impl<N: Node, S: Service> Judge<N, S> {
     /// Creates a judge that uses and checks what this stage has.
     pub const fn new(stage: Stage) -> Self {
-        Judge { stage, types: PhantomData }
+        Judge { stage, seed: None, types: PhantomData }
+    }
+
+    /// Returns a judge that always uses this seed, for a test that keeps a seed which once failed.
+    #[must_use]
+    pub const fn with_seed(self, seed: u64) -> Self {
+        Judge { seed: Some(seed), ..self }
     }
 
     /// Runs a test for each seed, on a new group of this size.
@@ -58,7 +66,11 @@ impl<N: Node, S: Service> Judge<N, S> {
             group.play(Event::Begin);
             drive(group);
         };
-        for seed in seeds() {
+        let seeds: Box<dyn Iterator<Item = u64>> = match self.seed {
+            Some(seed) => Box::new(std::iter::once(seed)),
+            None => Box::new(seeds()),
+        };
+        for seed in seeds {
             let test = Test::current().with_seed(seed);
             if setting("REPLAY", 0) != 0 {
                 return Self::show(test.clone(), &load(&test));

@@ -60,15 +60,15 @@ fn a_rejection_skips_whole_terms() {
     assert!(matches!(sent[..], [Body::Append { base, .. }] if base == at(1, 1)), "{sent:?}");
 }
 
-/// Any acknowledgement lets the leader fill the follower's window, and a full window still admits a new commit index.
+/// An acknowledgement lets the leader fill the follower's window, and a full window still admits a new commit index.
 #[test]
 fn appends_fill_the_window() {
     let config = Config { message_bytes_max: 1, inflight_messages_max: 2, ..config() };
-    let mut raft = leader(config, &[1, 1]);
-    let want = [append(0, 0, &[entry(1, 1)], 0), append(1, 1, &[entry(2, 1)], 0)];
-    assert_eq!(raft.hear(2, accepted(0)), want);
-    raft.step(message(3, 1, 6, accepted(3))).unwrap();
-    assert_eq!(raft.sent_to(2), [append(2, 1, &[], 3)]);
+    let mut raft = leader(config, &[1, 1, 1]);
+    let want = [append(1, 1, &[entry(2, 1)], 0), append(2, 1, &[entry(3, 1)], 0)];
+    assert_eq!(raft.hear(2, accepted(1)), want);
+    raft.step(message(3, 1, 6, accepted(4))).unwrap();
+    assert_eq!(raft.sent_to(2), [append(3, 1, &[], 4)]);
 }
 
 /// The leader counts only what it has on disk, and tells the followers if its own write commits an entry.

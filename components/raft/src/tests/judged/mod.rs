@@ -123,3 +123,9 @@ mod project2c {
         judge.search(5, 20);
     }
 }
+
+/// With this seed, a leader of five nodes once sent its window of appends again for each stale acknowledgement.
+#[test]
+fn reordered_responses_cause_no_storm_of_appends() {
+    Judge::<Bare<true>>::new(Stage::Replication).with_seed(139_963_895).search(5, 40);
+}
