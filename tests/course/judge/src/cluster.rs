@@ -114,6 +114,11 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         self.group.rules.has_applied(self.group.servers[&id].machine, command)
     }
 
+    /// Returns whether a client has begun an operation that has not returned.
+    pub fn is_pending(&self, client: ClientId) -> bool {
+        self.group.operations.pending(client).is_some()
+    }
+
     fn record_fault(&mut self, text: impl FnOnce() -> String) {
         self.group.record(|trace| trace.recording.text(Kind::Fault, text()));
     }

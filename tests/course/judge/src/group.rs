@@ -9,6 +9,7 @@ use crate::history::{Event, Setup, Stage};
 use crate::linearizable::Linearizable;
 use crate::network::{Address, Network};
 use crate::node::{Apply, Command, Config, ELECTION_TICKS, Node, NodeId, Status};
+use crate::served::Served;
 use crate::service::{Action, Client, ClientId, LocalNode, Service};
 use crate::trace::Trace;
 use crate::verdict::{Machine, Rules};
@@ -107,6 +108,7 @@ pub(crate) struct Group<N: Node, S: Service> {
     pub(crate) network: Network<Content<N, S>>,
     pub(crate) rules: Rules,
     pub(crate) operations: Linearizable,
+    served: Served,
     next_command: Command,
     /// The command of the last proposal, if the node has accepted it.
     pub(crate) accepted: Option<Command>,
@@ -126,6 +128,7 @@ impl<N: Node, S: Service> Group<N, S> {
             network: Network::new(),
             rules: Rules::default(),
             operations: Linearizable::new(),
+            served: Served::default(),
             next_command: FIRST_COMMAND,
             accepted: None,
             trace,
@@ -150,6 +153,7 @@ impl<N: Node, S: Service> Group<N, S> {
             Event::Compact(id) => self.compact(id),
             Event::Invoke(id, operation) => {
                 self.operations.begin(id, operation);
+                self.served.begin(id, operation, self.events.len() - 1);
                 let action = self.client(id).begin(operation);
                 self.act(id, action);
             }
@@ -234,6 +238,7 @@ impl<N: Node, S: Service> Group<N, S> {
             }
             Content::Response(response) => {
                 let response = response.clone();
+                self.served.responded(to, address.cause);
                 let action = self.client(to).step(from, response);
                 self.act(to, action);
             }
@@ -290,7 +295,9 @@ impl<N: Node, S: Service> Group<N, S> {
             }
             Action::Return(value) => {
                 self.record(|trace| trace.effect(id, format!("returns {value}")));
+                // A wrong result comes first, because it tells the student more.
                 enforce(self.operations.end(id, value));
+                enforce(self.served.end(id));
             }
         }
         self.changes.push(self.events.len() - 1);
@@ -359,7 +366,11 @@ impl<N: Node, S: Service> Group<N, S> {
 
     fn apply(&mut self, id: NodeId, input: &Apply) {
         self.record(|trace| trace.apply(id, input));
+        let known_commands = self.rules.applied_count();
         let machine = enforce(self.rules.apply(id, self.servers[&id].machine, input));
+        if machine.count > known_commands {
+            self.served.applied_new_command();
+        }
         let server = self.server(id);
         server.machine = machine;
         match input {

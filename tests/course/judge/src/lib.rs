@@ -12,6 +12,7 @@ mod judge;
 mod linearizable;
 mod network;
 mod node;
+mod served;
 mod service;
 mod shrink;
 mod trace;

@@ -78,6 +78,11 @@ impl Rules {
         *heard = term.max(*heard);
     }
 
+    /// Returns the number of commands that at least one node has applied.
+    pub(crate) fn applied_count(&self) -> usize {
+        self.applied.len()
+    }
+
     pub(crate) fn has_applied(&self, machine: Machine, command: Command) -> bool {
         self.applied[..machine.count].iter().rev().any(|(_, it, _)| *it == command)
     }

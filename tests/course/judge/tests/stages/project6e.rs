@@ -79,6 +79,27 @@ fn an_old_leader_serves_no_read() {
     });
 }
 
+/// A single node of three serves no read, because it cannot know whether the other two are down or accept writes.
+#[test]
+fn a_minority_serves_no_read() {
+    JUDGE.run(3, |cluster| {
+        work(cluster, 2);
+        let reader = cluster.clients()[0];
+        let leader = cluster.leader_of(&cluster.ids());
+        // A partition would not do, because a client reaches the nodes on both sides.
+        cluster.except(&[leader]).into_iter().for_each(|id| cluster.crash(id));
+        // Any lease of the leader ends in this time.
+        cluster.run_for(30);
+        cluster.begin(reader, Operation::Get(0));
+        cluster.run_for(100);
+        assert!(
+            cluster.is_pending(reader),
+            "A read needs a majority, but that of client {reader} has returned while only node {leader} runs."
+        );
+        cluster.recover();
+    });
+}
+
 /// A snapshot has the values and what recognizes a retry, so a service that restarts from it repeats no operation.
 #[test]
 fn a_snapshot_recognizes_a_retry() {
