@@ -31,8 +31,8 @@ use crate::lesson::{self, Exercise, Lesson};
 /// Unless the student chooses seeds, each test begins with those from 1 to this one.
 const FIXED_SEEDS: u64 = 5;
 
-/// How long a lesson then tries new seeds.
-const SEARCH_TIME: Duration = Duration::from_secs(20);
+/// For how many seconds a lesson then tries new seeds, unless `SECONDS` is set.
+const SEARCH_SECONDS: u64 = 20;
 
 /// The number of lines that are shown of a failure.
 const LINES: usize = 60;
@@ -64,7 +64,7 @@ struct Options {
     /// The first seed of the simulated clusters, and their number.
     seed: u64,
     seeds: u64,
-    /// How long new seeds are tried, or `None` if the student has chosen the seeds, so that no others run.
+    /// How long new seeds are tried, or `None` if the student has chosen seeds and no time, so that no others run.
     search_time: Option<Duration>,
     /// Whether the tests of a cluster also run on real threads and disks.
     is_real: bool,
@@ -80,12 +80,21 @@ impl Options {
         seed.checked_add(seeds.max(1)).ok_or("SEED is too large")?;
         let has_chosen_seeds = variable("SEED").or_else(|| variable("SEEDS")).is_some();
         let is_debugging = only.is_some() || number("TRACE", 0)? != 0;
-        let search_time = if is_debugging { Duration::ZERO } else { SEARCH_TIME };
+        let search_time = if variable("SECONDS").is_some() {
+            Some(Duration::from_secs(number("SECONDS", 0)?))
+        } else if has_chosen_seeds {
+            None
+        } else if is_debugging {
+            // The seeds that have failed are still replayed, because the student may be debugging one of them.
+            Some(Duration::ZERO)
+        } else {
+            Some(Duration::from_secs(SEARCH_SECONDS))
+        };
         Ok(Options {
             only,
             seed,
             seeds,
-            search_time: (!has_chosen_seeds).then_some(search_time),
+            search_time,
             is_real: number("REAL", 1)? != 0,
             is_quiet: false,
         })
