@@ -15,7 +15,7 @@ use std::{env, thread};
 use super::output::PAGE;
 use super::progress::{Row, State, quiet_options};
 use super::seeds::new_seed;
-use super::{OWN_CRATES, number, target_directory, variable};
+use super::{FIXED_SEEDS, OWN_CRATES, number, target_directory, variable};
 use crate::lesson::{self, Lesson};
 use crate::workspace::{self, Track, files_in};
 use crate::{Result, read, root};
@@ -23,6 +23,17 @@ use crate::{Result, read, root};
 const USAGE: &str = "the command is: make grade DIR=../class LESSONS=2aa,2ab";
 
 const COLUMNS: &str = "student,lesson,points,maximum,state,test,seed,trace,log";
+
+/// The number of seeds after the fixed ones, in a lesson without whole stores.
+///
+/// The rarest mistake that we know applies the rule of Figure 8 to the last entry of the log. In a Raft without an empty
+/// entry, 111 of 400 seeds of lesson 6B found it, so the true rate is hardly below 0.23. Even if the fixed seeds miss it, 18
+/// further ones then all miss it in under one run of a hundred, and 20 leave a margin.
+const FURTHER_SEEDS: u64 = 20;
+
+/// The same for a lesson with whole stores, in which a seed takes about a minute instead of a second. These are still more
+/// runs than a student's search for new seeds has time for.
+const FURTHER_SEEDS_WITH_STORES: u64 = 5;
 
 /// Runs a command, and kills its process group as soon as the input is closed. That also happens if the grader is killed.
 const SUPERVISE: &str =
@@ -35,9 +46,30 @@ struct Grader<'a> {
     home: PathBuf,
     /// The directory for the grades, the logs and the pages.
     results: PathBuf,
+    /// The first of the further seeds, which are the same for all students.
     seed: u64,
+}
+
+/// How a lesson is graded.
+struct Exam<'a> {
+    lesson: &'a Lesson,
+    /// The number of seeds after the fixed ones.
     seeds: u64,
+    /// The time that a submission may take, with its build.
     limit: Duration,
+}
+
+impl<'a> Exam<'a> {
+    fn new(lesson: &'a Lesson) -> Result<Self> {
+        let has_stores = lesson.cluster.is_some();
+        let default_seeds = if has_stores { FURTHER_SEEDS_WITH_STORES } else { FURTHER_SEEDS };
+        let seeds = number("SEEDS", default_seeds)?;
+        // The limit is there for code that hangs, so it leaves much room for a slow solution.
+        let seconds_per_seed = if has_stores { 120 } else { 20 };
+        let seconds = seeds.saturating_add(FIXED_SEEDS).saturating_mul(seconds_per_seed);
+        let limit = Duration::from_secs(number("LIMIT", seconds.saturating_add(240))?);
+        Ok(Exam { lesson, seeds, limit })
+    }
 }
 
 /// Grades each subdirectory of `class`.
@@ -45,6 +77,7 @@ pub fn grade(class: &Path) -> Result<()> {
     let words = variable("LESSONS").filter(|_| class != "").ok_or(USAGE)?;
     let all_lessons = &lesson::all()?;
     let lessons = lesson::chosen(all_lessons, &words)?;
+    let exams: Vec<_> = lessons.iter().map(|lesson| Exam::new(lesson)).collect::<Result<_>>()?;
     let class = class.canonicalize().map_err(|error| format!("{}: {error}", class.display()))?;
     let students = students_in(&class)?;
     let grader = Grader::new(all_lessons, Track::of(lessons.first().ok_or(USAGE)?), &class)?;
@@ -52,9 +85,14 @@ pub fn grade(class: &Path) -> Result<()> {
     lock.try_lock().map_err(|_| "another `make grade` is running in this clone")?;
 
     println!("This is no sandbox: the code of the students runs with your privileges.");
-    println!("Grading with SEED={} SEEDS={}.", grader.seed, grader.seeds);
+    for Exam { lesson, seeds, .. } in &exams {
+        println!(
+            "Grading lesson {} with the seeds 1 to {FIXED_SEEDS}, and with SEED={} SEEDS={seeds}.",
+            lesson.name, grader.seed
+        );
+    }
     grader.prepare(None)?;
-    let maxima: Vec<usize> = lessons.iter().map(|it| grader.maximum(it)).collect::<Result<_>>()?;
+    let maxima: Vec<usize> = exams.iter().map(|it| grader.maximum(it)).collect::<Result<_>>()?;
     fs::create_dir_all(&grader.results)
         .map_err(|error| format!("{}: {error}", grader.results.display()))?;
     let path = grader.results.join("grades.csv");
@@ -63,8 +101,8 @@ pub fn grade(class: &Path) -> Result<()> {
     for submission in students {
         let student = submission.file_name().unwrap_or_default().to_string_lossy();
         fs::create_dir_all(grader.results.join(&*student))?;
-        for (lesson, maximum) in lessons.iter().zip(&maxima) {
-            let fields = grader.grade(&submission, &student, lesson, *maximum)?;
+        for (exam, maximum) in exams.iter().zip(&maxima) {
+            let fields = grader.grade(&submission, &student, exam, *maximum)?;
             writeln!(table, "{}", fields.map(|field| quoted(&field)).join(","))?;
         }
     }
@@ -101,14 +139,12 @@ impl<'a> Grader<'a> {
                 format!("{results} exists already; delete it, or choose another OUT").into()
             );
         }
-        let seeds = quiet_options()?.seeds;
+        // Each lesson reads the seeds again, but its complaint would look like the fault of a submission.
+        quiet_options()?;
         let home = root().join(target_directory()).join("grading");
         fs::create_dir_all(&home)?;
-        // The slowest lesson takes about a minute for each seed.
-        let limit =
-            Duration::from_secs(number("LIMIT", seeds.saturating_add(2).saturating_mul(120))?);
         let seed = number("SEED", new_seed())?;
-        Ok(Grader { all_lessons, track, home, results: results.into(), seed, seeds, limit })
+        Ok(Grader { all_lessons, track, home, results: results.into(), seed })
     }
 
     /// Runs one lesson of a submission, keeps its log and its page, and returns the [`COLUMNS`].
@@ -116,20 +152,21 @@ impl<'a> Grader<'a> {
         &self,
         submission: &Path,
         student: &str,
-        lesson: &Lesson,
+        exam: &Exam<'_>,
         maximum: usize,
     ) -> Result<[String; 9]> {
+        let lesson = exam.lesson;
         let name = &lesson.name;
         let log_name = format!("{student}/{name}.txt");
         let mut log = File::create(self.results.join(&log_name))?;
-        let row =
-            match self.prepare(Some((submission, lesson))).and_then(|()| self.run(lesson, &log)) {
-                Ok(row) => row,
-                Err(error) => {
-                    writeln!(log, "{error}")?;
-                    Row::untested(lesson, State::CannotBeGraded)
-                }
-            };
+        let row = match self.prepare(Some((submission, lesson))).and_then(|()| self.run(exam, &log))
+        {
+            Ok(row) => row,
+            Err(error) => {
+                writeln!(log, "{error}")?;
+                Row::untested(lesson, State::CannotBeGraded)
+            }
+        };
         for failure in &row.failed {
             // The student has neither our pages nor the shrunk history, but the seed gives both again.
             let output = failure.output.replace(" REPLAY=1", "");
@@ -181,24 +218,26 @@ impl<'a> Grader<'a> {
     }
 
     /// Returns the number of tests that fail in the skeleton. This also builds the libraries, outside of any time limit.
-    fn maximum(&self, lesson: &Lesson) -> Result<usize> {
+    fn maximum(&self, exam: &Exam<'_>) -> Result<usize> {
         println!(
             "Building the tests of lesson {}, which takes some minutes the first time ...",
-            lesson.name
+            exam.lesson.name
         );
-        let mut command = self.in_workspace(Command::new(env::current_exe()?));
-        let output = command.args(["report", &lesson.name]).stderr(Stdio::inherit()).output()?;
+        let mut command = self.in_workspace(Command::new(env::current_exe()?), exam);
+        let output =
+            command.args(["report", &exam.lesson.name]).stderr(Stdio::inherit()).output()?;
         let row = serde_json::from_slice::<Row>(&output.stdout).ok().filter(|row| row.tests > 0);
         Ok(row.ok_or("the skeleton cannot be tested")?.failed.len())
     }
 
-    fn run(&self, lesson: &Lesson, mut log: &File) -> Result<Row> {
+    fn run(&self, exam: &Exam<'_>, mut log: &File) -> Result<Row> {
+        let Exam { lesson, seeds, limit } = exam;
         let report = self.home.join("report.json");
-        let mut command = self.in_workspace(Command::new("sh"));
+        let mut command = self.in_workspace(Command::new("sh"), exam);
         command.args(["-c", SUPERVISE]).arg(env::current_exe()?).args(["report", &lesson.name]);
         command.stdout(File::create(&report)?).stderr(log.try_clone()?);
-        if !ends_within(&mut command, self.limit)? {
-            let Grader { limit, seed, seeds, .. } = self;
+        if !ends_within(&mut command, *limit)? {
+            let seed = self.seed;
             writeln!(
                 log,
                 "The lesson has not ended in {limit:?}. \
@@ -212,11 +251,11 @@ impl<'a> Grader<'a> {
             .map_err(|_| "the lesson has ended without a result".into())
     }
 
-    fn in_workspace(&self, mut command: Command) -> Command {
+    fn in_workspace(&self, mut command: Command, exam: &Exam<'_>) -> Command {
         command.current_dir(self.home.join("workspace"));
         command.env("CARGO_TARGET_DIR", self.home.join("target"));
         command.env("CLUSTER_OPTIONS", "--config=.cargo/optimised.toml");
-        command.env("SEED", self.seed.to_string()).env("SEEDS", self.seeds.to_string());
+        command.env("SEED", self.seed.to_string()).env("SEEDS", exam.seeds.to_string());
         for name in ["ONLY", "REPLAY", "TRACE", "UPDATE_GOLDENFILES"] {
             command.env_remove(name);
         }

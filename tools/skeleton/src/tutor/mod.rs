@@ -17,6 +17,7 @@ mod seeds;
 mod suite;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::str::FromStr;
@@ -57,6 +58,15 @@ fn target_directory() -> String {
     variable("CARGO_TARGET_DIR").unwrap_or_else(|| "target".to_owned())
 }
 
+/// The seeds that the tests get after their first ones.
+enum FurtherSeeds {
+    None,
+    /// The seeds that have failed before, and then new ones for this time. The first failure ends the search.
+    Search(Duration),
+    /// These seeds, for each test that has passed so far. A grade must not depend on chance, or on the speed of the machine.
+    Exactly(Range<u64>),
+}
+
 /// Which tests run, and how.
 struct Options {
     /// The name of a single test.
@@ -64,8 +74,7 @@ struct Options {
     /// The first seed of the simulated clusters, and their number.
     seed: u64,
     seeds: u64,
-    /// How long new seeds are tried, or `None` if the student has chosen seeds and no time, so that no others run.
-    search_time: Option<Duration>,
+    further_seeds: FurtherSeeds,
     /// Whether the tests of a cluster also run on real threads and disks.
     is_real: bool,
     /// Whether the output of Cargo and the line for each test are left out.
@@ -80,21 +89,21 @@ impl Options {
         seed.checked_add(seeds.max(1)).ok_or("SEED is too large")?;
         let has_chosen_seeds = variable("SEED").or_else(|| variable("SEEDS")).is_some();
         let is_debugging = only.is_some() || number("TRACE", 0)? != 0;
-        let search_time = if variable("SECONDS").is_some() {
-            Some(Duration::from_secs(number("SECONDS", 0)?))
+        let further_seeds = if variable("SECONDS").is_some() {
+            FurtherSeeds::Search(Duration::from_secs(number("SECONDS", 0)?))
         } else if has_chosen_seeds {
-            None
+            FurtherSeeds::None
         } else if is_debugging {
             // The seeds that have failed are still replayed, because the student may be debugging one of them.
-            Some(Duration::ZERO)
+            FurtherSeeds::Search(Duration::ZERO)
         } else {
-            Some(Duration::from_secs(SEARCH_SECONDS))
+            FurtherSeeds::Search(Duration::from_secs(SEARCH_SECONDS))
         };
         Ok(Options {
             only,
             seed,
             seeds,
-            search_time,
+            further_seeds,
             is_real: number("REAL", 1)? != 0,
             is_quiet: false,
         })
@@ -201,14 +210,7 @@ impl Tutor {
             merge(&mut outcomes, suite.run_each(&part));
             tests.extend(part);
         }
-        if let Some(time) = options.search_time.filter(|_| all_pass(&outcomes)) {
-            let seeded: Vec<_> =
-                tests.iter().filter(|it| outcomes[it.name()].seed.is_some()).collect();
-            suite.replay_failed_seeds(&seeded, &mut outcomes)?;
-            if all_pass(&outcomes) {
-                suite.try_new_seeds(&seeded, time, &mut outcomes);
-            }
-        }
+        suite.try_further_seeds(&tests, &mut outcomes)?;
         suite.remember_failed_seeds(&outcomes)?;
         if let Some(cluster) = &lesson.cluster
             && options.is_real

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Options, Outcomes, Tutor, all_pass, clearest_first, number};
+use super::{
+    FIXED_SEEDS, FurtherSeeds, Options, Outcomes, Tutor, all_pass, clearest_first, number,
+};
 use crate::Result;
 use crate::lesson::{self, Lesson};
 
@@ -122,8 +124,14 @@ impl Tutor {
     }
 
     /// Prints the row of a lesson for the grader. Only the tests count, and not a marker that is left in a comment.
+    ///
+    /// The tests begin with the fixed seeds, as they do for the student, so that no mistake which shows at home gets full
+    /// marks. The seeds that the grader has chosen follow.
     pub fn report(&self, name: &str) -> Result<()> {
-        let row = self.tested(&lesson::from(&self.lessons, name)?[0], &quiet_options()?);
+        let chosen = quiet_options()?;
+        let further_seeds = FurtherSeeds::Exactly(chosen.seed..chosen.seed + chosen.seeds);
+        let options = Options { seed: 1, seeds: FIXED_SEEDS, further_seeds, ..chosen };
+        let row = self.tested(&lesson::from(&self.lessons, name)?[0], &options);
         println!("{}", serde_json::to_string(&row)?);
         Ok(())
     }
@@ -141,9 +149,11 @@ impl Tutor {
 
 /// Returns the options for all tests, without new seeds and real disks.
 pub(super) fn quiet_options() -> Result<Options> {
-    let options = Options::from_environment()?;
-    let search_time = options.search_time.and(Some(Duration::ZERO));
-    let options = Options { only: None, search_time, is_real: false, is_quiet: true, ..options };
+    let mut options = Options::from_environment()?;
+    if let FurtherSeeds::Search(time) = &mut options.further_seeds {
+        *time = Duration::ZERO;
+    }
+    let options = Options { only: None, is_real: false, is_quiet: true, ..options };
     if options.seeds == 0 {
         return Err("SEEDS must be at least 1".into());
     }

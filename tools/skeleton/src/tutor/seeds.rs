@@ -1,4 +1,5 @@
-//! Tries further seeds after the fixed ones have passed: first those that have failed before, and then new ones.
+//! Tries further seeds after the fixed ones. A student gets the seeds that have failed before, and then new ones. The grader
+//! gives the same further seeds to all students.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +7,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
 use super::suite::{Run, Suite, Test};
-use super::{Outcomes, failures, merge};
+use super::{FurtherSeeds, Outcomes, all_pass, failures, merge};
 use crate::Result;
 
 /// The file with the seeds that have failed. Each line has a lesson, a test and a seed.
@@ -18,16 +19,41 @@ pub(super) fn new_seed() -> u64 {
 }
 
 fn repeat(test: &Test, seed: u64) -> Run<'_> {
-    Run { test, seeds: seed..seed.saturating_add(1), is_repeat: true }
+    Run { test, seeds: seed..seed.saturating_add(1), is_search: true }
 }
 
 impl Suite<'_> {
+    /// Runs the further seeds of the options, and adds the results to the outcomes that the first seeds have had.
+    pub(super) fn try_further_seeds(&self, tests: &[Test], outcomes: &mut Outcomes) -> Result<()> {
+        // Another seed tells nothing new about a test that has failed, or that uses no seed.
+        let is_open = |test: &&Test| {
+            let outcome = &outcomes[test.name()];
+            outcome.has_passed && outcome.seed.is_some()
+        };
+        let open: Vec<_> = tests.iter().filter(is_open).collect();
+        match &self.options.further_seeds {
+            FurtherSeeds::None => {}
+            FurtherSeeds::Search(time) => {
+                if all_pass(outcomes) {
+                    self.replay_failed_seeds(&open, outcomes)?;
+                }
+                if all_pass(outcomes) {
+                    self.try_new_seeds(&open, *time, outcomes);
+                }
+            }
+            FurtherSeeds::Exactly(seeds) => {
+                // Each test is worth a point, so a failure must not end the runs of the others.
+                let runs = self.run_all(|number| {
+                    Some(Run { test: open.get(number)?, seeds: seeds.clone(), is_search: false })
+                });
+                merge(outcomes, runs);
+            }
+        }
+        Ok(())
+    }
+
     /// Replays the seeds with which these tests have failed, and forgets those that pass now.
-    pub(super) fn replay_failed_seeds(
-        &self,
-        tests: &[&Test],
-        outcomes: &mut Outcomes,
-    ) -> Result<()> {
+    fn replay_failed_seeds(&self, tests: &[&Test], outcomes: &mut Outcomes) -> Result<()> {
         let mut lines = self.failed_seeds();
         let mut runs = Vec::new();
         for test in tests {
@@ -52,7 +78,7 @@ impl Suite<'_> {
 
     /// Runs these tests in turn with new seeds, until one fails or the time is over.
     #[expect(clippy::disallowed_methods, reason = "the student waits in real time")]
-    pub(super) fn try_new_seeds(&self, tests: &[&Test], time: Duration, outcomes: &mut Outcomes) {
+    fn try_new_seeds(&self, tests: &[&Test], time: Duration, outcomes: &mut Outcomes) {
         if tests.is_empty() || time.is_zero() {
             return;
         }

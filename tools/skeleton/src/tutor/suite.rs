@@ -87,8 +87,8 @@ impl Test {
 pub(super) struct Run<'a> {
     pub(super) test: &'a Test,
     pub(super) seeds: Range<u64>,
-    /// Whether the test has already passed with other seeds. Then only a failure is printed, and it ends the search.
-    pub(super) is_repeat: bool,
+    /// Whether the run belongs to a search for a failing seed. Then only a failure is printed, and it ends the search.
+    pub(super) is_search: bool,
 }
 
 /// Builds and runs the tests of a lesson.
@@ -179,7 +179,7 @@ impl Suite<'_> {
         // `SEEDS=0` leaves out the clusters. Any other test would pass without doing anything.
         let seeds = self.options.seed..self.options.seed + self.options.seeds.max(1);
         self.run_all(|number| {
-            Some(Run { test: tests.get(number)?, seeds: seeds.clone(), is_repeat: false })
+            Some(Run { test: tests.get(number)?, seeds: seeds.clone(), is_search: false })
         })
     }
 
@@ -200,7 +200,7 @@ impl Suite<'_> {
                 && let Some(run) = numbered(next.fetch_add(1, Relaxed))
             {
                 let outcome = self.run_one(&run, &is_any_stuck);
-                is_over.fetch_or(run.is_repeat && !outcome.has_passed, Relaxed);
+                is_over.fetch_or(run.is_search && !outcome.has_passed, Relaxed);
                 outcomes.push((run.test, outcome));
             }
             outcomes
@@ -229,7 +229,7 @@ impl Suite<'_> {
                 |line: &&String| line.starts_with("Verdict: ") || line.starts_with(output::PAGE);
             let notes: Vec<_> =
                 lines.iter().filter(is_note).map(|it| format!("\n       {it}")).collect();
-            if !run.is_repeat {
+            if !run.is_search {
                 self.say(&format!("ok     {name}{}", notes.concat()));
             }
             return Outcome { has_passed, seed, output: String::new() };
