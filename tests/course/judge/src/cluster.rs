@@ -87,6 +87,12 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         self.group.servers[&id].status().expect("the node runs")
     }
 
+    /// Returns the term of the last entry in a node's log, if the node reports it.
+    pub fn last_term(&self, id: NodeId) -> Option<u64> {
+        let view = &self.group.servers[&id].memory;
+        view.term_at(view.status.last_index)
+    }
+
     /// Returns the number of messages that were sent.
     pub fn sent(&self) -> usize {
         self.group.network.all().len()

@@ -53,6 +53,7 @@ pub trait Node: Sized {
     fn status(&self) -> Status;
 
     /// Returns the term of an entry from `first_index` to `last_index`. With it, the judge finds a mistake where it happens, and draws the logs.
+    /// Stage 6B requires it.
     fn term_at(&self, _index: u64) -> Option<u64> {
         None
     }

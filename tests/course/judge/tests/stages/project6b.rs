@@ -28,6 +28,21 @@ fn commands_are_applied() {
     }
 }
 
+/// A node reports its log in `status` and `term_at`, because the judge would miss most wrong commits without it.
+#[test]
+fn a_node_reports_its_log() {
+    JUDGE.run(3, |cluster| {
+        cluster.commit_on(&cluster.ids());
+        for id in cluster.ids() {
+            let last_index = cluster.status(id).last_index;
+            assert!(
+                cluster.last_term(id).is_some(),
+                "A node reports its log, but node {id} has applied a command, and has no term for its last index {last_index}."
+            );
+        }
+    });
+}
+
 /// A majority commits without the other nodes, and those catch up when they return.
 #[test]
 fn a_follower_catches_up() {
