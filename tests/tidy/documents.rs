@@ -105,7 +105,7 @@ fn check_commands(file: &File, makefile: &str) -> Vec<String> {
             files(&[".toml"]).iter().any(|file| file.path.starts_with(&prefix))
         };
         rules.into_iter().any(|(names, _)| names.split(' ').any(|other| other == name))
-            || name.strip_prefix("project").is_some_and(is_lesson)
+            || name.strip_prefix("project").is_some_and(|lessons| lessons.split(',').all(is_lesson))
     };
     let lists = makefile.lines().filter(|line| line.contains(" := tiny"));
     let programs: Vec<&str> = lists.flat_map(|line| line.split(' ')).collect();
