@@ -4,9 +4,9 @@
 //! connections that send keepalive pings without an RPC in flight.
 
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use security::{Bearer, Security};
 use tonic::transport::{Channel, Endpoint};
 
@@ -120,16 +120,23 @@ pub fn with_port(host: &str, port: u16) -> String {
 /// A connection to a scheduler or a store.
 pub type Connection = Bearer<Channel>;
 
-/// The future of a connection. It is boxed, so that the code of the transport is compiled only in this crate.
-type DialFuture<'a> = Pin<Box<dyn Future<Output = Result<Connection, DialError>> + Send + 'a>>;
-
 /// Connects with the given settings. If the connection breaks later, the next request reconnects.
-pub(crate) fn dial<'a>(url: &'a str, config: &'a Config) -> DialFuture<'a> {
-    Box::pin(connect(url, config.connect, KEEPALIVE_INTERVAL, &config.security))
+pub(crate) async fn dial(url: &str, config: &Config) -> Result<Connection, DialError> {
+    connect(url, config.connect, KEEPALIVE_INTERVAL, &config.security).await
 }
 
 /// Connects within `timeout`. After `keepalive_interval` without data, the client sends a ping.
-pub async fn connect(
+pub fn connect<'a>(
+    url: &'a str,
+    timeout: Duration,
+    keepalive_interval: Duration,
+    security: &'a Security,
+) -> BoxFuture<'a, Result<Connection, DialError>> {
+    // With a boxed future, the code of the transport is compiled only in this crate.
+    Box::pin(open(url, timeout, keepalive_interval, security))
+}
+
+async fn open(
     url: &str,
     timeout: Duration,
     keepalive_interval: Duration,

@@ -156,8 +156,7 @@ impl Environment for Network {
     }
 
     async fn region(&self, key: &[u8]) -> Result<Option<(Region, Option<Peer>)>> {
-        // This RPC is rare. Boxing it keeps the future of every request small.
-        let found = Box::pin(self.scheduler.region(key)).await?;
+        let found = self.scheduler.region(key).await?;
         if let Some(found) = &found {
             self.stores.addresses.prefetch(&found.region);
         }

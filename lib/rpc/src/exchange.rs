@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use prost::Message as _;
 use proto::calls::Effect;
 use proto::eraftpb::ConfChangeType;
@@ -41,11 +42,9 @@ pub trait Rpc: Clone + Send + Sync + 'static {
         usual
     }
 
-    /// Sends the request as a unary RPC.
-    fn send(
-        self,
-        stub: &Stub,
-    ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send;
+    /// Sends the request as a unary RPC. Boxing it keeps the future of every request small, and the RPC is compiled only in
+    /// this crate.
+    fn send(self, stub: &Stub) -> BoxFuture<'_, Result<Response<Self::Response>, Status>>;
 
     /// Converts the request for a batch, if it can be batched.
     fn into_batch(self) -> Option<AnyRequest> {
@@ -77,8 +76,8 @@ macro_rules! rpc {
                 usual * (1 + u32::try_from(self.encoded_len() / BYTES_PER_TIMEOUT).unwrap_or(0))
             }
 
-            async fn send(self, stub: &Stub) -> Result<Response<$response>, Status> {
-                stub.$service.clone().$method(self).await
+            fn send(self, stub: &Stub) -> BoxFuture<'_, Result<Response<$response>, Status>> {
+                Box::pin(async move { stub.$service.clone().$method(self).await })
             }
 
             $(fn into_batch(self) -> Option<AnyRequest> {
@@ -124,14 +123,16 @@ impl Rpc for ChangePeer {
         self.request.context = Some(context);
     }
 
-    async fn send(self, stub: &Stub) -> Result<Response<Self::Response>, Status> {
+    fn send(self, stub: &Stub) -> BoxFuture<'_, Result<Response<Self::Response>, Status>> {
         let mut ext = stub.ext.clone();
-        match self.change {
-            ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => {
-                ext.add_peer(self.request).await
+        Box::pin(async move {
+            match self.change {
+                ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => {
+                    ext.add_peer(self.request).await
+                }
+                ConfChangeType::RemoveNode => ext.remove_peer(self.request).await,
             }
-            ConfChangeType::RemoveNode => ext.remove_peer(self.request).await,
-        }
+        })
     }
 
     fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>> {
@@ -177,7 +178,6 @@ pub(crate) async fn exchange<R: Rpc>(
     // The semaphore is closed if the client has given this connection up.
     let is_gone = |_| Failure::Busy("the connection has failed".to_owned());
     let _slot = stub.unary_slots.acquire().await.map_err(is_gone)?;
-    // Boxing the unary RPC keeps the future of every request small.
-    let response = Box::pin(with_context().send(stub)).await;
+    let response = with_context().send(stub).await;
     response.map(Response::into_inner).map_err(|status| Failure::from_status(&status))
 }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
 use proto::calls::Effect;
 use proto::kvrpcpb::Context;
@@ -329,7 +329,13 @@ impl<E: Environment> Requests<E> {
 
     /// Returns the region of a key and the target peer, from the cache or from the scheduler.
     pub async fn locate(&self, operation: &mut Operation, key: &[u8]) -> Result<Route, Cause> {
-        let route = self.find_route(operation, key).await?;
+        let route = if let Some(route) = self.regions.find(key) {
+            route
+        } else {
+            // A miss is rare. Behind a box, its code and its state are not repeated in every request.
+            let search: BoxFuture<'_, _> = Box::pin(self.find_route(operation, key));
+            search.await?
+        };
         if !operation.is_probe {
             self.outages.check(route.region.id)?;
         }

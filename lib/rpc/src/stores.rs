@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::StoreId;
 use proto::tikvpb::tikv_client::TikvClient;
@@ -69,7 +70,19 @@ impl Stores {
     /// connect.
     pub(crate) async fn get(&self, id: StoreId) -> Result<Arc<Stub>, Failure> {
         let cell = Arc::clone(self.known.lock().entry(id).or_default());
-        cell.get_or_try_init(|| self.connect(id)).await.cloned()
+        match cell.get() {
+            Some(stub) => Ok(Arc::clone(stub)),
+            None => self.connect_once(id, cell).await,
+        }
+    }
+
+    /// This is rare, so it is boxed instead of being a part of every request.
+    fn connect_once(
+        &self,
+        id: StoreId,
+        cell: Arc<OnceCell<Arc<Stub>>>,
+    ) -> BoxFuture<'_, Result<Arc<Stub>, Failure>> {
+        Box::pin(async move { cell.get_or_try_init(|| self.connect(id)).await.cloned() })
     }
 
     /// Removes the connection to a store that has moved or does not respond.

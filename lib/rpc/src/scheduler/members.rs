@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use proto::pdpb::pd_client::PdClient;
 use proto::schedulerpb::scheduler_client::SchedulerClient as Stub;
 use proto::schedulerpb::{GetMembersRequest, GetMembersResponse, Member, RequestHeader};
 use proto::tinykvext::scheduler_ext_client::SchedulerExtClient;
@@ -41,7 +42,9 @@ pub(crate) struct Leader {
     pub(crate) stub: Stub<Connection>,
     /// The stub of the extension service.
     pub(crate) extension: SchedulerExtClient<Connection>,
-    /// The connection of both stubs, also used for `pdpb.PD` and for forwarded requests.
+    /// The stub of PD's service.
+    pub(crate) pd: PdClient<Connection>,
+    /// The connection of the stubs, also used for forwarded requests.
     pub(crate) channel: Connection,
     /// The header of all requests.
     pub(crate) header: Option<RequestHeader>,
@@ -137,6 +140,7 @@ impl Members {
         let leader = Leader {
             stub: Stub::new(channel.clone()),
             extension: SchedulerExtClient::new(channel.clone()),
+            pd: PdClient::new(channel.clone()),
             channel,
             header: self.cluster().map(|cluster_id| RequestHeader { cluster_id }),
             url,

@@ -20,6 +20,7 @@
 //! Two RPCs are streams: timestamps, which all callers of a process share, and [region
 //! heartbeats](self::heartbeats).
 
+mod call;
 mod forward;
 pub mod heartbeats;
 mod members;
@@ -34,6 +35,7 @@ mod waits;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::schedulerpb::{self, ErrorType, ExpiryTime, RegionHeartbeatResponse, ResponseHeader};
 use proto::{pdpb, tinykvext};
@@ -72,7 +74,15 @@ impl SchedulerClient {
     /// `http://127.0.0.1:2379`. An address may also be a list with commas. Retries until the timeout.
     ///
     /// The caller must be inside an async runtime, because the client spawns a task.
-    pub async fn connect(addresses: &[&str], config: Config, rng: Rng) -> Result<Self> {
+    pub fn connect<'a>(
+        addresses: &'a [&str],
+        config: Config,
+        rng: Rng,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(Self::find_leader(addresses, config, rng))
+    }
+
+    async fn find_leader(addresses: &[&str], config: Config, rng: Rng) -> Result<Self> {
         const OPERATION: &str = "connect to the scheduler";
         let urls = urls(addresses.iter().copied(), config.security.is_on());
         let urls = urls.map_err(|error| {
@@ -143,7 +153,7 @@ impl SchedulerClient {
     }
 
     /// Sends an RPC to the leader, and retries until the timeout.
-    async fn call<T, F>(&self, operation: &'static str, send: impl Fn(Leader) -> F) -> Result<T>
+    async fn send<T, F>(&self, operation: &'static str, send: impl Fn(Leader) -> F) -> Result<T>
     where
         T: HasHeader,
         F: Future<Output = Result<Response<T>, Status>>,

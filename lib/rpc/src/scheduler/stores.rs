@@ -34,62 +34,42 @@ impl SchedulerClient {
 
     /// Changes the state of a store. The scheduler rejects a change that could cost a region its quorum.
     pub async fn change_store(&self, id: StoreId, change: StoreChange) -> Result<()> {
-        let changed = self.call("change a store", |mut leader| async move {
-            let header = leader.header;
-            let change = change.into();
-            let request = ChangeStoreRequest { header, store_id: id.get(), change };
-            leader.extension.change_store(request).await
-        });
-        changed.await.map(drop)
+        let change = change.into();
+        let request = ChangeStoreRequest { header: None, store_id: id.get(), change };
+        self.call("change a store").change_store(request).await.map(drop)
     }
 
     /// Tells the scheduler why the store at an address cannot start.
     pub async fn report_failure(&self, address: &str, reason: &str) -> Result<()> {
-        let reported = self.call("report a failure", |mut leader| async move {
-            let request = ReportFailureRequest {
-                header: leader.header,
-                address: address.to_owned(),
-                reason: reason.to_owned(),
-            };
-            leader.extension.report_failure(request).await
-        });
-        reported.await.map(drop)
+        let request = ReportFailureRequest {
+            header: None,
+            address: address.to_owned(),
+            reason: reason.to_owned(),
+        };
+        self.call("report a failure").report_failure(request).await.map(drop)
     }
 
     /// Starts to move a peer of a region from one store to another. [`operator`](Self::operator) shows the progress.
     pub async fn move_peer(&self, region: RegionId, from: StoreId, to: StoreId) -> Result<()> {
-        let moved = self.call("move a peer", |mut leader| async move {
-            let header = leader.header;
-            let request = MovePeerRequest {
-                header,
-                region_id: region.get(),
-                from_store: from.get(),
-                to_store: to.get(),
-            };
-            leader.extension.move_peer(request).await
-        });
-        moved.await.map(drop)
+        let request = MovePeerRequest {
+            header: None,
+            region_id: region.get(),
+            from_store: from.get(),
+            to_store: to.get(),
+        };
+        self.call("move a peer").move_peer(request).await.map(drop)
     }
 
     /// Starts to merge a region into its left neighbour. [`operator`](Self::operator) shows the progress.
     pub async fn merge_region(&self, region: RegionId) -> Result<()> {
-        let started = self.call("merge a region", |mut leader| async move {
-            let request = MergeRegionRequest { header: leader.header, region_id: region.get() };
-            leader.extension.merge_region(request).await
-        });
-        started.await.map(drop)
+        let request = MergeRegionRequest { header: None, region_id: region.get() };
+        self.call("merge a region").merge_region(request).await.map(drop)
     }
 
     /// Tells the scheduler whether the replicas of a range differ.
     pub async fn put_comparison(&self, comparison: &Comparison) -> Result<()> {
-        let put = self.call("record a comparison", |mut leader| async move {
-            let request = PutComparisonRequest {
-                header: leader.header,
-                comparison: Some(comparison.clone()),
-            };
-            leader.extension.put_comparison(request).await
-        });
-        put.await.map(drop)
+        let request = PutComparisonRequest { header: None, comparison: Some(comparison.clone()) };
+        self.call("record a comparison").put_comparison(request).await.map(drop)
     }
 
     /// Returns the ranges whose replicas are known to differ, on behalf of a store.
@@ -98,10 +78,7 @@ impl SchedulerClient {
     }
 
     async fn list_stores(&self, id: StoreId) -> Result<ListStoresResponse> {
-        let asked = self.call("look up stores", |mut leader| async move {
-            let request = ListStoresRequest { header: leader.header, store_id: id.get() };
-            leader.extension.list_stores(request).await
-        });
-        asked.await
+        let request = ListStoresRequest { header: None, store_id: id.get() };
+        self.call("look up stores").list_stores(request).await
     }
 }

@@ -17,9 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 impl SchedulerClient {
     /// Returns the tokens that have not expired. A viewer gets empty hashes.
     pub async fn tokens(&self) -> Result<Vec<Token>> {
-        let listed = self.call("list tokens", |mut leader| async move {
-            leader.extension.list_tokens(ListTokensRequest { header: leader.header }).await
-        });
+        let request = ListTokensRequest { header: None };
+        let listed = self.call("list tokens").list_tokens(request);
         Ok(listed.await?.tokens)
     }
 
@@ -55,10 +54,7 @@ impl SchedulerClient {
 
     /// Adds a token, or changes the expiry of a known one. A name has one token at a time.
     pub async fn put_token(&self, token: &Token) -> Result<()> {
-        let added = self.call("change a token", |mut leader| async move {
-            let request = PutTokenRequest { header: leader.header, token: Some(token.clone()) };
-            leader.extension.put_token(request).await
-        });
-        added.await.map(drop)
+        let request = PutTokenRequest { header: None, token: Some(token.clone()) };
+        self.call("change a token").put_token(request).await.map(drop)
     }
 }

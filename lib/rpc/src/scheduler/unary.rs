@@ -21,20 +21,16 @@ use proto::Timestamp;
 impl SchedulerClient {
     /// Returns the schedulers and their leader.
     pub async fn members(&self) -> Result<(Vec<Member>, Option<Member>)> {
-        let asked = self.call("list the schedulers", |mut leader| async move {
-            leader.stub.get_members(GetMembersRequest { header: leader.header }).await
-        });
-        let response = asked.await?;
+        let request = GetMembersRequest { header: None };
+        let response = self.call("list the schedulers").get_members(request).await?;
         Ok((response.members, response.leader))
     }
 
     /// Returns a new id, which is unique in the cluster.
     pub async fn alloc_id(&self) -> Result<u64> {
         const NAME: &str = "allocate an id";
-        let asked = self.call(NAME, |mut leader| async move {
-            leader.stub.alloc_id(AllocIdRequest { header: leader.header }).await
-        });
-        let response = asked.await?;
+        let request = AllocIdRequest { header: None };
+        let response = self.call(NAME).alloc_id(request).await?;
         if response.id == 0 {
             return Err(malformed(NAME, "the id is zero"));
         }
@@ -43,10 +39,8 @@ impl SchedulerClient {
 
     /// Returns whether the cluster is bootstrapped.
     pub async fn is_bootstrapped(&self) -> Result<bool> {
-        let asked =
-            self.call("check whether the cluster is bootstrapped", |mut leader| async move {
-                leader.stub.is_bootstrapped(IsBootstrappedRequest { header: leader.header }).await
-            });
+        let request = IsBootstrappedRequest { header: None };
+        let asked = self.call("check whether the cluster is bootstrapped").is_bootstrapped(request);
         Ok(asked.await?.bootstrapped)
     }
 
@@ -56,10 +50,8 @@ impl SchedulerClient {
     /// A store calls this before [`put_store`](Self::put_store). So if the cluster is already bootstrapped
     /// and contains the store, an earlier request of the store has succeeded, and its response was lost.
     pub async fn bootstrap(&self, store: &Store) -> Result<bool> {
-        let asked = self.call("bootstrap the cluster", |mut leader| async move {
-            let request = BootstrapRequest { header: leader.header, store: Some(store.clone()) };
-            leader.stub.bootstrap(request).await
-        });
+        let request = BootstrapRequest { header: None, store: Some(store.clone()) };
+        let asked = self.call("bootstrap the cluster").bootstrap(request);
         match asked.await {
             Ok(_) => Ok(true),
             Err(error) if *error.cause() == Cause::AlreadyBootstrapped => {
@@ -72,63 +64,44 @@ impl SchedulerClient {
     /// Returns the settings of the cluster.
     pub async fn cluster_config(&self) -> Result<metapb::Cluster> {
         const NAME: &str = "read the cluster's settings";
-        let asked = self.call(NAME, |mut leader| async move {
-            leader.stub.get_cluster_config(GetClusterConfigRequest { header: leader.header }).await
-        });
+        let request = GetClusterConfigRequest { header: None };
+        let asked = self.call(NAME).get_cluster_config(request);
         asked.await?.cluster.ok_or_else(|| malformed(NAME, "the settings are missing"))
     }
 
     /// Changes the settings of the cluster.
     pub async fn put_cluster_config(&self, cluster: &metapb::Cluster) -> Result<()> {
-        let asked = self.call("change the cluster's settings", |mut leader| async move {
-            let request =
-                PutClusterConfigRequest { header: leader.header, cluster: Some(*cluster) };
-            leader.stub.put_cluster_config(request).await
-        });
-        asked.await.map(drop)
+        let request = PutClusterConfigRequest { header: None, cluster: Some(*cluster) };
+        self.call("change the cluster's settings").put_cluster_config(request).await.map(drop)
     }
 
     /// Changes a setting of all schedulers permanently. An empty value removes the stored one.
     pub async fn put_setting(&self, name: &str, value: &str) -> Result<()> {
-        let asked = self.call("change the setting", |mut leader| async move {
-            let request = PutSettingRequest {
-                header: leader.header,
-                name: name.to_owned(),
-                value: value.to_owned(),
-            };
-            leader.extension.put_setting(request).await
-        });
-        asked.await.map(drop)
+        let request =
+            PutSettingRequest { header: None, name: name.to_owned(), value: value.to_owned() };
+        self.call("change the setting").put_setting(request).await.map(drop)
     }
 
     /// Returns the timestamp that was issued at a time of day, in milliseconds since 1970. Timestamps run ahead of the
     /// clock after elections and recoveries, so only the scheduler knows it.
     pub async fn timestamp_at(&self, wall_ms: u64) -> Result<Timestamp> {
-        let asked = self.call("find the timestamp of that time", |mut leader| async move {
-            leader
-                .extension
-                .resolve_time(ResolveTimeRequest { header: leader.header, wall_ms })
-                .await
-        });
+        let request = ResolveTimeRequest { header: None, wall_ms };
+        let asked = self.call("find the timestamp of that time").resolve_time(request);
         Ok(Timestamp::new(asked.await?.timestamp))
     }
 
     /// Returns the target GC safe point, which may be ahead of the one in effect. [`gc_status`](Self::gc_status) has
     /// the latter.
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {
-        let asked = self.call("read the safe point", |mut leader| async move {
-            leader.stub.get_gc_safe_point(GetGcSafePointRequest { header: leader.header }).await
-        });
+        let request = GetGcSafePointRequest { header: None };
+        let asked = self.call("read the safe point").get_gc_safe_point(request);
         Ok(Timestamp::new(asked.await?.safe_point))
     }
 
     /// Requests a GC round up to this safe point. Returns the highest requested value that service safe points allowed.
     pub async fn update_gc_safe_point(&self, safe_point: Timestamp) -> Result<Timestamp> {
-        let asked = self.call("raise the safe point", |mut leader| async move {
-            let request =
-                UpdateGcSafePointRequest { header: leader.header, safe_point: safe_point.get() };
-            leader.stub.update_gc_safe_point(request).await
-        });
+        let request = UpdateGcSafePointRequest { header: None, safe_point: safe_point.get() };
+        let asked = self.call("raise the safe point").update_gc_safe_point(request);
         Ok(Timestamp::new(asked.await?.new_safe_point))
     }
 }
@@ -137,42 +110,29 @@ impl SchedulerClient {
 impl SchedulerClient {
     /// Registers a store. A store calls this at each start.
     pub async fn put_store(&self, store: &Store) -> Result<()> {
-        let asked = self.call("register the store", |mut leader| async move {
-            let request = PutStoreRequest { header: leader.header, store: Some(store.clone()) };
-            leader.stub.put_store(request).await
-        });
-        asked.await.map(drop)
+        let request = PutStoreRequest { header: None, store: Some(store.clone()) };
+        self.call("register the store").put_store(request).await.map(drop)
     }
 
     /// Returns a store by its id.
     pub async fn store(&self, id: StoreId) -> Result<Option<Store>> {
-        let asked = self.call("look up a store", |mut leader| async move {
-            let request = GetStoreRequest { header: leader.header, store_id: id.get() };
-            leader.stub.get_store(request).await
-        });
+        let request = GetStoreRequest { header: None, store_id: id.get() };
+        let asked = self.call("look up a store").get_store(request);
         Ok(optional(asked.await)?.and_then(|response| response.store))
     }
 
     /// Returns all stores. `with_tombstones` includes removed ones.
     pub async fn stores(&self, with_tombstones: bool) -> Result<Vec<Store>> {
-        let asked = self.call("list the stores", |mut leader| async move {
-            let request = GetAllStoresRequest {
-                header: leader.header,
-                exclude_tombstone_stores: !with_tombstones,
-            };
-            leader.stub.get_all_stores(request).await
-        });
+        let request =
+            GetAllStoresRequest { header: None, exclude_tombstone_stores: !with_tombstones };
+        let asked = self.call("list the stores").get_all_stores(request);
         Ok(asked.await?.stores)
     }
 
     /// Sends the heartbeat of a store.
     pub async fn store_heartbeat(&self, stats: &StoreStats) -> Result<()> {
-        let asked = self.call("send the store heartbeat", |mut leader| async move {
-            let request =
-                StoreHeartbeatRequest { header: leader.header, stats: Some(stats.clone()) };
-            leader.stub.store_heartbeat(request).await
-        });
-        asked.await.map(drop)
+        let request = StoreHeartbeatRequest { header: None, stats: Some(stats.clone()) };
+        self.call("send the store heartbeat").store_heartbeat(request).await.map(drop)
     }
 }
 
@@ -180,20 +140,15 @@ impl SchedulerClient {
 impl SchedulerClient {
     /// Returns the region that contains a key.
     pub async fn region(&self, key: &[u8]) -> Result<Option<RegionAndLeader>> {
-        let asked = self.call("find a region", |mut leader| async move {
-            let request =
-                GetRegionRequest { header: leader.header, region_key: Bytes::copy_from_slice(key) };
-            leader.stub.get_region(request).await
-        });
+        let request = GetRegionRequest { header: None, region_key: Bytes::copy_from_slice(key) };
+        let asked = self.call("find a region").get_region(request);
         found(asked.await)
     }
 
     /// Returns a region by its id.
     pub async fn region_by_id(&self, id: RegionId) -> Result<Option<RegionAndLeader>> {
-        let asked = self.call("find a region", |mut leader| async move {
-            let request = GetRegionByIdRequest { header: leader.header, region_id: id.get() };
-            leader.stub.get_region_by_id(request).await
-        });
+        let request = GetRegionByIdRequest { header: None, region_id: id.get() };
+        let asked = self.call("find a region").get_region_by_id(request);
         found(asked.await)
     }
 
@@ -207,16 +162,13 @@ impl SchedulerClient {
         limit: u32,
     ) -> Result<Vec<RegionAndLeader>> {
         let limit = i32::try_from(limit).unwrap_or(i32::MAX);
-        let asked = self.call("list regions", |mut leader| async move {
-            let request = ScanRegionsRequest {
-                header: leader.header,
-                start_key: Bytes::copy_from_slice(start),
-                end_key: Bytes::copy_from_slice(end),
-                limit,
-            };
-            leader.stub.scan_regions(request).await
-        });
-        let response = asked.await?;
+        let request = ScanRegionsRequest {
+            header: None,
+            start_key: Bytes::copy_from_slice(start),
+            end_key: Bytes::copy_from_slice(end),
+            limit,
+        };
+        let response = self.call("list regions").scan_regions(request).await?;
         if response.regions.len() != response.leaders.len() {
             return Err(malformed("list regions", "the numbers of leaders and regions differ"));
         }
@@ -231,11 +183,8 @@ impl SchedulerClient {
     /// Returns the ids for the right half of a split: one for the region, and one for each peer.
     pub async fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<PeerId>)> {
         const NAME: &str = "allocate ids for a split";
-        let asked = self.call(NAME, |mut leader| async move {
-            let request = AskSplitRequest { header: leader.header, region: Some(region.clone()) };
-            leader.stub.ask_split(request).await
-        });
-        let response = asked.await?;
+        let request = AskSplitRequest { header: None, region: Some(region.clone()) };
+        let response = self.call(NAME).ask_split(request).await?;
         if response.new_region_id == 0 || response.new_peer_ids.len() != region.peers.len() {
             return Err(malformed(NAME, "the number of ids is wrong"));
         }
@@ -247,23 +196,18 @@ impl SchedulerClient {
 
     /// Moves the peers of a region to other stores.
     pub async fn scatter_region(&self, id: RegionId) -> Result<()> {
-        let asked = self.call("scatter a region", |mut leader| async move {
-            let request = ScatterRegionRequest {
-                header: leader.header,
-                region_id: id.get(),
-                ..ScatterRegionRequest::default()
-            };
-            leader.stub.scatter_region(request).await
-        });
-        asked.await.map(drop)
+        let request = ScatterRegionRequest {
+            header: None,
+            region_id: id.get(),
+            ..ScatterRegionRequest::default()
+        };
+        self.call("scatter a region").scatter_region(request).await.map(drop)
     }
 
     /// Returns the current or the last operator of a region.
     pub async fn operator(&self, region: RegionId) -> Result<Option<GetOperatorResponse>> {
-        let asked = self.call("look up an operator", |mut leader| async move {
-            let request = GetOperatorRequest { header: leader.header, region_id: region.get() };
-            leader.stub.get_operator(request).await
-        });
+        let request = GetOperatorRequest { header: None, region_id: region.get() };
+        let asked = self.call("look up an operator").get_operator(request);
         optional(asked.await)
     }
 }

@@ -13,14 +13,9 @@ impl SchedulerClient {
         store_id: StoreId,
         waits: &[WaitFor],
     ) -> Result<Vec<WaitFor>> {
-        let sent = self.call("look for deadlocks", |mut leader| async move {
-            let request = ExchangeWaitsRequest {
-                header: leader.header,
-                store_id: store_id.get(),
-                waits: waits.to_vec(),
-            };
-            leader.extension.exchange_waits(request).await
-        });
+        let request =
+            ExchangeWaitsRequest { header: None, store_id: store_id.get(), waits: waits.to_vec() };
+        let sent = self.call("look for deadlocks").exchange_waits(request);
         Ok(sent.await?.waits)
     }
 }
