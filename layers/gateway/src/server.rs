@@ -1,12 +1,13 @@
 //! Starts and stops a gateway.
 
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
-use futures_util::future::{OptionFuture, try_join};
+use futures_util::future::{LocalBoxFuture, OptionFuture, try_join};
 use rpc::Cluster as _;
 use security::{CredentialsError, Security};
 use server_common::http::{self, Mode};
@@ -119,20 +120,24 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
 
 /// Serves the console of a cluster, without its data, until the process is asked to stop. `scheduler` is the address of
 /// a scheduler.
-pub async fn serve_console(
+pub fn serve_console<'a>(
     listener: TcpListener,
-    scheduler: &str,
-    security: &Security,
-    stopping: &Stopping,
-    logger: &Logger,
-) -> Result<(), GatewayError> {
-    let config = Config { scheduler: scheduler.to_owned(), ..Config::default() };
-    let Some(client) = connect(&config, security, stopping, logger).await? else { return Ok(()) };
-    let routes = console::routes(client.clone(), None).merge(data::no_routes());
-    tokio::select! {
-        served = serve(listener, routes, &config, security, stopping.clone(), logger) => served,
-        never = client.scheduler().follow_tokens(security, logger) => match never {},
-    }
+    scheduler: &'a str,
+    security: &'a Security,
+    stopping: &'a Stopping,
+    logger: &'a Logger,
+) -> LocalBoxFuture<'a, Result<(), Box<dyn Error>>> {
+    Box::pin(async move {
+        let config = Config { scheduler: scheduler.to_owned(), ..Config::default() };
+        let Some(client) = connect(&config, security, stopping, logger).await? else {
+            return Ok(());
+        };
+        let routes = console::routes(client.clone(), None).merge(data::no_routes());
+        tokio::select! {
+            served = serve(listener, routes, &config, security, stopping.clone(), logger) => Ok(served?),
+            never = client.scheduler().follow_tokens(security, logger) => match never {},
+        }
+    })
 }
 
 /// Tries to connect until it succeeds. Returns `None` after a signal.

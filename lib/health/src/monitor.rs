@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use proto::metapb;
 use proto::schedulerpb::StoreStats;
@@ -108,7 +109,12 @@ impl Monitor {
     }
 
     /// Samples the cluster. If the scheduler does not respond, its data is taken from the last sample.
-    pub async fn sample(&mut self) -> Cluster {
+    pub fn sample(&mut self) -> BoxFuture<'_, Cluster> {
+        // Boxed, so that it is compiled only in this crate.
+        Box::pin(self.take_sample())
+    }
+
+    async fn take_sample(&mut self) -> Cluster {
         let mut cluster = self.describe().await.unwrap_or_else(|| Cluster {
             has_scheduler: false,
             ..self.last.clone().unwrap_or_default()

@@ -79,8 +79,14 @@ pub enum Mode {
 
 /// Serves routes until the server is asked to stop, and then completes the requests in progress. Dropping the future
 /// closes all connections. Each request has the [`Peer`](security::Peer) of its connection in its extensions.
-pub async fn serve(listener: Listener, routes: Router, mode: Mode, stopping: Stopping) {
-    serve_with(listener, routes, mode, stopping, TIMEOUTS).await;
+pub fn serve(
+    listener: Listener,
+    routes: Router,
+    mode: Mode,
+    stopping: Stopping,
+) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    // Boxed, so that the HTTP server is compiled only in this crate.
+    Box::pin(serve_with(listener, routes, mode, stopping, TIMEOUTS))
 }
 
 async fn serve_with(

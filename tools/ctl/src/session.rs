@@ -84,6 +84,11 @@ impl Session {
         Box::pin(data::within(self.form, txn, args))
     }
 
+    /// Commits an open transaction. Returns its commit timestamp, if it has written anything.
+    pub fn commit(txn: Transaction) -> BoxedFuture<'static, Option<Timestamp>> {
+        Box::pin(async { Ok(txn.commit().await.map_err(failed_commit)?.at()) })
+    }
+
     async fn execute(&self, command: &Command, progress: Progress<'_>) -> Result<Output> {
         match command {
             Command::Raw(args) => data::raw(self, args).await,
@@ -227,6 +232,16 @@ fn completion(shell: Shell) -> String {
     let script = String::from_utf8(script).expect("commands and help texts are text");
     // This avoids clap's issue 6421: in bash, a command with a hyphen in its name has two names for each subcommand.
     script.replace("tinykv__subcmd__ctl", "tinykv__ctl")
+}
+
+/// The usual advice is to repeat the command, but a commit ends its transaction even if it fails.
+fn failed_commit(error: tinykv_client::Error) -> CtlError {
+    let hint = if error.is_undetermined() {
+        "the transaction has ended, and may have committed: check before you `begin` again"
+    } else {
+        "the transaction is rolled back; repeat it from `begin`"
+    };
+    CtlError { hint: Some(hint.to_owned()), ..error.into() }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use tinykv_client::KeyRange;
 
 use crate::args::{Moment, parse_timestamp};
 use crate::output::{Output, Style};
-use crate::{Form, Result, Session};
+use crate::{BoxedFuture, Form, Result, Session};
 
 /// The arguments of `watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
@@ -60,7 +60,11 @@ pub struct Lines {
 
 impl Lines {
     /// Returns the lines of the next event that has any. The caller may drop the future, and loses none.
-    pub async fn next(&mut self) -> Result<String> {
+    pub fn recv(&mut self) -> BoxedFuture<'_, String> {
+        Box::pin(self.next_lines())
+    }
+
+    async fn next_lines(&mut self) -> Result<String> {
         let mut text = String::new();
         while text.is_empty() {
             let Event { at, changes } = self.watch.recv().await?;
@@ -87,7 +91,7 @@ impl Lines {
 pub(crate) async fn run(session: &Session, args: &Watch) -> Result<Output> {
     let mut lines = args.open(session).await?;
     loop {
-        let text = lines.next().await?;
+        let text = lines.recv().await?;
         if stdout().write_all(text.as_bytes()).is_err() {
             return Ok(Output::Text(String::new()));
         }

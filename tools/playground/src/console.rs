@@ -188,7 +188,7 @@ impl Actions for Buttons {
 
     fn change_load(&self, load: gateway::Load) -> ActionFuture<'_> {
         match load {
-            gateway::Load::Start => self.load.start(self.session.client(), self.is_raw),
+            gateway::Load::Start => self.load.start(&self.session, self.is_raw),
             gateway::Load::Stop => self.load.stop(),
         }
         Box::pin(std::future::ready(Ok(())))

@@ -250,7 +250,7 @@ async fn next_line(
 /// Waits for changes of the watched keys, if there are any. An error ends the watch.
 async fn next_changes(watch: &mut Option<watch::Lines>) -> ctl::Result<String> {
     let Some(lines) = watch else { return std::future::pending().await };
-    lines.next().await.inspect_err(|_| *watch = None)
+    lines.recv().await.inspect_err(|_| *watch = None)
 }
 
 /// Waits until a server exits unexpectedly.
@@ -283,7 +283,7 @@ async fn execute(
         }
         Input::Commit => {
             let open = txn.take().ok_or(PlaygroundError::NoTransaction)?;
-            match open.commit().await.map_err(failed_commit)?.at() {
+            match Session::commit(open).await? {
                 Some(at) => format!("committed at {at}"),
                 None => "committed without writes".to_owned(),
             }
@@ -338,14 +338,4 @@ fn describe_added(
 ) -> Result<String, PlaygroundError> {
     let store = added.map_err(std::io::Error::from)??;
     Ok(format!("store {store} joined; the scheduler gives it replicas"))
-}
-
-/// The usual advice is to repeat the command, but a commit ends its transaction even if it fails.
-fn failed_commit(error: tinykv_client::Error) -> CtlError {
-    let hint = if error.is_undetermined() {
-        "the transaction has ended, and may have committed: check before you `begin` again"
-    } else {
-        "the transaction is rolled back; repeat it from `begin`"
-    };
-    CtlError { hint: Some(hint.to_owned()), ..error.into() }
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use ctl::args::Data;
+use ctl::{Command, Session};
 use parking_lot::{Mutex, MutexGuard};
-use tinykv_client::Client;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -28,16 +29,16 @@ pub(crate) struct Load(Mutex<JoinSet<()>>);
 
 impl Load {
     /// Starts the clients, unless they run already.
-    pub(crate) fn start(&self, client: &Client, is_raw: bool) {
+    pub(crate) fn start(&self, session: &Session, is_raw: bool) {
         let mut clients = self.clients();
         if !clients.is_empty() {
             return;
         }
         for number in 1..=CLIENTS {
-            let client = client.clone();
+            let session = session.clone();
             clients.spawn(async move {
                 // The timeout is how this task ends.
-                let _ = timeout(RUN_MAX, use_keys(&client, number, is_raw)).await;
+                let _ = timeout(RUN_MAX, use_keys(&session, number, is_raw)).await;
             });
         }
     }
@@ -61,25 +62,22 @@ impl Load {
 }
 
 /// Writes and reads one key after the other, forever.
-async fn use_keys(client: &Client, number: u32, is_raw: bool) {
+async fn use_keys(session: &Session, number: u32, is_raw: bool) {
     for key in (0..KEYS).cycle() {
         let key = format!("load/{number}/{key:03}");
         // An error means that the user has stopped too many stores. The charts show it.
-        let _ = if is_raw { use_raw(client, &key).await } else { use_txn(client, &key).await };
+        let _ = use_key(session, key, is_raw).await;
         sleep(PAUSE).await;
     }
 }
 
-async fn use_raw(client: &Client, key: &str) -> tinykv_client::Result<()> {
-    client.raw().put(key, VALUE).await?;
-    client.raw().get(key).await?;
-    Ok(())
-}
-
-async fn use_txn(client: &Client, key: &str) -> tinykv_client::Result<()> {
-    let mut txn = client.begin().await?;
-    txn.put(key, VALUE)?;
-    txn.commit().await?;
-    client.begin().await?.get(key).await?;
+/// Writes and reads a key, with the commands of the prompt.
+async fn use_key(session: &Session, key: String, is_raw: bool) -> ctl::Result<()> {
+    let put = Data::Put { key: key.clone(), value: VALUE.to_owned(), ttl: None };
+    let get = Data::Get { key, at: None };
+    for data in [put, get] {
+        let command = if is_raw { Command::Raw(data) } else { Command::Txn(data) };
+        session.run(&command, &mut |_| ()).await?;
+    }
     Ok(())
 }

@@ -65,11 +65,11 @@ const CORE_TICK: Duration = Duration::from_millis(10);
 
 /// Runs a scheduler until the process is asked to stop.
 #[cfg(feature = "rocksdb")]
-pub fn run<E: std::fmt::Display>(
+pub fn run(
     config: &Config,
     about: &server_common::About,
     logger: &Logger,
-    console: impl crate::service::console::Console<E>,
+    console: crate::service::console::Console,
 ) -> Result<(), NodeError> {
     use engine::{Layout, OpenMode, Recovery, Rocks};
     use server_common::{Failure, async_runtime, listen_to_signals, stop_on_panic};

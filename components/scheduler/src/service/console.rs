@@ -4,7 +4,8 @@
 //! the cluster even while another scheduler leads. The data of the cluster is served by `tinykv-gateway`: the
 //! certificate of a scheduler does not permit reading it.
 
-use std::fmt::Display;
+use std::error::Error;
+use std::pin::Pin;
 
 use security::Security;
 use server_common::{ListenError, listen, listen_address};
@@ -17,23 +18,19 @@ use crate::config::Config;
 use crate::error::NodeError;
 
 /// Serves the console of the scheduler at an address, until the process is asked to stop. The binary provides it.
-pub trait Console<E>:
-    AsyncFnOnce(TcpListener, &str, &Security, &Stopping, &Logger) -> Result<(), E> + Send + 'static
-{
-}
-
-impl<E, F> Console<E> for F where
-    F: AsyncFnOnce(TcpListener, &str, &Security, &Stopping, &Logger) -> Result<(), E>
-        + Send
-        + 'static
-{
-}
+pub type Console = for<'a> fn(
+    TcpListener,
+    &'a str,
+    &'a Security,
+    &'a Stopping,
+    &'a Logger,
+) -> Pin<Box<dyn Future<Output = Result<(), Box<dyn Error>>> + 'a>>;
 
 /// Opens the port, unless the settings disable it. A scheduler runs without its console if another process uses the
 /// default port. The thread ends when the process is asked to stop.
-pub(crate) fn open<E: Display>(
+pub(crate) fn open(
     config: &Config,
-    serve_console: impl Console<E>,
+    serve_console: Console,
     scheduler: String,
     security: Security,
     stopping: Stopping,

@@ -41,6 +41,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use rpc::Cluster as _;
 use security::Security;
 use serde::Deserialize;
@@ -97,19 +98,22 @@ async fn find(
 
 /// Serves all routes of a gateway to the browsers of this machine, with buttons for actions on stores and regions. Ends
 /// only after an error.
-pub async fn serve_playground(
+pub fn serve_playground(
     listener: TcpListener,
     client: Client,
     config: &Config,
     shares: Arc<Shares>,
     actions: Arc<dyn Actions>,
-) -> Result<(), GatewayError> {
-    let console = routes(client.clone(), Some(actions));
-    let routes = data::routes(client, config, shares).merge(console).layer(from_fn(guard::guard));
-    let stop = Stop::new();
-    let logger = Logger::root(Discard, o!());
-    // The port is open to this machine only, and needs no tokens.
-    serve(listener, routes, config, &Security::default(), stop.stopping(), &logger).await
+) -> BoxFuture<'_, Result<(), GatewayError>> {
+    Box::pin(async move {
+        let console = routes(client.clone(), Some(actions));
+        let routes =
+            data::routes(client, config, shares).merge(console).layer(from_fn(guard::guard));
+        let stop = Stop::new();
+        let logger = Logger::root(Discard, o!());
+        // The port is open to this machine only, and needs no tokens.
+        serve(listener, routes, config, &Security::default(), stop.stopping(), &logger).await
+    })
 }
 
 async fn events(State(feed): State<Arc<Feed>>, Query(view): Query<View>) -> Response {

@@ -20,6 +20,7 @@ use std::time::Duration;
 use axum::http::Request;
 use axum::middleware::{from_fn, from_fn_with_state};
 use etcd_layer::{Layer, Member, Warning};
+use futures_util::future::BoxFuture;
 use rpc::Cluster as _;
 use rpc::dial::with_sources;
 use security::{Security, Watched};
@@ -74,7 +75,19 @@ impl EtcdPort {
 }
 
 /// Serves etcd's API, and expires leases, until the process is asked to stop.
-pub async fn serve_etcd(
+pub fn serve_etcd<'a>(
+    port: EtcdPort,
+    client: Client,
+    config: &'a Config,
+    security: &'a Security,
+    stopping: &'a Stopping,
+    logger: &'a Logger,
+) -> BoxFuture<'a, Result<(), GatewayError>> {
+    // Without the box, the playground would compile the whole port a second time.
+    Box::pin(serve(port, client, config, security, stopping, logger))
+}
+
+async fn serve(
     EtcdPort { listener, shares, ref peers }: EtcdPort,
     client: Client,
     config: &Config,
