@@ -1,5 +1,6 @@
 """Follows docs/operate/containers.md, and then stops, kills and replaces the containers."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -16,30 +17,16 @@ PAGE = Page("docs/operate/containers.md")
 IMAGE = sys.argv[1]
 TAG = PAGE.section("One container").blocks[0].split()[-1]
 
-DOCKER = """
-docker() {
-    if [ "$1" = compose ]; then DOCKER_HOST=unix:///run/podman.sock docker-compose "${@:2}"; else podman "$@"; fi
-}
-"""
-
-# Without systemd, and with the limits that any machine grants.
-PODMAN = """
-containers.default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
-network.network_backend = "netavark"
-network.network_config_dir = "/run/networks"
-engine = {runtime = "runc", cgroup_manager = "cgroupfs", events_logger = "file"}
-"""
-
 
 class Shell:
-    """Runs each command in a shell of its own, in which Podman stands in for Docker."""
+    """Runs each command in a shell of its own."""
 
     def type(self, command):
         print(f"{time.monotonic() - START:4.0f} s  {command.splitlines()[0]}", flush=True)
-        return run("bash", "-ec", DOCKER + command, stdin=subprocess.DEVNULL)
+        return run("bash", "-ec", command, stdin=subprocess.DEVNULL)
 
     def ask(self, command):
-        return run("bash", "-c", f"{DOCKER}{command}\ntrue", stdin=subprocess.DEVNULL)
+        return run("bash", "-c", f"{command}\ntrue", stdin=subprocess.DEVNULL)
 
 
 host = Typist()
@@ -56,8 +43,14 @@ def prepare():
         run("mount", "--bind", own, directory)
     run("mount", "--make-rshared", "/")
     run("ip", "link", "set", "lo", "up")
-    Path("podman.conf").write_text(PODMAN, encoding="utf-8")
-    os.environ["CONTAINERS_CONF"] = os.path.abspath("podman.conf")
+    plugins = Path(".docker/cli-plugins")
+    plugins.mkdir(parents=True)
+    (plugins / "docker-compose").symlink_to(shutil.which("docker-compose"))
+    # The engine would otherwise read and write /etc/docker.
+    Path("dockerd.json").write_text(json.dumps({"deprecated-key-path": os.path.abspath("key.json")}), encoding="utf-8")
+    host.run("dockerd --config-file dockerd.json >dockerd.log 2>&1 &")
+    host.until("docker version", "Server")
+    print(host.run("docker version --format 'Docker {{.Server.Version}}'; docker compose version"))
     [load] = PAGE.section("Containers").blocks
     host.run(replace(load, {load.split()[2]: IMAGE}))
 
@@ -81,24 +74,35 @@ def single():
         for command in ("", "tinykv-server -path=/var/lib/tinykv/store", "tinyscheduler-server -data-dir=/var/lib/tinykv/scheduler"):
             host.until(f"docker run --rm {wrong} {TAG} {command}", "cannot write to /var/lib/tinykv")
 
+    # With the smallest limit that the page allows, the stores survive more data than they have memory.
+    host.until(f"docker run --rm --memory 256m {TAG}", "needs 1GiB of memory")
+    host.run(replace(start, {"--detach": f"--detach {step.code('--memory')}"}))
+    host.until("$ tinykv-ctl get apple\nvalue red")
+    host.run("head --bytes 1M /dev/urandom >large")
+    host.run("seq 1200 | xargs --max-procs 8 -I {} curl --silent --show-error --fail --retry 5 --upload-file large http://127.0.0.1:2382/v1/keys/large{}")
+    host.run("$ docker inspect --format '{{.State.OOMKilled}}' tinykv\nfalse")
+    host.until("$ tinykv-ctl status\nstatus healthy")
+    host.run("docker rm --force tinykv")
+
     host.run("docker network create shop")
     host.run(replace(start, {"--detach": "--detach --network shop"}) + " " + step.code("tinykv-playground"))
     beside = f"$ docker run --rm --network shop {TAG}"
     host.until(f"{beside} tinykv-ctl --scheduler tinykv:2379 get apple\nvalue red")
     host.until(f"{beside} curl --silent http://tinykv:2382/v1/keys/apple\nred")
+    host.until("$ curl --silent http://127.0.0.1:2382/v1/keys/apple\nred\n$ etcdctl --endpoints 127.0.0.1:2384 get pear\ngreen")
+    Path("hosts").write_text(f"127.0.0.1 localhost\n{step.code('127.0.0.1 tinykv')}\n", encoding="utf-8")
+    run("mount", "--bind", "hosts", "/etc/hosts")
+    host.until("$ tinykv-ctl get apple\nvalue red")
     host.run("docker rm --force tinykv")
 
 
 def compose():
     step = PAGE.section("Compose")
     start, use = step.blocks
-    service = subprocess.Popen(["podman", "system", "service", "--time=0", "unix:///run/podman.sock"], stderr=subprocess.DEVNULL)
-    host.until("docker compose ps", "NAME")
     host.run("docker compose config --quiet")
     host.run(start)
     host.until(use)
-    # Without systemd, Podman does not run the health checks by itself.
-    host.until("for id in $(docker ps --quiet); do docker healthcheck run $id && printf x; done", 8 * "x")
+    host.until("docker ps --quiet --filter health=healthy | wc --lines", "8")
     host.until("etcdctl --endpoints 127.0.0.1:2384 member list", "http://gateway2:2384")
     host.until("docker compose logs store1", "memory: 1GiB")
 
@@ -118,13 +122,15 @@ def compose():
     host.until(read)
     host.until(use)
     host.run(step.code("docker compose down"))
-    service.terminate()
 
 
 def kubernetes():
     start, use = PAGE.section("Kubernetes").blocks
     host.run(f"docker create --name pause --entrypoint sleep {TAG} infinity")
-    host.run("""docker commit --change 'ENTRYPOINT ["sleep"]' --change 'CMD ["infinity"]' pause pause; docker save --output pause.tar pause""")
+    host.run("""docker commit --change 'ENTRYPOINT ["sleep"]' --change 'CMD ["infinity"]' pause localhost/pause""")
+    host.run("docker save --output pause.tar localhost/pause")
+    # Docker forbids the forwarding of packets that are not its own.
+    host.run("iptables --policy FORWARD ACCEPT")
     host.run(f"mkdir node; cd node; '{ROOT}/tests/e2e/containers/node' '{IMAGE}' ../pause.tar")
     ready = "kubectl wait --for=condition=Ready --timeout=5m pods --all"
     admin = "$ kubectl exec deploy/admin --"
@@ -176,7 +182,7 @@ def main():
         for name in sys.argv[2:] or parts:
             parts[name]()
     except Failure as failure:
-        print(host.shell.ask("for id in $(docker ps --all --quiet); do docker logs --names --tail 10 $id; done"))
+        print(host.shell.ask("for id in $(docker ps --all --quiet); do docker logs --tail 10 $id; done; tail -n 5 dockerd.log"))
         if os.path.exists("node"):
             print(host.shell.ask("tail -n 3 node/*.log; kubectl get pods --output=wide"))
             print(host.shell.ask("for previous in true false; do kubectl logs --prefix --ignore-errors --previous=$previous --selector=app; done"))
