@@ -13,7 +13,7 @@ TEST := scripts/run-tests
 # Builds the binaries $(1) with the options $(2), and copies them from the directory $(3). A running binary can be replaced.
 # An optimised binary in bin/ stays until the next release build.
 define programs
-@scripts/first-build "$(TARGET_DIR)" "$(if $(filter debug,$(3)),7 to 12,15 to 30)"
+@scripts/first-build "$(TARGET_DIR)" "$(if $(filter debug,$(3)),3 to 10,7 to 25)"
 $(CARGO) build $(1:%=--bin %) $(2)
 @mkdir -p bin
 @for program in $(1); do [ $(3) = debug ] && cmp -s "$(TARGET_DIR)/release/$$program" "bin/$$program" && continue; \
@@ -113,7 +113,7 @@ FUZZ_CASES ?= 1000000
 
 # One test of the Go course needs several scheduler processes.
 define suite.unit
-@scripts/first-build "$(TARGET_DIR)" "15 to 30"
+@scripts/first-build "$(TARGET_DIR)" "10 to 30"
 $(TEST) --no-fail-fast $(ONLY) -- $(THREADS) $(if $(ONLY),,--and --test binaries failover_takes_at_most_two_leases)
 endef
 suite.binaries = $(TEST) --no-fail-fast --test binaries --test model --test scenarios $(ONLY) -- $(THREADS)
