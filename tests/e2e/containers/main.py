@@ -80,6 +80,9 @@ def single():
     host.until("$ tinykv-ctl get apple\nvalue red")
     host.run("head --bytes 1M /dev/urandom >large")
     host.run("seq 1200 | xargs --max-procs 8 -I {} curl --silent --show-error --fail --retry 5 --upload-file large http://127.0.0.1:2382/v1/keys/large{}")
+    # The gateway has its share too, and rejects most of a flood.
+    host.run("head --bytes 5M /dev/urandom >larger")
+    host.run("curl --no-progress-meter --parallel --parallel-max 300 --parallel-immediate --upload-file larger 'http://127.0.0.1:2382/v1/keys/larger[1-3000]' >flood")
     host.run("$ docker inspect --format '{{.State.OOMKilled}}' tinykv\nfalse")
     host.until("$ tinykv-ctl status\nstatus healthy")
     host.run("docker rm --force tinykv")

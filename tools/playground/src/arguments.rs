@@ -82,14 +82,6 @@ impl CommandLine {
         rpc::dial::with_port(self.expose.as_deref().unwrap_or("127.0.0.1"), port)
     }
 
-    /// Returns the settings of the console and of etcd's API.
-    pub(crate) fn gateway(&self) -> gateway::Config {
-        gateway::Config {
-            advertise_host: self.expose.clone().unwrap_or_default(),
-            ..Default::default()
-        }
-    }
-
     /// Returns the port of a store by its number from 1 on; 0 means any free port.
     pub(crate) fn port_of_store(&self, number: u16) -> u16 {
         if self.store_port == 0 { 0 } else { self.store_port + number - 1 }

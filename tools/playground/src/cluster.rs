@@ -161,6 +161,8 @@ pub(crate) struct Cluster {
     /// The same directory, if it is to be deleted at the end.
     temporary: Option<TempDir>,
     pub(crate) certificates: Certificates,
+    /// The [share](memory::share) of the memory that each server has got at the start.
+    memory: Option<ByteSize>,
     schedulers: Vec<Server>,
     stores: Vec<Store>,
     /// The stores that are slow or partitioned.
@@ -177,11 +179,16 @@ impl Cluster {
             let temporary = tempfile::Builder::new().prefix("tinykv-playground-").tempdir()?;
             (temporary.path().to_owned(), Some(temporary))
         };
-        let certificates = Certificates::default();
-        let line = line.clone();
-        let stores = Vec::new();
-        let faults = Faults::default();
-        Ok(Cluster { line, dir, temporary, certificates, schedulers: Vec::new(), stores, faults })
+        Ok(Cluster {
+            line: line.clone(),
+            dir,
+            temporary,
+            certificates: Certificates::default(),
+            memory: None,
+            schedulers: Vec::new(),
+            stores: Vec::new(),
+            faults: Faults::default(),
+        })
     }
 
     /// Starts the scheduler, and then the stores, one after another.
@@ -192,7 +199,7 @@ impl Cluster {
         {
             self.line.stores += 1;
         }
-        let memory = memory::of_each_store(self.line.stores)?;
+        self.memory = memory::share(self.line.stores)?;
         if self.line.expose.is_some() && self.line.ports().any(|port| port == 0) {
             return Err(PlaygroundError::ExposedAnyPort);
         }
@@ -221,7 +228,7 @@ impl Cluster {
         for number in 1..=self.line.stores {
             // The id of a store is not its number, and is known only after its start.
             print(&format!("starting the stores: {number} of {} ...", self.line.stores));
-            self.start_store(number, memory).await?;
+            self.start_store(number, self.memory).await?;
         }
         Ok(())
     }
@@ -279,7 +286,7 @@ impl Cluster {
         }
         self.check_schedulers()?;
         check_is_free(self.line.port_of_store(number))?;
-        self.start_store(number, memory::of_each_store(number)?).await?;
+        self.start_store(number, memory::share(number)?).await?;
         self.name_stores(session).await?;
         Ok(self.stores.last().map_or(StoreId::INVALID, |store| store.id))
     }
@@ -293,6 +300,15 @@ impl Cluster {
             form: ctl::Form::Text,
             timeout: Period::from(COMMAND_TIMEOUT),
             security: self.certificates.user.clone(),
+        }
+    }
+
+    /// Returns the settings of the console and of etcd's API.
+    pub(crate) fn gateway(&self) -> gateway::Config {
+        gateway::Config {
+            advertise_host: self.line.expose.clone().unwrap_or_default(),
+            limits: memory::gateway_limits(self.memory),
+            ..Default::default()
         }
     }
 

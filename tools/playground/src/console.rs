@@ -14,7 +14,6 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::arguments::CommandLine;
 use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::load::Load;
@@ -32,7 +31,8 @@ pub(crate) async fn serve(
     session: &Session,
     cluster: &Arc<Mutex<Cluster>>,
     shares: Arc<gateway::Shares>,
-    line: &CommandLine,
+    config: &gateway::Config,
+    is_raw: bool,
 ) -> Error {
     let Some(Port { listener, .. }) = console else { return std::future::pending().await };
     let faults = cluster.lock().await.faults.clone();
@@ -40,13 +40,12 @@ pub(crate) async fn serve(
         faults,
         cluster: Arc::clone(cluster),
         session: session.clone(),
-        is_raw: line.raw,
+        is_raw,
         load: Load::default(),
         changing: Mutex::default(),
         slowing: Mutex::default(),
     });
-    let config = line.gateway();
-    match gateway::serve_playground(listener, session.client().clone(), &config, shares, buttons)
+    match gateway::serve_playground(listener, session.client().clone(), config, shares, buttons)
         .await
     {
         Ok(()) => Error::other("the console ended"),

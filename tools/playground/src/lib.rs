@@ -130,11 +130,12 @@ async fn use_cluster(
     let mut lines = Lines::open(session, line.no_prompt)?;
     let urls = [&console, &etcd].map(|port| port.as_ref().map(Port::url));
     print_banner(&*cluster.lock().await, line, urls, lines.is_terminal());
-    let shares = gateway::Shares::new(&line.gateway());
+    let config = cluster.lock().await.gateway();
+    let shares = gateway::Shares::new(&config);
     let result = tokio::select! {
         result = run_commands(cluster, session, line.raw, &mut lines, signals) => result,
-        error = console::serve(console, session, cluster, Arc::clone(&shares), line) => Err(error.into()),
-        error = Box::pin(serve_etcd(etcd, &etcd_session, Arc::clone(&shares), line)) => Err(error.into()),
+        error = console::serve(console, session, cluster, Arc::clone(&shares), &config, line.raw) => Err(error.into()),
+        error = Box::pin(serve_etcd(etcd, &etcd_session, Arc::clone(&shares), &config)) => Err(error.into()),
     };
     lines.close();
     result

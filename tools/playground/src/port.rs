@@ -59,16 +59,15 @@ pub(crate) async fn serve_etcd(
     port: Option<Port>,
     session: &Session,
     shares: Arc<gateway::Shares>,
-    line: &CommandLine,
+    config: &gateway::Config,
 ) -> Error {
     let Some(Port { listener, .. }) = port else { return std::future::pending().await };
     let client = session.client().clone();
-    let config = line.gateway();
     let security = Security::default();
     let stop = Stop::new();
     let logger = Logger::root(Discard, o!());
     let port = gateway::EtcdPort::alone(listener, shares);
-    match gateway::serve_etcd(port, client, &config, &security, &stop.stopping(), &logger).await {
+    match gateway::serve_etcd(port, client, config, &security, &stop.stopping(), &logger).await {
         Ok(()) => Error::other("etcd's API ended"),
         Err(error) => Error::other(error),
     }
