@@ -14,6 +14,7 @@ use util::units::Period;
 
 use crate::backup::{Backup, Restore};
 use crate::certificates::Cert;
+use crate::data::Data;
 use crate::error::CtlError;
 use crate::export::{Export, Import};
 use crate::form::Form;
@@ -308,109 +309,6 @@ pub enum Command {
     },
 }
 
-/// A command on keys.
-#[derive(Clone, Debug, PartialEq, Subcommand)]
-pub enum Data {
-    /// Print the value of a key.
-    Get {
-        /// Key to read.
-        key: String,
-        /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-        at: Option<Moment>,
-    },
-    /// Print the values of several keys. Keys that do not exist are left out.
-    BatchGet {
-        /// Keys to read.
-        #[arg(required = true)]
-        keys: Vec<String>,
-        /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-        at: Option<Moment>,
-    },
-    /// Write a key.
-    Put {
-        /// Key to write.
-        key: String,
-        /// Value; it may be empty.
-        #[arg(allow_negative_numbers = true)]
-        value: String,
-        /// Let the key expire after this time, such as 30s or 2h; only for `raw`.
-        #[arg(long, value_name = "PERIOD")]
-        ttl: Option<Period>,
-    },
-    /// Compare and swap: write a key only if it has the expected value.
-    Cas {
-        /// Key to write.
-        key: String,
-        /// New value.
-        value: String,
-        /// Value that the key must have; without it, the key must not exist.
-        #[arg(long, value_name = "VALUE")]
-        expect: Option<String>,
-        /// Let the key expire after this time, such as 30s or 2h; only for `raw`.
-        #[arg(long, value_name = "PERIOD")]
-        ttl: Option<Period>,
-    },
-    /// Add to the decimal number in a key; only for `txn`.
-    Add {
-        /// Key to write. Without a value, it counts as zero.
-        key: String,
-        /// Amount; it may be negative.
-        #[arg(allow_negative_numbers = true)]
-        amount: i64,
-    },
-    /// Delete a key.
-    Delete {
-        /// Key to delete.
-        key: String,
-    },
-    /// Delete all keys of a range, with their old versions.
-    ///
-    /// This is not a transaction: after an error, part of the range may be deleted. A running backup fails, and the
-    /// next one is a full backup.
-    DeleteRange {
-        /// First key; "" means the beginning of the key space.
-        start: String,
-        /// End key, exclusive; "" means the end of the key space.
-        end: String,
-        /// Confirm an empty START or END, which could also come from an unset shell variable.
-        #[arg(long, required_if_eq_any([("start", ""), ("end", "")]))]
-        yes: bool,
-    },
-    /// List keys and values in key order.
-    Scan(Scan),
-}
-
-/// The arguments of `scan`.
-#[derive(Clone, Debug, Default, PartialEq, Args)]
-pub struct Scan {
-    /// First key; empty means the beginning of the key space.
-    #[arg(default_value = "")]
-    pub start: String,
-    /// End key, exclusive; empty means the end of the key space.
-    #[arg(default_value = "")]
-    pub end: String,
-    /// Only keys with this prefix, instead of a range.
-    #[arg(long, conflicts_with_all = ["start", "end"])]
-    pub prefix: Option<String>,
-    /// Leave the values out.
-    #[arg(long)]
-    pub keys_only: bool,
-    /// Print only the number of keys; only for `txn`.
-    #[arg(long, conflicts_with_all = ["keys_only", "limit", "reverse"])]
-    pub count: bool,
-    /// Maximum number of pairs.
-    #[arg(long, default_value_t = 100, value_name = "NUMBER")]
-    pub limit: usize,
-    /// List the same range from its last key down.
-    #[arg(long)]
-    pub reverse: bool,
-    /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
-    pub at: Option<Moment>,
-}
-
 /// The arguments of `regions`.
 #[derive(Clone, Debug, PartialEq, Args)]
 pub struct Regions {
@@ -500,6 +398,7 @@ mod tests {
 
     use super::*;
     use crate::certificates::{CertCommand, ClientRole};
+    use crate::data::Scan;
 
     fn parse(line: &str) -> Result<Command, clap::error::ErrorKind> {
         let words = std::iter::once("tinykv-ctl").chain(line.split_whitespace());

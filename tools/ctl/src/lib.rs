@@ -57,6 +57,7 @@ pub mod watch;
 pub use ::backup::{Progress, Report};
 
 pub use crate::args::{Command, CommandLine};
+pub use crate::data::{Data, Scan};
 pub use crate::entry::main;
 pub use crate::error::CtlError;
 pub use crate::form::Form;

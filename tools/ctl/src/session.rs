@@ -10,7 +10,8 @@ use rpc::Cluster as _;
 use slog::{Discard, Logger, o};
 use tinykv_client::{Client, Config, Timestamp, Transaction};
 
-use crate::args::{Command, CommandLine, Data, Files, Moment, Options};
+use crate::args::{Command, CommandLine, Files, Moment, Options};
+use crate::data::Data;
 use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Output, Style};

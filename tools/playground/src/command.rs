@@ -2,9 +2,9 @@
 
 use std::str::FromStr;
 
-use ctl::args::{Data, Move, PeerLocation, Region, Regions, Scan};
+use ctl::args::{Move, PeerLocation, Region, Regions};
 use ctl::output::{Output, Style};
-use ctl::{Command, Session};
+use ctl::{Command, Data, Scan, Session};
 use proto::StoreId;
 
 use crate::output::print;

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use ctl::args::Data;
-use ctl::{Command, Session};
+use ctl::{Command, Data, Session};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
