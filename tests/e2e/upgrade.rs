@@ -1,5 +1,6 @@
 //! Takes a cluster from the last release to this version and back with `rolling-restart`, while a bank runs.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -183,6 +184,38 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
     }
     fixture.expect(&rows).await;
     fixture.cluster.ctl("check").success();
+}
+
+/// The last release ignores the size of a page in most requests, and sends values that nobody has asked for.
+#[tokio::test]
+async fn the_client_reads_several_pages_from_the_last_release() {
+    let settings = Settings { binaries: last_release(), ..Settings::default() };
+    let Fixture { cluster: _cluster, client } = Fixture::with(Cluster::start(1, &settings)).await;
+    let raw = client.raw();
+    // Every other key is missing, also the last one.
+    let keys: Vec<_> = (0..20).map(key).collect();
+    let with_value = |key: &Bytes| (key.clone(), Bytes::from(key.repeat(40_000)));
+    let rows: BTreeMap<_, _> = keys.iter().step_by(2).map(with_value).collect();
+    let raw_rows: BTreeMap<_, _> =
+        rows.iter().map(|(key, value)| (raw_key(key), value.clone())).collect();
+    for (key, value) in &rows {
+        client.put(key.clone(), value.clone()).await.unwrap();
+        raw.put(raw_key(key), value.clone()).await.unwrap();
+    }
+
+    assert!(raw.batch_get(keys.iter().map(raw_key)).await.unwrap() == raw_rows);
+    assert!(raw.scan("raw/".."raw0").await.unwrap().into_iter().eq(raw_rows));
+
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    assert!(snapshot.batch_get(keys.clone()).await.unwrap() == rows);
+    for key in keys {
+        let version = client.get(key.clone()).await.unwrap().map(|found| found.version);
+        assert_eq!(snapshot.version_of(key).await.unwrap(), version);
+    }
+}
+
+fn raw_key(key: &Bytes) -> Bytes {
+    [b"raw/", &key[..]].concat().into()
 }
 
 /// The last release has smaller regions, so it must cope with one that it would never make itself.
