@@ -1,8 +1,7 @@
 //! The handlers of the RPCs that `tikvpb.Tikv` adds to the course, or gives another meaning.
 
-use std::num::NonZeroU32;
-
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -11,9 +11,8 @@ pub mod expiry;
 mod stored;
 mod swap;
 
-use std::sync::Arc;
-
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use codec::expiry::{decode, has_expired};
