@@ -205,10 +205,23 @@ fn run_until(
     Ok(())
 }
 
+/// Returns the limits of the storage layer, which must fit into those of the server.
+fn storage_limits(config: &Config) -> storage::Limits {
+    let usual = storage::Limits::default();
+    storage::Limits {
+        // Waiters must leave request slots for the commits that they wait for.
+        lock_waiters: usual.lock_waiters.min(config.limits.requests.div_ceil(4) as usize),
+        // A response must reach this limit before the two thirds of the memory that its connection
+        // gets. Otherwise it would be rejected as busy for ever.
+        response_bytes: usual.response_bytes.min(config.limits.bytes.as_usize() / 2),
+        ..usual
+    }
+}
+
 /// Returns the storage layer, and starts its tasks.
 fn start_kv(config: &Config, backend: &Backend, runtime: &Handle, log: &Logger) -> Arc<Kv> {
     let pool = BlockingPool::new(server_common::cores(config.cores));
-    let kv = Arc::new(backend.kv(waits::limits(config), runtime).with_read_pool(Arc::new(pool)));
+    let kv = Arc::new(backend.kv(storage_limits(config), runtime).with_read_pool(Arc::new(pool)));
     runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
     if let Some(store) = backend.store() {
         let period = config.reclaim_period.get();

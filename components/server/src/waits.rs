@@ -5,24 +5,14 @@ use std::time::Duration;
 
 use proto::StoreId;
 use proto::tinykvext::WaitFor;
-use storage::{Kv, Limits, WAIT_TICK};
+use storage::{Kv, WAIT_TICK};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::ClusterClient;
-use crate::config::Config;
 
 /// After this time, a report of lock waits and its response are out of date.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Returns the limits of the storage. Waiters must leave request slots for the commits that they wait for.
-pub(crate) fn limits(config: &Config) -> Limits {
-    let limits = Limits::default();
-    Limits {
-        lock_waiters: limits.lock_waiters.min(config.limits.requests.div_ceil(4) as usize),
-        ..limits
-    }
-}
 
 /// Runs until the future is dropped. A standalone node has no `cluster`.
 pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<ClusterClient>)>) {

@@ -431,6 +431,11 @@ impl Permit {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of bytes that a request can hold on a server that is otherwise idle.
+    pub fn bytes_max(&self) -> usize {
+        self.pool(self.memory).share_max()
+    }
+
     /// Releases all bytes, and keeps the slot.
     pub fn release_bytes(&self) {
         let bytes = self.bytes.swap(0, Ordering::Relaxed);

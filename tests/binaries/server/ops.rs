@@ -301,6 +301,31 @@ async fn the_memory_of_requests_is_limited() {
     assert_eq!(response.unwrap().into_inner().error, "");
 }
 
+#[tokio::test]
+async fn a_response_that_can_never_fit_is_not_called_busy() {
+    const ROWS: u32 = 24;
+    let home = tempfile::tempdir().unwrap();
+    let arguments = ["--standalone", "--set", "limits.bytes=32MiB", "--set", "sync=false"];
+    let mut node = Node::start(home.path(), &arguments);
+    let mut client = TinyKvClient::new(node.channel().await).max_decoding_message_size(usize::MAX);
+    for key in 0..ROWS {
+        let value = Bytes::from(vec![b'v'; 1 << 20]);
+        client.raw_put(put(format!("key{key}"), value)).await.unwrap();
+    }
+    // A scan of 12 rows runs out of memory only when it is encoded, and one of 24 while it reads.
+    for (limit, fits) in [(8, true), (12, false), (ROWS, false)] {
+        until("free memory", async || node.metric("tinykv_calls_held_bytes") < 0.5).await;
+        let request = RawScanRequest { limit, ..RawScanRequest::default() };
+        let response = client.raw_scan(request).await.unwrap().into_inner();
+        assert_eq!(response.region_error, None, "{limit} rows");
+        if fits {
+            assert_eq!(response.kvs.len(), limit as usize);
+        } else {
+            assert!(response.error.contains("request fewer keys"), "{}", response.error);
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn disconnected_clients_leave_nothing_behind() {
     let home = tempfile::tempdir().unwrap();

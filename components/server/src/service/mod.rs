@@ -286,18 +286,19 @@ impl Service {
         permit: &Permit,
         caller: Option<&Extensions>,
     ) -> Result<C::Response, Status> {
-        const TOO_MANY_BYTES: &str = "too many bytes of responses wait for clients";
         if C::EFFECT == Effect::Read && !permit.has_room() {
-            return Ok(C::busy(TOO_MANY_BYTES));
+            return Ok(C::busy("too many bytes of responses wait for clients"));
         }
         let mut timed = Timed::start(self, &call, caller);
         let response = timed.run(pin!(self.handle(protocol, call, permit))).await?;
         C::latency(&self.metrics).observe(timed.elapsed());
         // A write is done already, so its response must not say that the region is busy.
-        if C::EFFECT != Effect::Read || permit.acquire_bytes(response.encoded_len()) {
-            return Ok(response);
+        if C::EFFECT == Effect::Read
+            && let Err(error) = acquire_for_response(permit, response.encoded_len())
+        {
+            return self.report(protocol, C::EFFECT, error.into());
         }
-        Ok(C::busy(TOO_MANY_BYTES))
+        Ok(response)
     }
 
     /// Executes a unary request if the limit allows it.
@@ -338,12 +339,22 @@ trait Handler: RpcRequest {
     ) -> impl Future<Output = Result<Self::Response, RequestError>> + Send;
 }
 
-/// Returns an error if there is no memory for the messages of so many pairs, in addition to the keys and values.
-fn check_pairs(permit: &Permit, pairs: usize) -> storage::Result<()> {
-    if permit.acquire_bytes(pairs * size_of::<KvPair>()) {
+/// Acquires more memory for the response to a read, or returns the error that takes its place.
+fn acquire_for_response(permit: &Permit, bytes: usize) -> storage::Result<()> {
+    if permit.acquire_bytes(bytes) {
         return Ok(());
     }
+    if permit.bytes() + bytes > permit.bytes_max() {
+        // The client would repeat a busy request in vain, so it must learn to ask for less. A
+        // response counts twice until it is encoded.
+        return Err(storage::Error::TooLarge { limit: permit.bytes_max() / 2 });
+    }
     Err(RegionError::Busy("responses take too much memory").into())
+}
+
+/// Returns an error if there is no memory for the messages of so many pairs, in addition to the keys and values.
+fn check_pairs(permit: &Permit, pairs: usize) -> storage::Result<()> {
+    acquire_for_response(permit, pairs * size_of::<KvPair>())
 }
 
 /// Returns the context of a request. A standalone node needs none, so it may be missing.

@@ -45,6 +45,11 @@ impl Pool {
         self.max
     }
 
+    /// Returns how much a connection can take while no other one has anything.
+    pub(super) fn share_max(&self) -> usize {
+        if self.guaranteed.is_some() { self.max / 3 * 2 } else { self.max }
+    }
+
     /// Counts a rejection that this pool did not decide itself.
     pub(super) fn count_rejection(&self) {
         self.rejected.fetch_add(1, Ordering::Relaxed);
@@ -113,7 +118,7 @@ mod tests {
         let pool = Pool::new(9000, Some(4));
         let shares: [AtomicUsize; 10] = Default::default();
         let taken = shares.each_ref().map(|own| fill(&pool, own));
-        assert!((5900..6100).contains(&taken[0]), "{taken:?}");
+        assert_eq!(taken[0], pool.share_max());
         assert!(taken.is_sorted_by(|left, right| left >= right) && taken[9] >= 4, "{taken:?}");
         assert!(!pool.has_room(Some(&shares[0])) && pool.has_room(Some(&AtomicUsize::new(4))));
         assert!(pool.rejected() == 10 && !pool.take(usize::MAX, Some(&shares[0]), 0));
