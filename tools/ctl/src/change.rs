@@ -188,8 +188,13 @@ pub(crate) async fn move_peer(session: &Session, args: Move) -> Result<Output> {
             return Ok(table_of(session, [region]));
         }
         if operator.is_none_or(|operator| operator.status() != OperatorStatus::Running) {
-            let what = format!("the scheduler has given up moving the peer of region {id}");
-            return Err(CtlError::failed(what).hint("`status` shows whether stores are missing"));
+            // The scheduler reports only the last operator. If its balancing has undone the move
+            // between two polls, that looks the same as a move that it has given up.
+            let what = format!(
+                "the scheduler has given up moving the peer of region {id}, or has already moved it again"
+            );
+            let hint = "it undoes a move that unbalances the stores; `status` shows whether stores are missing";
+            return Err(CtlError::failed(what).hint(hint));
         }
         sleep(PAUSE).await;
     }
