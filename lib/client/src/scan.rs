@@ -136,8 +136,8 @@ impl<'a, T: From<Entry> + Send + 'a> Scan<'a, T> {
         Box::pin(pages.try_flatten())
     }
 
-    /// Returns the first pairs as one response of a store contains them: at most the limit, and about 1 MiB, or with raw keys 64 MiB. This is
-    /// for a caller that continues later, or in another process.
+    /// Returns the first pairs as one response of a store contains them: at most the limit, and about 1 MiB. This is for a
+    /// caller that continues later, or in another process.
     ///
     /// # Errors
     ///
