@@ -75,14 +75,18 @@ def single():
             host.until(f"docker run --rm {wrong} {TAG} {command}", "cannot write to /var/lib/tinykv")
 
     # With the smallest limit that the page allows, the stores survive more data than they have memory.
-    host.until(f"docker run --rm --memory 256m {TAG}", "needs 1GiB of memory")
+    host.until(f"docker run --rm --memory 256m {TAG}", "needs 1536MiB of memory")
     host.run(replace(start, {"--detach": f"--detach {step.code('--memory')}"}))
     host.until("$ tinykv-ctl get apple\nvalue red")
     host.run("head --bytes 1M /dev/urandom >large")
-    host.run("seq 1200 | xargs --max-procs 8 -I {} curl --silent --show-error --fail --retry 5 --upload-file large http://127.0.0.1:2382/v1/keys/large{}")
+    host.run("seq 1600 | xargs --max-procs 8 -I {} curl --silent --show-error --fail --retry 5 --upload-file large http://127.0.0.1:2382/v1/keys/large{}")
     # The gateway has its share too, and rejects most of a flood.
     host.run("head --bytes 5M /dev/urandom >larger")
     host.run("curl --no-progress-meter --parallel --parallel-max 300 --parallel-immediate --upload-file larger 'http://127.0.0.1:2382/v1/keys/larger[1-3000]' >flood")
+    # Overwrites and reads of the largest values take the most memory in the stores.
+    for _ in range(2):
+        host.run("seq 60 | xargs --max-procs 4 -I {} curl --silent --show-error --fail --retry 5 --upload-file larger http://127.0.0.1:2382/v1/keys/larger{}")
+        host.run("seq 0 199 | xargs --max-procs 200 -I {} sh -c 'curl --silent --output /dev/null http://127.0.0.1:2382/v1/keys/larger$(({} % 60 + 1))'")
     host.run("$ docker inspect --format '{{.State.OOMKilled}}' tinykv\nfalse")
     host.until("$ tinykv-ctl status\nstatus healthy")
     host.run("docker rm --force tinykv")

@@ -5,8 +5,8 @@
 
 use util::units::ByteSize;
 
-/// The smallest `memory` that a store accepts.
-const SHARE_MIN: ByteSize = ByteSize::mib(256);
+/// The smallest share. A store accepts less `memory`, but values of several MiB make it grow to about this size anyway.
+const SHARE_MIN: ByteSize = ByteSize::mib(384);
 
 /// A gateway can take this many times its `limits.bytes`; see docs/operate/configuration.md.
 const GATEWAY_OVERHEAD: u64 = 4;
@@ -56,16 +56,16 @@ mod tests {
 
     #[test]
     fn each_store_gets_a_share_that_it_accepts() {
-        assert_eq!(divide(1 << 30, 3), Ok(SHARE_MIN));
+        assert_eq!(divide(1536 << 20, 3), Ok(SHARE_MIN));
         assert_eq!(divide(1 << 30, 1), Ok(ByteSize::mib(512)));
-        let error = divide((1 << 30) - 1, 3).unwrap_err().to_string();
-        assert!(error.contains("needs 1GiB of memory, and has only 1023MiB"), "{error}");
+        let error = divide((1536 << 20) - 1, 3).unwrap_err().to_string();
+        assert!(error.contains("needs 1536MiB of memory, and has only 1535MiB"), "{error}");
     }
 
     #[test]
     fn the_gateway_gets_limits_that_it_accepts() {
         let limits = gateway_limits(Some(SHARE_MIN));
-        assert_eq!(limits.bytes, ByteSize::mib(64));
+        assert_eq!(limits.bytes, ByteSize::mib(96));
         let config = gateway::Config { limits, ..Default::default() };
         assert_eq!(config.validate(), Vec::<String>::new());
 
