@@ -31,6 +31,10 @@ async fn a_gateway_counts_from_its_first_start_until_it_is_forgotten() {
     })
     .await;
 
+    let failed = cluster.ctl_with(["rolling-restart", "--only", "gateways", "echo noise; false"]);
+    assert_eq!(failed.stdout, "");
+    assert!(failed.stderr.contains("noise"), "{}", failed.stderr);
+
     drop(gateways);
     let rejected = cluster.ctl("rolling-restart false").result().unwrap_err();
     assert!(rejected.contains("gateway at") && rejected.contains("does not work"), "{rejected}");

@@ -290,6 +290,8 @@ fn execute(command: &str, server: &str, address: &str) -> Result<()> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).env("SERVER", server);
     shell.env("SERVER_HOST", dial::host(address)).env("SERVER_ADDRESS", address);
+    // Our own stdout is for the result, which may be a JSON document.
+    shell.stdout(std::io::stderr());
     let status = shell.status().map_err(|error| CtlError::system(&error))?;
     if status.success() {
         return Ok(());
