@@ -70,8 +70,8 @@ def install_wrongly(own, server):
     server.until(f"sudo tinykv-install {SERVERS[1]}", f"this bundle is for {SERVERS[1]}")
     server.run(f"tinykv-ctl setup {server.address}")
     server.until(f"sudo tinykv-install bundles/{server.address}", "a cluster with another CA")
-    server.run(f"cp -r {server.address} old; rm old/*gateway*")
-    server.until("sudo tinykv-install old", "tinykv-ctl setup --renew")
+    server.run(f"cp -r {server.address} incomplete; rm incomplete/*gateway*")
+    server.until("sudo tinykv-install incomplete", "name the directory that tinykv-ctl setup wrote")
     server.run("sudo runuser -u $(sudo systemctl show -P User tinykv-gateway) -- test ! -r /etc/tinykv/key.pem")
     # Another process takes the port of the gateway.
     server.run(f"sudo systemctl stop tinykv-gateway; sudo /usr/sbin/sshd -o ListenAddress={server.address}:2383 -o PidFile=/run/other")
@@ -192,7 +192,8 @@ def move_a_machine(network, own):
 
 
 def add_store(network, own):
-    [copy] = read(CHANGE, "Add a store").blocks
+    # This cluster has only one region, so there is no progress to show.
+    copy, _progress = read(CHANGE, "Add a store").blocks
     new = network.machine("10.0.0.4")
     own.run(copy)
     install(new, [" etcd-server"])
