@@ -15,7 +15,7 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --init --privileged --shm-size 2g
-    timeout-minutes: 240
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
