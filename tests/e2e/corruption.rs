@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Cf, Damage, Durability, Engines, OpenMode, WriteBatch};
+use engine::{Cf, Compression, Damage, Durability, Engines, Layout, OpenMode, WriteBatch};
 use prost::Message as _;
 use proto::eraftpb::{Snapshot, SnapshotMetadata};
 use proto::tinykvext::{Comparison, StoreChange};
@@ -65,10 +65,14 @@ impl Fixture {
 
     /// Flips a bit in the value of a row, and returns the file.
     fn corrupt(&self, index: usize, row: u32) -> PathBuf {
-        let files = fs::read_dir(self.cluster.data_of(index).join("kv")).unwrap();
+        self.corrupt_bytes(index, Layout::Kv, &value(row))
+    }
+
+    /// Flips a bit where the files of an engine contain some bytes, and returns the newest such file.
+    fn corrupt_bytes(&self, index: usize, layout: Layout, pattern: &[u8]) -> PathBuf {
+        let files = fs::read_dir(self.cluster.data_of(index).join(layout.name())).unwrap();
         let files =
             files.map(|entry| entry.unwrap().path()).filter(|file| Damage::is_data_file(file));
-        let pattern = value(row);
         let flipped = files.filter(|file| {
             let offset = fs::read(file)
                 .unwrap_or_default()
@@ -76,7 +80,28 @@ impl Fixture {
                 .position(|it| it == pattern);
             offset.is_some_and(|offset| flip_bits(file, offset as u64, 1).is_ok())
         });
-        flipped.max().expect("the row is in a file")
+        flipped.max().expect("the bytes are in a file")
+    }
+
+    /// Makes a stopped store with one region go back to `distance` entries before the one that contains some bytes, as
+    /// if it had crashed there.
+    fn rewind(&self, index: usize, pattern: &[u8], distance: u64) {
+        let mut config = engine::Config::default();
+        config.raft.compression = Compression::None;
+        let engines =
+            Engines::open(&self.cluster.data_of(index), &config, OpenMode::MustExist).unwrap();
+        let region = state::live_regions(&*engines.kv).unwrap()[0].region_id();
+        let mut apply_state = state::apply_state(&*engines.kv, region).unwrap().unwrap();
+        let has_pattern = |entry: &u64| {
+            let key = raftstore::keys::raft_log(region, *entry);
+            let found = engines.raft.get(Cf::Local, &key).unwrap().unwrap_or_default();
+            found.windows(pattern.len()).any(|it| it == pattern)
+        };
+        let entry = (1..=apply_state.applied_index).find(has_pattern).expect("it is in the log");
+        apply_state.applied_index = entry - distance;
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Local, raftstore::keys::apply_state(region), apply_state.encode_to_vec());
+        engines.kv.write(&batch, Durability::Synced).unwrap();
     }
 
     /// Flips a bit in the footer of the SST files that contain some bytes, so that they no longer open.
@@ -202,6 +227,39 @@ async fn a_store_that_has_lost_synced_writes_replaces_itself() {
         for log in &test_support::files::list(&data)[kind] {
             fs::write(data.join(log), "").unwrap();
         }
+        fixture.cluster.start_store(0);
+        fixture.expect_repair(0, &rows).await;
+        assert_ne!(fixture.store_id(0).await, id);
+    }
+    fixture.expect_equal_replicas().await;
+}
+
+/// A damaged store goes on voting if it can. This one cannot, because each of its starts needs the corrupt entry.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_store_that_needs_a_corrupt_entry_replaces_itself() {
+    let mut settings = quick();
+    settings.scheduler.push("schedule.max-store-disconnect-time=2s");
+    settings.store.extend([
+        "engine.raft.compression=none",
+        "raftstore.log-gc-period=1h",
+        "raftstore.split-check-period=1h",
+    ]);
+    settings.is_one_of_many = true;
+    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
+    fixture.wait_for_replicas().await;
+    let rows = fixture.fill(10).await;
+    // A store reads the last applied entry while it opens, and the next one when it already serves.
+    for distance in [0, 1] {
+        let id = fixture.store_id(0).await;
+        // Each of these entries is larger than a block, so the middle one shares its block with no other record.
+        for word in ["before", "corrupt", "after"] {
+            fixture.client.raw().put("key", word.repeat(4000)).await.unwrap();
+        }
+        fixture.expect_equal_replicas().await;
+        fixture.cluster.stop_store(0);
+        fixture.rewind(0, b"corruptcorrupt", distance);
+        fixture.corrupt_bytes(0, Layout::Raft, b"corruptcorrupt");
+
         fixture.cluster.start_store(0);
         fixture.expect_repair(0, &rows).await;
         assert_ne!(fixture.store_id(0).await, id);

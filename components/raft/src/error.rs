@@ -78,6 +78,6 @@ pub enum StorageError {
     #[error("the snapshot is out of date")]
     SnapshotOutOfDate,
     /// The disk has failed. The driver must not use the node any more.
-    #[error("the storage failed")]
+    #[error("the storage failed: {0}")]
     Failed(#[source] Box<dyn StdError + Send + Sync>),
 }
