@@ -38,8 +38,10 @@ KNOWN = {
     "metapb.Store.epoch = 122: unused",
     # Our own, in the heartbeats of stores.
     "schedulerpb.StoreStats.is_slow = 110: unused",
-    "schedulerpb.StoreStats.calls = 120: unused",
-    "schedulerpb.StoreStats.hot_regions = 121: unused",
+    "schedulerpb.StoreStats.fitness = 111: unused",
+    "schedulerpb.StoreStats.cpu = 122: unused",
+    # Our own, to tell an overloaded store from a region that does not work.
+    "errorpb.Error.is_overloaded = 120: unused",
     # Our own, in the response to the registration of a store.
     "schedulerpb.ErrorType.STORE_OUTDATED = 100: unused",
     # Our own, for watches and the time to live.
