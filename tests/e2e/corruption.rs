@@ -29,6 +29,11 @@ async fn region_of_key(fixture: &Fixture) -> proto::RegionId {
     found.unwrap().unwrap().region.region_id()
 }
 
+/// Returns the offset at which `pattern` first occurs.
+fn find(content: &[u8], pattern: &[u8]) -> Option<usize> {
+    content.windows(pattern.len()).position(|window| window == pattern)
+}
+
 /// Returns a cluster with several regions, whose rows are in files.
 async fn start(settings: &[&'static str]) -> (Fixture, BTreeMap<Bytes, Bytes>) {
     let mut all = quick();
@@ -74,17 +79,14 @@ impl Fixture {
         let files =
             files.map(|entry| entry.unwrap().path()).filter(|file| Damage::is_data_file(file));
         let flipped = files.filter(|file| {
-            let offset = fs::read(file)
-                .unwrap_or_default()
-                .windows(pattern.len())
-                .position(|it| it == pattern);
+            let offset = find(&fs::read(file).unwrap_or_default(), pattern);
             offset.is_some_and(|offset| flip_bits(file, offset as u64, 1).is_ok())
         });
         flipped.max().expect("the bytes are in a file")
     }
 
-    /// Makes a stopped store with one region go back to `distance` entries before the one that contains some bytes, as
-    /// if it had crashed there.
+    /// Lowers the applied index of a stopped store with one region, as a crash would. The new index is `distance` below
+    /// that of the entry that contains `pattern`.
     fn rewind(&self, index: usize, pattern: &[u8], distance: u64) {
         let mut config = engine::Config::default();
         config.raft.compression = Compression::None;
@@ -95,7 +97,7 @@ impl Fixture {
         let has_pattern = |entry: &u64| {
             let key = raftstore::keys::raft_log(region, *entry);
             let found = engines.raft.get(Cf::Local, &key).unwrap().unwrap_or_default();
-            found.windows(pattern.len()).any(|it| it == pattern)
+            find(&found, pattern).is_some()
         };
         let entry = (1..=apply_state.applied_index).find(has_pattern).expect("it is in the log");
         apply_state.applied_index = entry - distance;
@@ -111,7 +113,7 @@ impl Fixture {
         files.retain(|file| {
             let content = fs::read(file).unwrap_or_default();
             file.extension().is_some_and(|it| it == "sst")
-                && content.windows(pattern.len()).any(|it| it == pattern)
+                && find(&content, pattern).is_some()
                 && flip_bits(file, content.len() as u64 - 1, 1).is_ok()
         });
         assert!(!files.is_empty());
