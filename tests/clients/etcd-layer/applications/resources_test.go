@@ -154,7 +154,8 @@ func TestMemoryOfBursts(t *testing.T) {
 			return err
 		}},
 		"candidates with an old value": {cluster.Size(600, 20), func(t *testing.T, client *clientv3.Client, _ int) error {
-			_, err := v3lockpb.NewLockClient(client.ActiveConnection()).Lock(patient(t), &v3lockpb.LockRequest{Name: []byte("key"), Lease: 1})
+			// Each candidate reads all large values, so on a busy machine the first one wins only after minutes.
+			_, err := v3lockpb.NewLockClient(client.ActiveConnection()).Lock(t.Context(), &v3lockpb.LockRequest{Name: []byte("key"), Lease: 1})
 			return err
 		}},
 		"candidates that give up": {500, func(t *testing.T, client *clientv3.Client, i int) error {
