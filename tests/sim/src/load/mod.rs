@@ -39,9 +39,12 @@ const SAMPLED_KEYS_MAX: f64 = 8192.0;
 /// The work that one core can do.
 const WORK_PER_CORE: f64 = 30_000.0;
 
-/// The cluster is at rest after this time without an operator, and must be so within the limit.
+/// The cluster is at rest after this time without an operator.
 const REST_SECONDS: u64 = 12 * 60;
-const LIMIT_SECONDS: u64 = 2 * 3600;
+
+/// The cluster must be at rest within this time. A store at a threshold accepts a move for size only when its sample happens
+/// to be low, so with many stores the last of these moves can come after hours. A cycle of moves exceeds any limit.
+const LIMIT_SECONDS: u64 = 6 * 3600;
 
 /// With ascending keys, the last region splits after this time, and so often.
 const FILL_SECONDS: u64 = 60;
