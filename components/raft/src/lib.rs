@@ -233,6 +233,7 @@ mod replicate;
 mod deferred;
 pub mod joint;
 pub mod learners;
+pub mod removal;
 
 pub mod log;
 pub mod unstable;

@@ -210,6 +210,15 @@ impl<S: Storage> RawNode<S> {
         self.raft.apply_conf_change(change)
     }
 
+    /// Reports that the next membership change is committed, and removes the voter `removed`. The next
+    /// change is the first one that the driver has not passed to
+    /// [`apply_conf_change`](Self::apply_conf_change) yet. The driver still passes it when it applies
+    /// the entry. See [`removal`](crate::removal) for the node that needs this report. Returns whether
+    /// the node has stopped counting the voter.
+    pub fn report_removal(&mut self, removed: NodeId) -> Result<bool> {
+        self.raft.report_removal(removed)
+    }
+
     /// Requests a leader transfer to `transferee`. The soft state shows whether it was successful.
     pub fn transfer_leader(&mut self, transferee: NodeId) -> Result<()> {
         let to = self.raft.id();

@@ -23,6 +23,7 @@ mod project3a;
 mod quorum;
 mod regressions;
 mod rejections;
+mod removal;
 mod script;
 mod wire;
 

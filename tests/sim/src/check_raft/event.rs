@@ -30,6 +30,8 @@ pub(crate) enum Event {
     Beat,
     /// The state machine applies the next membership change.
     Apply,
+    /// The driver reports that the next membership change is committed, and removes this node.
+    Removal(u8),
     /// The disk completes the oldest write.
     Write,
     /// The machine saves its state machine and compacts its log.
@@ -61,6 +63,7 @@ impl Limits {
             | Event::Campaign
             | Event::Change(_)
             | Event::Apply
+            | Event::Removal(_)
             | Event::Write => None,
         }
     }

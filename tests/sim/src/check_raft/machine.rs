@@ -135,6 +135,7 @@ impl Machine {
             | Event::Change(_)
             | Event::Transfer(_)
             | Event::Beat
+            | Event::Removal(_)
             | Event::Compact => machine.call_node(event, scope)?,
         }
         let mut seen = None;
@@ -184,6 +185,7 @@ impl Machine {
             }
             Event::Transfer(transferee) => node.transfer_leader(transferee.into()),
             Event::Beat => node.tick(),
+            Event::Removal(removed) => node.report_removal(removed.into()).map(|_| ()),
             Event::Compact => {
                 self.saved = self.state;
                 node.storage_mut().compact(self.state.index).map_err(Into::into)

@@ -29,6 +29,8 @@ pub struct Scope {
     pub pre_vote: bool,
     /// Whether leaders have leases. The model has no time, so a lease never expires.
     pub has_leases: bool,
+    /// Whether drivers [report a removal](raft::removal) that another machine has applied.
+    pub reports_removals: bool,
     /// Whether drivers write entries with an old commit index. The contract of a
     /// [`Ready`](raft::Ready) forbids this, and a test shows the consequence.
     pub writes_old_commit_index: bool,
@@ -111,11 +113,12 @@ const ELECTIONS: Scope = Scope {
     async_persist: false,
     pre_vote: false,
     has_leases: false,
+    reports_removals: false,
     writes_old_commit_index: false,
 };
 
 /// All scopes, in the order in which they are searched.
-pub const SCOPES: [Scope; 14] = [
+pub const SCOPES: [Scope; 15] = [
     ELECTIONS,
     Scope {
         name: "old-entries",
@@ -148,6 +151,16 @@ pub const SCOPES: [Scope; 14] = [
         start: Start::Joined,
         terms: 1,
         changes: &[Change::Add(4), Change::Remove(3)],
+        ..ELECTIONS
+    },
+    Scope {
+        name: "missed-removal",
+        about: "like late-news, but nodes stop counting the node that leaves before they apply its removal",
+        machines: 4,
+        start: Start::Joined,
+        terms: 1,
+        changes: &[Change::Add(4), Change::Remove(3)],
+        reports_removals: true,
         ..ELECTIONS
     },
     Scope {

@@ -102,6 +102,11 @@ impl StateSpace {
                 .for_each(|transferee| may(is_leader, Event::Transfer(transferee)));
             may(is_leader, Event::Beat);
             may(machine.has_change(), Event::Apply);
+            for other in 1..=self.scope.machines {
+                let is_reported =
+                    self.scope.reports_removals && self.has_missed_removal(cluster, machine, other);
+                may(is_reported, Event::Removal(other));
+            }
             may(machine.is_writing(), Event::Write);
             may(machine.state.index >= raft.log().first_index(), Event::Compact);
             may(true, Event::Crash);
@@ -114,6 +119,20 @@ impl StateSpace {
                 }
             }
         }
+    }
+
+    /// Returns whether another machine has applied the removal of `removed`, which `machine` would apply
+    /// next. The members tell this, because no scope removes a node twice.
+    fn has_missed_removal(&self, cluster: &ClusterState, machine: &Machine, removed: u8) -> bool {
+        let known = machine.state;
+        if !known.members.contains(removed.into()) {
+            return false;
+        }
+        let remaining = known.members.with(removed.into(), false);
+        cluster.machines[..usize::from(self.scope.machines)].iter().any(|other| {
+            let other = self.machines.get(*other).state;
+            other.index > known.index && other.members == remaining
+        })
     }
 
     /// Returns the state after `step`, or `None` if the step changes nothing.

@@ -43,6 +43,7 @@ impl StateSpace {
             }
             Event::Beat => "sends heartbeats".into(),
             Event::Apply => "applies a membership change".into(),
+            Event::Removal(removed) => format!("learns that node {removed} was removed"),
             Event::Write => "completes a write".into(),
             Event::Compact => "saves its state machine and compacts its log".into(),
             Event::Crash => "crashes and restarts".into(),

@@ -32,7 +32,7 @@ impl Members {
     }
 
     /// Returns the set with or without a machine.
-    fn with(self, id: NodeId, is_in: bool) -> Self {
+    pub(crate) fn with(self, id: NodeId, is_in: bool) -> Self {
         Members((self.0 & !(1 << id)) | (u32::from(is_in) << id))
     }
 }
