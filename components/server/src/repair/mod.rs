@@ -122,7 +122,8 @@ impl Repair {
         }
         // Known corruption has stopped the store again, so it cannot run until its regions are verified.
         let was_damaged = self.at_start.get().is_some_and(|damage| !damage.is_empty());
-        // The failure comes from another thread, as text. So an error that wraps an engine's must repeat its text.
+        // A worker thread reports its failure as text, so only the text tells whether the cause was corruption. Every
+        // error that wraps an error of the engine must therefore include the engine's message.
         let cannot_run = was_damaged && error.to_string().contains(engine::CORRUPT);
         if cannot_run {
             self.kv.set_flag(LEAVING)?;
