@@ -120,7 +120,8 @@ suite.binaries = $(TEST) --no-fail-fast --test binaries --test model --test scen
 suite.e2e = EARLIER="$$(scripts/last-release --if-built)" $(TEST_IN_PROFILE) $(E2E) $(ONLY) -- \
 	--test-threads 2 --skip abuse:: --skip browser:: --skip a_full_region \
 	$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
-suite.upgrade = earlier=$$(scripts/last-release) && EARLIER="$$earlier" $(TEST_IN_PROFILE) $(E2E) upgrade:: -- --nocapture --test-threads 1
+suite.upgrade = earlier=$$(scripts/last-release) && EARLIER="$$earlier" $(TEST_IN_PROFILE) $(E2E) --test chaos -- \
+	upgrade:: removal:: --nocapture --test-threads 1
 define suite.browser
 @scripts/system-packages chromium:chromium chromedriver:chromium-driver
 $(TEST_IN_PROFILE) $(E2E) browser:: -- --test-threads 1
@@ -165,7 +166,8 @@ endef
 
 chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause RELEASE=1
 	@scripts/system-packages gdb:gdb strace:strace $(if $(filter 0,$(shell id -u)),nft:nftables)
-	CHAOS_SECONDS=$(or $(SECONDS),300) $(TEST_IN_PROFILE) --test chaos -- --nocapture
+	CHAOS_SECONDS=$(or $(SECONDS),300) $(TEST_IN_PROFILE) --test chaos -- --nocapture --test-threads 1 \
+		$(if $(ONLY),--skip removal::)
 	@$(if $(ONLY),,$(AGAIN) test SUITE=matrix CELLS=$$((2 + $(or $(SECONDS),300) / 100)))
 mutants: packages ## shows that the tests can fail; ONLY=word
 	scripts/mutants $(ONLY)

@@ -24,6 +24,7 @@ mod elastic;
 mod etcd;
 mod faults;
 mod load;
+mod removal;
 mod schedulers;
 mod sick;
 mod testbed;

@@ -16,7 +16,7 @@
 //! | [`install`] | installing a snapshot |
 //! | [`stale`] | outdated messages |
 //! | [`lost_entries`] | a log that has lost acknowledged entries |
-//! | [`last_member`] | responses of a removed peer |
+//! | [`missed_removal`] | a member that waits for the vote of a removed peer |
 //! | [`learners`] | promoting learners |
 //! | [`replacement`] | replacing a voter by joint consensus |
 //! | [`lag`] | followers that lag too far for a leader transfer |
@@ -37,11 +37,11 @@ pub(crate) mod applied;
 pub(crate) mod hibernate;
 pub(crate) mod install;
 pub(crate) mod lag;
-pub(crate) mod last_member;
 pub(crate) mod learners;
 pub(crate) mod log_gc;
 pub(crate) mod lost_entries;
 pub(crate) mod merge;
+pub(crate) mod missed_removal;
 pub(crate) mod progress;
 pub(crate) mod proposal_batch;
 pub(crate) mod proposals;

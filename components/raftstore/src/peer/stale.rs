@@ -15,7 +15,8 @@
 //! - *f.* As e, but then 4 removes 2. No peer that 2 knows exists any more. After a long time without a leader, 2 asks
 //!   the scheduler.
 //!
-//! There is one more case: peer 1 was removed from a group of 1 and 2, and 2 does not know that. See [`last_member`].
+//! There is one more case: the leader has failed, and the sender cannot be elected as long as it counts the removed peer.
+//! See [`missed_removal`](super::missed_removal).
 //!
 //! Two comparisons decide all cases: whether the sender's epoch is older than the receiver's, and if so, whether the
 //! sender is still a member.
@@ -24,7 +25,6 @@ use proto::StoreId;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::RaftMessage;
 
-use super::last_member;
 use crate::state;
 
 /// The action to take on a message.
@@ -32,7 +32,7 @@ use crate::state;
 pub(crate) enum Verdict {
     /// The message is not outdated. The peer handles it.
     Fresh,
-    /// The message is outdated. Later messages resolve the situation, so the store drops it.
+    /// The message is outdated, and no peer handles it.
     Ignore,
     /// The sender was removed and does not know that. The store tells it.
     StaleSender,
@@ -40,8 +40,6 @@ pub(crate) enum Verdict {
     ForRemovedPeer,
     /// This store's peer was removed. The message is for a newer peer on this store.
     OwnIsRemoved,
-    /// The sender is the only remaining member, and waits for a response of the removed peer.
-    LastMember,
 }
 
 /// Classifies a message to a region of this store. `region` is the region as this store knows it, and `own` is the
@@ -71,8 +69,7 @@ pub(crate) fn check_message(
 }
 
 /// Classifies a message to a region whose peer on this store was removed. A stale vote request is recognized only
-/// if the tombstone knows the members. A message for a newer peer is fresh. Others are ignored, unless they are
-/// from the [last member](last_member).
+/// if the tombstone knows the members. A message for a newer peer is fresh. Others are ignored.
 pub(crate) fn check_tombstone(
     message: &RaftMessage,
     tombstone: &Region,
@@ -90,13 +87,7 @@ pub(crate) fn check_tombstone(
         return Verdict::StaleSender;
     }
     let to = message.to_peer.unwrap_or_default();
-    if is_newer_peer(to, epoch, tombstone) {
-        Verdict::Fresh
-    } else if last_member::is_from_last_member(message, tombstone) {
-        Verdict::LastMember
-    } else {
-        Verdict::Ignore
-    }
+    if is_newer_peer(to, epoch, tombstone) { Verdict::Fresh } else { Verdict::Ignore }
 }
 
 /// Whether `peer` is newer than the removed peer of a tombstone. `epoch` is the epoch of the message that names `peer`.

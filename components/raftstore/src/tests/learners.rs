@@ -10,9 +10,10 @@ use proto::raft_serverpb::RaftMessage;
 use proto::{RegionId, StoreId};
 
 use super::cluster::{Cluster, FIRST, peer, quiet};
+use super::missed_removal::with_vote_request;
 use crate::error::RegionError;
 use crate::message::Admin;
-use crate::peer::last_member::is_from_last_member;
+use crate::peer::missed_removal;
 use crate::{apply, recover, state};
 
 /// Store 1 leads. The learner on store 4 has accepted its snapshot and the log, and does not install the snapshot.
@@ -90,7 +91,9 @@ fn removed_voter_responds_to_last_voter_despite_learner() {
         region_epoch: before.region_epoch,
         ..RaftMessage::default()
     };
-    assert!(is_from_last_member(&message, &tombstone));
+    let mut sent = Vec::new();
+    missed_removal::respond(&with_vote_request(message), &tombstone, &mut sent);
+    assert!(sent.iter().any(|response| response.message.is_some()));
 }
 
 #[test]

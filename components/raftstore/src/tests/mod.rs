@@ -24,6 +24,7 @@ mod log_gc;
 mod lost_entries;
 mod machine;
 mod merges;
+mod missed_removal;
 mod net;
 mod progress;
 mod project2b;

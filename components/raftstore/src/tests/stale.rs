@@ -12,7 +12,6 @@ use super::cluster::{Cluster, FIRST, peer, quiet};
 use super::net::{from_store, kind};
 use crate::config::Config;
 use crate::message::Admin;
-use crate::peer::stale::{Verdict, check_tombstone};
 use crate::{keys, state};
 
 /// Returns a vote request, or another message, from a peer that knows the region at this epoch.
@@ -103,71 +102,6 @@ fn stale_scheduler_does_not_remove_new_peer() {
     assert_eq!(cluster.status(2, FIRST).unwrap().vote, Some(1), "the vote is kept");
     cluster.scheduler.know(&region(8, &[1, 5]));
     cluster.tick_until("the peer is destroyed", |cluster| cluster.has_tombstone(2, FIRST));
-}
-
-/// A group of 1 and 2. Peer 1 was elected with its own removal in its log, has committed and applied it, and
-/// no longer exists. Peer 2 does not know that.
-fn last_of_two() -> Cluster {
-    let mut cluster = Cluster::new(2, &[1, 2], quiet());
-    cluster.lead(FIRST, 2);
-    let is_append_response =
-        |message: &RaftMessage| kind(message) == Some(MessageType::MsgAppendResponse);
-    cluster.net.lose(is_append_response);
-    let remove = Admin::ChangePeer { change: RemoveNode, peer: peer(1) };
-    assert!(cluster.admin(2, FIRST, remove).is_none(), "2 does not know that 1 has it");
-    let removal = cluster.status(1, FIRST).unwrap().last_index;
-    cluster.isolate(1);
-    cluster.tick_until("no leader", |cluster| cluster.leader(FIRST).is_none());
-    cluster.net.heal();
-    cluster.net.lose(move |message| {
-        let commit = message.message.as_ref().map_or(0, |inner| inner.commit);
-        let asks_first = kind(message) == Some(MessageType::MsgRequestPreVote);
-        (from_store(message) == 2 && asks_first) || (from_store(message) == 1 && commit >= removal)
-    });
-    cluster.tick_until("1 is gone", |cluster| cluster.has_tombstone(1, FIRST));
-    assert_eq!(cluster.region(2, FIRST).peers.len(), 2);
-    cluster
-}
-
-#[test]
-fn last_of_two_peers_is_elected_with_help_of_tombstone() {
-    for crashes in [false, true] {
-        let mut cluster = last_of_two();
-        mark::reset();
-        cluster.net.heal();
-        if crashes {
-            cluster.restart(1, 0);
-            cluster.restart(2, 0);
-        }
-        cluster.tick_until("2 leads alone", |cluster| {
-            cluster.leader(FIRST) == Some(2) && cluster.region(2, FIRST).peers == [peer(2)]
-        });
-        assert!(mark::hits("a removed peer responds to the last member") > 0);
-        cluster.put("a", "1");
-        assert!(cluster.has_tombstone(1, FIRST));
-    }
-}
-
-/// A tombstone responds to the last member, which cannot be elected otherwise, and to no other peer.
-#[test]
-fn tombstone_responds_only_to_last_of_two_peers() {
-    let pair = region(4, &[2, 3]);
-    let cases = [
-        ("2 is left, and does not know", message(2, peer(3), 3), &pair, Verdict::LastMember),
-        ("2 knows", message(2, peer(3), 4), &pair, Verdict::Ignore),
-        ("a stranger asks", message(1, peer(3), 3), &pair, Verdict::Ignore),
-        (
-            "an older peer is asked",
-            message(2, Peer { id: 1, store_id: 3 }, 3),
-            &pair,
-            Verdict::Ignore,
-        ),
-        ("two are left", message(2, peer(3), 3), &region(4, &[1, 2, 3]), Verdict::Ignore),
-        ("an unknown sender", message(2, peer(3), 3), &region(4, &[3]), Verdict::Ignore),
-    ];
-    for (case, message, tombstone, expected) in cases {
-        assert_eq!(check_tombstone(&message, tombstone, false), expected, "{case}");
-    }
 }
 
 #[test]

@@ -29,3 +29,9 @@ fn sixty_hard_clusters_violate_no_property() {
     assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
     assert_eq!(counts.degraded_phases, SEEDS);
 }
+
+/// A store is lost for good just after it has committed the removal of a fourth voter.
+#[test]
+fn region_elects_a_leader_after_a_missed_removal() {
+    run_or_panic(1_799_175_367_000_090);
+}

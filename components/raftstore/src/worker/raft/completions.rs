@@ -84,7 +84,7 @@ impl RaftWorker {
                     self.peers.mark_dirty(region);
                 }
             }
-            Completion::Membership { region, current } => self.on_membership(region, current),
+            Completion::Membership { region, current } => self.on_membership(region, current)?,
             Completion::Failed(why) => return Err(Error::Worker(why)),
         }
         Ok(())
@@ -185,21 +185,26 @@ impl RaftWorker {
     }
 
     /// Handles the scheduler's response to a peer without a leader.
-    fn on_membership(&mut self, id: RegionId, current: Option<Region>) {
-        let (Some(peer), Some(current)) = (self.peers.get(id), current) else { return };
+    fn on_membership(&mut self, id: RegionId, current: Option<Region>) -> Result<()> {
+        let (Some(peer), Some(current)) = (self.peers.get_mut(id), current) else { return Ok(()) };
         if current.region_id() != id {
             if merge::is_superseded(peer.known_region(), &current) {
                 util::mark!("the scheduler reports that a region was merged");
-                self.destroy(id, peer.known_region().epoch().ended());
+                let ended = peer.known_region().epoch().ended();
+                self.destroy(id, ended);
             }
-            return;
+            return Ok(());
         }
         // The scheduler may not know the membership change yet that has created this peer.
         let is_newer = current.epoch().conf_ver > peer.known_conf_ver();
         if is_newer && !current.peers.contains(&peer.own()) {
             util::mark!("the scheduler reports that a peer was removed");
             self.destroy(id, current.epoch());
+            return Ok(());
         }
+        peer.on_current_members(&current)?;
+        self.peers.mark_dirty(id);
+        Ok(())
     }
 
     /// Passes a snapshot to Raft, after its files were checked, if the peer has not changed meanwhile.

@@ -19,7 +19,7 @@ use crate::message::{
 };
 use crate::peer::stage::Stage;
 use crate::peer::stale::{self, Verdict};
-use crate::peer::{self, Peer, last_member, lost_entries};
+use crate::peer::{self, Peer, lost_entries, missed_removal};
 use crate::snapshot::{Side, SnapKey};
 use crate::state;
 use crate::storage::PeerStorage;
@@ -151,7 +151,7 @@ impl RaftWorker {
         let wants_vote = peer::wants_vote(&message);
         match stale::check_message(&envelope, peer.region(), peer.own(), wants_vote) {
             Verdict::Fresh => {}
-            Verdict::Ignore | Verdict::ForRemovedPeer | Verdict::LastMember => return Ok(()),
+            Verdict::Ignore | Verdict::ForRemovedPeer => return Ok(()),
             Verdict::StaleSender => {
                 let epoch = peer.region().epoch();
                 self.send_tombstone(&envelope, epoch);
@@ -218,8 +218,17 @@ impl RaftWorker {
             )),
             Signal::Pong => {}
             Signal::WakeUp => self.on_wake_up(envelope, from)?,
+            Signal::Removed => self.on_removed(envelope)?,
         }
         Ok(true)
+    }
+
+    fn on_removed(&mut self, envelope: &RaftMessage) -> Result<()> {
+        let id = RegionId::new(envelope.region_id);
+        let Some(peer) = self.peers.get_mut(id) else { return Ok(()) };
+        peer.on_removed_signal(envelope)?;
+        self.peers.mark_dirty(id);
+        Ok(())
     }
 
     fn on_wake_up(&mut self, envelope: &RaftMessage, from: PeerRecord) -> Result<()> {
@@ -258,12 +267,10 @@ impl RaftWorker {
                     self.send_tombstone(&envelope, tombstone.epoch());
                     return Ok(());
                 }
-                Verdict::LastMember => {
-                    util::mark!("a removed peer responds to the last member");
-                    self.out.messages.extend(last_member::respond(&envelope, &tombstone));
+                Verdict::Ignore | Verdict::ForRemovedPeer | Verdict::OwnIsRemoved => {
+                    missed_removal::respond(&envelope, &tombstone, &mut self.out.messages);
                     return Ok(());
                 }
-                Verdict::Ignore | Verdict::ForRemovedPeer | Verdict::OwnIsRemoved => return Ok(()),
             }
         }
         if !peer::is_initial(&message) {

@@ -1,0 +1,120 @@
+//! The leader dies when only it and the removed voter know that the removal is committed.
+//!
+//! Random faults hardly ever hit this moment, so this test arranges it in a cluster of its own. With
+//! `make test SUITE=upgrade`, the cluster begins in the last release, and one voter stays in it.
+
+use launcher::FAST_HEARTBEATS;
+use proto::metapb::{Peer, Region};
+use proto::raft_serverpb::PeerState;
+use proto::tinykvext::{RaftStateResponse, Role};
+use rpc::Cluster as _;
+use test_support::cluster::{Cluster, Settings, binary, last_release};
+use test_support::wait::{eventually, until};
+use tinykv_client::Client;
+
+/// The leader must stay, and no comparison of replicas may add an entry to the log.
+const SCHEDULER: [&str; 3] =
+    ["replication.max-replicas=4", "schedule.leader-schedule-limit=0", "check-period=0s"];
+
+/// The leader must not step down in the moment in which it has only one follower, and must not compact its log.
+const STORE: [&str; 2] = ["raftstore.election-ticks=40", "raftstore.log-gc-period=1h"];
+
+/// A voter, and the index of its store in the cluster.
+#[derive(Clone, Copy)]
+struct Voter {
+    peer: Peer,
+    index: usize,
+}
+
+/// Waits until the only region has four voters with data. Returns it with its voters, of which the leader is the first.
+async fn four_voters(cluster: &Cluster, client: &Client) -> (Region, [Voter; 4]) {
+    let (region, leader) = eventually("four voters", async || {
+        let found = client.scheduler().region(b"").await.ok()??;
+        let leader = found.leader?;
+        (found.region.voters().count() == 4).then_some((found.region, leader))
+    })
+    .await;
+    let stores = client.scheduler().stores(false).await.unwrap();
+    let mut voters = Vec::new();
+    for peer in &region.peers {
+        let store = stores.iter().find(|store| store.id == peer.store_id).unwrap();
+        voters.push(Voter { peer: *peer, index: cluster.index_of(&store.address) });
+    }
+    voters.sort_by_key(|voter| voter.peer != leader);
+    (region, *voters.first_chunk().unwrap())
+}
+
+async fn raft_state(client: &Client, region: &Region, voter: Voter) -> Option<RaftStateResponse> {
+    client.admin().raft_state(voter.peer.on_store(), region.region_id()).await.ok()
+}
+
+/// Waits until the leader knows that the follower has its log up to `index`.
+async fn wait_for_match(
+    client: &Client,
+    region: &Region,
+    [leader, follower]: [Voter; 2],
+    index: u64,
+) {
+    until("an acknowledgement", async || {
+        let Some(state) = raft_state(client, region, leader).await else { return false };
+        state.progress.iter().any(|it| it.peer_id == follower.peer.id && it.match_index >= index)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn remaining_voters_elect_a_leader_without_the_removed_one() {
+    let own = binary("tinykv-server").parent().unwrap().to_owned();
+    let release = last_release().unwrap_or(own.clone());
+    let settings = Settings {
+        scheduler: SCHEDULER.to_vec(),
+        store: [&FAST_HEARTBEATS[..], &STORE[..]].concat(),
+        binaries: Some(release.clone()),
+        ..Settings::default()
+    };
+    let mut cluster = Cluster::start(4, &settings);
+    let client = Client::connect(cluster.address()).await.unwrap();
+    let (region, [leader, longest, behind, removed]) = four_voters(&cluster, &client).await;
+    client.raw().put("before", "1").await.unwrap();
+    let last_index = raft_state(&client, &region, leader).await.unwrap().last_index;
+    for follower in [longest, behind, removed] {
+        wait_for_match(&client, &region, [leader, follower], last_index).await;
+    }
+
+    // One follower acknowledges the removal, and dies. Only then does the removed voter complete the quorum.
+    cluster.kill_store(behind.index);
+    cluster.store(removed.index).pause();
+    let complete_quorum = async {
+        wait_for_match(&client, &region, [leader, longest], last_index + 1).await;
+        cluster.kill_store(longest.index);
+        cluster.store(removed.index).resume();
+    };
+    let admin = client.admin();
+    let (removal, ()) = tokio::join!(admin.remove_peer(&region, removed.peer), complete_quorum);
+    removal.unwrap();
+    until("the tombstone", async || {
+        let state = client.admin().region_state(removed.peer.on_store(), region.region_id()).await;
+        state.is_ok_and(|state| state.peer_state() == PeerState::Tombstone)
+    })
+    .await;
+    cluster.kill_store(leader.index);
+
+    cluster.use_binaries_in(own.clone());
+    cluster.kill_store(removed.index);
+    cluster.start_store(removed.index);
+    // This voter campaigns first, so that it gets the tombstone's signal, which the last release does not know.
+    cluster.use_binaries_in(release);
+    cluster.start_store(behind.index);
+    until("a campaign", async || {
+        let state = raft_state(&client, &region, behind).await;
+        state.is_some_and(|state| state.role() == Role::Candidate)
+    })
+    .await;
+    cluster.use_binaries_in(own);
+    cluster.start_store(longest.index);
+
+    until("a write", async || client.raw().put("after", "2").await.is_ok()).await;
+    assert_eq!(client.raw().get("before").await.unwrap().unwrap(), "1");
+    let log = cluster.store(longest.index).log();
+    assert!(log.contains("no longer counting a removed voter"), "the case was not reached: {log}");
+}
