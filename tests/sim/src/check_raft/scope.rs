@@ -69,6 +69,9 @@ pub enum Start {
     /// Node 1 is the leader, and has applied the first membership change. The other nodes do not
     /// know yet that it is committed.
     Joined,
+    /// Like `Joined`, but then node 1 has replicated the second membership change only to node 4.
+    /// Node 2 has been elected by node 3 with the old members, and has replicated the third change only to node 3.
+    Rivals,
 }
 
 /// The maximum number of events that could otherwise occur forever.
@@ -155,11 +158,12 @@ pub const SCOPES: [Scope; 15] = [
     },
     Scope {
         name: "missed-removal",
-        about: "like late-news, but nodes stop counting the node that leaves before they apply its removal",
+        about: "two leaders propose the same removal, and nodes hear of its commit before they apply it",
         machines: 4,
-        start: Start::Joined,
+        start: Start::Rivals,
         terms: 1,
-        changes: &[Change::Add(4), Change::Remove(3)],
+        limits: Limits { crashes: 0, ..ELECTIONS.limits },
+        changes: &[Change::Add(4), Change::Remove(3), Change::Remove(3)],
         reports_removals: true,
         ..ELECTIONS
     },

@@ -37,11 +37,13 @@ impl StateSpace {
                 space.elect_and_crash(&mut state, 0)?;
                 space.elect_and_crash(&mut state, 1)?;
             }
-            Start::Joined => {
-                space.lead(&mut state)?;
-                space.apply_event(&mut state, 0, Event::Change(0))?;
-                space.exchange(&mut state, 0, |_| true, Machine::has_change)?;
-                space.apply_event(&mut state, 0, Event::Apply)?;
+            Start::Joined => space.join(&mut state)?,
+            Start::Rivals => {
+                space.join(&mut state)?;
+                space.propose_to(&mut state, 0, 4)?;
+                state.enabled.in_transit = MessageSet::default();
+                space.apply_event(&mut state, 1, Event::Campaign)?;
+                space.propose_to(&mut state, 1, 3)?;
             }
         }
         state.enabled.left = scope.limits;
@@ -60,6 +62,27 @@ impl StateSpace {
         self.exchange(state, 0, |_| true, |_| false)?;
         state.enabled.in_transit = MessageSet::default();
         Ok(())
+    }
+
+    /// Elects node 1, which commits and applies the first membership change.
+    fn join(&mut self, state: &mut State) -> Verdict {
+        self.lead(state)?;
+        self.apply_event(state, 0, Event::Change(0))?;
+        self.exchange(state, 0, |_| true, Machine::has_change)?;
+        self.apply_event(state, 0, Event::Apply)
+    }
+
+    /// Lets the node at `idx` talk only to `follower`, until both have applied the first membership change and have the
+    /// next one in their logs.
+    fn propose_to(&mut self, state: &mut State, idx: u8, follower: u8) -> Verdict {
+        let pair = [NodeId::from(idx) + 1, follower.into()];
+        let is_between =
+            |message: &Message| pair.contains(&message.from) && pair.contains(&message.to);
+        self.exchange(state, idx, is_between, |_| false)?;
+        self.apply_event(state, idx, Event::Apply)?;
+        self.apply_event(state, idx, Event::Change(state.cluster.changes))?;
+        self.exchange(state, idx, is_between, |_| false)?;
+        self.apply_event(state, follower - 1, Event::Apply)
     }
 
     /// Elects the node at `idx` with the vote of node 3. The node crashes before any other node

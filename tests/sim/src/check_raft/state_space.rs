@@ -122,7 +122,7 @@ impl StateSpace {
     }
 
     /// Returns whether another machine has applied the removal of `removed`, which `machine` would apply
-    /// next. The members tell this, because no scope removes a node twice.
+    /// next. The members tell this, because no scope adds a removed node again.
     fn has_missed_removal(&self, cluster: &ClusterState, machine: &Machine, removed: u8) -> bool {
         let known = machine.state;
         if !known.members.contains(removed.into()) {
