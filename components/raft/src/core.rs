@@ -2,7 +2,7 @@
 //! messages to send. The transitions between roles are here as well, because every role returns
 //! them.
 
-use proto::eraftpb::{ConfState, EntryType, HardState, Joint};
+use proto::eraftpb::{ConfState, Entry, HardState, Joint};
 use slog::Logger;
 use util_core::{Rng, mark};
 
@@ -11,7 +11,7 @@ use crate::log::RaftLog;
 use crate::message::{Body, Message, Position};
 use crate::reads::ReadState;
 use crate::storage::Storage;
-use crate::{Config, Error, Index, NodeId, Term};
+use crate::{Config, Error, NodeId, Term};
 
 /// The state that all roles use. Each role adds fields of its own, which end with the role.
 ///
@@ -22,7 +22,8 @@ pub struct Core<S> {
     /// The id of this node.
     pub(crate) id: NodeId,
     pub(crate) config: Config,
-    /// The voters of the group as of the last applied membership change.
+    /// The voters of the group as of the last applied membership change, except a voter whose removal was
+    /// [reported](crate::removal).
     pub(crate) voters: Vec<NodeId>,
     /// The [learners](crate::learners) as of the same change. They are not voters.
     pub(crate) learners: Vec<NodeId>,
@@ -248,24 +249,16 @@ impl<S: Storage> Core<S> {
         Ok(None)
     }
 
-    /// Returns whether there is a committed membership change that is not applied. One read of the log may return only
-    /// a part of these entries. If they are compacted already, they count as a change.
+    /// Returns whether there is a committed membership change that is not applied. If these entries are compacted
+    /// already, they count as a change.
     fn has_unapplied_change(&self) -> Result<bool, StorageError> {
-        let mut low = self.log.first_unapplied();
-        while low <= self.log.committed {
-            let high = self.log.committed + 1;
-            let page = match self.log.entries_before(low, high, self.config.message_bytes_max) {
-                // Storage may have compacted entries before they were applied. They may contain a
-                // change.
-                Err(StorageError::Compacted) => return Ok(true),
-                page => page?,
-            };
-            if page.iter().any(|entry| entry.entry_type() == EntryType::EntryConfChange) {
-                return Ok(true);
-            }
-            low += page.len() as Index;
+        let unapplied = self.log.first_unapplied()..self.log.committed + 1;
+        match self.log.has_entry(unapplied, self.config.message_bytes_max, Entry::is_conf_change) {
+            // Storage may have compacted entries before they were applied. They may contain a
+            // change.
+            Err(StorageError::Compacted) => Ok(true),
+            found => found,
         }
-        Ok(false)
     }
 
     pub(crate) fn check_invariants(&self) {

@@ -25,6 +25,7 @@
 //!   node's disk. (Otherwise the same `Ready` contains the request to write it, and the driver writes first.)
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use proto::eraftpb::{Entry, Snapshot};
 use util_core::mark;
@@ -261,6 +262,25 @@ impl<S: Storage> RaftLog<S> {
             return self.storage.entries(low, high.min(offset), bytes_max);
         }
         Ok(self.unstable.range(low, self.unstable.fit(low, high, bytes_max)))
+    }
+
+    /// Returns whether an entry in `range` satisfies `is_wanted`. The range may be long, so it is read in pages of about
+    /// `bytes_max` bytes.
+    pub(crate) fn has_entry(
+        &self,
+        range: Range<Index>,
+        bytes_max: u64,
+        is_wanted: impl Fn(&Entry) -> bool,
+    ) -> Result<bool, StorageError> {
+        let mut low = range.start;
+        while low < range.end {
+            let page = self.entries_before(low, range.end, bytes_max)?;
+            if page.iter().any(&is_wanted) {
+                return Ok(true);
+            }
+            low += page.len() as Index;
+        }
+        Ok(false)
     }
 
     /// Returns the entries that were not handed out for writing, as the course's function of this

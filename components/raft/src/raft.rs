@@ -398,7 +398,8 @@ impl<S: Storage> Raft<S> {
         &self.role
     }
 
-    /// Returns the voters as of the last applied change, sorted.
+    /// Returns the voters as of the last applied change, sorted. A voter whose removal was
+    /// [reported](crate::removal) is no longer among them.
     pub fn voters(&self) -> &[NodeId] {
         &self.core.voters
     }

@@ -210,11 +210,13 @@ impl<S: Storage> RawNode<S> {
         self.raft.apply_conf_change(change)
     }
 
-    /// Reports that the next membership change is committed, and removes the voter `removed`. The next
-    /// change is the first one that the driver has not passed to
-    /// [`apply_conf_change`](Self::apply_conf_change) yet. The driver still passes it when it applies
-    /// the entry. See [`removal`](crate::removal) for the node that needs this report. Returns whether
-    /// the node has stopped counting the voter.
+    /// Reports that the removal of the voter `removed` is committed, so that a node without a leader
+    /// [no longer waits for its vote](crate::removal). Returns whether the node has stopped counting
+    /// the voter.
+    ///
+    /// The removal must be the first membership change that the driver has not passed to
+    /// [`apply_conf_change`](Self::apply_conf_change) yet. The driver still passes it there when it
+    /// applies the entry.
     pub fn report_removal(&mut self, removed: NodeId) -> Result<bool> {
         self.raft.report_removal(removed)
     }

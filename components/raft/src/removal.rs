@@ -9,10 +9,10 @@
 //!   4                             has applied it, and no longer exists
 //! ```
 //!
-//! Nodes 2 and 3 are a majority of the real voters, but only a leader could tell them so, and they
-//! cannot elect one. But their drivers can find out, for example from the machine on which 4 has run.
-//! A driver then [reports](crate::RawNode::report_removal) the removal, and its node stops counting 4
-//! before it has applied the entry.
+//! Nodes 2 and 3 are a majority of the real voters. Within Raft, only a leader could tell them so, and
+//! they cannot elect one. Their drivers have other sources, for example the machine on which 4 has run.
+//! A driver that learns of the removal [reports](crate::RawNode::report_removal) it, and its node stops
+//! counting 4 before it has applied the entry.
 //!
 //! The node does not advance its commit index. The removal in its log may be from an earlier leader,
 //! and a later leader may have committed the same change at another index.
@@ -34,11 +34,11 @@
 use prost::Message as _;
 use proto::eraftpb::{ConfChange, ConfChangeType, Entry};
 
+use crate::NodeId;
 use crate::core::Core;
-use crate::error::Result;
+use crate::error::{Result, StorageError};
 use crate::raft::{Raft, Role};
 use crate::storage::Storage;
-use crate::{Index, NodeId};
 
 impl<S: Storage> Raft<S> {
     /// Stops counting the voter `removed`, whose removal is the next membership change, and is committed.
@@ -64,18 +64,11 @@ impl<S: Storage> Raft<S> {
 
 impl<S: Storage> Core<S> {
     /// Returns whether an entry that is not applied yet, committed or not, removes `id`.
-    fn has_unapplied_removal(&self, id: NodeId) -> Result<bool> {
+    fn has_unapplied_removal(&self, id: NodeId) -> Result<bool, StorageError> {
         // Storage may have compacted entries that the driver has not reported as applied yet.
-        let mut low = self.log.first_unapplied().max(self.log.first_index());
-        let high = self.log.last_index() + 1;
-        while low < high {
-            let page = self.log.entries_before(low, high, self.config.message_bytes_max)?;
-            if page.iter().any(|entry| removes(entry, id)) {
-                return Ok(true);
-            }
-            low += page.len() as Index;
-        }
-        Ok(false)
+        let low = self.log.first_unapplied().max(self.log.first_index());
+        let unapplied = low..self.log.last_index() + 1;
+        self.log.has_entry(unapplied, self.config.message_bytes_max, |entry| removes(entry, id))
     }
 }
 
