@@ -6,7 +6,7 @@
 use launcher::FAST_HEARTBEATS;
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::PeerState;
-use proto::tinykvext::{RaftStateResponse, Role};
+use proto::tinykvext::RaftStateResponse;
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings, binary, last_release};
 use test_support::wait::{eventually, until};
@@ -17,7 +17,9 @@ const SCHEDULER: [&str; 3] =
     ["replication.max-replicas=4", "schedule.leader-schedule-limit=0", "check-period=0s"];
 
 /// The leader must not step down in the moment in which it has only one follower, and must not compact its log.
-const STORE: [&str; 2] = ["raftstore.election-ticks=40", "raftstore.log-gc-period=1h"];
+/// A tombstone logs its responses only at the level `debug`.
+const STORE: [&str; 3] =
+    ["raftstore.election-ticks=40", "raftstore.log-gc-period=1h", "log.level=debug"];
 
 /// A voter, and the index of its store in the cluster.
 #[derive(Clone, Copy)]
@@ -105,9 +107,9 @@ async fn remaining_voters_elect_a_leader_without_the_removed_one() {
     // This voter campaigns first, so that it gets the tombstone's signal, which the last release does not know.
     cluster.use_binaries_in(release);
     cluster.start_store(behind.index);
-    until("a campaign", async || {
-        let state = raft_state(&client, &region, behind).await;
-        state.is_some_and(|state| state.role() == Role::Candidate)
+    until("the signal", async || {
+        let log = cluster.store(removed.index).log();
+        log.contains("responding to a peer that has missed a removal")
     })
     .await;
     cluster.use_binaries_in(own);

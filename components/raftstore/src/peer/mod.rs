@@ -57,7 +57,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::eraftpb::MessageType;
-use proto::metapb::{Peer as PeerRecord, Region};
+use proto::metapb::{Peer as PeerRecord, Region, RegionEpoch};
 use proto::raft_serverpb::RaftMessage;
 use proto::{PeerId, RegionId};
 use raft::NodeId;
@@ -390,6 +390,17 @@ pub(crate) fn wants_vote(message: &proto::eraftpb::Message) -> bool {
         MessageType::try_from(message.msg_type),
         Ok(MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
     )
+}
+
+/// Returns an empty response to `message`, from the peer for which it was meant.
+pub(crate) fn response(message: &RaftMessage, epoch: RegionEpoch) -> RaftMessage {
+    RaftMessage {
+        region_id: message.region_id,
+        from_peer: message.to_peer,
+        to_peer: message.from_peer,
+        region_epoch: Some(epoch),
+        ..RaftMessage::default()
+    }
 }
 
 fn raft_config(

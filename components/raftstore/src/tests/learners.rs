@@ -91,8 +91,7 @@ fn removed_voter_responds_to_last_voter_despite_learner() {
         region_epoch: before.region_epoch,
         ..RaftMessage::default()
     };
-    let mut sent = Vec::new();
-    missed_removal::respond(&with_vote_request(message), &tombstone, &mut sent);
+    let sent = missed_removal::respond(&with_vote_request(message), &tombstone);
     assert!(sent.iter().any(|response| response.message.is_some()));
 }
 

@@ -133,10 +133,11 @@ fn peer_with_the_longest_log_is_elected_although_it_has_missed_the_commit() {
     // Peer 3 gets the removal together with the put, and nothing afterwards.
     cluster.net.heal();
     cluster.net.lose(move |message| match to_store(message) {
+        1 => from_store(message) == 3 && kind(message) == Some(MessageType::MsgRequestPreVote),
         2 => has_entry(message, removal + 1),
         3 => commit_index(message) >= removal || from_store(message) != 1,
         4 => !message.is_tombstone,
-        _ => from_store(message) == 3 && kind(message) == Some(MessageType::MsgRequestPreVote),
+        other => unreachable!("there is no store {other}"),
     });
     cluster.tick_until("2 has applied the removal, and 4 is gone", |cluster| {
         cluster.region(2, FIRST).peers.len() == 3 && cluster.has_tombstone(4, FIRST)
@@ -189,8 +190,7 @@ fn tombstone_responds_only_to_peer_that_has_missed_one_change() {
         ("an older peer is asked", message(2, older_peer, 3), &pair, (0, 0)),
     ];
     for (case, envelope, tombstone, expected) in cases {
-        let mut sent = Vec::new();
-        missed_removal::respond(&with_vote_request(envelope), tombstone, &mut sent);
+        let sent = missed_removal::respond(&with_vote_request(envelope), tombstone);
         let signals = sent.iter().filter(|message| message.signal() == Signal::Removed).count();
         assert_eq!((signals, sent.len() - signals), expected, "{case}");
     }

@@ -223,6 +223,7 @@ impl RaftWorker {
         Ok(true)
     }
 
+    /// Passes the signal of a tombstone to the peer that has asked for its vote.
     fn on_removed(&mut self, envelope: &RaftMessage) -> Result<()> {
         let id = RegionId::new(envelope.region_id);
         let Some(peer) = self.peers.get_mut(id) else { return Ok(()) };
@@ -268,7 +269,7 @@ impl RaftWorker {
                     return Ok(());
                 }
                 Verdict::Ignore | Verdict::ForRemovedPeer | Verdict::OwnIsRemoved => {
-                    missed_removal::respond(&envelope, &tombstone, &mut self.out.messages);
+                    self.respond_from_tombstone(&envelope, &tombstone);
                     return Ok(());
                 }
             }
@@ -323,15 +324,18 @@ impl RaftWorker {
     /// Tells a peer that it was removed.
     fn send_tombstone(&mut self, envelope: &RaftMessage, epoch: RegionEpoch) {
         debug!(self.context.log, "telling a peer that it was removed"; "region" => envelope.region_id);
-        let response = RaftMessage {
-            region_id: envelope.region_id,
-            from_peer: envelope.to_peer,
-            to_peer: envelope.from_peer,
-            region_epoch: Some(epoch),
-            is_tombstone: true,
-            ..RaftMessage::default()
-        };
+        let response = RaftMessage { is_tombstone: true, ..peer::response(envelope, epoch) };
         self.out.messages.push(response);
+    }
+
+    /// Responds in place of a removed peer, if the sender has missed its removal.
+    fn respond_from_tombstone(&mut self, envelope: &RaftMessage, tombstone: &Region) {
+        let responses = missed_removal::respond(envelope, tombstone);
+        if !responses.is_empty() {
+            debug!(self.context.log, "responding to a peer that has missed a removal";
+                "region" => envelope.region_id);
+        }
+        self.out.messages.extend(responses);
     }
 
     /// Whether Raft may see a snapshot: its files are on this store, the snapshot contains this peer, and no
