@@ -1,5 +1,7 @@
 //! The steps that merge regions and delete ranges, and clients that die before GC removes their records.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
@@ -7,12 +9,16 @@ use rpc::Cluster as _;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::backups::{Fault, Form};
-use crate::ctl::{Attempt, until};
+use crate::ctl::{Attempt, until, until_within};
 use crate::fixture::Fixture;
 use crate::history::History;
 use crate::model::{Key, NAMES};
 use crate::regions::members;
 use crate::stores::State;
+
+/// The time limit for stores to become fit again. One that was unfit counts as slow for up to 72 seconds after its last
+/// failed probe, and the other tests of this suite may keep the machine busy for minutes before that.
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
 
 impl Fixture<'_> {
     pub(crate) async fn age(&mut self) {
@@ -144,7 +150,7 @@ async fn gc_range_deletes_and_merges_preserve_keys_and_backups() {
     fixture.delete_range("txn", "h", "i").await;
     let regions = fixture.regions.len();
     // The scheduler rightly rejects a merge for a while after a busy machine has held up a store.
-    until("fit stores", async || {
+    until_within(RECOVERY_TIMEOUT, "fit stores", async || {
         let stores = fixture.main.client.scheduler().store_statuses().await?;
         let slow = stores.into_iter().filter_map(|it| it.stats).find(|stats| stats.is_slow);
         slow.map_or(Ok(()), |stats| Err(format!("store {} is slow", stats.store_id).into()))

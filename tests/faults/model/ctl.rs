@@ -16,8 +16,17 @@ use crate::history::History;
 /// A value, or the reason why there is none yet.
 pub(crate) type Attempt<T> = Result<T, Box<dyn Error>>;
 
+/// Repeats an attempt until it succeeds, for at most [`TIMEOUT`].
+pub(crate) async fn until<T>(what: &str, attempt: impl AsyncFnMut() -> Attempt<T>) -> T {
+    until_within(TIMEOUT, what, attempt).await
+}
+
 /// Repeats an attempt until it succeeds. The pauses grow, because many runs wait at the same time.
-pub(crate) async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Attempt<T>) -> T {
+pub(crate) async fn until_within<T>(
+    timeout: Duration,
+    what: &str,
+    mut attempt: impl AsyncFnMut() -> Attempt<T>,
+) -> T {
     let start = SystemClock.now();
     loop {
         let reason = match Box::pin(attempt()).await {
@@ -25,7 +34,7 @@ pub(crate) async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Attem
             Err(reason) => reason,
         };
         let waited = SystemClock.now().since(start);
-        assert!(waited < TIMEOUT, "timed out: waited for {what}: {reason}");
+        assert!(waited < timeout, "timed out: waited for {what}: {reason}");
         let pause = (waited / 4).clamp(Duration::from_millis(4), Duration::from_millis(250));
         tokio::time::sleep(pause).await;
     }
