@@ -17,7 +17,7 @@ jobs:
     runs-on: ${{ matrix.system }}
     # The packages need a C library at least as new as that of Debian 12. Making the image needs privileges.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     timeout-minutes: 90
     steps:
@@ -39,7 +39,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: make package
       - uses: actions/upload-artifact@v4

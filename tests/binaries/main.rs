@@ -1,7 +1,5 @@
 //! Tests each binary from outside, as a process.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
-
 mod backup;
 mod bench;
 mod ctl;

@@ -20,8 +20,6 @@
 //! After each event, all acknowledged writes must exist, and all rejected writes must not. A write with an unknown
 //! outcome may exist or not.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
-
 mod abuse;
 mod browser;
 mod clocks;

@@ -203,11 +203,14 @@ async fn the_client_reads_several_pages_from_the_last_release() {
         raw.put(raw_key(key), value.clone()).await.unwrap();
     }
 
-    assert!(raw.batch_get(keys.iter().map(raw_key)).await.unwrap() == raw_rows);
+    assert!(
+        raw.batch_get(keys.iter().map(raw_key)).await.unwrap() == raw_rows,
+        "the raw rows differ"
+    );
     assert!(raw.scan("raw/".."raw0").await.unwrap().into_iter().eq(raw_rows));
 
     let snapshot = client.snapshot(client.timestamp().await.unwrap());
-    assert!(snapshot.batch_get(keys.clone()).await.unwrap() == rows);
+    assert!(snapshot.batch_get(keys.clone()).await.unwrap() == rows, "the rows differ");
     for key in keys {
         let version = client.get(key.clone()).await.unwrap().map(|found| found.version);
         assert_eq!(snapshot.version_of(key).await.unwrap(), version);

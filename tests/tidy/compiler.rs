@@ -78,7 +78,7 @@ fn builds_with_equal_flags_share_compiled_units() {
     let home = tempfile::tempdir().unwrap();
     library(home.path(), false);
     let compiles = |build: u32, flag: &str| {
-        let out = home.path().join(format!("debug/build/librocksdb-sys-{build}/out"));
+        let out = home.path().join(format!("debug/build/librocksdb-sys/{build}/out"));
         fs::create_dir_all(&out).unwrap();
         let mut command = Command::new(root().join("scripts/c++"));
         command.args([flag, "-I", ".", "-o"]).arg(out.join("a.o")).args(["-c", "rocksdb/db/f1.cc"]);

@@ -121,7 +121,7 @@ impl NodeStatus {
 impl StatusSource for NodeStatus {
     fn status(&self) -> String {
         let delegates =
-            self.membership().map(|membership| membership.router.delegates()).unwrap_or_default();
+            self.membership().map_or_default(|membership| membership.router.delegates());
         let leads =
             delegates.iter().filter(|delegate| delegate.leader == Some(delegate.peer)).count();
         let store = self.membership().map(|membership| {

@@ -78,7 +78,7 @@ pub(crate) fn record(config: &Config, http: SocketAddr, etcd: Option<SocketAddr>
     let public = [http].into_iter().chain(etcd).find(|bound| !bound.ip().is_loopback());
     Gateway {
         address: advertised(config, public.unwrap_or(http)),
-        etcd_url: etcd.map(|bound| etcd_urls(config, bound).swap_remove(0)).unwrap_or_default(),
+        etcd_url: etcd.map_or_default(|bound| etcd_urls(config, bound).swap_remove(0)),
     }
 }
 

@@ -63,7 +63,7 @@ mod tests {
             (&text).into_bytes(),
             IntoBytes::into_bytes(text.clone()),
             b"k".into_bytes(),
-            [b'k'].into_bytes(),
+            (*b"k").into_bytes(),
             (&bytes).into_bytes(),
             bytes[..].into_bytes(),
             bytes.clone().into_bytes(),

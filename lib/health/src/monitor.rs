@@ -125,8 +125,7 @@ impl Monitor {
         let has_regions = cluster.has_scheduler && !cluster.stores.is_empty();
         if has_regions && self.add_regions(&mut cluster).await.is_none() {
             cluster.has_scheduler = false;
-            cluster.regions =
-                self.last.as_ref().map(|last| Arc::clone(&last.regions)).unwrap_or_default();
+            cluster.regions = self.last.as_ref().map_or_default(|last| Arc::clone(&last.regions));
         }
         cluster.update_leaders();
         self.last = Some(cluster.clone());
@@ -271,7 +270,7 @@ async fn scan_regions(admin: &Admin, cluster: &Cluster) -> Option<Scan> {
         gaps += page.iter().zip(ends).filter(|(found, end)| found.region.start_key != *end).count();
         // No known region reaches the end of the keys.
         gaps += usize::from(page.is_empty() && !start.is_empty());
-        start = page.last().map(|last| last.region.end_key.to_vec()).unwrap_or_default();
+        start = page.last().map_or_default(|last| last.region.end_key.to_vec());
         is_complete = start.is_empty();
         // A merge may have replaced the last regions of the page before.
         let first = page.first().map(|found| found.region.region_id());

@@ -198,7 +198,7 @@ mod tests {
             held.read_exact(&mut [0; 24]).await.unwrap();
             held.flush().await.unwrap();
             let mut second = TcpStream::connect(address).await.unwrap();
-            let rejected = async { second.read(&mut [0; 1]).await.map_or(0, |bytes| bytes) };
+            let rejected = async { second.read(&mut [0; 1]).await.unwrap_or(0) };
             tokio::select! {
                 _ = next() => panic!("the second connection exceeds the limit"),
                 bytes = rejected => assert_eq!(bytes, 0, "it is closed"),

@@ -42,7 +42,7 @@ impl PortOwner {
 
 /// Returns the end of the error message: " by" and the process, if it is known.
 pub fn by(listener: Option<&PortOwner>) -> String {
-    listener.map(|listener| format!(" by {listener}")).unwrap_or_default()
+    listener.map_or_default(|listener| format!(" by {listener}"))
 }
 
 /// Returns the inodes of the sockets that listen on a port, from a table in the format of `/proc/net/tcp`.

@@ -76,7 +76,7 @@ impl Charge {
         let MemoryQuota { max, used, parent } = &*self.quota;
         let more = bytes - self.bytes;
         let add = |used: usize| used.checked_add(more).filter(|sum| sum <= max);
-        if used.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if used.try_update(Relaxed, Relaxed, add).is_err() {
             return false;
         }
         if parent.as_ref().is_some_and(|parent| !parent.acquire(more)) {

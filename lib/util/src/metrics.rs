@@ -219,7 +219,7 @@ impl Latency {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let multiples_of_first_bound = nanos.div_ceil(FIRST_NANOS).max(1);
         // The smallest power of two that is greater than or equal to it.
-        let power = (u64::BITS - (multiples_of_first_bound - 1).leading_zeros()) as usize;
+        let power = (multiples_of_first_bound - 1).bit_width() as usize;
         self.0.counts[power.min(BOUNDED)].fetch_add(1, Ordering::Relaxed);
         self.0.nanos.fetch_add(nanos, Ordering::Relaxed);
     }

@@ -128,7 +128,7 @@ async fn a_restore_scatters_its_regions() {
     eventually("a heartbeat of each store", all_have_reported).await;
     restore_from(&client, &path, Options::default()).await.unwrap();
     eventually("a replica on each store", async || stores_in_use(4).await).await;
-    assert!(read(&client).await == pairs);
+    assert!(read(&client).await == pairs, "the restored pairs differ");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -174,7 +174,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
 
     std::fs::write(&second, &intact).unwrap();
     restore_from(&client, &path, Options::default()).await.unwrap();
-    assert!(read(&client).await == pairs);
+    assert!(read(&client).await == pairs, "the restored pairs differ");
 
     // Another new cluster gets the rest without the corrupt file.
     std::fs::write(&second, &corrupt).unwrap();
@@ -183,7 +183,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     let restored = restore_from(&client, &path, skip).await.unwrap();
     let missing: Vec<&DataFile> = restored.missing.iter().map(|corrupt| &corrupt.file).collect();
     assert_eq!(missing, [&manifest.files[1]]);
-    assert!(read(&client).await == pairs[..2500]);
+    assert!(read(&client).await == pairs[..2500], "the restored pairs differ");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,7 +206,7 @@ async fn newer_of_two_concurrent_restores_wins() {
         .collect();
     assert_eq!(rejected.len(), 1, "{rejected:?}");
     assert!(words.iter().any(|words| rejected[0].contains(words)), "{rejected:?}");
-    assert!(read(&client).await == pairs);
+    assert!(read(&client).await == pairs, "the restored pairs differ");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -283,7 +283,7 @@ async fn an_earlier_state_is_saved_until_the_garbage_collection_removes_it() {
 
     // All keys are deleted, so the cluster is empty.
     restore_from(&client, &path, Options::default()).await.unwrap();
-    assert!(read(&client).await == pairs);
+    assert!(read(&client).await == pairs, "the restored pairs differ");
 }
 
 /// Reports its first write, and then waits until the other end of `resumed` is dropped.

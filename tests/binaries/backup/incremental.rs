@@ -134,12 +134,12 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     let restored = attempt(3).await.unwrap();
     assert_eq!((restored.backups, &restored.manifest), (4, last));
     let now = client.timestamp().await.unwrap();
-    assert!(read(&client, now).await == saved[3].0);
+    assert!(read(&client, now).await == saved[3].0, "the restored pairs differ");
 
     let (_new, client) = start(1).await;
     restore(&client, &Location::local(path(2)), Options::default(), &mut |_| ()).await.unwrap();
     let now = client.timestamp().await.unwrap();
-    assert!(read(&client, now).await == saved[2].0);
+    assert!(read(&client, now).await == saved[2].0, "the restored pairs differ");
 }
 
 #[tokio::test(flavor = "multi_thread")]

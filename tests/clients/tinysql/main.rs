@@ -20,7 +20,10 @@
 //! [`tinysql`] behaves as TinySQL's client does: its start, its cache of regions, and its reaction to each error. The
 //! tests do not use the crate `client`, which would hide mistakes.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
+#![expect(
+    clippy::result_large_err,
+    reason = "the tests look at the errors of the wire as they are"
+)]
 
 mod connections;
 mod coprocessor;

@@ -14,7 +14,6 @@
 //! A seed decides the settings, the faults and the requests, but not the timing of the processes. So a replay is
 //! likely, not certain, to fail again. A failure keeps the logs and the stacks of all threads.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 #![expect(clippy::print_stdout, reason = "a long run shows its progress")]
 
 mod abandoned;

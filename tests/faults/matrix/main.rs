@@ -8,7 +8,6 @@
 //!
 //! The cells are the products of tables. A run fails if a cluster has a file or a port that these tables lack.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 #![expect(clippy::print_stdout, reason = "a long run shows its progress")]
 
 mod everywhere;

@@ -19,8 +19,6 @@
 //!
 //! Left out: crashes while replicas differ or transactions are open, and the balancers. The simulation has those.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
-
 mod aging;
 mod backups;
 mod ctl;

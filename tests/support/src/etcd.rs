@@ -1,7 +1,5 @@
 //! A real etcd for tests and benchmarks.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
-
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -29,10 +27,11 @@ pub fn binary(name: &str) -> PathBuf {
 /// Returns the path of a binary that is packaged with `main`. On Debian, the first call downloads the packages
 /// into the target directory. Other systems must have the binary on the `PATH`.
 pub fn debian_binary(name: &str, main: &str, packages: &[&str]) -> PathBuf {
-    let own = std::env::current_exe().unwrap();
-    let directory =
-        own.ancestors().nth(3).expect("a test is in TARGET/PROFILE/deps").join("debian");
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/debian-programs");
+    // The Makefile downloads into the same directory.
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    let directory = root.join(target).join("debian");
+    let script = root.join("scripts/debian-programs");
     let download = Command::new(script).arg(&directory).arg(main).args(packages).output().unwrap();
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = [directory.join("usr/bin")].into_iter().chain(std::env::split_paths(&path));

@@ -110,7 +110,7 @@ pub(crate) async fn ranges(client: &Client) -> Result<Vec<(Bytes, Bytes)>> {
             ranges.push((start, end.clone()));
             start = end;
         }
-        location = regions.last().map(|found| found.region.end_key.clone()).unwrap_or_default();
+        location = regions.last().map_or_default(|found| found.region.end_key.clone());
         if location.is_empty() {
             ranges.push((start, Bytes::new()));
             return Ok(ranges);

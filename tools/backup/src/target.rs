@@ -83,7 +83,7 @@ impl Target {
                 marker.check(txn.get(marker::KEY).await?.as_ref())?;
             }
             for (key, value) in pairs {
-                let value = Some(value).filter(|_| change != Change::Delete);
+                let value = (change != Change::Delete).then_some(value);
                 restore::write(&mut txn, key, value).await?;
             }
             attempts += 1;

@@ -229,7 +229,7 @@ async fn run(clock: &dyn Clock, server: &mut Server, wrapper: &[String]) -> Resu
     server.start(wrap(server.command(), wrapper).env_remove("LOG_LEVEL"))?;
     let is_ready = async || {
         if server.exit_status().is_some() {
-            let last = server.process.as_ref().map(last_line).unwrap_or_default();
+            let last = server.process.as_ref().map_or_default(last_line);
             return Some(Err(ClusterError::Ended(server.name.clone(), last)));
         }
         let is_ready = server.is_serving() && status::is_ready(&server.status_address).await;

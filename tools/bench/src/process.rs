@@ -128,6 +128,6 @@ pub fn last_line(process: &Process) -> String {
 /// Returns the first line that a binary prints about its version.
 fn version(binary: &mut Command) -> String {
     let output = binary.arg("--version").output();
-    let text = output.map(|output| output.stdout).unwrap_or_default();
+    let text = output.map_or_default(|output| output.stdout);
     String::from_utf8_lossy(&text).lines().next().unwrap_or("unknown version").to_owned()
 }

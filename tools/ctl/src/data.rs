@@ -116,7 +116,7 @@ pub struct Scan {
 /// Runs a command on raw keys, without a transaction.
 pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
     let raw = session.client.raw();
-    let with_ttl = |ttl: &Option<Period>| raw.with_ttl(ttl.map(Period::get).unwrap_or_default());
+    let with_ttl = |ttl: &Option<Period>| raw.with_ttl(ttl.map_or_default(Period::get));
     let form = session.form;
     match args {
         Data::Get { at: Some(_), .. }

@@ -107,7 +107,7 @@ impl Output {
 pub fn render_error(error: &CtlError, style: Style) -> String {
     match style {
         Style::Table => {
-            let hint = error.hint.as_ref().map(|hint| format!("  {hint}\n")).unwrap_or_default();
+            let hint = error.hint.as_ref().map_or_default(|hint| format!("  {hint}\n"));
             format!("tinykv-ctl: {}\n{hint}", error.what)
         }
         Style::Json => {

@@ -231,7 +231,7 @@ impl RollingRestart {
             store::run(session, StoreCommand::Resume { id }, report).await
         };
         steps.await.map(drop).map_err(|error| {
-            let hint = error.hint.clone().map(|hint| format!("{hint}; then ")).unwrap_or_default();
+            let hint = error.hint.clone().map_or_default(|hint| format!("{hint}; then "));
             error.hint(format!(
                 "{hint}end the maintenance with `store resume {id}`, and repeat this command"
             ))

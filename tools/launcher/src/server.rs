@@ -171,7 +171,7 @@ impl Server {
 
     /// Returns whether the process has logged that it serves. From then on the addresses are known.
     pub fn is_serving(&mut self) -> bool {
-        let log = self.process.as_ref().map(Process::log).unwrap_or_default();
+        let log = self.process.as_ref().map_or_default(Process::log);
         let find = |what| log.lines().find_map(|line| address(line, what));
         let Some(address) = find("serving") else { return false };
         self.status_address = find("status port open").unwrap_or_default();
@@ -187,15 +187,18 @@ impl Server {
     }
 }
 
-/// Finds a binary of this workspace: next to the running one, or, for tests, one directory above.
+/// Finds a binary of this workspace next to the running one.
 pub fn binary(name: &str) -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let mut paths = own.ancestors().skip(1).take(2).map(|dir| dir.join(name));
-    paths.find(|path| path.exists()).ok_or_else(|| {
-        let path = own.with_file_name(name);
-        let text = format!("{} is missing; build everything with `make`", path.display());
-        Error::new(ErrorKind::NotFound, text)
-    })
+    let path = std::env::current_exe()?.with_file_name(name);
+    if path.exists() {
+        return Ok(path);
+    }
+    // A test runs in a directory of its own, so Cargo tells it where the binaries are.
+    if let Some(built) = std::env::var_os(format!("CARGO_BIN_EXE_{name}")) {
+        return Ok(built.into());
+    }
+    let text = format!("{} is missing; build everything with `make`", path.display());
+    Err(Error::new(ErrorKind::NotFound, text))
 }
 
 /// Returns the address in a line that contains `what`.

@@ -95,7 +95,7 @@ pub(crate) enum PlaygroundError {
     #[error("a store cannot start while no scheduler serves; run `restart-schedulers` first")]
     NoScheduler,
     /// A command on the cluster failed.
-    #[error("{}{}", .0.what, .0.hint.as_ref().map(|hint| format!("\n  {hint}")).unwrap_or_default())]
+    #[error("{}{}", .0.what, .0.hint.as_ref().map_or_default(|hint| format!("\n  {hint}")))]
     Ctl(#[from] ctl::CtlError),
     /// `begin` has come twice.
     #[error("a transaction is already open; `commit` or `rollback` ends it")]
@@ -489,7 +489,7 @@ async fn serve(server: &mut Server) -> std::io::Result<()> {
     }
     while !server.is_serving() {
         if let Some(status) = server.exit_status() {
-            let log = server.process.as_ref().map(Process::log).unwrap_or_default();
+            let log = server.process.as_ref().map_or_default(Process::log);
             let reason =
                 log.rsplit_once("cannot serve, error").map_or("", |(_, reason)| reason.trim_end());
             return Err(std::io::Error::other(format!("it ended ({status}){reason}")));

@@ -46,11 +46,7 @@ impl Cluster {
     /// Returns a region as a store knows it.
     pub(crate) fn region(&self, store: u64, region: RegionId) -> Region {
         let process = self.process(store).expect("the store runs");
-        process
-            .router
-            .delegate(region)
-            .map(|delegate| (*delegate.region).clone())
-            .unwrap_or_default()
+        process.router.delegate(region).map_or_default(|delegate| (*delegate.region).clone())
     }
 
     /// Returns the applied index and the epoch of a region on a store, if the store has its data.

@@ -264,7 +264,7 @@ impl ApplyWorker {
         };
         // The sender may have collected old versions up to its safe point, so this store must reject older reads
         // before it has the data of the snapshot.
-        let raised = applying.snapshot.as_ref().map(safe_point::of_snapshot).unwrap_or_default();
+        let raised = applying.snapshot.as_ref().map_or_default(safe_point::of_snapshot);
         self.router.raise_safe_point(raised);
         safe_point::raise(&*self.kv, &mut batch, raised)?;
         batch.put(Cf::Local, keys::applying_state(region), applying.encode_to_vec());

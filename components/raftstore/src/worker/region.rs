@@ -197,7 +197,7 @@ impl RegionWorker {
 
     /// Executes the steps 5 to 7 of an install; see [`crate::storage`].
     fn install(&mut self, applying: &ApplyingState) -> Result<()> {
-        let region = applying.region.as_ref().map(Region::region_id).unwrap_or_default();
+        let region = applying.region.as_ref().map_or_default(Region::region_id);
         let installed = match self.ingest(applying) {
             Ok(()) => true,
             Err(Error::Snapshot(error)) if error.is_unusable() => {

@@ -129,7 +129,7 @@ impl Store {
 
     /// Returns how fit the store is to lead. A store of version 0.5.0 reports only whether it is slow.
     pub fn fitness(&self) -> Fitness {
-        match self.stats.as_ref().map(StoreStats::fitness).unwrap_or_default() {
+        match self.stats.as_ref().map_or_default(StoreStats::fitness) {
             Fitness::Fit if self.is_slow() => Fitness::Suspect,
             known @ (Fitness::Fit | Fitness::Recovering | Fitness::Suspect | Fitness::Unfit) => {
                 known

@@ -372,7 +372,7 @@ fn status(store: &Store, now: Instant) -> StoreStatus {
     let down_time = store.down_time(now).as_secs();
     let failure = store.failure.clone().filter(|(at, _)| Some(*at) >= store.last_heartbeat);
     StoreStatus {
-        failure: failure.map(|(_, reason)| reason).unwrap_or_default(),
+        failure: failure.map_or_default(|(_, reason)| reason),
         store: Some(store.meta.clone()),
         stats: store.stats.clone(),
         silent_seconds: if store.is_disconnected(now) { down_time } else { 0 },

@@ -321,7 +321,7 @@ impl TinyKvExt for Service {
         let writes = writes.as_slice().to_vec();
         // A standalone node has no regions.
         let (hottest, left_out) =
-            self.store.as_ref().map(|store| store.router.hottest(LOADS_MAX)).unwrap_or_default();
+            self.store.as_ref().map_or_default(|store| store.router.hottest(LOADS_MAX));
         let count = hottest.len() + left_out;
         let regions = region_loads(hottest);
         let regions_left_out = (count - regions.len()) as u64;

@@ -117,7 +117,7 @@ impl GcWorker {
                 term_epoch: TermEpoch { term: delegate.term, epoch: delegate.region.epoch() },
                 began: now,
                 written: router.records_written(id),
-                counts: known.map(|known| known.counts).unwrap_or_default(),
+                counts: known.map_or_default(|known| known.counts),
             },
         };
         let Progress { pass, counts, .. } = self.regions.entry(id).or_insert(progress);

@@ -179,7 +179,7 @@ fn operations_do_not_wait_for_a_first_one_that_is_blocked_or_dropped() {
         let _holder = builder.kv.pipeline.latches.try_acquire(keys(&[b"a"])).unwrap();
         let arrivals = Arrivals::default();
         let [first, second] = arrive(&builder, &arrivals, [add("a"), add("b")]);
-        let _first = Some(first).filter(|_| !is_dropped).map(waiting);
+        let _first = (!is_dropped).then_some(first).map(waiting);
         assert_eq!(result(second).sums, [1]);
     }
 }

@@ -46,8 +46,7 @@ impl Bank {
             let Write { kind, start_ts } = Write::parse(&record).unwrap();
             let value =
                 rows(Cf::Default).find(|(key, _)| *key == encode_key(account.as_bytes(), start_ts));
-            let value =
-                value.map(|(_, value)| format!(" {}", value.escape_ascii())).unwrap_or_default();
+            let value = value.map_or_default(|(_, value)| format!(" {}", value.escape_ascii()));
             lines.push(format!(
                 "@{}: {kind:?}{value}, started at {start_ts}",
                 split_key(&key).unwrap().1

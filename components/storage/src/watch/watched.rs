@@ -171,7 +171,7 @@ impl Watched {
         let watched =
             state.regions.get(&region).filter(|it| it.term_epoch.has_same_writer(term_epoch));
         let range = KeyRange::new(&scan.start, &scan.end);
-        watched.map(|it| it.recent.candidates(scan.since, scan.until, range)).unwrap_or_default()
+        watched.map_or_default(|it| it.recent.candidates(scan.since, scan.until, range))
     }
 
     /// Ends the waits that are due, and those in regions that have a new leader or range.

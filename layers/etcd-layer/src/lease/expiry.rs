@@ -132,7 +132,7 @@ impl<E: Environment> Expiry<'_, E> {
         let client = &self.layer.client;
         let Some(oldest) = self.deadlines.lock().oldest_renewal() else { return Ok(None) };
         let stored = client.get(keys::checkpoint()).await?;
-        let (version, value) = stored.map(|it| (it.version, it.value)).unwrap_or_default();
+        let (version, value) = stored.map_or_default(|it| (it.version, it.value));
         let (available, now) = self.deadlines.lock().now();
         let Some(last) = last.filter(|last| last.version == version) else {
             // The current step may have begun before that write.

@@ -34,7 +34,7 @@ struct Progress {
 impl Progress {
     fn decode(mut value: Bytes) -> Self {
         let generation = value.try_get_u64();
-        generation.map(|generation| Progress { generation, next: value }).unwrap_or_default()
+        generation.map_or_default(|generation| Progress { generation, next: value })
     }
 
     fn encode(&self) -> Bytes {
@@ -100,7 +100,7 @@ impl<E: Environment> Layer<E> {
 
     async fn progress(&self, generation: u64) -> Result<(Timestamp, Progress)> {
         let stored = self.client.get(keys::repair()).await?;
-        let (version, value) = stored.map(|it| (it.version, it.value)).unwrap_or_default();
+        let (version, value) = stored.map_or_default(|it| (it.version, it.value));
         Ok((version, Progress::decode(value).for_generation(generation)))
     }
 

@@ -321,7 +321,7 @@ impl<E: Environment> WatchStream<E> {
     }
 
     fn end_barrier(&mut self) -> Result<()> {
-        let held = self.barrier.take().map(|barrier| barrier.held).unwrap_or_default();
+        let held = self.barrier.take().map_or_default(|barrier| barrier.held);
         held.into_iter().try_for_each(|(id, update, rest)| self.deliver(id, update, rest))
     }
 }

@@ -95,7 +95,7 @@ impl Groups {
 
     /// Returns the number of the last known message of each store of a region.
     pub(super) fn last_seen(&self, region: RegionId) -> BTreeMap<StoreId, u64> {
-        self.0.get(&region).map(|group| group.message_log.last_seen.clone()).unwrap_or_default()
+        self.0.get(&region).map_or_default(|group| group.message_log.last_seen.clone())
     }
 
     /// Forgets the regions that no page shows any more.

@@ -270,7 +270,7 @@ pub(super) mod tests {
 
     /// Returns region, reads and writes per second of each range in the last slot.
     fn last(heat: &Heat) -> Vec<(u64, [f64; 2])> {
-        let ranges = heat.slots.last().map(Slot::ranges).unwrap_or_default();
+        let ranges = heat.slots.last().map_or_default(Slot::ranges);
         ranges
             .into_iter()
             .map(|(region, range)| (region.get(), [range.reads, range.writes]))

@@ -74,7 +74,7 @@ pub(crate) fn routes(client: Client, actions: Option<Arc<dyn Actions>>) -> Route
         .route("/console/events", get(events).with_state(Arc::clone(&feed)))
         .route("/console/region", get(find).with_state(client))
         .merge(heat_map::routes(heat))
-        .merge(actions.map(|actions| actions::routes(feed, actions)).unwrap_or_default())
+        .merge(actions.map_or_default(|actions| actions::routes(feed, actions)))
 }
 
 #[derive(Deserialize)]

@@ -12,10 +12,8 @@ fn hex(bytes: &[u8]) -> String {
 /// Checks an encoder and its decoder with each row of a table.
 macro_rules! golden {
     (
-        $(#[$attribute:meta])*
         $name:ident, $encode:path, $decode:path, $len:expr, [$(($value:expr, $hex:expr),)*]
     ) => {
-        $(#[$attribute])*
         #[test]
         fn $name() {
             $(
@@ -63,7 +61,6 @@ golden!(
 );
 
 golden!(
-    #[expect(clippy::float_cmp, reason = "what comes back is the same number, not a near one")]
     floating_point_numbers,
     number::encode_f64,
     number::decode_f64,

@@ -119,6 +119,6 @@ impl Admin {
         }
         // Only a status check returns the secondary keys. At the timestamp zero, it changes nothing.
         let status = self.check_txn_status(lock, Timestamp::ZERO).await?;
-        Ok(status.lock_info.map(|lock| lock.secondaries).unwrap_or_default())
+        Ok(status.lock_info.map_or_default(|lock| lock.secondaries))
     }
 }

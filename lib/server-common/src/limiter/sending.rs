@@ -180,7 +180,6 @@ impl Drop for Chunk {
 
 #[cfg(test)]
 mod tests {
-    use http_body::Body as _;
     use http_body_util::{BodyExt as _, Full};
 
     use super::super::{ConnectionQuota, Limiter};

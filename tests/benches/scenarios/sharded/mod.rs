@@ -309,7 +309,7 @@ impl<'a> Sharded<'a> {
 
     /// The scenario is long, so each round is also printed now.
     fn record(&mut self, name: &str, target: Option<f64>, build: usize, round: Round) {
-        let cpu = round.cpu_us.map(|us| format!(", {us:.0} µs")).unwrap_or_default();
+        let cpu = round.cpu_us.map_or_default(|us| format!(", {us:.0} µs"));
         output::report(&format!("{name}, {}: {}{cpu}", BUILD_NAMES[build], shown(round.rate)));
         let position = self.rows.iter().position(|row| row.name == name).unwrap_or_else(|| {
             self.rows.push(Row { name: name.to_owned(), target, rounds: Default::default() });
@@ -364,7 +364,7 @@ fn cells(name: String, rounds: &[Round]) -> [String; 5] {
     let rate = spread(rounds.iter().map(|round| round.rate));
     let median = |figure: fn(&Round) -> Option<f64>| {
         let figures: Option<Vec<f64>> = rounds.iter().map(figure).collect();
-        figures.map(|figures| shown(spread(figures).median)).unwrap_or_default()
+        figures.map_or_default(|figures| shown(spread(figures).median))
     };
     [
         name,

@@ -113,7 +113,7 @@ impl Bank {
         };
         for _ in 0..LOCKS_MAX {
             match service.request(&encode_user_key(&key), get).await? {
-                Ok(value) => return Some(value.map(|it| Balance::decode(&it)).unwrap_or_default()),
+                Ok(value) => return Some(value.map_or_default(|it| Balance::decode(&it))),
                 Err(KeyError::Locked(locked)) => self.resolve(service, &locked).await?,
                 Err(error) => panic!("Only a lock stops a read, but it fails with: {error}"),
             }

@@ -50,7 +50,7 @@ impl Application {
             self.client.get(key).await.inspect_err(|it| self.check_error(began, it)).ok()?;
         let read = self.record_read(key, entry.as_ref(), began);
         self.record_read_only(began, vec![read.clone()]);
-        Some((read, entry.map(|entry| entry.version).unwrap_or_default()))
+        Some((read, entry.map_or_default(|entry| entry.version)))
     }
 
     /// Runs a transfer as an operation that requires the versions that it has read.

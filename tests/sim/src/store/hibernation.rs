@@ -58,7 +58,7 @@ impl Simulation {
     fn hibernated_peers(&self) -> Vec<ReadDelegate> {
         let mut delegates = Vec::new();
         for store in self.live_stores() {
-            let regions = self.cluster.peers(store).map(RaftWorker::hibernated).unwrap_or_default();
+            let regions = self.cluster.peers(store).map_or_default(RaftWorker::hibernated);
             delegates.extend(regions.into_iter().filter_map(|region| self.delegate(store, region)));
         }
         delegates

@@ -94,11 +94,8 @@ pub fn play(
         simulation.recover()?;
         simulation.check_hibernation()
     });
-    let scheduler_counts = simulation
-        .real_scheduler
-        .as_ref()
-        .map(|real_scheduler| real_scheduler.counts)
-        .unwrap_or_default();
+    let scheduler_counts =
+        simulation.real_scheduler.as_ref().map_or_default(|real_scheduler| real_scheduler.counts);
     let cluster = simulation.cluster;
     let at = cluster.now();
     let mut counts = cluster.counts;

@@ -203,7 +203,7 @@ impl Simulation {
                 if !self.is_calm {
                     self.inject_hard_fault();
                 }
-                let pause = self.hard.as_mut().map(Hard::pause).unwrap_or_default();
+                let pause = self.hard.as_mut().map_or_default(Hard::pause);
                 self.cluster.alarm(pause, HARD_FAULTS);
             }
             MERGES if !self.is_healed => {
@@ -253,8 +253,7 @@ impl Simulation {
 
     fn leases(&mut self, store: u64) -> Vec<ReadDelegate> {
         let now = self.cluster.clock_of(store);
-        let mut delegates =
-            self.cluster.router(store).map(raftstore::Router::delegates).unwrap_or_default();
+        let mut delegates = self.cluster.router(store).map_or_default(raftstore::Router::delegates);
         delegates.retain(|delegate| delegate.lease_until.is_some_and(|until| now < until));
         delegates
     }

@@ -101,7 +101,7 @@ fn states(running: &Running) -> [bool; STATES.len()] {
     others.extend([has(&[Stage::Receiving]), has(&[Stage::Received]), has(&[Stage::Installing])]);
     let delegates = router.delegates();
     others.push(delegates.iter().any(|delegate| delegate.lease_until.is_some()));
-    let statuses = raft.idle().map(RaftWorker::statuses).unwrap_or_default();
+    let statuses = raft.idle().map_or_default(RaftWorker::statuses);
     others.push(statuses.iter().any(|(_, _, status)| status.applied < status.committed));
     others.push(delegates.iter().any(|delegate| delegate.region.is_uninitialized()));
     let first = STATES.len() - others.len();

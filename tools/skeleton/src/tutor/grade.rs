@@ -74,7 +74,7 @@ impl<'a> Exam<'a> {
 
 /// Grades each subdirectory of `class`.
 pub fn grade(class: &Path) -> Result<()> {
-    let words = variable("LESSONS").filter(|_| class != "").ok_or(USAGE)?;
+    let words = variable("LESSONS").filter(|_| !class.is_empty()).ok_or(USAGE)?;
     let all_lessons = &lesson::all()?;
     let lessons = lesson::chosen(all_lessons, &words)?;
     let exams: Vec<_> = lessons.iter().map(|lesson| Exam::new(lesson)).collect::<Result<_>>()?;

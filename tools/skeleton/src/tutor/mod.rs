@@ -278,7 +278,7 @@ fn print_failure(lesson: &Lesson, name: &str, outcome: &Outcome) -> Result<()> {
         println!("{line}");
     }
     if !lines.iter().any(|it| it.starts_with("replay with: ") || it.starts_with("once more: ")) {
-        let seeds = outcome.seed.map(|seed| format!(" SEED={seed} SEEDS=1")).unwrap_or_default();
+        let seeds = outcome.seed.map_or_default(|seed| format!(" SEED={seed} SEEDS=1"));
         println!("replay with: make project{} ONLY={name}{seeds}", lesson.name);
     }
     Ok(())

@@ -102,6 +102,7 @@ struct Loader<'a> {
 
 impl Loader<'_> {
     /// Checks the keys of an operation, and loads those that it reads.
+    #[expect(clippy::result_large_err, reason = "the caller collects the verdicts by value")]
     async fn load(&mut self, atomic: &Atomic, is_leader: bool) -> Loading {
         let read_keys: BTreeSet<_> = atomic.operation.read_keys().collect();
         let bound = self.usable_bound(atomic.id);

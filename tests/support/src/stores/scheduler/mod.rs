@@ -138,7 +138,7 @@ impl Scripted {
 
     /// Returns the heartbeats since the last call.
     pub fn take_reports(&self) -> Vec<Report> {
-        self.state().reports.as_mut().map(std::mem::take).unwrap_or_default()
+        self.state().reports.as_mut().map_or_default(std::mem::take)
     }
 
     /// Removes the operator of a region.
