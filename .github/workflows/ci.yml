@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-latest
     # Debian 12, whose etcd and chromium the tests use. One test mounts a small file system to fill it.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --shm-size 2g
     timeout-minutes: 90
     steps:
@@ -26,7 +26,10 @@ jobs:
           key: ci-${{ hashFiles('Cargo.lock', 'scripts/c++', 'scripts/last-release') }}
       - uses: actions/setup-go@v5
         with:
-          go-version: stable
+          go-version-file: tests/clients/etcd-layer/go.mod
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
       - uses: mamba-org/setup-micromamba@v2
       - run: |
           git config --global --add safe.directory '*'
@@ -46,7 +49,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: make progress JSON=1 SEEDS=1 | tee /dev/stderr | grep '"next":.null'
       - run: make project2b SEEDS=1

@@ -21,9 +21,17 @@ crate_directory() {
         --manifest-path "$ROOT/tests/clients/tikv/faults/rust/Cargo.toml" | grep -o '[^"]*/tikv-client-[0-9.]*/Cargo.toml' | sed 's,/Cargo.toml$,,'
 }
 
-# install_python_packages REQUIREMENTS: installs them into the virtual environment $CACHE/python.
+# install_python_packages VERSION REQUIREMENTS: installs them into a virtual environment of that version of Python,
+# and sets PYTHON to its interpreter.
 install_python_packages() {
-    need "${PYTHON:-python3}" "Python 3.11 with venv"
-    [ -x "$CACHE/python/bin/pip" ] || "${PYTHON:-python3}" -m venv "$CACHE/python"
-    "$CACHE/python/bin/pip" install --quiet --disable-pip-version-check --requirement "$1"
+    need "python$1" "Python $1 with venv"
+    local environment=$CACHE/python$1
+    [ -x "$environment/bin/pip" ] || "python$1" -m venv "$environment"
+    "$environment/bin/pip" install --quiet --disable-pip-version-check --requirement "$2"
+    export PYTHON=$environment/bin/python
+}
+
+# The last release of TiKV's Python client has a build only for Python 3.11.
+install_python_client() {
+    install_python_packages 3.11 "$ROOT/tests/clients/tikv/protocol/requirements.txt"
 }

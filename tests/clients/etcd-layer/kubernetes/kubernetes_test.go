@@ -86,7 +86,7 @@ func actAsKubelets(t *testing.T, pods coreclient.PodInterface, known cache.Store
 func deployment(name string, replicas int) *apps.Deployment {
 	labels := map[string]string{"app": name}
 	count := int32(replicas)
-	return &apps.Deployment{ObjectMeta: meta.ObjectMeta{Name: name}, Spec: apps.DeploymentSpec{
+	return &apps.Deployment{Name: name, Spec: apps.DeploymentSpec{
 		Replicas: &count,
 		Selector: &meta.LabelSelector{MatchLabels: labels},
 		Template: core.PodTemplateSpec{
@@ -105,7 +105,7 @@ func TestPodsUnderFaults(t *testing.T) {
 	deployments := appsclient.NewForConfigOrDie(config).Deployments(namespace)
 	for i := range 20 {
 		room := core.ResourceList{core.ResourcePods: resource.MustParse("200")}
-		node := &core.Node{ObjectMeta: meta.ObjectMeta{Name: fmt.Sprint("node", i)}, Status: core.NodeStatus{Capacity: room, Allocatable: room}}
+		node := &core.Node{Name: fmt.Sprint("node", i), Status: core.NodeStatus{Capacity: room, Allocatable: room}}
 		_, err := client.Nodes().Create(ctx, node, meta.CreateOptions{})
 		cluster.Must(t, err)
 	}

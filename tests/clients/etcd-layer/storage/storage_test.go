@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 
@@ -70,14 +72,13 @@ func (f *fixture) UpdatePrefixTransformer(modify suite.PrefixTransformerModifier
 	return f.replace(modify(&copied))
 }
 
-type corrupting struct{ value.Transformer }
-
-func (corrupting) TransformFromStorage(context.Context, []byte, value.Context) ([]byte, bool, error) {
-	return nil, true, errors.New("bits flipped")
+// UpdateTransformer lets a test inject errors, which the store then takes for a corrupt object.
+func (f *fixture) UpdateTransformer(modify suite.TransformerModifier) func() {
+	return f.replace(etcd3.WithCorruptObjErrorHandlingTransformer(modify(f.original)))
 }
 
-func (f *fixture) CorruptTransformer() func() {
-	return f.replace(etcd3.WithCorruptObjErrorHandlingTransformer(corrupting{f.original}))
+func (f *fixture) UnderlyingStorage() storage.Interface {
+	return f.Interface
 }
 
 func (f *fixture) isStored(ctx context.Context, t *testing.T, key string) {
@@ -87,9 +88,10 @@ func (f *fixture) isStored(ctx context.Context, t *testing.T, key string) {
 	}
 }
 
-func (f *fixture) write(ctx context.Context, t *testing.T) {
-	_, err := f.client.KV.Put(ctx, "other", "")
+func (f *fixture) write(ctx context.Context, t *testing.T) (revision int64) {
+	response, err := f.client.KV.Put(ctx, "other", "")
 	cluster.Must(t, err)
+	return response.Header.Revision
 }
 
 func (f *fixture) compact(ctx context.Context, t *testing.T, version string) {
@@ -117,6 +119,12 @@ func versionOf(response *clientv3.GetResponse) int64 {
 	return response.Kvs[0].Version
 }
 
+// podOf splits a key of the form /pods/NAMESPACE/NAME, in which the namespace is optional.
+func podOf(key string) (name, namespace string, err error) {
+	namespace, name = path.Split(strings.TrimPrefix(key, "/pods/"))
+	return name, strings.TrimSuffix(namespace, "/"), nil
+}
+
 func open(t *testing.T, endpoints []string) *fixture {
 	scheme := runtime.NewScheme()
 	metav1.AddToGroupVersion(scheme, metav1.SchemeGroupVersion)
@@ -135,8 +143,9 @@ func open(t *testing.T, endpoints []string) *fixture {
 	leases := etcd3.NewDefaultLeaseManagerConfig()
 	leases.ReuseDurationSeconds = 1
 	versioner := storage.APIObjectVersioner{}
-	store := etcd3.New(client, compactor, f.codec, func() runtime.Object { return &example.Pod{} }, func() runtime.Object { return &example.PodList{} },
-		"", "/pods", schema.GroupResource{Resource: "pods"}, f, leases, etcd3.NewDefaultDecoder(f.codec, versioner), versioner)
+	store, err := etcd3.New(client, compactor, f.codec, func() runtime.Object { return &example.Pod{} }, func() runtime.Object { return &example.PodList{} },
+		podOf, "", "/pods/", schema.GroupResource{Resource: "pods"}, f, leases, etcd3.NewDefaultDecoder(f.codec, versioner), versioner)
+	cluster.Must(t, err)
 	t.Cleanup(store.Close)
 	f.Interface = store
 	return f
@@ -172,12 +181,12 @@ var tests = map[string]test{
 	"DeleteWithSuggestion":                       plain(suite.RunTestDeleteWithSuggestion),
 	"DeleteWithSuggestionAndConflict":            plain(suite.RunTestDeleteWithSuggestionAndConflict),
 	"DeleteWithSuggestionOfDeletedObject":        plain(suite.RunTestDeleteWithSuggestionOfDeletedObject),
-	"Get":                                        plain(suite.RunTestGet),
 	"GetListRecursivePrefix":                     plain(suite.RunTestGetListRecursivePrefix),
 	"GuaranteedUpdateChecksStoredData":           transforming(suite.RunTestGuaranteedUpdateChecksStoredData),
 	"GuaranteedUpdateWithConflict":               plain(suite.RunTestGuaranteedUpdateWithConflict),
 	"GuaranteedUpdateWithSuggestionAndConflict":  plain(suite.RunTestGuaranteedUpdateWithSuggestionAndConflict),
 	"GuaranteedUpdateWithTTL":                    plain(suite.RunTestGuaranteedUpdateWithTTL),
+	"KeySchema":                                  plain(suite.RunTestKeySchema),
 	"ListContinuation":                           paging(suite.RunTestListContinuation),
 	"ListContinuationWithFilter":                 paging(suite.RunTestListContinuationWithFilter),
 	"ListInconsistentContinuation":               compacting(suite.RunTestListInconsistentContinuation),
@@ -195,7 +204,6 @@ var tests = map[string]test{
 	"ValidateDeletionWithSuggestion":             plain(suite.RunTestValidateDeletionWithSuggestion),
 	"Watch":                                      plain(suite.RunTestWatch),
 	"WatchContextCancel":                         plain(suite.RunTestWatchContextCancel),
-	"WatchDeleteEventObjectHaveLatestRV":         plain(suite.RunTestWatchDeleteEventObjectHaveLatestRV),
 	"WatchError":                                 transforming(suite.RunTestWatchError),
 	"WatchErrorIsBlockingFurtherEvents":          transforming(suite.RunWatchErrorIsBlockingFurtherEvents),
 	"WatchFromNonZero":                           plain(suite.RunTestWatchFromNonZero),
@@ -214,6 +222,12 @@ var tests = map[string]test{
 	"Create": func(ctx context.Context, t *testing.T, f *fixture) {
 		suite.RunTestCreate(ctx, t, f, f.isStored)
 	},
+	"DeleteOnce": func(ctx context.Context, t *testing.T, f *fixture) {
+		suite.RunTestDeleteOnce(ctx, t, f, "", f.codec)
+	},
+	"Get": func(ctx context.Context, t *testing.T, f *fixture) {
+		suite.RunTestGet(ctx, t, f, f.write)
+	},
 	"GetListNonRecursive": func(ctx context.Context, t *testing.T, f *fixture) {
 		suite.RunTestGetListNonRecursive(ctx, t, f.write, f)
 	},
@@ -223,27 +237,42 @@ var tests = map[string]test{
 	"List": func(ctx context.Context, t *testing.T, f *fixture) {
 		suite.RunTestList(ctx, t, f, f.compact, false, f.recorder)
 	},
+	"OptimisticConcurrency": func(ctx context.Context, t *testing.T, f *fixture) {
+		suite.RunTestOptimisticConcurrency(ctx, t, f, false, f.recorder)
+	},
 	"ProgressNotify": func(ctx context.Context, t *testing.T, f *fixture) {
 		suite.RunOptionalTestProgressNotify(ctx, t, f, f.write)
 	},
 	"Stats": func(ctx context.Context, t *testing.T, f *fixture) {
 		suite.RunTestStats(ctx, t, f, f.codec, f, false)
 	},
+	"UpdateOnce": func(ctx context.Context, t *testing.T, f *fixture) {
+		suite.RunTestUpdateOnce(ctx, t, f, "", f.codec)
+	},
+	"WatchDeleteEventObjectHaveLatestRV": func(ctx context.Context, t *testing.T, f *fixture) {
+		suite.RunTestWatchDeleteEventObjectHaveLatestRV(ctx, t, f, true, false, nil)
+	},
 	"WatchDispatchBookmarkEvents": func(ctx context.Context, t *testing.T, f *fixture) {
 		suite.RunTestWatchDispatchBookmarkEvents(ctx, t, f, false)
 	},
+	"WatchMultiKeyTransaction": func(ctx context.Context, t *testing.T, f *fixture) {
+		suite.RunTestWatchMultiKeyTransaction(ctx, t, f, f.client.Client)
+	},
 	"WatchWithUnsafeDelete": func(ctx context.Context, t *testing.T, f *fixture) {
 		featuretesting.SetFeatureGateDuringTest(t, feature.DefaultFeatureGate, features.AllowUnsafeMalformedObjectDeletion, true)
-		suite.RunTestWatchWithUnsafeDelete(ctx, t, f)
+		suite.RunTestWatchWithUnsafeDelete(ctx, t, f, errors.New("bits flipped"))
 	},
 }
 
 // skipped has the tests that assume a counter of revisions, with what they expect. UNSKIP=1 runs them.
 var skipped = map[string]string{
 	"ConsistentList":                     "each write adds one to the revision",
+	"DeleteOnce":                         "an error has the revision of the last write",
+	"Get":                                "an error has the revision of the last write",
 	"List":                               "a list has the revision of the last write, and the next one is in the future",
 	"ListContinuation":                   "a list has the revision of the last write",
 	"ListContinuationWithFilter":         "a list has the revision of the last write",
+	"UpdateOnce":                         "an error has the revision of the last write",
 	"WatchListMatchSingle":               "a bookmark has the revision of the last write",
 	"WatchSemanticInitialEventsExtended": "a bookmark has the revision of the last write",
 }

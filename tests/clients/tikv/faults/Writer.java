@@ -22,7 +22,7 @@ public class Writer {
       try {
         client.batchPut(pairs);
         System.out.println("ok");
-      } catch (RuntimeException error) {
+      } catch (RuntimeException _) {
         System.out.println("failed");
       }
       System.out.println("ready");
