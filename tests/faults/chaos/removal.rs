@@ -1,12 +1,12 @@
 //! The leader dies when only it and the removed voter know that the removal is committed.
 //!
-//! Random faults hardly ever hit this moment, so this test arranges it in a cluster of its own. With
-//! `make test SUITE=upgrade`, the cluster begins in the last release, and one voter stays in it.
+//! Random faults hardly ever hit this moment, so these tests arrange it in clusters of their own. The remaining voters
+//! learn of the removal from the tombstone, or from the scheduler if the tombstone's store has left the cluster.
 
 use launcher::FAST_HEARTBEATS;
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::PeerState;
-use proto::tinykvext::RaftStateResponse;
+use proto::tinykvext::{RaftStateResponse, StoreChange};
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings, binary, last_release};
 use test_support::wait::{eventually, until};
@@ -64,6 +64,52 @@ async fn wait_for_match(
     .await;
 }
 
+/// Removes a voter, and kills the leader and the other two followers before those learn that the removal is committed.
+///
+/// Returns the follower that has the removal in its log, the follower that lacks it, and the removed voter, whose store
+/// still runs.
+async fn miss_removal(cluster: &mut Cluster, client: &Client) -> [Voter; 3] {
+    let (region, [leader, longest, behind, removed]) = four_voters(cluster, client).await;
+    client.raw().put("before", "1").await.unwrap();
+    let last_index = raft_state(client, &region, leader).await.unwrap().last_index;
+    for follower in [longest, behind, removed] {
+        wait_for_match(client, &region, [leader, follower], last_index).await;
+    }
+
+    // One follower acknowledges the removal, and dies. Only then does the removed voter complete the quorum.
+    cluster.kill_store(behind.index);
+    cluster.store(removed.index).pause();
+    let complete_quorum = async {
+        wait_for_match(client, &region, [leader, longest], last_index + 1).await;
+        cluster.kill_store(longest.index);
+        cluster.store(removed.index).resume();
+    };
+    let admin = client.admin();
+    let (removal, ()) = tokio::join!(admin.remove_peer(&region, removed.peer), complete_quorum);
+    removal.unwrap();
+    until("the tombstone", async || {
+        let state = client.admin().region_state(removed.peer.on_store(), region.region_id()).await;
+        state.is_ok_and(|state| state.peer_state() == PeerState::Tombstone)
+    })
+    .await;
+    until("the leader's report", async || {
+        let Ok(Some(found)) = client.scheduler().region(b"").await else { return false };
+        !found.region.peers.contains(&removed.peer)
+    })
+    .await;
+    cluster.kill_store(leader.index);
+    [longest, behind, removed]
+}
+
+/// Checks that the region serves again, and that it does so because `longest` has learned of the removal.
+async fn expect_recovery(cluster: &mut Cluster, client: &Client, longest: Voter) {
+    until("a write", async || client.raw().put("after", "2").await.is_ok()).await;
+    assert_eq!(client.raw().get("before").await.unwrap().unwrap(), "1");
+    let log = cluster.store(longest.index).log();
+    assert!(log.contains("no longer counting a removed voter"), "the case was not reached: {log}");
+}
+
+/// With `make test SUITE=upgrade`, the cluster begins in the last release, and one voter stays in it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn remaining_voters_elect_a_leader_without_the_removed_one() {
     let own = binary("tinykv-server").parent().unwrap().to_owned();
@@ -76,30 +122,7 @@ async fn remaining_voters_elect_a_leader_without_the_removed_one() {
     };
     let mut cluster = Cluster::start(4, &settings);
     let client = Client::connect(cluster.address()).await.unwrap();
-    let (region, [leader, longest, behind, removed]) = four_voters(&cluster, &client).await;
-    client.raw().put("before", "1").await.unwrap();
-    let last_index = raft_state(&client, &region, leader).await.unwrap().last_index;
-    for follower in [longest, behind, removed] {
-        wait_for_match(&client, &region, [leader, follower], last_index).await;
-    }
-
-    // One follower acknowledges the removal, and dies. Only then does the removed voter complete the quorum.
-    cluster.kill_store(behind.index);
-    cluster.store(removed.index).pause();
-    let complete_quorum = async {
-        wait_for_match(&client, &region, [leader, longest], last_index + 1).await;
-        cluster.kill_store(longest.index);
-        cluster.store(removed.index).resume();
-    };
-    let admin = client.admin();
-    let (removal, ()) = tokio::join!(admin.remove_peer(&region, removed.peer), complete_quorum);
-    removal.unwrap();
-    until("the tombstone", async || {
-        let state = client.admin().region_state(removed.peer.on_store(), region.region_id()).await;
-        state.is_ok_and(|state| state.peer_state() == PeerState::Tombstone)
-    })
-    .await;
-    cluster.kill_store(leader.index);
+    let [longest, behind, removed] = miss_removal(&mut cluster, &client).await;
 
     cluster.use_binaries_in(own.clone());
     cluster.kill_store(removed.index);
@@ -115,8 +138,36 @@ async fn remaining_voters_elect_a_leader_without_the_removed_one() {
     cluster.use_binaries_in(own);
     cluster.start_store(longest.index);
 
-    until("a write", async || client.raw().put("after", "2").await.is_ok()).await;
-    assert_eq!(client.raw().get("before").await.unwrap().unwrap(), "1");
-    let log = cluster.store(longest.index).log();
-    assert!(log.contains("no longer counting a removed voter"), "the case was not reached: {log}");
+    expect_recovery(&mut cluster, &client, longest).await;
+}
+
+/// No leader can report the region again, so the restarted scheduler knows of the removal only from its own disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn restarted_scheduler_tells_of_the_removal_if_the_tombstone_is_gone() {
+    let settings = Settings {
+        scheduler: SCHEDULER.to_vec(),
+        store: [&FAST_HEARTBEATS[..], &STORE[..], &["raftstore.leader-missing-period=10s"]]
+            .concat(),
+        ..Settings::default()
+    };
+    let mut cluster = Cluster::start(4, &settings);
+    let client = Client::connect(cluster.address()).await.unwrap();
+    let [longest, behind, removed] = miss_removal(&mut cluster, &client).await;
+
+    let emptied = removed.peer.on_store();
+    client.scheduler().change_store(emptied, StoreChange::Remove).await.unwrap();
+    // The scheduler saves its regions before it looks for empty stores, so afterwards the removal is on its disk.
+    until("the departure of the empty store", async || {
+        let Ok(stores) = client.scheduler().stores(false).await else { return false };
+        stores.iter().all(|store| store.id != removed.peer.store_id)
+    })
+    .await;
+    cluster.kill_store(removed.index);
+    cluster.kill_scheduler();
+
+    cluster.start_scheduler();
+    cluster.start_store(behind.index);
+    cluster.start_store(longest.index);
+
+    expect_recovery(&mut cluster, &client, longest).await;
 }
