@@ -139,10 +139,17 @@ async fn hostile_clients_cannot_exhaust_memory_or_starve_others() {
         let before = normal.rate(half).await;
         let attackers = attackers();
         let attacked = Arc::clone(&target);
-        attackers.spawn(async move { attack.run(&attacked).await });
+        let running = attackers.spawn(async move { attack.run(&attacked).await });
         tokio::time::sleep(half).await;
         let during = normal.rate(half).await;
+        // The attack ends before its runtime, because it would panic if it saw that its calls were cancelled.
+        running.abort();
+        let ended = running.await.expect_err("an attack continues until it is aborted");
         attackers.shutdown_background();
+        assert!(
+            ended.is_cancelled(),
+            "{attack:?} broke off, so the row would prove nothing: {ended}"
+        );
         let [store, scheduler] = processes.map(peak);
         let row = format!(
             "{:16} {before:10.0} {during:10.0} {:6} MiB {:10} MiB",
