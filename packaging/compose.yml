@@ -2,7 +2,7 @@
 name: tinykv
 
 x-server: &server
-  image: tinykv:0.6.0
+  image: tinykv:0.7.0
   restart: unless-stopped
   stop_grace_period: 30s
 

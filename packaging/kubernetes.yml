@@ -83,7 +83,7 @@ spec:
         - {topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: DoNotSchedule, nodeTaintsPolicy: Honor, labelSelector: {matchLabels: {app: scheduler}}}
       containers:
         - name: scheduler
-          image: tinykv:0.6.0
+          image: tinykv:0.7.0
           env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
           # Only the first scheduler may form a cluster, and only if the others have none.
           command:
@@ -148,7 +148,7 @@ spec:
         - {topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: DoNotSchedule, nodeTaintsPolicy: Honor, labelSelector: {matchLabels: {app: store}}}
       containers:
         - name: store
-          image: tinykv:0.6.0
+          image: tinykv:0.7.0
           env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
           command: [tinykv-server, --config=/settings/store.toml, --set=advertise-addr=$(POD).store.tinykv.svc:20160]
           # Only the leaders know whether this store has caught up. Until it has, no other store may be stopped.
@@ -212,7 +212,7 @@ spec:
         - {topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: DoNotSchedule, nodeTaintsPolicy: Honor, labelSelector: {matchLabels: {app: gateway}}}
       containers:
         - name: gateway
-          image: tinykv:0.6.0
+          image: tinykv:0.7.0
           env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
           command: [tinykv-gateway, --config=/settings/gateway.toml, --set=advertise-host=$(POD).gateway.tinykv.svc]
           # The port responds only once a majority of the schedulers runs, and a restart would not help with that.
@@ -242,7 +242,7 @@ spec:
       terminationGracePeriodSeconds: 1
       containers:
         - name: admin
-          image: tinykv:0.6.0
+          image: tinykv:0.7.0
           command: [sleep, infinity]
           env: [{name: TINYKV_BUNDLE, value: /tls}]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use engine::Damage;
 use launcher::FAST_HEARTBEATS;
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Process, Settings, binary, gateway_addresses, last_release};
@@ -186,7 +187,6 @@ async fn the_last_release_is_upgraded_and_restored_without_a_stop() {
     fixture.cluster.ctl("check").success();
 }
 
-/// The last release ignores the size of a page in most requests, and sends values that nobody has asked for.
 #[tokio::test]
 async fn the_client_reads_several_pages_from_the_last_release() {
     let settings = Settings { binaries: last_release(), ..Settings::default() };
@@ -221,7 +221,6 @@ fn raw_key(key: &Bytes) -> Bytes {
     [b"raw/", &key[..]].concat().into()
 }
 
-/// The last release has smaller regions, so it must cope with one that it would never make itself.
 #[tokio::test]
 async fn a_full_region_moves_between_small_stores_of_both_versions() {
     const VALUE_BYTES: usize = 256 << 10;
@@ -229,9 +228,7 @@ async fn a_full_region_moves_between_small_stores_of_both_versions() {
     let own = binary("tinykv-server").parent().unwrap().to_owned();
     let release = last_release().unwrap_or(own.clone());
     let store = [&FAST_HEARTBEATS[..], &["memory=512MiB"]].concat();
-    // A leader of the last release would split the region before it has moved.
-    let scheduler = vec!["schedule.leader-schedule-limit=0"];
-    let settings = Settings { store, scheduler, ..Settings::default() };
+    let settings = Settings { store, ..Settings::default() };
     let mut fixture = Fixture::with(Cluster::start(1, &settings)).await;
     // Random bytes, so that the snapshot is as large as the region.
     let mut rng = Rng::new(1);
@@ -260,13 +257,35 @@ async fn a_full_region_moves_between_small_stores_of_both_versions() {
             fixture.cluster.stop_store(index);
             fixture.cluster.start_store(index);
         }
-        if *binaries != own {
-            until("a split", async || fixture.regions().await.len() > 2).await;
-        }
         for number in 0..VALUES {
             let found = fixture.client.get(key(number)).await.unwrap().unwrap();
             assert!(found.value == value(number), "row {number} has changed");
         }
     }
     fixture.cluster.ctl("check").success();
+}
+
+/// The last release would replace itself, but the other stores no longer verify its regions. So it stays until it is upgraded.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_damaged_store_of_the_last_release_keeps_its_data() {
+    let own = binary("tinykv-server").parent().unwrap().to_owned();
+    let release = last_release().unwrap_or(own.clone());
+    let mut fixture = Fixture::with(Cluster::start(2, &quick())).await;
+    fixture.cluster.use_binaries_in(release);
+    let index = fixture.cluster.add_store();
+    fixture.wait_for_replicas().await;
+    let rows = fixture.fill(100).await;
+    let id = fixture.store_id(index).await;
+    Damage::of(&fixture.cluster.data_of(index).join("kv")).add_corrupt("999999.sst", "a test");
+    let reports =
+        |text: &str| text.contains("cannot replace itself") || text.contains("is damaged");
+    await_status(&fixture, |text| reports(text) && text.contains("action needed")).await;
+
+    fixture.cluster.use_binaries_in(own);
+    fixture.cluster.stop_store(index);
+    fixture.cluster.start_store(index);
+    assert_eq!(fixture.store_id(index).await, id);
+    fixture.cluster.add_store();
+    await_status(&fixture, |text| text.contains(&format!("store remove {id}"))).await;
+    fixture.expect(&rows).await;
 }

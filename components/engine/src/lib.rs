@@ -70,7 +70,7 @@ pub use error::{CORRUPT, Error, Result};
 pub use instrumented::Instrumented;
 pub use range::KeyRange;
 #[cfg(feature = "rocksdb")]
-pub use rocks::{Damage, OpenMode, Recovery, Rocks};
+pub use rocks::{Damage, OpenMode, Recovery, Rocks, check_last_release};
 #[cfg(any(test, feature = "testing"))]
 pub use testing::faulty::{Faults, Faulty, Observer};
 #[cfg(any(test, feature = "testing"))]

@@ -21,7 +21,7 @@ use util::settings::{Origin, Settings, SettingsError};
 /// The environment variable with which Go TinyKV sets the log level.
 pub const LOG_LEVEL: &str = "LOG_LEVEL";
 
-/// The settings of the previous version that no longer exist. A server ignores them with a warning.
+/// The settings that the previous version has accepted, and that no longer exist. A server ignores them with a warning.
 const REMOVED: &[&str] = &[
     "etcd.requests",
     "etcd.streams",

@@ -127,7 +127,7 @@ async fn remaining_voters_elect_a_leader_without_the_removed_one() {
     cluster.use_binaries_in(own.clone());
     cluster.kill_store(removed.index);
     cluster.start_store(removed.index);
-    // This voter campaigns first, so that it gets the tombstone's signal, which the last release does not know.
+    // This voter campaigns first, so that the last release gets the tombstone's signal from this version.
     cluster.use_binaries_in(release);
     cluster.start_store(behind.index);
     until("the signal", async || {

@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-use super::{Damage, OpenMode, manifest, synced};
+use super::{OpenMode, synced};
 use crate::{Error, FORMAT, Layout, Result};
 
 /// A file that every RocksDB directory contains.
@@ -76,7 +76,6 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
         write_label(path, layout)?;
     }
     check_label(path, layout)?;
-    check_last_release(path)?;
     Ok(holds_engine)
 }
 
@@ -134,23 +133,15 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
     Err(Error::Open { path: path.to_owned(), reason })
 }
 
-/// Rejects a directory in which the last release has work left that this version cannot do.
-pub(super) fn check_last_release(path: &Path) -> Result<()> {
-    let has_synced_writes = synced::read(path).is_ok_and(|position| position > 0);
-    let is_purging = ["started", "readable"].iter().any(|flag| Damage::of(path).has_flag(flag));
-    let has_retired_blobs = fs::read_dir(path.join("RETIRED")).is_ok_and(|it| it.count() > 0);
-    let unfinished = if path.join("UNCONFIRMED").exists() {
-        "version 0.5.0 has not confirmed its data yet"
-    } else if is_purging || has_retired_blobs {
-        "version 0.5.0 has not finished removing its corrupt files"
-    } else if has_synced_writes && !path.join(manifest::SIDE_FILE).exists() {
-        "it lacks the file SYNCED-MANIFEST, which version 0.5.0 writes when it opens a directory"
-    } else {
+/// Rejects the directory of a damaged store that version 0.6.0 has begun to replace. The scheduler may have forgotten that
+/// store, and a part of its data may be deleted already.
+pub fn check_last_release(store: &Path) -> Result<()> {
+    let flags = ["kv/DAMAGED/leaving", "kv/DAMAGED/verified", "forgotten"];
+    if !flags.iter().any(|flag| store.join(flag).exists()) {
         return Ok(());
-    };
-    let reason = format!(
-        "{unfinished}; nothing was changed; run 0.5.0 on this directory, let it finish until `tinykv-ctl status` says \
-         healthy, and then upgrade again; or replace this server as if its disk were lost"
-    );
-    Err(Error::Open { path: path.to_owned(), reason })
+    }
+    let reason = "version 0.6.0 has begun to replace this damaged store; nothing was changed; run 0.6.0 on this \
+                  directory until `tinykv-ctl status` says healthy, and then upgrade again; or replace this server as if its \
+                  disk were lost";
+    Err(Error::Open { path: store.to_owned(), reason: reason.to_owned() })
 }

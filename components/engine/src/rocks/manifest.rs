@@ -25,7 +25,7 @@ use super::records;
 use super::side_file::SideFile;
 use crate::{Error, Result};
 
-pub(super) const SIDE_FILE: &str = "SYNCED-MANIFEST";
+const SIDE_FILE: &str = "SYNCED-MANIFEST";
 
 /// The tag with which the record of a flush begins (`kLogNumber`). The number of a WAL file follows.
 const LOG_NUMBER: u64 = 2;

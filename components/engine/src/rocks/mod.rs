@@ -47,6 +47,7 @@ use crate::{
 };
 
 pub use damage::Damage;
+pub use directory::check_last_release;
 pub use open::{OpenMode, Recovery};
 
 use blobs::BlobGc;

@@ -58,6 +58,7 @@ impl Engines {
     /// with an empty log would have lost its vote and the entries that it acknowledged. Therefore a
     /// new store creates the raft engine first.
     pub fn open(dir: &Path, config: &Config, mode: OpenMode) -> Result<Engines> {
+        directory::check_last_release(dir)?;
         let kv = dir.join(Layout::Kv.name());
         let raft = dir.join(Layout::Raft.name());
         if directory::holds_engine(&kv) && !directory::holds_engine(&raft) {
@@ -68,8 +69,6 @@ impl Engines {
             );
             return Err(Error::Open { path: raft, reason });
         }
-        // Opening the raft engine changes its files, so this check of the kv engine comes first.
-        directory::check_last_release(&kv)?;
         let opener = Opener { is_for_store: true, ..Opener::new(config) };
         let raft = opener.open(&raft, Layout::Raft, mode, Recovery::Strict)?;
         let kv = opener.open(&kv, Layout::Kv, mode, Recovery::PointInTime)?;

@@ -23,6 +23,7 @@ impl Engines {
     /// Opens the two engines of the store in `dir` for reading. Fails if another process has them
     /// open.
     pub fn open_read_only(dir: &Path, config: &Config) -> Result<Engines> {
+        directory::check_last_release(dir)?;
         let opener = Opener::new(config);
         let open = |layout: Layout| open_one(&opener, &dir.join(layout.name()), layout);
         Ok(Engines::new(Arc::new(open(Layout::Kv)?), Arc::new(open(Layout::Raft)?)))
@@ -35,7 +36,6 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
         return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });
     }
     directory::check_label(path, layout)?;
-    directory::check_last_release(path)?;
     let lock = lock(path)?;
     let manifest = manifest::verify(path)?;
     let recovery = match layout {

@@ -251,25 +251,19 @@ fn unfinished_work_of_the_last_release_is_rejected_and_left_untouched() {
     let content = |home: &Path| -> BTreeMap<_, _> {
         files::files_below(home).into_iter().map(|it| (it.clone(), fs::read(it).unwrap())).collect()
     };
-    for name in
-        ["SYNCED-MANIFEST", "UNCONFIRMED", "DAMAGED/started", "DAMAGED/readable", "RETIRED/7.blob"]
-    {
+    for name in ["kv/DAMAGED/leaving", "kv/DAMAGED/verified", "forgotten"] {
         let home = TempDir::new().unwrap();
         let open = || Engines::open(home.path(), &Config::default(), OpenMode::CreateIfMissing);
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, "key", "value");
         open().unwrap().kv.write(&batch, Synced).unwrap();
-        let file = home.path().join("kv").join(name);
-        if file.exists() {
-            fs::remove_file(file).unwrap();
-        } else {
-            fs::create_dir_all(file.parent().unwrap()).unwrap();
-            fs::write(file, "").unwrap();
-        }
+        let file = home.path().join(name);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "").unwrap();
 
         let before = content(home.path());
         let error = open().err().unwrap();
-        assert!(!error.is_corrupt() && error.to_string().contains("run 0.5.0"), "{name}: {error}");
+        assert!(!error.is_corrupt() && error.to_string().contains("run 0.6.0"), "{name}: {error}");
         assert!(content(home.path()) == before, "{name}");
     }
 }

@@ -26,78 +26,28 @@
 
 use proto::metapb::{Peer as PeerRecord, Region, RegionEpoch};
 use proto::raft_serverpb::{RaftMessage, Signal};
-use raft::{Body, Message};
 use slog::info;
 
 use super::{Peer, at, response, wants_vote};
 use crate::error::Result;
 
-/// Responds to a message for the peer of a tombstone, if the sender knows every membership change except the removal of
-/// that peer.
-pub(crate) fn respond(message: &RaftMessage, tombstone: &Region) -> Vec<RaftMessage> {
+/// Responds to a vote request for the peer of a tombstone, if the sender knows every membership change except the removal
+/// of that peer.
+pub(crate) fn respond(message: &RaftMessage, tombstone: &Region) -> Option<RaftMessage> {
     let to = message.to_peer.unwrap_or_default();
     let is_for_removed_peer = tombstone.peer_on_store(to.on_store()) == Some(&to);
     let known = message.region_epoch.unwrap_or_default();
-    if !is_for_removed_peer || !is_next(tombstone.epoch(), known) {
-        return Vec::new();
+    let is_vote_request = message.message.as_ref().is_some_and(wants_vote);
+    if !is_vote_request || !is_for_removed_peer || !is_next(tombstone.epoch(), known) {
+        return None;
     }
-    let mut responses = Vec::new();
-    if message.message.as_ref().is_some_and(wants_vote) {
-        let signal = Signal::Removed.into();
-        responses.push(RaftMessage { signal, ..response(message, tombstone.epoch()) });
-    }
-    responses.extend(agree(message, tombstone));
-    responses
+    let signal = Signal::Removed.into();
+    Some(RaftMessage { signal, ..response(message, tombstone.epoch()) })
 }
 
 /// Whether exactly one membership change leads from `known` to `epoch`.
 fn is_next(epoch: RegionEpoch, known: RegionEpoch) -> bool {
     epoch.conf_ver.checked_sub(1) == Some(known.conf_ver)
-}
-
-/// Returns a vote or an acknowledgement in the name of the removed peer, if the sender is the only remaining voter.
-///
-/// This is for a peer of version 0.5.0, which drops the signal and expects these responses instead. Suppose that peer 1
-/// was removed from a group of 1 and 2. Its responses are safe for four reasons, which do not hold in a larger group:
-///
-/// - Peer 2 has all committed entries. The majority of two is two, so every entry up to the removal is on its disk.
-/// - After the removal, peer 2 is the whole group. The responses only let it do what it may do alone.
-/// - A term still has at most one leader. Peer 1 no longer leads or campaigns, and peer 2 knows every term in which
-///   peer 1 has led, so it campaigns only in later ones.
-/// - A late response does no harm. It counts only until peer 2 applies the removal, and no other peer can change the
-///   group before that.
-fn agree(message: &RaftMessage, tombstone: &Region) -> Option<RaftMessage> {
-    // The removed peer is the last in its tombstone.
-    let is_last_voter = tombstone.voters().eq(&[message.from_peer?, message.to_peer?]);
-    if !is_last_voter {
-        return None;
-    }
-    let asked = Message::try_from(message.message.clone()?).ok()?;
-    let body = match asked.body {
-        Body::RequestVote { .. } => Body::VoteResponse { granted: true },
-        Body::RequestPreVote { .. } => Body::PreVoteResponse { granted: true },
-        Body::Append { base, entries, .. } => {
-            Body::AppendAccept { match_index: base.index.saturating_add(entries.len() as u64) }
-        }
-        Body::Heartbeat { .. }
-        | Body::Snapshot { .. }
-        | Body::TimeoutNow
-        | Body::Commit { .. }
-        | Body::AppendAccept { .. }
-        | Body::AppendReject { .. }
-        | Body::HeartbeatResponse { .. }
-        | Body::VoteResponse { .. }
-        | Body::PreVoteResponse { .. }
-        | Body::ReadIndex { .. }
-        | Body::ReadIndexResponse { .. }
-        | Body::TransferLeader
-        | Body::Propose { .. }
-        | Body::Campaign
-        | Body::Beat => return None,
-    };
-    util::mark!("a removed peer responds to the last member");
-    let yes = Message { from: asked.to, to: asked.from, term: asked.term, body };
-    Some(RaftMessage { message: Some(yes.into()), ..response(message, tombstone.epoch()) })
 }
 
 impl Peer {

@@ -56,6 +56,19 @@ fn region_survives_loss_of_leader_and_catching_up_learner() {
 }
 
 #[test]
+fn a_learner_without_data_soon_notices_its_removal() {
+    let mut cluster = Cluster::new(4, &[1, 2, 3], quiet());
+    cluster.lead(FIRST, 1);
+    // The learner gets heartbeats, but never its snapshot.
+    cluster.at(1).is_region_paused = true;
+    cluster.change(FIRST, AddLearnerNode, peer(4));
+    cluster.tick_until("the learner exists", |cluster| cluster.status(4, FIRST).is_some());
+    cluster.change(FIRST, RemoveNode, peer(4));
+    cluster.tick(6 * quiet().election_ticks);
+    assert!(cluster.status(4, FIRST).is_none());
+}
+
+#[test]
 fn the_only_voter_stays_and_needs_no_learner() {
     let mut cluster = half_filled(&[1]);
     let remove = Admin::ChangePeer { change: RemoveNode, peer: peer(1) };
@@ -92,7 +105,7 @@ fn removed_voter_responds_to_last_voter_despite_learner() {
         ..RaftMessage::default()
     };
     let sent = missed_removal::respond(&with_vote_request(message), &tombstone);
-    assert!(sent.iter().any(|response| response.message.is_some()));
+    assert!(sent.is_some());
 }
 
 #[test]

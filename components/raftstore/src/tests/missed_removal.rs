@@ -180,25 +180,24 @@ fn tombstone_responds_only_to_peer_that_has_missed_one_change() {
     // The tombstones of peer 3: with two voters left, with one, and without the members.
     let [three, pair, alone] = [&[1, 2, 3][..], &[2, 3], &[3]].map(|peers| region(4, peers));
     let older_peer = Peer { id: 1, store_id: 3 };
-    // Each case ends with the expected numbers of signals and of votes.
     let cases = [
-        ("2 has missed the removal", message(2, peer(3), 3), &three, (1, 0)),
-        ("the members are unknown", message(2, peer(3), 3), &alone, (1, 0)),
-        ("2 is the last voter", message(2, peer(3), 3), &pair, (1, 1)),
-        ("2 knows", message(2, peer(3), 4), &pair, (0, 0)),
-        ("2 has missed two changes", message(2, peer(3), 2), &pair, (0, 0)),
-        ("an older peer is asked", message(2, older_peer, 3), &pair, (0, 0)),
+        ("2 has missed the removal", message(2, peer(3), 3), &three, true),
+        ("the members are unknown", message(2, peer(3), 3), &alone, true),
+        ("2 is the last voter", message(2, peer(3), 3), &pair, true),
+        ("2 knows", message(2, peer(3), 4), &pair, false),
+        ("2 has missed two changes", message(2, peer(3), 2), &pair, false),
+        ("an older peer is asked", message(2, older_peer, 3), &pair, false),
     ];
-    for (case, envelope, tombstone, expected) in cases {
+    for (case, envelope, tombstone, responds) in cases {
         let sent = missed_removal::respond(&with_vote_request(envelope), tombstone);
-        let signals = sent.iter().filter(|message| message.signal() == Signal::Removed).count();
-        assert_eq!((signals, sent.len() - signals), expected, "{case}");
+        let signal = sent.map(|message| message.signal());
+        assert_eq!(signal, responds.then_some(Signal::Removed), "{case}");
     }
 }
 
 /// An acknowledgement in the name of 4 could complete the quorum of a leader that was replaced long ago.
 #[test]
-fn tombstone_of_a_larger_group_sends_no_raft_message() {
+fn tombstone_sends_no_raft_message() {
     let mut cluster = two_of_four(Source::OwnLog);
     cluster.net.sent();
     expect_three_members(&mut cluster);
@@ -241,26 +240,14 @@ fn expect_one_member(cluster: &mut Cluster) {
 }
 
 #[test]
-fn last_of_two_peers_needs_only_the_signal() {
-    let mut cluster = last_of_two();
-    cluster.net.heal();
-    cluster.net.lose(|message| from_store(message) == 1 && message.message.is_some());
-    expect_one_member(&mut cluster);
-}
-
-/// A store of version 0.5.0 drops the signal.
-#[test]
-fn last_of_two_peers_is_elected_without_the_signal() {
+fn last_of_two_peers_leads_alone() {
     for crashes in [false, true] {
         let mut cluster = last_of_two();
         cluster.net.heal();
-        cluster.net.lose(|message| message.signal() == Signal::Removed);
         if crashes {
             cluster.restart(1, 0);
             cluster.restart(2, 0);
         }
-        mark::reset();
         expect_one_member(&mut cluster);
-        assert!(mark::hits("a removed peer responds to the last member") > 0);
     }
 }

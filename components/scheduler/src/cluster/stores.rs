@@ -127,14 +127,9 @@ impl Store {
         self.meta.is_drained
     }
 
-    /// Returns how fit the store is to lead. A store of version 0.5.0 reports only whether it is slow.
+    /// Returns how fit the store is to lead.
     pub fn fitness(&self) -> Fitness {
-        match self.stats.as_ref().map_or_default(StoreStats::fitness) {
-            Fitness::Fit if self.is_slow() => Fitness::Suspect,
-            known @ (Fitness::Fit | Fitness::Recovering | Fitness::Suspect | Fitness::Unfit) => {
-                known
-            }
-        }
+        self.stats.as_ref().map_or_default(StoreStats::fitness)
     }
 
     /// Returns whether the store reports that it is busy.

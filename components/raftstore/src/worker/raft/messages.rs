@@ -330,12 +330,10 @@ impl RaftWorker {
 
     /// Responds in place of a removed peer, if the sender has missed its removal.
     fn respond_from_tombstone(&mut self, envelope: &RaftMessage, tombstone: &Region) {
-        let responses = missed_removal::respond(envelope, tombstone);
-        if !responses.is_empty() {
-            debug!(self.context.log, "responding to a peer that has missed a removal";
-                "region" => envelope.region_id);
-        }
-        self.out.messages.extend(responses);
+        let Some(signal) = missed_removal::respond(envelope, tombstone) else { return };
+        debug!(self.context.log, "responding to a peer that has missed a removal";
+            "region" => envelope.region_id);
+        self.out.messages.push(signal);
     }
 
     /// Whether Raft may see a snapshot: its files are on this store, the snapshot contains this peer, and no

@@ -21,7 +21,7 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A report has a line with the name of each server that the scheduler does not reach, then a line with this prefix for each
-/// server that it does reach, and finally its fitness. To version 0.5.0, a line with the prefix names an unknown server.
+/// server that it does reach, and finally its fitness.
 const REACHED: &str = "reached=";
 const FITNESS: &str = "fitness=";
 
