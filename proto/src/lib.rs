@@ -88,8 +88,8 @@ pub const NOT_DONE: &str = "tinykv-not-done";
 /// The metadata key with which a scheduler rejects a request for another cluster.
 pub const OTHER_CLUSTER: &str = "tinykv-other-cluster";
 
-/// A part of the message with which a store rejects a write for lack of space. The wire has no error code for this.
-pub const ALMOST_FULL: &str = "is almost full, so new data is rejected";
+/// The metadata key with which a store marks the status of a request that has met a corrupt block.
+pub const CORRUPT: &str = "tinykv-corrupt";
 
 /// Returns whether a setting of the schedulers is stored for the whole cluster, by the RPC `PutSetting`.
 pub fn is_cluster_setting(name: &str) -> bool {

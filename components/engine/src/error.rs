@@ -3,11 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Begins the text of [`Error::Corrupt`]. A thread that stops the process passes only that text on.
-pub const CORRUPT: &str = "corrupt data in";
-
-/// The text of `EIO`. RocksDB passes on only the text of an error, and not its number.
-pub(crate) const UNREADABLE: &str = "Input/output error";
+use util::fatal::{Fatal, Fault};
 
 /// The result of a call to an engine.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -49,8 +45,17 @@ pub enum Error {
         source: io::Error,
     },
 
-    /// A file is corrupt.
-    #[error("{CORRUPT} {}: {reason}", path.display())]
+    /// The disk has failed to read a file. The cause may be a bad sector, but also a network disk that will return.
+    #[error("cannot read {}: {reason}", path.display())]
+    Unreadable {
+        /// The file, or the directory if the file is not known.
+        path: PathBuf,
+        /// The error of the operating system.
+        reason: String,
+    },
+
+    /// A file has a wrong checksum, or lacks data that was synced.
+    #[error("corrupt data in {}: {reason}", path.display())]
     Corrupt {
         /// The file, or the directory if the file is not known.
         path: PathBuf,
@@ -65,7 +70,7 @@ pub enum Error {
     )]
     Poisoned {
         /// The first failure.
-        reason: String,
+        reason: Fatal,
     },
 
     /// The call is not possible, and changed nothing: keys in an SST file are not in order, a
@@ -83,9 +88,20 @@ impl Error {
         matches!(self, Error::Corrupt { .. })
     }
 
-    /// Returns whether data counts as corrupt because the disk has failed to read it. Such a fault may pass.
-    pub fn is_unreadable(&self) -> bool {
-        matches!(self, Error::Corrupt { reason, .. } if reason.contains(UNREADABLE))
+    /// Returns whether a file is corrupt or unreadable.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Error::Corrupt { .. } | Error::Unreadable { .. })
+    }
+
+    /// Returns the fault of the disk behind this error, or behind the one that has stopped the engine.
+    pub fn fault(&self) -> Option<Fault> {
+        match self {
+            Error::Io { source, .. } => Fault::of_write(source),
+            Error::Unreadable { .. } => Some(Fault::Unreadable),
+            Error::Corrupt { .. } => Some(Fault::Corrupt),
+            Error::Poisoned { reason } => reason.fault,
+            Error::Open { .. } | Error::Locked { .. } | Error::Invalid { .. } => None,
+        }
     }
 
     /// Returns whether the engine rejects all calls.
@@ -104,5 +120,11 @@ impl Error {
 
     pub(crate) fn invalid(reason: impl Into<String>) -> Self {
         Error::Invalid { reason: reason.into() }
+    }
+}
+
+impl From<&Error> for Fatal {
+    fn from(error: &Error) -> Self {
+        Fatal::new(error, error.fault())
     }
 }

@@ -66,7 +66,7 @@ pub use cf::{Cf, Layout};
 pub use config::{Compression, Config, RocksConfig};
 pub use engine::{Cursor, DiskSpace, Durability, Engine, Snapshot, SstInfo, SstWriter, Statistics};
 pub use engines::Engines;
-pub use error::{CORRUPT, Error, Result};
+pub use error::{Error, Result};
 pub use instrumented::Instrumented;
 pub use range::KeyRange;
 #[cfg(feature = "rocksdb")]

@@ -78,9 +78,6 @@ pub enum StorageError {
     #[error("the snapshot is out of date")]
     SnapshotOutOfDate,
     /// The disk has failed. The driver must not use the node any more.
-    ///
-    /// The text repeats the source, because the driver may pass only the text on to the thread that
-    /// decides whether the store can be repaired.
     #[error("the storage failed: {0}")]
     Failed(#[source] Box<dyn StdError + Send + Sync>),
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proto::metapb::{Peer, Region};
 use proto::{RegionId, StoreId};
+use util::fatal::{Fatal, Fault};
 
 /// The result of most functions of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -183,8 +184,8 @@ pub enum Error {
     Scheduler(String),
 
     /// A worker of the store has failed.
-    #[error("{0}")]
-    Worker(String),
+    #[error(transparent)]
+    Worker(#[from] Fatal),
 
     /// The operating system could not start a thread.
     #[error(transparent)]
@@ -196,11 +197,38 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the fault of the disk behind this error.
+    pub fn fault(&self) -> Option<Fault> {
+        match self {
+            Error::Engine(error) => error.fault(),
+            // Raft passes on the error that it has got from our storage.
+            Error::Raft {
+                source: raft::Error::Storage(raft::StorageError::Failed(own)), ..
+            } => own.downcast_ref::<engine::Error>()?.fault(),
+            Error::Corrupt { .. } => Some(Fault::Corrupt),
+            Error::Worker(error) => error.fault,
+            Error::Snapshot(error) => error.fault(),
+            Error::Raft { .. }
+            | Error::ForeignDisk { .. }
+            | Error::LostEntries { .. }
+            | Error::UnknownCluster { .. }
+            | Error::Overlap { .. }
+            | Error::Scheduler(_)
+            | Error::Thread(_) => None,
+        }
+    }
+
     pub(crate) fn corrupt(
         record: &'static str,
         region: RegionId,
         reason: impl Into<String>,
     ) -> Self {
         Error::Corrupt { record, region, reason: reason.into() }
+    }
+}
+
+impl From<&Error> for Fatal {
+    fn from(error: &Error) -> Self {
+        Fatal::new(error, error.fault())
     }
 }

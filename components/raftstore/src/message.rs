@@ -13,6 +13,7 @@ use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::MergeRequest;
 use proto::raft_serverpb::{RaftMessage, RaftTruncatedState};
 use proto::{PeerId, RegionId};
+use util::fatal::Fatal;
 use util::reply::{Abandoned, Reply};
 
 use crate::error::RegionError;
@@ -410,7 +411,7 @@ pub enum Completion {
         current: Option<Region>,
     },
     /// A disk has failed, so the store must stop.
-    Failed(String),
+    Failed(Fatal),
 }
 
 /// The result of applying entries of one region.

@@ -286,13 +286,12 @@ impl Node {
 
     /// Stops the store, after it has executed all accepted work and synced both engines.
     pub fn stop(self) -> Result<()> {
-        // An error means that the raft thread has panicked. Then `join` returns the panic.
+        // An error means that the raft thread has failed. Then `join` returns the reason.
         drop(self.stop.send(Inbound::Store(StoreMsg::Stop)));
-        let panicked = |panicked: worker::Panicked| Error::Worker(panicked.to_string());
-        self.raft.join().map_err(panicked)?;
+        self.raft.join()?;
         self.snapshots.close();
         for worker in self.workers {
-            worker.join().map_err(panicked)?;
+            worker.join()?;
         }
         self.engines.kv.sync()?;
         self.engines.raft.sync()?;

@@ -10,7 +10,6 @@
 //!
 //! So ticks, heartbeats, reads and leader transfers continue while the disk hangs.
 
-use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use crossbeam_channel::Select;
 use parking_lot::Mutex;
 use util::busy::Activity;
 use util::clock::Clock;
+use util::fatal::Fatal;
 use util::progress::ProgressTracker;
 use util::ticker::Ticker;
 use util::worker::{Alarm, Runner, Thread, Worker};
@@ -35,14 +35,24 @@ struct RaftLoop {
     /// The watchdog's progress tracker: each tick and each iteration is a step.
     tracker: ProgressTracker,
     /// Why the store stops. Neither thread runs another iteration then.
-    failure: Option<Cow<'static, str>>,
+    failure: Option<Fatal>,
+    /// This stays set if a step panics, so that the other thread does not continue on a half-changed state.
+    is_in_step: bool,
 }
 
 impl RaftLoop {
     fn advance(&mut self) {
-        // This stays set if the step panics, so that the other thread does not continue on a half-changed state.
-        self.failure = Some("the other raft thread has panicked".into());
-        self.failure = self.step().err().map(|error| error.to_string().into());
+        self.is_in_step = true;
+        self.failure = self.step().err().as_ref().map(Fatal::from);
+        self.is_in_step = false;
+    }
+
+    /// Fails if an earlier step has failed.
+    fn check(&self) -> std::result::Result<(), Fatal> {
+        if self.is_in_step {
+            return Err("the other raft thread has panicked".into());
+        }
+        self.failure.clone().map_or(Ok(()), Err)
     }
 
     fn step(&mut self) -> Result<()> {
@@ -69,27 +79,25 @@ pub(crate) fn spawn(
     alarm: &Alarm,
 ) -> Result<(Thread, Worker)> {
     let ticker = Ticker::new(tick, clock.now());
-    let shared = Arc::new(Mutex::new(RaftLoop { worker, clock, ticker, tracker, failure: None }));
+    let state = RaftLoop { worker, clock, ticker, tracker, failure: None, is_in_step: false };
+    let shared = Arc::new(Mutex::new(state));
     let standby = Standby(Arc::downgrade(&shared));
     let (alive, standby) =
         Worker::spawn_ticking("raft-standby", 1, STANDBY_PERIOD, alarm, standby)?;
-    let raft = Thread::spawn("raft", alarm, move || {
-        // If the store can no longer persist its state, the process must end.
-        run(&shared).unwrap_or_else(|error| panic!("the store stops: {error}"));
-        drop(alive);
+    let raft = Thread::spawn_fallible("raft", alarm, move || {
+        let _alive = alive;
+        run(&shared)
     })?;
     Ok((raft, standby))
 }
 
-fn run(shared: &Mutex<RaftLoop>) -> std::result::Result<(), String> {
+fn run(shared: &Mutex<RaftLoop>) -> std::result::Result<(), Fatal> {
     loop {
         let mut state = shared.lock();
-        if let Some(error) = &state.failure {
-            return Err(error.to_string());
-        }
+        state.check()?;
         if let Some(write) = state.worker.take_write() {
             drop(state);
-            write.execute().map_err(|error| error.to_string())?;
+            write.execute().map_err(|error| Fatal::from(&error))?;
         } else if state.worker.is_stopping() {
             return Ok(());
         } else {
@@ -108,7 +116,7 @@ impl Runner for Standby {
     fn tick(&mut self) {
         let Some(shared) = self.0.upgrade() else { return };
         let Some(mut state) = shared.try_lock() else { return };
-        while state.worker.is_writing() && state.failure.is_none() {
+        while state.worker.is_writing() && state.check().is_ok() {
             state.advance();
         }
     }

@@ -6,7 +6,7 @@ use proto::metapb::RegionEpoch;
 use proto::{RegionId, StoreId};
 use security::CredentialsError;
 use server_common::ListenError;
-use util::worker::Panicked;
+use util::fatal::{Fatal, Fault};
 
 /// The result of a request to the scheduler.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -134,13 +134,31 @@ pub enum NodeError {
     EtcdExposed(String),
     /// An error while serving, after which the state would be uncertain.
     #[error("the scheduler had to stop: {0}")]
-    Failed(String),
-    /// A thread has panicked.
-    #[error(transparent)]
-    Panicked(#[from] Panicked),
+    Failed(#[from] Fatal),
     /// The transport failed.
     #[error("serving failed: {0}")]
     Transport(#[from] tonic::transport::Error),
+}
+
+impl From<&Error> for Fatal {
+    fn from(error: &Error) -> Self {
+        let fault = if let Error::Engine(error) = error { error.fault() } else { None };
+        Fatal::new(error, fault)
+    }
+}
+
+impl From<NodeError> for Fatal {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors do not concern the disk")]
+    fn from(error: NodeError) -> Self {
+        let fault = match &error {
+            NodeError::Corrupt(_) => Some(Fault::Corrupt),
+            NodeError::Scheduler(error) => Fatal::from(error).fault,
+            NodeError::System(error) => Fault::of_write(error),
+            NodeError::Failed(error) => error.fault,
+            _ => None,
+        };
+        Fatal::new(&error, fault)
+    }
 }
 
 impl From<Error> for NodeError {

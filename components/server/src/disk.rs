@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use engine::{DiskSpace, Engine};
 use parking_lot::{Mutex, MutexGuard};
+use proto::StoreId;
 use proto::eraftpb::Message;
 use proto::metapb::Region;
 use proto::raft_serverpb::{DiskUsage, RaftMessage};
-use proto::{ALMOST_FULL, StoreId};
 use raftstore::snapshot::SnapManager;
 use slog::{Logger, error, info, warn};
 use tokio::task::spawn_blocking;
@@ -40,7 +40,7 @@ const REPORT_CHECKS: u32 = 12;
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum NoSpace {
     /// The write fails until an administrator acts.
-    #[error("the disk of {0} {ALMOST_FULL}; delete data, or free space on that disk")]
+    #[error("the disk of {0} is almost full, so new data is rejected; delete data, or free space on that disk")]
     AlmostFull(String),
     /// The next leader will accept the write.
     #[error("the disk of the leader is full")]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use proto::StoreId;
 use security::CredentialsError;
 use server_common::ListenError;
-use util::worker::Panicked;
+use util::fatal::{Fatal, Fault};
 
 /// Why a node stopped.
 #[derive(Debug, thiserror::Error)]
@@ -28,12 +28,13 @@ pub enum NodeError {
     /// The store no longer belongs to the cluster.
     #[error("the store was removed from the cluster")]
     Removed,
-    /// The data is corrupt, and the store cannot replace itself.
+    /// The store cannot open its files, or cannot run with them.
     #[error(
-        "{0}; to replace this store, run `tinykv-ctl store forget` with its id from `tinykv-ctl stores`, which checks that \
-         the others have its data, then move its directory away, and start it again"
+        "{0}; this store is too corrupt to run, so replace it like a lost machine: run `tinykv-ctl store forget` with its \
+         id from `tinykv-ctl stores`, which checks that the others have its data, and start a new store on a sound disk; \
+         keep this directory until `tinykv-ctl status` says healthy"
     )]
-    Unrepairable(String),
+    TooCorrupt(Box<NodeError>),
     /// The data of a standalone node is corrupt.
     #[error("{0}; a standalone node has no replicas, so restore its whole directory from a copy")]
     OnlyCopy(engine::Error),
@@ -73,11 +74,39 @@ pub enum NodeError {
     Storage(#[from] storage::Error),
     /// An internal error stopped the node.
     #[error("the node had to stop: {0}")]
-    Failed(String),
-    /// A thread panicked.
-    #[error(transparent)]
-    Panicked(#[from] Panicked),
+    Failed(#[from] Fatal),
     /// The gRPC server failed.
     #[error("serving failed: {0}")]
     Transport(#[from] tonic::transport::Error),
+}
+
+impl NodeError {
+    /// Returns the fault of the disk behind this error.
+    pub(crate) fn fault(&self) -> Option<Fault> {
+        match self {
+            NodeError::TooCorrupt(_) => Some(Fault::Corrupt),
+            NodeError::OnlyCopy(error)
+            | NodeError::Engine(error)
+            | NodeError::Storage(storage::Error::Engine(error)) => error.fault(),
+            NodeError::Regions(error) => error.fault(),
+            NodeError::System(error) => Fault::of_write(error),
+            NodeError::Failed(error) => error.fault,
+            NodeError::Directory(_)
+            | NodeError::Cloned { .. }
+            | NodeError::Removed
+            | NodeError::Listen(_)
+            | NodeError::Certificates(_)
+            | NodeError::Exposed(_)
+            | NodeError::Unreachable(_)
+            | NodeError::BelongsToCluster { .. }
+            | NodeError::Storage(_)
+            | NodeError::Transport(_) => None,
+        }
+    }
+}
+
+impl From<NodeError> for Fatal {
+    fn from(error: NodeError) -> Self {
+        Fatal::new(&error, error.fault())
+    }
 }

@@ -337,7 +337,7 @@ impl PeriodicTasks {
                     let renewed =
                         tokio::try_join!(self.copier.copy(&client), self.renewer.renew(&client));
                     if let Err(error) = renewed {
-                        return failure.report(&error.to_string());
+                        return failure.report(error);
                     }
                 }
             };

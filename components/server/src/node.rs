@@ -197,7 +197,7 @@ fn run_until(
         diagnostics.reset_starts();
     }
     if let Some(reason) = failure.reason() {
-        return Err(NodeError::Failed(reason.to_owned()));
+        return Err(NodeError::Failed(reason.clone()));
     }
     served?;
     closed?;
@@ -394,7 +394,7 @@ impl Backend {
         logger: &Logger,
     ) -> Result<Option<(Backend, status::BackendStatus)>, NodeError> {
         let alarmed = Arc::clone(failure);
-        let alarm = Alarm::new(move |panicked| alarmed.report(&panicked.to_string()));
+        let alarm = Alarm::new(move |error| alarmed.report(error.clone()));
         if !config.raft {
             let (storage, writer, status) = standalone::open(config, &alarm, environment.registry)?;
             return Ok(Some((Backend::Standalone { storage: Arc::new(storage), writer }, status)));

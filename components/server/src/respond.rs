@@ -236,7 +236,8 @@ pub fn deadline_exceeded(waited: Duration) -> Status {
 /// Converts a gRPC status to a failure in a batch.
 pub fn failure(status: &Status) -> tikvpb::Failure {
     let code = u32::try_from(i32::from(status.code())).expect("codes are small");
-    tikvpb::Failure { code, message: status.message().to_owned() }
+    let is_corrupt = status.metadata().contains_key(proto::CORRUPT);
+    tikvpb::Failure { code, message: status.message().to_owned(), is_corrupt }
 }
 
 /// Returns the status for a request that the raft thread has dropped.
@@ -277,8 +278,17 @@ fn not_done(why: &'static str) -> Status {
 /// Returns a status that says that the store has not executed the request. gRPC uses the same codes also for requests
 /// that were executed, so the status carries a metadata flag.
 fn unexecuted(code: Code, why: &'static str) -> Status {
-    let flag = (HeaderName::from_static(proto::NOT_DONE), HeaderValue::from_static("1"));
-    Status::with_metadata(code, why, MetadataMap::from_headers(HeaderMap::from_iter([flag])))
+    flagged(code, why, proto::NOT_DONE)
+}
+
+/// A read has met a corrupt block. Clients retry it, because another replica usually leads soon.
+fn corrupt_block(text: String) -> Status {
+    flagged(Code::Internal, text, proto::CORRUPT)
+}
+
+fn flagged(code: Code, text: impl Into<String>, key: &'static str) -> Status {
+    let flag = (HeaderName::from_static(key), HeaderValue::from_static("1"));
+    Status::with_metadata(code, text, MetadataMap::from_headers(HeaderMap::from_iter([flag])))
 }
 
 /// A store of another cluster, or without a cluster id, opened a stream.
@@ -496,7 +506,7 @@ mod tests {
         }
         let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
         assert_eq!(reported::<GetResponse>(corrupt).unwrap_err().code(), Code::DataLoss);
-        let engine = engine::Error::Poisoned { reason: "disk".to_owned() };
+        let engine = engine::Error::Poisoned { reason: "disk".into() };
         assert_eq!(
             reported::<GetResponse>(Error::Engine(engine)).unwrap_err().code(),
             Code::Internal

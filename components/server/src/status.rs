@@ -159,7 +159,7 @@ impl StatusSource for NodeStatus {
     }
 
     fn failure(&self) -> Option<&str> {
-        self.failure.reason()
+        self.failure.reason().map(|error| error.reason.as_str())
     }
 
     fn measure(&self) {

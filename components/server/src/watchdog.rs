@@ -62,7 +62,7 @@ impl Runner for Watchdog {
                 "{name} has made no progress for {timeout}; check the disk, and restart the store"
             );
             error!(self.log, "the store hangs, and stops"; "error" => &reason);
-            self.failure.report(&reason);
+            self.failure.report(reason);
         }
     }
 }
@@ -113,7 +113,7 @@ mod tests {
             watchdog.tick();
         }
         assert_eq!(stop.stopping().is_asked(), failure.reason().is_some());
-        failure.reason().map(str::to_owned)
+        failure.reason().map(ToString::to_string)
     }
 
     #[test]

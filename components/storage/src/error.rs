@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proto::Timestamp;
 pub use raftstore::RegionError;
+use util::fatal::Fatal;
 
 use crate::txn_types::{Lock, PessimisticLock};
 
@@ -60,8 +61,8 @@ impl Error {
     }
 
     /// Creates the error for an engine that has stopped after a failure.
-    pub(crate) fn stopped(reason: &str) -> Self {
-        Error::Engine(engine::Error::Poisoned { reason: reason.to_owned() })
+    pub(crate) fn stopped(reason: impl Into<Fatal>) -> Self {
+        Error::Engine(engine::Error::Poisoned { reason: reason.into() })
     }
 
     /// Returns the key error, if this is one.

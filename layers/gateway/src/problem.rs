@@ -105,9 +105,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
             (StatusCode::GONE, "history-lost", "a list has that timestamp in `at`")
         }
         Cause::Corrupt => (StatusCode::BAD_GATEWAY, "cluster-error", "run `tinykv-ctl check`"),
-        Cause::Rejected(reason) if reason.contains(proto::ALMOST_FULL) => {
-            (StatusCode::INSUFFICIENT_STORAGE, "disk-full", "then try again")
-        }
+        Cause::DiskFull(_) => (StatusCode::INSUFFICIENT_STORAGE, "disk-full", "then try again"),
         Cause::Invalid(_) | Cause::Rejected(_) => {
             (StatusCode::BAD_REQUEST, "invalid", "change the request")
         }
@@ -181,7 +179,7 @@ mod tests {
             (Cause::RolledBack(text()), 409),
             (Cause::Invalid(text()), 400),
             (Cause::Rejected(text()), 400),
-            (Cause::Rejected(format!("the disk {}", proto::ALMOST_FULL)), 507),
+            (Cause::DiskFull(text()), 507),
             (Cause::Malformed(text()), 502),
             (Cause::ForeignCluster(text()), 502),
         ];

@@ -20,6 +20,7 @@ use slog::{Logger, info, warn};
 use tinykv_client::Client;
 use tokio::net::TcpListener;
 use util::clock::SystemClock;
+use util::fatal::Fatal;
 use util::shutdown::{Stop, Stopping};
 
 use crate::config::Config;
@@ -61,6 +62,12 @@ pub enum GatewayError {
     /// An internal error stopped the gateway.
     #[error("the gateway had to stop: {0}")]
     Failed(String),
+}
+
+impl From<GatewayError> for Fatal {
+    fn from(error: GatewayError) -> Self {
+        error.to_string().into()
+    }
 }
 
 /// Runs a gateway until a signal or an error stops it.
@@ -111,7 +118,7 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
         }
     });
     if let Some(reason) = failure.reason() {
-        return Err(GatewayError::Failed(reason.to_owned()));
+        return Err(GatewayError::Failed(reason.to_string()));
     }
     served?;
     info!(logger, "stopped");

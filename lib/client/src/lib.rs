@@ -50,6 +50,7 @@
 //! | [`Exhausted`](error::Cause::Exhausted) | the scheduler or a region was unavailable, or a key stayed locked, until the timeout |
 //! | [`Invalid`](error::Cause::Invalid) | an argument is invalid, such as an empty key, a key over 8 KiB or a value over 6 MiB |
 //! | [`Rejected`](error::Cause::Rejected) | a server has rejected the request, for example a read from before the safe point of GC |
+//! | [`DiskFull`](error::Cause::DiskFull) | the disks of the region have no space for new data |
 //! | [`Corrupt`](error::Cause::Corrupt) | a store has found a damaged record |
 //!
 //! Most applications only need to distinguish three cases:

@@ -26,6 +26,7 @@ use crate::into_bytes::IntoBytes;
 use crate::scan::{PAGE_BYTES, Pairs, Position, Scan, Source, fills_page};
 use crate::txn::batch_len;
 use rpc::error::{Cause, Result};
+use rpc::failure::check_space;
 use rpc::request::{Operation, Requests, check_error, check_write};
 
 /// Maximum number of pairs in a response.
@@ -116,6 +117,7 @@ impl Raw {
             check_pair(&key, &value)?;
             let request = RawPutRequest { key, value, ttl: self.ttl, ..RawPutRequest::default() };
             let (response, _) = self.requests.send(operation, &request.key, &request).await?;
+            check_space(&response.error, response.is_disk_full)?;
             check_write(operation, response.error, response.is_not_done)
         };
         self.requests.run("put", put).await
@@ -151,6 +153,7 @@ impl Raw {
                 else {
                     continue;
                 };
+                check_space(&response.error, response.is_disk_full)?;
                 match check_write(operation, response.error, response.is_not_done) {
                     Ok(()) => rest = &rest[request.pairs.len()..],
                     // The store may have a lower limit for one command.
@@ -194,6 +197,7 @@ impl Raw {
                 return Err(Cause::Invalid(text));
             }
             let (response, _) = self.requests.send(operation, &request.key, &request).await?;
+            check_space(&response.error, response.is_disk_full)?;
             check_write(operation, response.error, response.is_not_done)?;
             let found = (!response.previous_not_exist).then_some(response.previous_value);
             Ok(if response.succeed { Swap::Done } else { Swap::Found(found) })

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse};
 use rpc::diagnostics::{InfoError, ServerClient};
-use rpc::dial;
+use rpc::dial::{self, DialError};
 use security::Security;
 
 use crate::assess::{Assessment, Level, assessment};
@@ -121,7 +121,7 @@ fn refine(state: StoreState, response: &Result<ServerInfoResponse, InfoError>) -
 
 fn certificate_error(response: &Result<ServerInfoResponse, InfoError>) -> Option<&str> {
     match response {
-        Err(InfoError::Unreachable(why)) if why.contains("certificate") => Some(why),
+        Err(InfoError::Unreachable(DialError::Handshake(why))) => Some(why),
         Ok(_) | Err(_) => None,
     }
 }

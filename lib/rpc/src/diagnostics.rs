@@ -8,7 +8,7 @@ use proto::tinykvext::{ServerInfoRequest, ServerInfoResponse};
 use security::Security;
 use tokio::time::timeout;
 
-use crate::dial::{Connection, connect, url, with_sources};
+use crate::dial::{Connection, DialError, connect, url};
 
 /// Timeout of a request, including the connection.
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 pub enum InfoError {
     /// No response has arrived.
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(DialError),
     /// The server is overloaded.
     #[error("{0}")]
     Rejected(String),
@@ -47,7 +47,8 @@ impl ServerClient {
     /// Returns what the server knows about itself. The client tries only once.
     pub async fn info(&mut self) -> Result<ServerInfoResponse, InfoError> {
         let response = timeout(TIMEOUT, Box::pin(self.request())).await;
-        response.unwrap_or_else(|_| Err(InfoError::Unreachable("no response in time".to_owned())))
+        let late = || DialError::Transport("no response in time".to_owned());
+        response.unwrap_or_else(|_| Err(InfoError::Unreachable(late())))
     }
 
     async fn request(&mut self) -> Result<ServerInfoResponse, InfoError> {
@@ -56,7 +57,7 @@ impl ServerClient {
         } else {
             let dial =
                 async { connect(&url(&self.address)?, TIMEOUT, TIMEOUT, &self.security).await };
-            let channel = dial.await.map_err(|error| InfoError::Unreachable(error.to_string()))?;
+            let channel = dial.await.map_err(InfoError::Unreachable)?;
             self.stub.insert(DiagnosticsClient::new(channel)).clone()
         };
         let response = stub.server_info(ServerInfoRequest {}).await;
@@ -64,7 +65,7 @@ impl ServerClient {
             && let Some(transport) = status.source()
         {
             self.stub = None;
-            return Err(InfoError::Unreachable(with_sources(transport)));
+            return Err(InfoError::Unreachable(DialError::of_transport(transport)));
         }
         Ok(response.map_err(|status| InfoError::Rejected(status.to_string()))?.into_inner())
     }

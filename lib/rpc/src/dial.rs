@@ -27,7 +27,7 @@ const WINDOW_BYTES: u32 = 8 << 20;
 const ADDRESSES_MAX: usize = 64;
 
 /// Why there is no connection.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum DialError {
     /// An address cannot be used. The fields are the address and the reason.
     #[error("{0}: {1}")]
@@ -44,6 +44,21 @@ pub enum DialError {
     /// The transport failed. The text includes the sources of its error.
     #[error("{0}")]
     Transport(String),
+    /// The two sides of the TLS handshake do not accept each other, for example because a certificate has expired.
+    #[error("{0}")]
+    Handshake(String),
+}
+
+impl DialError {
+    /// Returns the error for one of the transport.
+    pub(crate) fn of_transport(error: &(dyn std::error::Error + 'static)) -> Self {
+        let text = with_sources(error);
+        if security::is_rejected_handshake(error) {
+            DialError::Handshake(text)
+        } else {
+            DialError::Transport(text)
+        }
+    }
 }
 
 /// Returns the addresses of a list as URLs. An item may contain several addresses, separated by commas. An address
@@ -156,7 +171,7 @@ async fn open(
     let connected =
         tokio::time::timeout(timeout, endpoint.connect_with_connector(security.connector())).await;
     let connected = connected.map_err(|_| DialError::Timeout(timeout))?;
-    let channel = connected.map_err(|error| DialError::Transport(with_sources(&error)))?;
+    let channel = connected.map_err(|error| DialError::of_transport(&error))?;
     Ok(Bearer::new(channel, security))
 }
 

@@ -112,6 +112,10 @@ pub enum Cause {
     #[error("rejected: {0}")]
     Rejected(String),
 
+    /// The disks of the region are almost full, so it accepts no new data. Nothing was written.
+    #[error("rejected: {0}")]
+    DiskFull(String),
+
     /// A record on a store is corrupt. The last attempt names the record and the store.
     #[error("the data is corrupt")]
     Corrupt,
@@ -180,6 +184,7 @@ impl Error {
             | Cause::NotFound(_)
             | Cause::ForeignCluster(_)
             | Cause::Rejected(_)
+            | Cause::DiskFull(_)
             | Cause::Corrupt
             | Cause::Invalid(_)
             | Cause::Malformed(_) => false,
@@ -225,6 +230,8 @@ pub struct Attempt {
     pub target: String,
     /// How the attempt failed.
     pub outcome: String,
+    /// Whether the attempt has met a corrupt block on that server.
+    pub is_corrupt: bool,
 }
 
 impl Attempts {
@@ -242,11 +249,15 @@ impl Attempts {
     }
 
     pub(crate) fn add(&mut self, target: impl Into<String>, outcome: impl Into<String>) {
+        self.push(Attempt { target: target.into(), outcome: outcome.into(), is_corrupt: false });
+    }
+
+    pub(crate) fn push(&mut self, attempt: Attempt) {
         self.count += 1;
         if self.latest.len() == Self::KEPT_MAX {
             self.latest.pop_front();
         }
-        self.latest.push_back(Attempt { target: target.into(), outcome: outcome.into() });
+        self.latest.push_back(attempt);
     }
 }
 
@@ -298,6 +309,7 @@ mod tests {
             (Cause::NotFound(text()), (false, false)),
             (Cause::ForeignCluster(text()), (false, false)),
             (Cause::Rejected(text()), (false, false)),
+            (Cause::DiskFull(text()), (false, false)),
             (Cause::Corrupt, (false, false)),
             (Cause::Invalid(text()), (false, false)),
             (Cause::Malformed(text()), (false, false)),

@@ -17,6 +17,7 @@
 //! | a status marked [`NOT_DONE`](proto::NOT_DONE): the store has no memory for the request | no | none | 2 to 500 ms |
 //! | connection refused, or no address while the scheduler is unreachable | no | reconnects, selects the next peer | 20 ms to 2 s |
 //! | broken connection, timeout, or a status for an internal error | **unknown** | reconnects, selects the next peer | 20 ms to 2 s |
+//! | a status marked [`CORRUPT`](proto::CORRUPT): the store has a corrupt block | **unknown** | reconnects, selects the next peer | 20 ms to 2 s |
 //! | the scheduler does not know the region or the store | no | looks the region up again | 20 ms to 1 s |
 //! | a status for an invalid request | no | none | no further attempt |
 //! | a status for a corrupt record | **unknown** | none | no further attempt |
@@ -39,6 +40,7 @@ use tonic::{Code, ConnectError, Status};
 use crate::backoff::Reason;
 use crate::dial::{DialError, with_sources};
 use crate::error::{Cause, Conflict};
+use crate::last_release;
 use proto::Timestamp;
 
 /// Why an attempt failed.
@@ -80,6 +82,9 @@ pub enum Failure {
     /// The client sent the request, and received no response.
     #[error("{0}")]
     NoResponse(String),
+    /// The store has a corrupt block. Another replica will usually lead soon.
+    #[error("{0}")]
+    CorruptBlock(String),
     /// The scheduler does not know the region or the store.
     #[error("{0}")]
     NotLocated(String),
@@ -164,6 +169,9 @@ impl Failure {
         if is_marked_not_done(status) {
             return Failure::Busy(text);
         }
+        if status.metadata().contains_key(proto::CORRUPT) || last_release::says_corrupt(&text) {
+            return Failure::CorruptBlock(text);
+        }
         match status.code() {
             // Internal errors, broken connections, and codes that gRPC itself uses if it knows no better one.
             Code::Unavailable
@@ -188,6 +196,9 @@ impl Failure {
 
     /// Returns the failure for a gRPC status that was encoded in a batch response.
     pub fn from_batch(failure: &tikvpb::Failure) -> Self {
+        if failure.is_corrupt {
+            return Failure::CorruptBlock(failure.message.clone());
+        }
         let code = i32::try_from(failure.code).map_or(Code::Unknown, Code::from);
         Failure::from_status(&Status::new(code, failure.message.clone()))
     }
@@ -200,9 +211,10 @@ impl Failure {
     /// Returns what is known about the request.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Failure::StaleCommand | Failure::NoResponse(_) | Failure::Corrupt(_) => {
-                Outcome::Unknown
-            }
+            Failure::StaleCommand
+            | Failure::NoResponse(_)
+            | Failure::CorruptBlock(_)
+            | Failure::Corrupt(_) => Outcome::Unknown,
             Failure::NotLeader { .. }
             | Failure::RegionNotFound
             | Failure::KeyNotInRegion
@@ -229,7 +241,9 @@ impl Failure {
             | Failure::EpochNotMatch { .. }
             | Failure::NotLocated(_) => CacheUpdate::ForgetRegion,
             Failure::StoreNotMatch => CacheUpdate::ForgetStore,
-            Failure::Unreachable(_) | Failure::NoResponse(_) => CacheUpdate::ForgetStoreAndNextPeer,
+            Failure::Unreachable(_) | Failure::NoResponse(_) | Failure::CorruptBlock(_) => {
+                CacheUpdate::ForgetStoreAndNextPeer
+            }
             Failure::StaleCommand
             | Failure::Overloaded
             | Failure::Busy(_)
@@ -248,9 +262,10 @@ impl Failure {
             | Failure::EpochNotMatch { .. }
             | Failure::StaleCommand
             | Failure::Busy(_) => Some(Reason::Region),
-            Failure::StoreNotMatch | Failure::Unreachable(_) | Failure::NoResponse(_) => {
-                Some(Reason::Store)
-            }
+            Failure::StoreNotMatch
+            | Failure::Unreachable(_)
+            | Failure::NoResponse(_)
+            | Failure::CorruptBlock(_) => Some(Reason::Store),
             Failure::Overloaded => Some(Reason::Overload),
             Failure::NotLocated(_) => Some(Reason::Scheduler),
             Failure::Rejected(_) | Failure::Corrupt(_) => None,
@@ -261,6 +276,14 @@ impl Failure {
 /// Fails if a response has a region error.
 pub fn check_region_error(error: Option<Box<errorpb::Error>>) -> Result<(), Failure> {
     error.map_or(Ok(()), |error| Err(Failure::from_region_error(*error)))
+}
+
+/// Fails if the error of a write, which has this text, is that a disk is almost full.
+pub fn check_space(text: &str, is_disk_full: bool) -> Result<(), Cause> {
+    if is_disk_full || last_release::says_disk_full(text) {
+        return Err(Cause::DiskFull(text.to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns whether the client could not connect, so that it has sent nothing.
@@ -309,6 +332,9 @@ impl KeyFailure {
         }
         if !error.retryable.is_empty() {
             return KeyFailure::Final(Cause::RolledBack(error.retryable));
+        }
+        if let Err(cause) = check_space(&error.abort, error.is_disk_full) {
+            return KeyFailure::Final(cause);
         }
         if !error.abort.is_empty() {
             return KeyFailure::Final(Cause::Rejected(error.abort));
@@ -374,6 +400,7 @@ mod tests {
             (Failure::Overloaded, (NotDone, CacheUpdate::Nothing, Some(Reason::Overload))),
             (Failure::Busy(why()), (NotDone, CacheUpdate::Nothing, Some(Reason::Region))),
             (Failure::Unreachable(why()), (NotDone, elsewhere.clone(), Some(Reason::Store))),
+            (Failure::CorruptBlock(why()), (Unknown, elsewhere.clone(), Some(Reason::Store))),
             (Failure::NoResponse(why()), (Unknown, elsewhere, Some(Reason::Store))),
             (
                 Failure::NotLocated(why()),

@@ -31,6 +31,7 @@ pub mod error;
 mod exchange;
 pub mod failure;
 pub mod keys;
+pub mod last_release;
 pub mod lease;
 pub mod locks;
 mod outages;

@@ -39,7 +39,7 @@ use crate::backoff::{Backoff, Reason};
 use crate::budget::Budget;
 use crate::config::Config;
 use crate::environment::{Environment, Network};
-use crate::error::{Attempts, Cause, Error, Result};
+use crate::error::{Attempt, Attempts, Cause, Error, Result};
 use crate::exchange::Rpc;
 use crate::failure::{CacheUpdate, Failure, Outcome, check_region_error};
 use crate::lease::Leases;
@@ -307,7 +307,8 @@ impl<E: Environment> Requests<E> {
         failure: &Failure,
     ) -> Result<Reason, Cause> {
         let target = format!("store {} for region {}", route.peer.store_id, route.region.id);
-        operation.record_failure(target, failure);
+        let is_corrupt = matches!(failure, Failure::CorruptBlock(_));
+        operation.attempts.push(Attempt { target, outcome: failure.to_string(), is_corrupt });
         self.update_caches(route, failure);
         // Only a working leader reports a new epoch. An overloaded store works too, and would get even more requests if
         // commits took two phases because of it.

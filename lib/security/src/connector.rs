@@ -22,7 +22,7 @@ use tokio_rustls::client::TlsStream;
 use tower::Service;
 
 use crate::Security;
-use crate::explain::{SERVER, explain, for_etcd, is_plain};
+use crate::explain::{SERVER, explain, for_etcd, is_plain, tls};
 use crate::stream::Stream;
 
 /// How long to wait for confirmation that the server accepts our certificate. Our servers confirm immediately.
@@ -36,6 +36,22 @@ pub(crate) enum Target {
     Cluster,
     /// An external etcd. Its URL decides: `https` or `http`.
     Etcd,
+}
+
+/// A TLS handshake that has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+struct HandshakeError {
+    reason: String,
+    /// Whether one side does not accept the other, for example because of its certificate.
+    is_rejection: bool,
+}
+
+/// Returns whether the cause of an error is that the two sides of a TLS handshake do not accept each other.
+pub fn is_rejected_handshake(error: &(dyn std::error::Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let mut payloads = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
+    payloads.any(|it| it.downcast_ref::<HandshakeError>().is_some_and(|it| it.is_rejection))
 }
 
 /// Connects to servers. `tonic` takes it in `Endpoint::connect_with_connector`.
@@ -94,7 +110,10 @@ impl Connector {
                     Target::Cluster => explain(&error, SERVER),
                     Target::Etcd => for_etcd(&explain(&error, SERVER)),
                 };
-                Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+                // A server that merely hangs up may be restarting.
+                let is_rejection = tls(&error).is_some();
+                let failed = HandshakeError { reason, is_rejection };
+                Err(io::Error::new(io::ErrorKind::PermissionDenied, failed))
             }
         }
     }

@@ -19,7 +19,7 @@ pub(crate) const SERVER: &str = "the server";
 pub(crate) const OURSELVES: &str = "this process";
 
 /// The TLS error inside an I/O error.
-fn tls(error: &io::Error) -> Option<&TlsError> {
+pub(crate) fn tls(error: &io::Error) -> Option<&TlsError> {
     error.get_ref()?.downcast_ref()
 }
 

@@ -53,7 +53,7 @@ use util_core::clock::Clock;
 pub use acceptor::{Accepted, Acceptor, Peer};
 pub use bearer::{Bearer, ResponseFuture, Watched};
 pub use config::{Config, ExposureError, MinTls};
-pub use connector::Connector;
+pub use connector::{Connector, is_rejected_handshake};
 pub use credentials::CredentialsError;
 pub use expiry::Expiry;
 pub use guard::{Guard, Guarded};

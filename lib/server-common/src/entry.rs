@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use slog::{Logger, error, warn};
 use util::clock::SystemClock;
+use util::fatal::{Fatal, Fault};
 use util::log::{LevelSwitch, Log};
 use util::settings::Settings;
 
@@ -23,8 +24,8 @@ const USAGE_ERROR: u8 = 2;
 /// use up its reserved space before anybody has freed some.
 const DISK_FULL: u8 = 28;
 
-/// How engines and the system report a full disk.
-const NO_SPACE: &str = "No space left on device";
+/// The exit code for corrupt data: the number of `EUCLEAN`. A restart would only meet the same data again.
+const CORRUPT: u8 = 117;
 
 /// The settings of a binary while it runs.
 #[derive(Clone, Debug, Default)]
@@ -53,7 +54,7 @@ impl About {
 }
 
 /// Runs a binary. `serve` returns after a signal, or with an error.
-pub fn entry<C: Config + 'static, E: Display>(
+pub fn entry<C: Config + 'static, E: Into<Fatal>>(
     serve: impl FnOnce(&C, &About, &Logger) -> Result<(), E>,
 ) -> ExitCode {
     if let Some(status) = write_man_pages(arguments::command::<C>()) {
@@ -92,13 +93,14 @@ pub fn entry<C: Config + 'static, E: Display>(
         print_error(C::PROGRAM, format!("cannot restart: {}", restart(binary, arguments)));
         return ExitCode::FAILURE;
     }
-    match served {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let error = error.to_string();
-            error!(log.logger(), "cannot serve"; "error" => &error);
-            if error.contains(NO_SPACE) { ExitCode::from(DISK_FULL) } else { ExitCode::FAILURE }
-        }
+    let Err(Fatal { reason, fault }) = served.map_err(Into::into) else {
+        return ExitCode::SUCCESS;
+    };
+    error!(log.logger(), "cannot serve"; "error" => reason);
+    match fault {
+        Some(Fault::Full) => ExitCode::from(DISK_FULL),
+        Some(Fault::Corrupt) => ExitCode::from(CORRUPT),
+        Some(Fault::Unreadable) | None => ExitCode::FAILURE,
     }
 }
 

@@ -3,12 +3,13 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use util::fatal::Fatal;
 use util::shutdown::Trigger;
 
 /// Stops the process, and keeps the first reason.
 #[derive(Debug)]
 pub struct Failure {
-    reason: OnceLock<String>,
+    reason: OnceLock<Fatal>,
     is_dismissed: AtomicBool,
     trigger: Trigger,
 }
@@ -20,8 +21,8 @@ impl Failure {
     }
 
     /// Stops the process for this reason.
-    pub fn report(&self, reason: &str) {
-        let _ = self.reason.set(reason.to_owned());
+    pub fn report(&self, reason: impl Into<Fatal>) {
+        let _ = self.reason.set(reason.into());
         self.trigger.ask();
     }
 
@@ -37,7 +38,7 @@ impl Failure {
     }
 
     /// Returns the reason, if the process has to stop.
-    pub fn reason(&self) -> Option<&str> {
-        self.reason.get().map(String::as_str)
+    pub fn reason(&self) -> Option<&Fatal> {
+        self.reason.get()
     }
 }

@@ -55,7 +55,7 @@ pub fn stop_on_panic(failure: Arc<Failure>) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
-        failure.report(&panic.to_string());
+        failure.report(panic.to_string());
     }));
 }
 

@@ -23,6 +23,7 @@
 
 pub mod busy;
 pub mod disk;
+pub mod fatal;
 pub mod flags;
 pub mod log;
 pub mod metrics;

@@ -36,6 +36,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select, tick};
 
+use crate::fatal::Fatal;
 #[cfg(any(test, feature = "testing"))]
 pub use crate::testing::inline::Inline;
 
@@ -280,7 +281,7 @@ impl Worker {
     }
 
     /// Waits until the worker has ended. It ends when all its `Tasks` are dropped.
-    pub fn join(self) -> Result<(), Panicked> {
+    pub fn join(self) -> Result<(), Fatal> {
         self.0.join()
     }
 }
@@ -322,28 +323,37 @@ pub(crate) fn run_batch<R: Runner>(queue: &Queue<R::Task>, runner: &mut R, first
 #[must_use = "without `join`, the process may end in the middle of the thread's work"]
 pub struct Thread {
     name: String,
-    handle: JoinHandle<Result<(), Panicked>>,
+    handle: JoinHandle<Result<(), Fatal>>,
 }
 
 impl Thread {
     /// Starts a thread. Linux shows the first 15 bytes of its name.
-    #[expect(clippy::disallowed_methods, reason = "this is the place that starts threads")]
     pub fn spawn(
         name: &str,
         alarm: &Alarm,
         body: impl FnOnce() + Send + 'static,
+    ) -> io::Result<Thread> {
+        Thread::spawn_fallible(name, alarm, || {
+            body();
+            Ok(())
+        })
+    }
+
+    /// Starts a thread whose error is reported like a panic.
+    #[expect(clippy::disallowed_methods, reason = "this is the place that starts threads")]
+    pub fn spawn_fallible(
+        name: &str,
+        alarm: &Alarm,
+        body: impl FnOnce() -> Result<(), Fatal> + Send + 'static,
     ) -> io::Result<Thread> {
         let alarm = alarm.clone();
         let own_name = name.to_owned();
         let guarded = move || {
             // After a panic, everything that the body owned is dropped, so no code sees an
             // inconsistent state.
-            let result = catch_unwind(AssertUnwindSafe(body));
-            result.map_err(|payload| {
-                let panicked = Panicked::new(own_name, &*payload);
-                alarm.ring(&panicked);
-                panicked
-            })
+            let caught = catch_unwind(AssertUnwindSafe(body));
+            let result = caught.unwrap_or_else(|payload| Err(panicked(&own_name, &*payload)));
+            result.inspect_err(|error| alarm.ring(error))
         };
         let handle = Builder::new().name(name.to_owned()).spawn(guarded).map_err(|error| {
             io::Error::new(error.kind(), format!("cannot start the thread {name}: {error}"))
@@ -352,22 +362,22 @@ impl Thread {
     }
 
     /// Waits until the thread has ended.
-    pub fn join(self) -> Result<(), Panicked> {
+    pub fn join(self) -> Result<(), Fatal> {
         // The outer error is a panic in the alarm itself.
-        self.handle.join().unwrap_or_else(|payload| Err(Panicked::new(self.name, &*payload)))
+        self.handle.join().unwrap_or_else(|payload| Err(panicked(&self.name, &*payload)))
     }
 }
 
-/// The function that handles panics of threads. A node creates one for all its threads.
+/// The function that handles the failures of threads. A node creates one for all its threads.
 ///
-/// It is called on the thread that panicked, after the queue was closed and the replies were
+/// It is called on the thread that failed, after the queue was closed and the replies were
 /// abandoned.
 #[derive(Clone)]
-pub struct Alarm(Arc<dyn Fn(&Panicked) + Send + Sync>);
+pub struct Alarm(Arc<dyn Fn(&Fatal) + Send + Sync>);
 
 impl Alarm {
-    /// Creates an alarm that calls `ring` for each panic.
-    pub fn new(ring: impl Fn(&Panicked) + Send + Sync + 'static) -> Self {
+    /// Creates an alarm that calls `ring` for each failure.
+    pub fn new(ring: impl Fn(&Fatal) + Send + Sync + 'static) -> Self {
         Alarm(Arc::new(ring))
     }
 
@@ -376,8 +386,8 @@ impl Alarm {
         Alarm::new(|_| {})
     }
 
-    fn ring(&self, panicked: &Panicked) {
-        (self.0)(panicked);
+    fn ring(&self, error: &Fatal) {
+        (self.0)(error);
     }
 }
 
@@ -387,23 +397,9 @@ impl fmt::Debug for Alarm {
     }
 }
 
-/// The panic that ended a thread.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("thread {thread} panicked: {text}")]
-pub struct Panicked {
-    /// The name of the thread.
-    pub thread: String,
-    /// The message of the panic.
-    pub text: String,
-}
-
-impl Panicked {
-    fn new(thread: String, payload: &(dyn Any + Send)) -> Self {
-        let text = payload
-            .downcast_ref::<&str>()
-            .map(|text| (*text).to_owned())
-            .or_else(|| payload.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "(no text)".to_owned());
-        Panicked { thread, text }
-    }
+/// Returns the error of a thread that has panicked.
+fn panicked(thread: &str, payload: &(dyn Any + Send)) -> Fatal {
+    let formatted = payload.downcast_ref::<String>().map(String::as_str);
+    let text = payload.downcast_ref::<&str>().copied().or(formatted).unwrap_or("(no text)");
+    format!("thread {thread} panicked: {text}").into()
 }

@@ -29,9 +29,6 @@ const PAGE_MAX: usize = 16_384;
 /// that died in the middle of a commit leaves locks for some minutes.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// How a store reports a corrupt block. Clients retry such a read, because another replica will usually lead soon.
-const CORRUPT: &str = "corrupt data in";
-
 /// The pages of a range.
 pub(crate) struct Pages {
     source: Source,
@@ -70,7 +67,7 @@ impl Pages {
         let mut limit = self.limit;
         loop {
             match self.source.page(start.clone(), self.end.clone(), limit).await {
-                Err(Error::Cluster(error)) if error.to_string().contains(CORRUPT) => {
+                Err(Error::Cluster(error)) if error.attempts().latest().any(|it| it.is_corrupt) => {
                     let what = format!(
                         "some of the {limit} keys from \"{}\" on are unreadable: {error}",
                         start.escape_ascii()

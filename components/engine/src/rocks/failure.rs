@@ -9,7 +9,14 @@ use rustix::io::Errno;
 use super::Damage;
 use crate::Error;
 use crate::cache_only::HAS_MISSED;
-use crate::error::UNREADABLE;
+
+/// The texts of `EIO` and `ENOSPC`. RocksDB passes on only the text of an error, and not its number.
+const IO_ERROR: &str = "Input/output error";
+const NO_SPACE: &str = "No space left on device";
+
+/// The words with which RocksDB describes a read.
+const READS: [&str; 4] =
+    ["While pread", "While reading", "for random read", "sequentially reading"];
 
 /// Maps a read error.
 pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
@@ -17,21 +24,18 @@ pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
         HAS_MISSED.set(Some(true));
     }
     let message = error.to_string();
-    // An unreadable sector or a missing file loses data just as a flipped bit does.
-    let is_lost = [UNREADABLE, "No such file"].iter().any(|text| message.contains(text));
-    let error = if is_lost { corrupt(path, &message) } else { translate(path, "reading", error) };
-    if let Error::Corrupt { path: file, reason } = &error {
-        Damage::of(path).add(file, reason);
-    }
+    // A missing file loses data just as a flipped bit does.
+    let is_missing = message.contains("No such file");
+    let error =
+        if is_missing { corrupt(path, &message) } else { translate(path, "reading", error) };
+    Damage::of(path).record(&error);
     error
 }
 
 /// Maps the error of a write, a sync or a flush.
 pub(super) fn on_write(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error {
     let error = translate(path, doing, error);
-    if let Error::Corrupt { path: file, reason } = &error {
-        Damage::of(path).add(file, reason);
-    }
+    Damage::of(path).record(&error);
     error
 }
 
@@ -43,11 +47,12 @@ pub(super) fn on_ingest(path: &Path, file: &Path, error: &rocksdb::Error) -> Err
         // An ingestion also reads the files that it overlaps.
         return on_write(path, "ingesting files", error);
     }
-    if error.kind() == ErrorKind::Corruption {
+    let translated = translate(path, "ingesting files", error);
+    if translated.is_corrupt() {
         let reason = format!("{error}; fetch the file again from where it came from");
         return Error::Corrupt { path: file.to_owned(), reason };
     }
-    translate(path, "ingesting files", error)
+    translated
 }
 
 /// Maps an open error. A missing file means corruption, and a lock means another process.
@@ -68,10 +73,17 @@ pub(super) fn on_open(path: &Path, error: &rocksdb::Error) -> Error {
 
 fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error {
     let message = error.to_string();
+    // A write or a start also fails if a compaction or the recovery meets a bad sector. RocksDB sometimes calls that
+    // corruption, so the text comes before the kind.
+    if message.contains(IO_ERROR) && READS.iter().any(|read| message.contains(read)) {
+        let path = file_named_in(&message).unwrap_or_else(|| path.to_owned());
+        return Error::Unreadable { path, reason: message };
+    }
     match error.kind() {
         ErrorKind::Corruption => corrupt(path, &message),
-        // A write, a flush or a start also fails if a compaction or the recovery meets a bad sector.
-        ErrorKind::IOError if is_bad_sector(&message) => corrupt(path, &message),
+        ErrorKind::IOError if message.contains(NO_SPACE) => {
+            Error::io(path, doing, io::Error::new(io::ErrorKind::StorageFull, message))
+        }
         ErrorKind::InvalidArgument | ErrorKind::NotSupported => Error::invalid(message),
         ErrorKind::NotFound
         | ErrorKind::IOError
@@ -89,15 +101,11 @@ fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error 
     }
 }
 
-fn is_bad_sector(message: &str) -> bool {
-    let is_read = message.contains("While pread") || message.contains("While reading");
-    is_read && message.contains(UNREADABLE)
-}
-
 /// Maps the error of a read that the engine has done without RocksDB.
 pub(super) fn on_own_read(path: &Path, doing: &'static str, source: io::Error) -> Error {
     if Errno::from_io_error(&source) == Some(Errno::IO) {
-        return corrupt(path, &format!("{source} while {doing}"));
+        let reason = format!("{source} while {doing}");
+        return Error::Unreadable { path: path.to_owned(), reason };
     }
     Error::io(path, doing, source)
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use util::fatal::Fault;
+
 use super::key::SnapId;
 
 /// The result of most functions of this module.
@@ -68,6 +70,15 @@ impl Error {
         match self {
             Error::Missing { .. } | Error::Corrupt { .. } | Error::Invalid(_) => true,
             Error::Busy { .. } | Error::Io { .. } | Error::Engine(_) => false,
+        }
+    }
+
+    /// Returns the fault of the disk behind this error.
+    pub(crate) fn fault(&self) -> Option<Fault> {
+        match self {
+            Error::Io { source, .. } => Fault::of_write(source),
+            Error::Engine(error) => error.fault(),
+            Error::Busy { .. } | Error::Missing { .. } | Error::Corrupt { .. } | Error::Invalid(_) => None,
         }
     }
 

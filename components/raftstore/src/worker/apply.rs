@@ -19,6 +19,7 @@ use proto::RegionId;
 use proto::eraftpb::Entry;
 use proto::metapb::Region;
 use slog::{Logger, error, info};
+use util::fatal::Fatal;
 use util::progress::ProgressTracker;
 use util::reply::Reply;
 use util::worker::{Runner, Tasks};
@@ -368,13 +369,13 @@ impl ApplyWorker {
         self.tracker.advance();
         let error = match done {
             Ok(Ok(())) => return,
-            Ok(Err(error)) => error.to_string(),
+            Ok(Err(error)) => Fatal::from(&error),
             Err(panic) => {
                 self.panic = Some(panic);
-                "the apply worker has panicked".to_owned()
+                "the apply worker has panicked".into()
             }
         };
-        error!(self.log, "applying failed, the store stops"; "error" => &error);
+        error!(self.log, "applying failed, the store stops"; "error" => %error);
         self.has_failed = true;
         self.report(Completion::Failed(error));
     }

@@ -38,7 +38,7 @@ impl LogWrite {
         let result = self.write();
         let report = match &result {
             Ok(()) => Completion::Persisted,
-            Err(error) => Completion::Failed(error.to_string()),
+            Err(error) => Completion::Failed(error.into()),
         };
         // An error means that the store has stopped.
         drop(self.completions.send(report));

@@ -307,7 +307,7 @@ impl RegionWorker {
 
     fn fail(&self, error: &Error) {
         error!(self.log, "work on a region failed, the store stops"; "error" => %error);
-        self.report(Completion::Failed(error.to_string()));
+        self.report(Completion::Failed(error.into()));
     }
 }
 

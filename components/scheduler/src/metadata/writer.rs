@@ -235,7 +235,7 @@ impl MetadataWriter {
             if let Error::Engine(error) = error
                 && error.is_poisoned()
             {
-                self.failure.report(&error.to_string());
+                self.failure.report(error);
             }
         })
     }

@@ -152,9 +152,9 @@ pub fn run(
 fn stopped(failure: &server_common::Failure, logger: &Logger) -> Result<(), NodeError> {
     match failure.reason() {
         Some(reason) if failure.is_dismissed() => {
-            slog::warn!(logger, "stopped"; "reason" => reason);
+            slog::warn!(logger, "stopped"; "reason" => %reason);
         }
-        Some(reason) => return Err(NodeError::Failed(reason.to_owned())),
+        Some(reason) => return Err(NodeError::Failed(reason.clone())),
         None => info!(logger, "stopped"),
     }
     Ok(())
@@ -215,7 +215,7 @@ impl Running {
         follow_settings(&state, config, &settings);
 
         let failure = Arc::clone(&environment.failure);
-        let alarm = Alarm::new(move |panicked| failure.report(&panicked.to_string()));
+        let alarm = Alarm::new(move |error| failure.report(error.clone()));
         let shared = metadata.etcd.as_ref().map(|etcd| {
             let lease = config.lease.get();
             Arc::new(EtcdMetadataStore::new(etcd.own.clone(), Arc::clone(&state), lease))

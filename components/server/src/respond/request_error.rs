@@ -5,7 +5,7 @@ use proto::{errorpb, kvrpcpb, tikvpb, tinykvext};
 use storage::{Error, RegionError};
 use tonic::{Code, Status};
 
-use super::{abort, for_tikv, key_error, region_error};
+use super::{abort, corrupt_block, for_tikv, key_error, region_error};
 use crate::disk::NoSpace;
 
 /// The service at which a request has arrived.
@@ -26,6 +26,8 @@ pub(crate) enum RequestError {
     Overloaded,
     /// The client gets this text, and must not send the request again.
     Rejected(String),
+    /// The same, because a disk is almost full.
+    DiskFull(String),
     /// The same, but the write may have been applied.
     Undetermined(String),
     /// The request ends without a response.
@@ -47,7 +49,7 @@ impl From<RegionError> for RequestError {
 impl From<NoSpace> for RequestError {
     fn from(error: NoSpace) -> Self {
         match error {
-            NoSpace::AlmostFull(_) => RequestError::Rejected(error.to_string()),
+            NoSpace::AlmostFull(_) => RequestError::DiskFull(error.to_string()),
             NoSpace::LeaderFull => RegionError::Busy("the disk of the leader is full").into(),
         }
     }
@@ -89,7 +91,8 @@ impl RequestError {
             | RequestError::Undetermined(_) => true,
             RequestError::Status(status) => status.code() != Code::InvalidArgument,
             RequestError::Storage(Error::Key(_) | Error::Invalid(_) | Error::TooLarge { .. })
-            | RequestError::Rejected(_) => false,
+            | RequestError::Rejected(_)
+            | RequestError::DiskFull(_) => false,
         }
     }
 
@@ -101,6 +104,7 @@ impl RequestError {
             RequestError::Storage(_)
             | RequestError::Overloaded
             | RequestError::Rejected(_)
+            | RequestError::DiskFull(_)
             | RequestError::Undetermined(_) => return self,
         };
         RequestError::Undetermined(format!("outcome unknown: {why}; read the key to find out"))
@@ -116,6 +120,9 @@ impl RequestError {
                 return Ok(R::with_region_error(error.into()));
             }
             RequestError::Rejected(text) => return R::with_error(abort(&text), text),
+            RequestError::DiskFull(text) => {
+                return R::with_error(KeyError { is_disk_full: true, ..abort(&text) }, text);
+            }
             RequestError::Undetermined(text) => return R::undetermined(text),
             RequestError::Status(status) => return Err(status),
         };
@@ -126,6 +133,7 @@ impl RequestError {
             (Error::Key(key), Protocol::Tikv) => R::with_error(for_tikv(key_error(key)), text),
             (Error::Invalid(_) | Error::TooLarge { .. }, _) => R::with_error(abort(&text), text),
             (Error::Corrupt { .. }, _) => Err(Status::data_loss(text)),
+            (Error::Engine(error), _) if error.is_corrupt() => Err(corrupt_block(text)),
             (Error::Engine(_), _) => Err(Status::internal(text)),
         }
     }
@@ -191,16 +199,17 @@ error_responses! {
     ];
 }
 
-/// These responses also say whether a write with an error may have been applied.
+/// These responses also say whether a write with an error may have been applied. Those of puts have a further field,
+/// which they take from the `KeyError`.
 macro_rules! raw_write_responses {
-    ($($response:ty),+) => {
+    ($($response:ty $(: $field:ident)?),+) => {
         $(impl ErrorResponse for $response {
             fn with_region_error(error: Box<errorpb::Error>) -> Self {
                 Self { region_error: Some(error), ..Self::default() }
             }
 
-            fn with_error(_: KeyError, error: String) -> Result<Self, Status> {
-                Ok(Self { error, is_not_done: true, ..Self::default() })
+            fn with_error(_key: KeyError, error: String) -> Result<Self, Status> {
+                Ok(Self { error, is_not_done: true, $($field: _key.$field,)? ..Self::default() })
             }
 
             fn undetermined(error: String) -> Result<Self, Status> {
@@ -211,10 +220,10 @@ macro_rules! raw_write_responses {
 }
 
 raw_write_responses!(
-    kvrpcpb::RawPutResponse,
+    kvrpcpb::RawPutResponse: is_disk_full,
     kvrpcpb::RawDeleteResponse,
-    tikvpb::RawBatchPutResponse,
-    tikvpb::RawCasResponse,
+    tikvpb::RawBatchPutResponse: is_disk_full,
+    tikvpb::RawCasResponse: is_disk_full,
     tikvpb::RawDeleteRangeResponse
 );
 

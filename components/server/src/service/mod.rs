@@ -228,7 +228,7 @@ impl Service {
             storage::Error::Engine(engine) => {
                 error!(self.log, "a request failed on a disk error"; "error" => %engine);
                 if engine.is_poisoned() {
-                    self.failure.report(&engine.to_string());
+                    self.failure.report(engine);
                 }
             }
             storage::Error::Region(_)

@@ -3,9 +3,12 @@
 use proto::{RegionId, StoreId};
 
 use super::reported;
-use crate::respond::{deadline_exceeded, failure, key_error, region_error, unknown_request};
+use crate::disk::NoSpace;
+use crate::respond::{
+    Protocol, RequestError, deadline_exceeded, failure, key_error, region_error, unknown_request,
+};
 use bytes::Bytes;
-use proto::kvrpcpb::{CheckTxnStatusResponse, GetResponse, LockInfo};
+use proto::kvrpcpb::{self, CheckTxnStatusResponse, GetResponse, LockInfo, RawPutResponse};
 use proto::metapb::{Peer, Region};
 use rpc::failure::{Failure, KeyFailure, Outcome};
 use storage::mvcc::{Lock, WriteKind};
@@ -115,12 +118,43 @@ fn every_key_error_has_its_failure() {
 #[test]
 fn internal_errors_leave_the_outcome_unknown() {
     let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
-    let poisoned = Error::Engine(engine::Error::Poisoned { reason: "disk".to_owned() });
+    let poisoned = Error::Engine(engine::Error::Poisoned { reason: "disk".into() });
     for error in [corrupt, poisoned] {
         let failure = Failure::from_status(
             &reported::<GetResponse>(error).expect_err("the response has no error field"),
         );
         assert_eq!(failure.outcome(), Outcome::Unknown, "{failure:?}");
+    }
+}
+
+fn corrupt_block() -> tonic::Status {
+    let error = engine::Error::Corrupt { path: "000012.sst".into(), reason: "checksum".to_owned() };
+    reported::<GetResponse>(Error::Engine(error)).expect_err("the response has no error field")
+}
+
+/// The field is enough for this version, and the phrase is enough for the last release and for its stores.
+#[test]
+fn a_corrupt_block_has_both_its_field_and_its_phrase() {
+    let sent = corrupt_block();
+    let without_field = tonic::Status::new(sent.code(), sent.message());
+    let without_phrase = tonic::Status::with_metadata(sent.code(), "no", sent.metadata().clone());
+    for status in [without_field, without_phrase] {
+        assert!(matches!(Failure::from_status(&status), Failure::CorruptBlock(_)), "{status}");
+    }
+}
+
+#[test]
+fn a_full_disk_has_both_its_field_and_its_phrase() {
+    let error = || RequestError::from(NoSpace::AlmostFull("store 4".to_owned()));
+    let raw: RawPutResponse = error().into_response(Protocol::Course).unwrap();
+    assert!(raw.is_not_done && raw.is_disk_full);
+
+    let response: GetResponse = error().into_response(Protocol::Course).unwrap();
+    let sent = *response.error.unwrap();
+    let without_field = kvrpcpb::KeyError { is_disk_full: false, ..sent.clone() };
+    let without_phrase = kvrpcpb::KeyError { abort: "no".to_owned(), ..sent };
+    for error in [without_field, without_phrase] {
+        assert!(matches!(KeyFailure::from_key_error(error), KeyFailure::Final(Cause::DiskFull(_))));
     }
 }
 
@@ -130,12 +164,11 @@ fn a_status_in_a_batch_has_the_same_failure() {
     let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
     let sent = [
         reported::<GetResponse>(corrupt).expect_err("the response has no error field"),
-        reported::<GetResponse>(Error::Engine(engine::Error::Poisoned {
-            reason: "disk".to_owned(),
-        }))
-        .expect_err("the response has no error field"),
+        reported::<GetResponse>(Error::Engine(engine::Error::Poisoned { reason: "disk".into() }))
+            .expect_err("the response has no error field"),
         reported::<CheckTxnStatusResponse>(Error::Invalid("no".to_owned()))
             .expect_err("the response has no error field"),
+        corrupt_block(),
         unknown_request(),
         deadline_exceeded(std::time::Duration::from_secs(1)),
     ];

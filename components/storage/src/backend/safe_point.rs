@@ -43,7 +43,7 @@ impl SafePoint {
             let written = self.engine.write(&batch, Durability::Synced);
             // After a failed write, the engine rejects all calls. So the error is the same as for
             // later calls.
-            written.map_err(|error| Error::stopped(&error.to_string()))?;
+            written.map_err(|error| Error::stopped(&error))?;
             self.now.store(safe_point.get(), Ordering::SeqCst);
         }
         drop(raising);

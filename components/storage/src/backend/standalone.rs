@@ -106,7 +106,7 @@ impl Storage for Standalone {
         let written = self.engine.write(&changes.batch, Durability::Unsynced);
         // After a failed write, the engine rejects all calls. So the error is the same as for later
         // calls.
-        let written = written.map_err(|error| Error::stopped(&error.to_string()));
+        let written = written.map_err(|error| Error::stopped(&error));
         Box::pin(std::future::ready(written))
     }
 
@@ -222,13 +222,9 @@ impl Runner for GroupWriter {
         }
         let written = self.engine.write(&self.batch, Durability::Synced);
         self.batch.clear();
-        // The error of the engine cannot be cloned, so each reply gets its text.
-        let failure = written.err().map(|error| error.to_string());
         for (reply, latches, queued_bytes) in self.waiting.drain(..) {
             drop((latches, queued_bytes));
-            reply.respond(Written(
-                failure.as_deref().map_or(Ok(()), |text| Err(Error::stopped(text))),
-            ));
+            reply.respond(Written(written.as_ref().copied().map_err(Error::stopped)));
         }
     }
 }

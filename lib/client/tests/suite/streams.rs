@@ -57,6 +57,7 @@ async fn serve(
     let BatchedRequest { request } = request;
     let result = call(&service, request.expect("the client sends no empty request")).await;
     let failure = |status: Status| Failure {
+        is_corrupt: false,
         code: u32::try_from(i32::from(status.code())).expect("a code"),
         message: status.message().to_owned(),
     };

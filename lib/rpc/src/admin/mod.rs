@@ -485,6 +485,7 @@ fn error(operation: &'static str, target: impl Into<String>, failure: &Failure) 
         | Failure::Busy(_)
         | Failure::Unreachable(_)
         | Failure::NoResponse(_)
+        | Failure::CorruptBlock(_)
         | Failure::NotLocated(_) => Cause::Exhausted,
     };
     Error::new(operation, cause, attempts)

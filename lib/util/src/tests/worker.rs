@@ -6,8 +6,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
+use crate::fatal::Fatal;
 use crate::reply::{Abandoned, Reply};
-use crate::worker::{Alarm, BATCH_MAX, Inline, Panicked, Rejected, Runner, Tasks, Thread, Worker};
+use crate::worker::{Alarm, BATCH_MAX, Inline, Rejected, Runner, Tasks, Thread, Worker};
 
 /// Reports each call.
 #[derive(Debug)]
@@ -130,7 +131,7 @@ fn panic_calls_alarm_closes_queue_and_fails_join() {
     let rung = Arc::new(Mutex::new(Vec::new()));
     let alarm = Alarm::new({
         let rung = Arc::clone(&rung);
-        move |panicked: &Panicked| rung.lock().push(panicked.to_string())
+        move |panicked: &Fatal| rung.lock().push(panicked.to_string())
     });
     let (runner, reports) = Reporter::new();
     let (tasks, worker) = Worker::spawn("fragile", 8, &alarm, runner).expect("a thread");

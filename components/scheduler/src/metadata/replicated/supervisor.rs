@@ -141,7 +141,7 @@ impl EtcdRunner {
             match exit {
                 _ if state.is_stopping => return,
                 Exit::Removed => return self.failure.dismiss(REMOVED),
-                Exit::Fatal(reason) => return self.failure.report(&reason),
+                Exit::Fatal(reason) => return self.failure.report(reason),
                 Exit::Transient => warn!(self.logger, "etcd has ended; restarting it"),
             }
             self.shared.changed.wait_while_for(&mut state, |it| !it.is_stopping, RESTART_PAUSE);

@@ -102,7 +102,7 @@ impl Local {
         let task = tokio::task::spawn_blocking(move || {
             let _writing = writing;
             write(&space).map_err(|error| {
-                failure.report(&error.to_string());
+                failure.report(&error);
                 Status::internal(error.to_string())
             })
         });
