@@ -74,6 +74,11 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "A store with corrupt files cannot replace itself."}
 
+      - alert: TinyKVRaftViolated
+        expr: increase(tinykv_raftstore_protocol_violations_total[1h]) > 0
+        labels: {severity: critical}
+        annotations: {summary: "A store has received Raft messages that no correct peer sends. A directory may be cloned, or a disk may lose synced writes."}
+
       - alert: TinyKVReplicasDiffer
         expr: tinyscheduler_problem_replicas_differ > 0
         labels: {severity: critical}

@@ -29,6 +29,7 @@ pub(crate) struct RaftMetrics {
     /// The number of messages and commands in an iteration.
     arrived: Amount,
     pub(crate) dropped: Counter,
+    pub(crate) violations: Counter,
     /// When the commands of this iteration were admitted.
     admitted: Option<Instant>,
     write_began: Instant,
@@ -77,6 +78,11 @@ pub(crate) fn declare(registry: &Registry, clock: &Arc<dyn Clock>) -> (RaftMetri
             "dropped_messages",
             Unit::Count,
             "Raft messages that found a queue full",
+        ),
+        violations: registry.counter(
+            "protocol_violations",
+            Unit::Count,
+            "Raft messages that contradict the state of their receiver",
         ),
         admitted: None,
         write_began: clock.now(),

@@ -62,7 +62,8 @@ use proto::raft_serverpb::RaftMessage;
 use proto::{PeerId, RegionId};
 use raft::NodeId;
 use raft::{RawNode, Role, Storage as _};
-use slog::{Logger, o};
+use slog::{Logger, error, o};
+use util::metrics::Counter;
 
 use crate::context::{Context, Outgoing};
 use crate::error::{Error, Result};
@@ -235,7 +236,11 @@ impl Peer {
     }
 
     /// Passes a message to Raft, after the check that it is not outdated.
-    pub(crate) fn step(&mut self, message: proto::eraftpb::Message) -> Result<()> {
+    pub(crate) fn step(
+        &mut self,
+        message: proto::eraftpb::Message,
+        violations: &Counter,
+    ) -> Result<()> {
         assert!(self.stage.takes_messages(), "a stopped peer handles no messages");
         let Ok(message) = raft::Message::try_from(message) else {
             util::mark!("a malformed raft message");
@@ -250,6 +255,13 @@ impl Peer {
             // Only an error of our own disk is fatal. All other errors concern the message.
             Err(raft::Error::Storage(error @ raft::StorageError::Failed(_))) => {
                 Err(at(self.region_id())(raft::Error::Storage(error)))
+            }
+            // Raft has dropped the message, so nothing is lost yet. But a second leader in one term, for example, is the
+            // first sign of a cloned directory or of a disk that forgets what it has synced.
+            Err(error @ raft::Error::ProtocolViolation { .. }) => {
+                violations.inc();
+                error!(self.log, "a message violates the Raft protocol"; "error" => %error);
+                Ok(())
             }
             Ok(()) | Err(_) => Ok(()),
         }

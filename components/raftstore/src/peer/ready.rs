@@ -59,7 +59,7 @@ impl Peer {
         }
         let must_sync = ready.must_sync;
         self.execute_ready(ready, out)?;
-        debug_assert!(
+        assert!(
             !must_sync || out.unpersisted.contains(region),
             "a region that has saved a Ready waits in `unpersisted` for the sync"
         );
@@ -72,7 +72,7 @@ impl Peer {
     fn execute_ready(&mut self, mut ready: Ready, out: &mut Outgoing) -> Result<()> {
         let region = self.region_id();
         let messages = std::mem::take(&mut ready.messages);
-        debug_assert!(
+        assert!(
             !messages.iter().any(|sent| sent.body.waits_for_disk()),
             "a message that needs a sync must wait for it"
         );

@@ -14,7 +14,7 @@ impl PeerStorage {
     /// A new commit index alone is not written, because the leader sends it again.
     pub(crate) fn save_ready_state(&mut self, ready: &Ready, batch: &mut WriteBatch) -> bool {
         assert!(ready.snapshot.is_none(), "a snapshot is saved only after its applying state");
-        debug_assert!(
+        assert!(
             ready.entries.is_sorted_by(|a, b| a.index + 1 == b.index),
             "the entries of a Ready must be consecutive"
         );

@@ -193,7 +193,7 @@ impl RaftWorker {
     ) -> Result<()> {
         if let Some(peer) = self.peers.get_mut(id) {
             peer.cache_peer(from);
-            peer.step(message)?;
+            peer.step(message, &self.metrics.violations)?;
             self.peers.mark_dirty(id);
         }
         Ok(())
